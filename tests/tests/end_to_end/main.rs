@@ -23,6 +23,7 @@ mod reconnect;
 mod reload;
 mod restarts;
 mod routing;
+mod steering;
 mod unwritten;
 mod uplinks;
 mod zombies;

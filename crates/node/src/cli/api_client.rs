@@ -15,6 +15,7 @@ use switchyard_registry::cluster_api::{
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{Component, ListRequest};
 use switchyard_registry::{Connector, Dialer, PeerAddress, TcpDialer};
+use tokio::time::timeout;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -33,6 +34,9 @@ use crate::traffic::proto::{
 
 /// How long a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a node may take to say whether it is ready, if there are others to ask.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one answer may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,12 +59,19 @@ pub(crate) struct ApiAddress {
     pub(crate) is_tls: bool,
 }
 
-/// Where to ask, how to get there, and as whom.
-#[derive(Debug)]
+/// Whom to ask, and as whom.
+#[derive(Debug, Clone)]
 pub(crate) struct ApiTarget {
+    /// In the order in which they are tried.
+    pub(crate) nodes: Vec<ApiNode>,
+    pub(crate) token: Option<Secret>,
+}
+
+/// Where the API of a node is, and how to get there.
+#[derive(Debug, Clone)]
+pub(crate) struct ApiNode {
     pub(crate) address: ApiAddress,
     pub(crate) dialer: Arc<dyn Dialer>,
-    pub(crate) token: Option<Secret>,
 }
 
 /// Shows a token with every call, if there is one.
@@ -95,17 +106,44 @@ pub(crate) struct Listing {
 }
 
 impl ApiClient {
-    /// Connects to the API at `target`.
+    /// Connects to the first node of `target` that is ready, or else to the first that answers: one that is cut off
+    /// from the cluster knows less than the others.
     ///
     /// # Errors
     ///
-    /// When it cannot be reached.
+    /// When none answers; says why of each.
     pub(crate) async fn connect(target: ApiTarget) -> anyhow::Result<Self> {
-        let ApiTarget {
-            address,
-            dialer,
-            token,
-        } = target;
+        let bearer = Bearer::new(target.token.as_ref())?;
+        if let [node] = &target.nodes[..] {
+            let client = Self::open(node.clone(), bearer).await;
+            return client.map_err(|error| anyhow!("{error}; is a node running there? see --api"));
+        }
+        let mut not_ready = None;
+        let mut reasons = String::new();
+        for node in target.nodes {
+            match Self::probe(node, bearer.clone()).await {
+                Ok((client, true)) => return Ok(client),
+                Ok((client, false)) => not_ready = not_ready.or(Some(client)),
+                Err(reason) => reasons.push_str(&format!("\n  {reason}")),
+            }
+        }
+        not_ready.ok_or_else(|| anyhow!("none of the nodes in --api can be asked:{reasons}"))
+    }
+
+    /// Connects, and asks whether the node is ready: the system accepts connections for a process that hangs, too.
+    async fn probe(node: ApiNode, bearer: Bearer) -> anyhow::Result<(Self, bool)> {
+        let (address, seconds) = (node.address.clone(), PROBE_TIMEOUT.as_secs());
+        let probing = timeout(PROBE_TIMEOUT, async {
+            let client = Self::open(node, bearer).await?;
+            let is_ready = client.is_serving().await?;
+            Ok((client, is_ready))
+        });
+        let late = |_| anyhow!("the node at {address} did not answer within {seconds} s");
+        probing.await.map_err(late)?
+    }
+
+    async fn open(node: ApiNode, bearer: Bearer) -> anyhow::Result<Self> {
+        let ApiNode { address, dialer } = node;
         let endpoint = Endpoint::from_shared(format!("http://{}", address.host))?
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT);
@@ -118,14 +156,11 @@ impl ApiClient {
             // The layers above the innermost reason add nothing for an operator.
             let error = anyhow::Error::from(error);
             let reason = error.root_cause();
-            anyhow!(
-                "cannot reach the API at {address}: {reason}; \
-                 is a node running there? see --api"
-            )
+            anyhow!("cannot reach the API at {address}: {reason}")
         })?;
         Ok(Self {
             address,
-            channel: InterceptedService::new(channel, Bearer::new(token.as_ref())?),
+            channel: InterceptedService::new(channel, bearer),
         })
     }
 
@@ -319,12 +354,13 @@ impl ChangeSteps {
 impl ApiTarget {
     /// In plain text, as nobody.
     pub(crate) fn plain(host: HostPort) -> Self {
+        let address = ApiAddress {
+            host,
+            is_tls: false,
+        };
+        let dialer = Arc::new(TcpDialer);
         Self {
-            address: ApiAddress {
-                host,
-                is_tls: false,
-            },
-            dialer: Arc::new(TcpDialer),
+            nodes: vec![ApiNode { address, dialer }],
             token: None,
         }
     }
@@ -366,6 +402,7 @@ impl Interceptor for Bearer {
 ///
 /// When it is something else.
 pub(crate) fn parse_address(text: &str) -> Result<ApiAddress, HostPortError> {
+    let text = text.trim();
     let (is_tls, address) = match text.strip_prefix("https://") {
         Some(address) => (true, address),
         None => (false, text.strip_prefix("http://").unwrap_or(text)),

@@ -7,7 +7,7 @@ use switchyard_listener::Secret;
 use switchyard_listener::tls::{CertificateChain, Identity, PrivateKey, TrustAnchors};
 use switchyard_registry::{Dialer, TcpDialer};
 
-use super::api_client::{ApiAddress, ApiTarget};
+use super::api_client::{ApiAddress, ApiNode, ApiTarget};
 use super::args::ApiArgs;
 use super::exit::Failure;
 use crate::api_access::Role;
@@ -28,24 +28,24 @@ pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, Failure> {
         Some(file) => Some(config::load(file)?.config.api),
         None => None,
     };
-    let address = match (&args.api, &local) {
-        (Some(address), _) => address.clone(),
-        (None, Some(api)) => address_of(api),
-        (None, None) => ApiAddress {
+    let addresses = match (&args.api[..], &local) {
+        ([], Some(api)) => vec![address_of(api)],
+        ([], None) => vec![ApiAddress {
             host: HostPort::from(DEFAULT_API_LISTEN),
             is_tls: false,
-        },
+        }],
+        (addresses, _) => addresses.to_vec(),
     };
     let token = match token(args)? {
         Some(token) => Some(token),
         None => local.as_ref().and_then(token_of),
     };
-    let dialer = dialer(args, &address, local.as_ref())?;
-    Ok(ApiTarget {
-        address,
-        dialer,
-        token,
-    })
+    let mut nodes = Vec::new();
+    for address in addresses {
+        let dialer = dialer(args, &address, local.as_ref())?;
+        nodes.push(ApiNode { address, dialer });
+    }
+    Ok(ApiTarget { nodes, token })
 }
 
 fn dialer(

@@ -115,9 +115,10 @@ fn parse_node_name(text: &str) -> Result<String, String> {
 /// Arguments of commands that ask a node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApiArgs {
-    /// The API of any node of the cluster, HOST:PORT or https://HOST:PORT [default: 127.0.0.1:7381]
-    #[arg(long, value_name = "ADDR", env = "SWITCHYARD_API", value_parser = parse_address)]
-    pub(crate) api: Option<ApiAddress>,
+    /// The API of any node of the cluster, HOST:PORT or https://HOST:PORT; several, as A,B,C, are tried one after the
+    /// other [default: 127.0.0.1:7381]
+    #[arg(long, value_name = "ADDR", env = "SWITCHYARD_API", value_parser = parse_address, value_delimiter = ',')]
+    pub(crate) api: Vec<ApiAddress>,
     /// With https: who issued the node's certificate, PEM
     #[arg(long, value_name = "FILE", env = "SWITCHYARD_CACERT")]
     pub(crate) cacert: Option<PathBuf>,

@@ -143,8 +143,7 @@ mod tests {
             incarnation: if alive { 3 } else { 0 },
             applied: 9,
             alive,
-            drained: false,
-            problem: String::new(),
+            ..Node::default()
         };
         StatusResponse {
             cluster: "demo".to_owned(),
@@ -156,6 +155,7 @@ mod tests {
             ],
             answered_by: "node1".to_owned(),
             cluster_id: "00000000000000ab".to_owned(),
+            ..StatusResponse::default()
         }
     }
 
@@ -167,8 +167,9 @@ mod tests {
         let expected = "{\"cluster\":\"demo\",\"leader\":\"node1\",\"revision\":9,\"nodes\":[{\
                         \"node\":\"node1\",\"id\":5,\"address\":\"127.0.0.1:7371\",\
                         \"role\":\"leader\",\"incarnation\":3,\"applied\":9,\"alive\":true,\
-                        \"drained\":false,\"problem\":\"\"}],\
-                        \"answered_by\":\"node1\",\"cluster_id\":\"00000000000000ab\"}";
+                        \"drained\":false,\"problem\":\"\",\"version\":\"\"}],\
+                        \"answered_by\":\"node1\",\"cluster_id\":\"00000000000000ab\",\
+                        \"problems\":[],\"warnings\":[]}";
         assert_eq!(json, expected);
         status.leader.clear();
         let json = serde_json::to_string(&status).unwrap();

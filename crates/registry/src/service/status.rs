@@ -114,6 +114,7 @@ impl View {
                     alive: incarnation != 0 && known.alive,
                     drained: known.drained,
                     problem: known.problem,
+                    ..Node::default()
                 }
             })
             .collect();
@@ -127,6 +128,7 @@ impl View {
             answered_by: core.config.node.clone(),
             cluster_id: core.cluster().map_or_else(String::new, |id| id.to_string()),
             nodes,
+            ..StatusResponse::default()
         }
     }
 }
