@@ -1,7 +1,8 @@
-//! Compiles the protocols that are this crate's, without `protoc`.
+//! Compiles the protocols that are this crate's, without `protoc`, and finds out which commit is built.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs};
 
 use prost::Message as _;
@@ -11,6 +12,8 @@ const LINK: &str = "switchyard/peer/v1/link.proto";
 const TRAFFIC: &str = "switchyard/traffic/v1/traffic.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
+    let commit = commit().unwrap_or_else(|| "unknown".to_owned());
+    println!("cargo:rustc-env=SWITCHYARD_BUILT_FROM={commit}");
     for proto in [LINK, TRAFFIC] {
         println!("cargo:rerun-if-changed={PROTO_ROOT}/{proto}");
     }
@@ -34,4 +37,34 @@ fn main() -> Result<(), Box<dyn Error>> {
         .type_attribute("TestStep", "#[derive(serde::Serialize)]")
         .compile_fds(traffic)?;
     Ok(())
+}
+
+/// The commit that is checked out. Whoever builds from an archive can name it in `SWITCHYARD_COMMIT`.
+fn commit() -> Option<String> {
+    println!("cargo:rerun-if-env-changed=SWITCHYARD_COMMIT");
+    if let Ok(named) = env::var("SWITCHYARD_COMMIT")
+        && !named.is_empty()
+    {
+        return Some(named);
+    }
+    // An archive may have been unpacked within the repository of something else.
+    if !Path::new("../../.git").exists() {
+        return None;
+    }
+    // These files change with the commit. The index is not among them, since `git status` writes it. Cargo takes a
+    // missing file for one that has changed, each time.
+    let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
+    for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
+        let file = git(&["rev-parse", "--git-path", name])?;
+        if Path::new(&file).exists() {
+            println!("cargo:rerun-if-changed={file}");
+        }
+    }
+    git(&["rev-parse", "--short=10", "HEAD"])
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    let said = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| said.trim().to_owned())
 }

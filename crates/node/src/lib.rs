@@ -7,6 +7,7 @@ mod api_access;
 mod cli;
 mod config;
 mod entity;
+mod expiry;
 mod federation;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -19,6 +20,7 @@ mod serve;
 mod tls;
 mod traffic;
 mod uplink;
+mod version;
 mod waiting;
 
 pub use cli::main;

@@ -5,6 +5,8 @@ use super::{Validity, provider};
 
 /// rsaEncryption (RFC 8017 appendix C).
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
+/// commonName (RFC 5280 appendix A.1).
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
 /// The few parts of a certificate (RFC 5280 §4.1) that rustls does not give. It verifies
 /// certificates, but says neither how long one is valid, nor whether one is self-signed, and reads
@@ -53,6 +55,20 @@ impl<'a> Certificate<'a> {
         let modulus = UintRef::decode(&mut key).ok()?.as_bytes();
         let unused = modulus.first()?.leading_zeros() as usize;
         Some(modulus.len() * 8 - unused)
+    }
+
+    /// The common name of its subject, if it has one.
+    pub(super) fn common_name(&self) -> Option<String> {
+        let mut subject = SliceReader::new(self.subject).ok()?;
+        let mut parts = SliceReader::new(sequence(&mut subject).ok()?).ok()?;
+        loop {
+            let mut part = SliceReader::new(AnyRef::decode(&mut parts).ok()?.value()).ok()?;
+            let mut attribute = SliceReader::new(sequence(&mut part).ok()?).ok()?;
+            if ObjectIdentifier::decode(&mut attribute) == Ok(COMMON_NAME) {
+                let name = AnyRef::decode(&mut attribute).ok()?.value();
+                return Some(String::from_utf8_lossy(name).into_owned());
+            }
+        }
     }
 
     fn read(bytes: &'a [u8]) -> der::Result<Self> {

@@ -11,7 +11,10 @@ use tokio_rustls::rustls::{
 
 use super::certificate::Certificate;
 use super::explain::explain;
+use super::identity::subject;
+use super::validity::rfc3339;
 use super::{RevocationLists, ServerTlsError, TrustAnchors, provider};
+use crate::guard::{LogLimit, Printable};
 
 /// How the certificates of clients are verified. That a client holds the key of the certificate
 /// that it shows is verified as well, unless the certificate counts for nothing.
@@ -67,6 +70,7 @@ struct Verifier {
     listed: Option<TrustAnchors>,
     accept_self_signed: bool,
     disconnect_on_failure: bool,
+    expired: LogLimit,
 }
 
 // === impl ClientVerification ===
@@ -106,6 +110,7 @@ impl ClientVerification {
             listed,
             accept_self_signed: self.accept_self_signed,
             disconnect_on_failure: self.disconnect_on_failure,
+            expired: LogLimit::default(),
         }))
     }
 }
@@ -147,7 +152,7 @@ impl ClientCertVerifier for Verifier {
                 Ok(ClientCertVerified::assertion())
             }
             Err(error) if self.lets_in_despite(&error) => Ok(ClientCertVerified::assertion()),
-            verified => verified,
+            verified => verified.inspect_err(|error| self.log_if_expired(end_entity, error)),
         }
     }
 
@@ -185,6 +190,18 @@ impl Verifier {
     fn lists(&self, certificate: &CertificateDer<'_>) -> bool {
         let listed = self.listed.as_ref();
         listed.is_some_and(|listed| listed.contains(certificate))
+    }
+
+    /// Says whose certificate has expired. The line about its connection has an address alone: the client is refused
+    /// before it can say who it is.
+    fn log_if_expired(&self, certificate: &CertificateDer<'_>, error: &Error) {
+        if let Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) = error
+            && let Some(suppressed) = self.expired.admit()
+        {
+            let subject = Printable(&subject(certificate)).to_string();
+            let not_after = rfc3339(not_after.as_secs());
+            tracing::warn!(subject, %not_after, suppressed, "The certificate of a client has expired");
+        }
     }
 
     /// Whether a client is let in although `error` was found in its certificate.

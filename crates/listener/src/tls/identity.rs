@@ -87,12 +87,20 @@ impl CertificateChain {
         }
     }
 
-    /// When the first of them, the own one, is valid.
-    #[must_use]
-    pub fn validity(&self) -> Option<Validity> {
-        let own = self.0.first().and_then(|own| Certificate::parse(own));
-        own.map(|own| own.validity)
+    /// Whose each of them is, and when it is valid.
+    pub fn validities(&self) -> impl Iterator<Item = (String, Validity)> {
+        self.0.iter().filter_map(|certificate| {
+            let validity = Certificate::parse(certificate)?.validity;
+            Some((subject(certificate), validity))
+        })
     }
+}
+
+/// What people know a certificate by: its first DNS name, or else its common name.
+pub(super) fn subject(certificate: &CertificateDer<'_>) -> String {
+    let name = dns_names(certificate).into_iter().next();
+    name.or_else(|| Certificate::parse(certificate)?.common_name())
+        .unwrap_or_default()
 }
 
 /// The DNS names (RFC 5280 §4.2.1.6) that a certificate carries. Says nothing about who issued it.

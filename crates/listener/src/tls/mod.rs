@@ -46,5 +46,5 @@ pub(crate) use server_proof::check_name;
 pub use server_proof::{ServerProof, server_name};
 pub use server_tls_error::ServerTlsError;
 pub use trust::{RevocationLists, TrustAnchors, TrustError};
-pub use validity::Validity;
+pub use validity::{Validity, rfc3339};
 pub use version::TlsVersion;

@@ -235,9 +235,10 @@ fn contract_l_suites_of_which_none_fits_the_key_are_refused() {
 fn a_certificate_that_expires_is_spoken_of_in_time() {
     use rustls::pki_types::UnixTime;
     use std::time::Duration;
-    let validity = CertificateChain::from_pem(CERTIFICATE)
+    let (_, validity) = CertificateChain::from_pem(CERTIFICATE)
         .unwrap()
-        .validity()
+        .validities()
+        .next()
         .unwrap();
     let day = Duration::from_secs(24 * 3600);
     let concern = |at| validity.concern(UnixTime::since_unix_epoch(at), 14 * day);

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use pkcs8::der::DateTime;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 /// When a certificate is valid: both bounds included, in seconds since 1970.
@@ -31,8 +32,21 @@ impl Validity {
         })
     }
 
+    /// Its last second, counted from 1970.
+    #[must_use]
+    pub const fn not_after(self) -> u64 {
+        self.not_after
+    }
+
     /// Whether it includes `now`.
     pub(super) fn includes(self, now: UnixTime) -> bool {
         (self.not_before..=self.not_after).contains(&now.as_secs())
     }
+}
+
+/// A time that is given in seconds since 1970, as RFC 3339 writes it: `2031-05-01T12:00:00Z`.
+#[must_use]
+pub fn rfc3339(seconds: u64) -> String {
+    let time = DateTime::from_unix_duration(Duration::from_secs(seconds));
+    time.unwrap_or(DateTime::INFINITY).to_string()
 }

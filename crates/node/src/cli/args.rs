@@ -9,7 +9,7 @@ use crate::config::{DEFAULT_HTTP_LISTEN, HostPort, is_name};
 
 /// A cluster of routers for XMPP components (XEP-0114).
 #[derive(Debug, Parser)]
-#[command(name = "switchyard", version)]
+#[command(name = "switchyard", version = crate::version::VERSION_AND_COMMIT)]
 pub(crate) struct Args {
     /// What to do.
     #[command(subcommand)]

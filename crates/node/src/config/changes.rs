@@ -31,6 +31,7 @@ impl Changes {
             servers,
             uplinks,
             disco,
+            certificates: _,
         } = new;
         let mut changes = Self::default();
         changes.add_general(&old.general, general);

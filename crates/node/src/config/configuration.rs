@@ -8,6 +8,7 @@ use super::reading::FromFiles;
 use super::{
     Api, Cluster, ComponentListener, Disco, General, Http, Node, Registry, ServerListener, Uplink,
 };
+use crate::expiry::CertificateFile;
 use crate::federation::{Reach, Settings};
 use crate::waiting::WaitingLimits;
 
@@ -38,6 +39,8 @@ pub(crate) struct Config {
     pub(crate) uplinks: Vec<FromFiles<Uplink>>,
     /// `[modules.mod_disco]`
     pub(crate) disco: Disco,
+    /// The certificates that all of these sections name.
+    pub(crate) certificates: Vec<CertificateFile>,
 }
 
 impl Config {
@@ -106,6 +109,7 @@ impl Config {
             servers,
             uplinks: _,
             disco: _,
+            certificates,
         } = self;
         let General {
             hosts,
@@ -117,6 +121,17 @@ impl Config {
         routing_modules.clone_from(&running.general.routing_modules);
         *route_subdomains = running.general.route_subdomains;
         node.clone_from(&running.node);
+        let mut keep_certificates = |section: &str| {
+            let is_kept = |file: &CertificateFile| file.key.starts_with(section);
+            certificates.retain(|file| !is_kept(file));
+            certificates.extend(
+                running
+                    .certificates
+                    .iter()
+                    .filter(|file| is_kept(file))
+                    .cloned(),
+            );
+        };
         let tls = cluster.take().and_then(|cluster| cluster.tls);
         cluster.clone_from(&running.cluster);
         if let Some(cluster) = cluster
@@ -124,10 +139,13 @@ impl Config {
             && tls.is_some()
         {
             cluster.tls = tls;
+        } else {
+            keep_certificates("cluster.");
         }
         registry.clone_from(&running.registry);
         if !api.has_port_of(&running.api) {
             api.clone_from(&running.api);
+            keep_certificates("api.");
         }
         http.clone_from(&running.http);
         *waiting = running.waiting;

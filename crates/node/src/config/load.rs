@@ -203,6 +203,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
         servers,
         uplinks,
         disco,
+        certificates: problems.certificates(),
     })
 }
 

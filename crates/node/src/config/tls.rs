@@ -1,6 +1,5 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
-use std::time::Duration;
 
 use strum::{Display, EnumString, VariantNames};
 use switchyard_listener::Secret;
@@ -12,6 +11,7 @@ use switchyard_listener::tls::{
 use toml::de::DeValue;
 
 use super::reading::{FileOfKey, FromFiles, Parsed, Section, Value, boolean, one_of, string};
+use crate::expiry::NOTICE;
 
 /// `[listen.component.tls]` (contract L).
 #[derive(Clone)]
@@ -44,8 +44,9 @@ pub(super) enum AcceptVersion1 {
     Never,
 }
 
-/// An operator hears of a certificate that expires within this time.
-const SOON: Duration = Duration::from_secs(14 * 24 * 3600);
+/// A file with more authorities than this is a public bundle. Some in it have always expired, and are not the operator's
+/// to renew.
+const MOST_OWN_AUTHORITIES: usize = 10;
 
 /// `session_tickets`, of which there is one kind.
 #[derive(EnumString, VariantNames)]
@@ -162,9 +163,8 @@ pub(super) fn identity_of(
     let chain = certificates
         .accept(section, chain)
         .filter(|chain| is_accepted(section, certificates, chain, accept_version_1));
-    let validity = chain.as_ref().and_then(CertificateChain::validity);
-    if let Some(concern) = validity.and_then(|validity| validity.concern(UnixTime::now(), SOON)) {
-        certificates.warn(section, &concern);
+    if let Some(chain) = &chain {
+        note_expiry(section, certificates, chain);
     }
     let private = key.accept(section, PrivateKey::from_pem(&key.contents, password));
     let identity = key.accept(section, Identity::new(chain?, private?))?;
@@ -172,6 +172,22 @@ pub(super) fn identity_of(
         key.warn(section, &concern);
     }
     Some(identity)
+}
+
+/// Notes which of the `certificates` in `file` expires first, and warns if that is soon.
+fn note_expiry(section: &Section<'_>, file: &FileOfKey, certificates: &CertificateChain) {
+    let mut all: Vec<_> = certificates.validities().collect();
+    all.sort_by_key(|(_, validity)| validity.not_after());
+    for (subject, validity) in &all {
+        match validity.concern(UnixTime::now(), NOTICE) {
+            Some(concern) if all.len() > 1 => file.warn(section, &format!("{subject}: {concern}")),
+            Some(concern) => file.warn(section, &concern),
+            None => {}
+        }
+    }
+    if let Some((subject, validity)) = all.into_iter().next() {
+        file.expires(section, subject, validity.not_after());
+    }
 }
 
 /// Warns of, or refuses, a certificate that rustls itself would not verify.
@@ -235,6 +251,12 @@ pub(super) fn read_authorities(
     inputs: &mut DefaultHasher,
 ) -> Option<(TrustAnchors, RevocationLists)> {
     let file = FileOfKey::read(section, "cacertfile", inputs);
+    if let Some(file) = &file
+        && let Ok(authorities) = CertificateChain::from_pem(&file.contents)
+        && authorities.validities().count() <= MOST_OWN_AUTHORITIES
+    {
+        note_expiry(section, file, &authorities);
+    }
     let anchors =
         file.and_then(|file| file.accept(section, TrustAnchors::from_pem(&file.contents)));
     let revoked = read_revoked(section, inputs);

@@ -3,13 +3,22 @@ use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, NoLabelSet, prometheus_text, text,
+    DescriptorEncoder, EncodeGaugeValue, EncodeMetric, prometheus_text, text,
 };
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
+use prometheus_client::metrics::TypedMetric;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::{Metric, Registry};
 
-/// Every metric of this process. Names begin with `switchyard_`; those of counters end in
-/// `_total`.
+use super::process::Process;
+use crate::version::{COMMIT, VERSION};
+
+/// Names and values of the labels of one sample.
+type Labels = Vec<(&'static str, String)>;
+
+/// Every metric of this process. Names begin with `switchyard_`, but for the usual `process_`; those of counters end
+/// in `_total`.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     registry: Registry,
@@ -24,26 +33,30 @@ pub(crate) enum TextFormat {
     Prometheus,
 }
 
-/// A metric that is read by calling a closure: it gives one value, or one for each value of `label`.
+/// A metric whose samples a closure gives when they are asked for.
 struct Read<F> {
     name: &'static str,
     help: &'static str,
-    kind: MetricType,
-    label: Option<&'static str>,
     read: F,
 }
 
 // === impl Metrics ===
 
 impl Metrics {
-    /// No metric but the version of this program.
+    /// No metrics but the version of this program, and those of its process.
     pub(crate) fn new() -> Self {
-        let mut metrics = Self {
-            registry: Registry::with_prefix("switchyard"),
-        };
-        let version = || vec![(env!("CARGO_PKG_VERSION").to_owned(), 1)];
-        metrics.gauges("build", "The running version", "version", version);
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(Process));
+        let mut metrics = Self { registry };
+        let build = Info::new([("version", VERSION), ("commit", COMMIT)]);
+        metrics.register("build", "The running version", build);
         metrics
+    }
+
+    /// Adds a metric of `prometheus_client`, such as a `Histogram`, of which whoever measures keeps a clone; `name`
+    /// without prefix.
+    pub(crate) fn register(&mut self, name: &'static str, help: &'static str, metric: impl Metric) {
+        self.prefixed().register(name, help, metric);
     }
 
     /// Adds a counter; `name` without prefix and `_total`.
@@ -53,7 +66,9 @@ impl Metrics {
         help: &'static str,
         read: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
-        self.add(MetricType::Counter, name, help, None, alone(read));
+        self.add(name, help, move || {
+            vec![(Labels::new(), ConstCounter::new(read()))]
+        });
     }
 
     /// Adds a gauge; `name` without prefix.
@@ -63,7 +78,7 @@ impl Metrics {
         help: &'static str,
         read: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
-        self.add(MetricType::Gauge, name, help, None, alone(read));
+        self.labelled_gauges(name, help, move || vec![(Labels::new(), read())]);
     }
 
     /// Adds a counter for each value of `label` that `read` gives.
@@ -74,18 +89,31 @@ impl Metrics {
         label: &'static str,
         read: impl Fn() -> Vec<(String, u64)> + Send + Sync + 'static,
     ) {
-        self.add(MetricType::Counter, name, help, Some(label), read);
+        self.add(name, help, move || {
+            samples(label, read(), ConstCounter::new)
+        });
     }
 
     /// Adds a gauge for each value of `label` that `read` gives.
-    pub(crate) fn gauges(
+    pub(crate) fn gauges<V: EncodeGaugeValue>(
         &mut self,
         name: &'static str,
         help: &'static str,
         label: &'static str,
-        read: impl Fn() -> Vec<(String, u64)> + Send + Sync + 'static,
+        read: impl Fn() -> Vec<(String, V)> + Send + Sync + 'static,
     ) {
-        self.add(MetricType::Gauge, name, help, Some(label), read);
+        self.add(name, help, move || samples(label, read(), ConstGauge::new));
+    }
+
+    /// Adds a gauge for each set of labels that `read` gives.
+    pub(crate) fn labelled_gauges<V: EncodeGaugeValue + 'static>(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        read: impl Fn() -> Vec<(Labels, V)> + Send + Sync + 'static,
+    ) {
+        let sample = |(labels, value)| (labels, ConstGauge::new(value));
+        self.add(name, help, move || read().into_iter().map(sample).collect());
     }
 
     /// Adds a counter of seconds for each value of `label` that `read` gives.
@@ -96,9 +124,8 @@ impl Metrics {
         label: &'static str,
         read: impl Fn() -> Vec<(String, Duration)> + Send + Sync + 'static,
     ) {
-        let seconds = |(label, time): (String, Duration)| (label, time.as_secs_f64());
-        let read = move || read().into_iter().map(seconds).collect::<Vec<_>>();
-        self.add(MetricType::Counter, name, help, Some(label), read);
+        let seconds = |time: Duration| ConstCounter::new(time.as_secs_f64());
+        self.add(name, help, move || samples(label, read(), seconds));
     }
 
     /// All values as of now.
@@ -111,27 +138,29 @@ impl Metrics {
         Ok(page)
     }
 
-    fn add<V: EncodeCounterValue + EncodeGaugeValue>(
+    fn add<M: EncodeMetric + TypedMetric>(
         &mut self,
-        kind: MetricType,
         name: &'static str,
         help: &'static str,
-        label: Option<&'static str>,
-        read: impl Fn() -> Vec<(String, V)> + Send + Sync + 'static,
+        read: impl Fn() -> Vec<(Labels, M)> + Send + Sync + 'static,
     ) {
-        self.registry.register_collector(Box::new(Read {
-            name,
-            help,
-            kind,
-            label,
-            read,
-        }));
+        self.prefixed()
+            .register_collector(Box::new(Read { name, help, read }));
+    }
+
+    fn prefixed(&mut self) -> &mut Registry {
+        self.registry.sub_registry_with_prefix("switchyard")
     }
 }
 
-/// One value without a label.
-fn alone(read: impl Fn() -> u64) -> impl Fn() -> Vec<(String, u64)> {
-    move || vec![(String::new(), read())]
+/// Makes a `metric` of each of `values`, which differ in one label.
+fn samples<V, M>(
+    label: &'static str,
+    values: Vec<(String, V)>,
+    metric: impl Fn(V) -> M,
+) -> Vec<(Labels, M)> {
+    let sample = |(which, value)| (vec![(label, which)], metric(value));
+    values.into_iter().map(sample).collect()
 }
 
 // === impl TextFormat ===
@@ -169,24 +198,15 @@ impl TextFormat {
 
 // === impl Read ===
 
-impl<V, F> Collector for Read<F>
+impl<M, F> Collector for Read<F>
 where
-    V: EncodeCounterValue + EncodeGaugeValue,
-    F: Fn() -> Vec<(String, V)> + Send + Sync + 'static,
+    M: EncodeMetric + TypedMetric,
+    F: Fn() -> Vec<(Labels, M)> + Send + Sync + 'static,
 {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
-        for (value_of_label, value) in (self.read)() {
-            let labels: Vec<_> = self
-                .label
-                .map(|label| (label, value_of_label))
-                .into_iter()
-                .collect();
-            let mut metric = family.encode_family(&labels)?;
-            match self.kind {
-                MetricType::Counter => metric.encode_counter::<NoLabelSet, V, u64>(&value, None)?,
-                _ => metric.encode_gauge(&value)?,
-            }
+        let mut family = encoder.encode_descriptor(self.name, self.help, None, M::TYPE)?;
+        for (labels, metric) in (self.read)() {
+            metric.encode(family.encode_family(&labels)?)?;
         }
         Ok(())
     }
@@ -203,7 +223,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::{Metrics, TextFormat};
+    use super::{COMMIT, Metrics, TextFormat, VERSION};
 
     #[test]
     fn values_are_those_of_the_moment() {
@@ -225,11 +245,7 @@ mod tests {
             "switchyard_components 7",
             "switchyard_dropped_total{reason=\"error\"} 2",
             "switchyard_dropped_total{reason=\"result\"} 3",
-            concat!(
-                "switchyard_build{version=\"",
-                env!("CARGO_PKG_VERSION"),
-                "\"} 1"
-            ),
+            &format!("switchyard_build_info{{version=\"{VERSION}\",commit=\"{COMMIT}\"}} 1"),
             "# EOF",
         ] {
             assert!(page.lines().any(|found| found == line), "{line}\n{page}");

@@ -4,6 +4,7 @@
 mod count;
 mod exposition;
 mod listeners;
+mod process;
 
 pub(crate) use count::Count;
 pub(crate) use exposition::{Metrics, TextFormat};

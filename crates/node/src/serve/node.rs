@@ -171,6 +171,8 @@ impl Node {
             stop.clone(),
         );
         servers.spawn(apart("API", || api));
+        let reminding = security.certificates().clone().remind();
+        servers.spawn(async { match reminding.await {} });
         let follow = links::follow(self.registry.clone(), self.peers.clone());
         let follow_losses = follow_losses(self.registry.losses(), self.switch.clone());
         servers.spawn(async {
@@ -194,6 +196,7 @@ impl Node {
         node_metrics::remotes(&mut metrics, &self.federation);
         node_metrics::uplinks(&mut metrics, &self.uplinks);
         node_metrics::reloads(&mut metrics, reloads);
+        node_metrics::certificates(&mut metrics, security.certificates());
         node_metrics::api(&mut metrics, security.gate());
         let state = self.state.clone();
         HttpState {

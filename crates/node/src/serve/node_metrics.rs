@@ -10,6 +10,7 @@ use switchyard_registry::Registry;
 use super::component_ports::ComponentPorts;
 use super::reload_counters::ReloadCounters;
 use crate::api_access::Gate;
+use crate::expiry::{CertificateFile, CertificateFiles};
 use crate::federation::{Federation, Phase};
 use crate::metrics::{Count, Metrics, add_listeners};
 use crate::peer::{LinkCounters, LinkStatus, Peers, ReturnReason};
@@ -112,6 +113,23 @@ pub(super) fn reloads(metrics: &mut Metrics, counters: &Arc<ReloadCounters>) {
         "config_last_success_timestamp_seconds",
         "Unix time at which the present configuration was read",
         move || reloads.last_success(),
+    );
+}
+
+/// When the certificates expire (contract A6).
+pub(super) fn certificates(metrics: &mut Metrics, certificates: &CertificateFiles) {
+    let certificates = certificates.clone();
+    let sample = |it: CertificateFile| {
+        let file = it.file.display().to_string();
+        (
+            vec![("key", it.key), ("file", file), ("subject", it.subject)],
+            it.not_after,
+        )
+    };
+    metrics.labelled_gauges(
+        "certificate_expiry_timestamp_seconds",
+        "Unix time at which a certificate that this node uses expires",
+        move || certificates.list().into_iter().map(sample).collect(),
     );
 }
 

@@ -5,6 +5,7 @@ use tokio::sync::watch;
 
 use crate::api_access::Gate;
 use crate::config::Config;
+use crate::expiry::CertificateFiles;
 use crate::tls::{LiveServer, PeerTls, PortTls, TlsDialer};
 
 /// What protects the ports of peers and of the API (contract A2): certificates are replaced while
@@ -14,6 +15,7 @@ pub(super) struct Security {
     peers: Option<LivePeerTls>,
     api: Option<watch::Sender<PortTls>>,
     gate: Arc<Gate>,
+    certificates: CertificateFiles,
 }
 
 #[derive(Clone)]
@@ -34,6 +36,7 @@ impl Security {
             peers,
             api: api.map(|tls| watch::Sender::new(tls.value.port.clone())),
             gate: Arc::new(Gate::new(config.api.access.clone())),
+            certificates: CertificateFiles::new(config.certificates.clone()),
         }
     }
 
@@ -63,6 +66,11 @@ impl Security {
         &self.gate
     }
 
+    /// Every certificate that the node uses, on whatever port, and when it expires.
+    pub(super) const fn certificates(&self) -> &CertificateFiles {
+        &self.certificates
+    }
+
     /// Takes certificates, keys and tokens from `config`.
     pub(super) fn reload(&self, config: &Config) {
         if let (Some(peers), Some(tls)) = (&self.peers, peer_tls(config)) {
@@ -73,6 +81,7 @@ impl Security {
         if let (Some(api), Some(tls)) = (&self.api, &config.api.tls) {
             api.send_replace(tls.value.port.clone());
         }
+        self.certificates.set(config.certificates.clone());
         self.gate.set(config.api.access.clone());
     }
 }

@@ -116,6 +116,11 @@ impl FileOfKey {
         section.warn_at_key(self.key, &message);
     }
 
+    /// Notes when the certificate of `subject`, which is in it, expires.
+    pub(crate) fn expires(&self, section: &Section<'_>, subject: String, not_after: u64) {
+        section.expires(self.key, &self.path, subject, not_after);
+    }
+
     fn open(
         section: &Section<'_>,
         key: &'static str,

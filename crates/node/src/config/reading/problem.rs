@@ -1,6 +1,9 @@
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
+
+use crate::expiry::CertificateFile;
 
 /// Something to say about one place of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +22,8 @@ pub(crate) struct Problems {
     line_ends: Vec<usize>,
     errors: RefCell<Vec<Problem>>,
     warnings: RefCell<Vec<Problem>>,
+    /// Each of them will be wrong one day.
+    certificates: RefCell<BTreeSet<CertificateFile>>,
 }
 
 /// A configuration that cannot be used, with every reason.
@@ -40,6 +45,7 @@ impl Problems {
             line_ends: line_ends(text),
             errors: RefCell::default(),
             warnings: RefCell::default(),
+            certificates: RefCell::default(),
         }
     }
 
@@ -57,6 +63,16 @@ impl Problems {
     pub(crate) fn warning(&self, offset: Option<usize>, message: impl Into<String>) {
         let problem = self.problem(offset, message);
         self.warnings.borrow_mut().push(problem);
+    }
+
+    /// Notes when a certificate expires.
+    pub(crate) fn expires(&self, certificate: CertificateFile) {
+        self.certificates.borrow_mut().insert(certificate);
+    }
+
+    /// The certificates that have been noted, each once.
+    pub(crate) fn certificates(&self) -> Vec<CertificateFile> {
+        self.certificates.borrow().iter().cloned().collect()
     }
 
     /// The line of byte `at`, counted from 1.

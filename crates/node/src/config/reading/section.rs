@@ -7,6 +7,7 @@ use toml::de::{DeTable, DeValue};
 use super::problem::Problems;
 use super::suggestion::suggestion;
 use super::value::{Parsed, Value};
+use crate::expiry::CertificateFile;
 
 /// A table of a configuration file that is being read. Every key must be asked for, one way or
 /// another, before [`Self::finish`]: what is left is unknown.
@@ -226,6 +227,16 @@ impl<'a> Section<'a> {
     pub(crate) fn warn_at_key(&self, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
         self.problems.warning(self.place_of(key), message);
+    }
+
+    /// Notes when the certificate of `subject` expires, which is in the `file` that `key` names.
+    pub(super) fn expires(&self, key: &str, file: &Path, subject: String, not_after: u64) {
+        self.problems.expires(CertificateFile {
+            key: self.path_of(key),
+            file: std::path::absolute(file).unwrap_or_else(|_| file.to_owned()),
+            subject,
+            not_after,
+        });
     }
 
     /// What is said about the value of `key`.

@@ -1,0 +1,8 @@
+//! When the certificates that a node uses expire, and saying so in time (contract A6).
+
+mod certificate_file;
+mod certificate_files;
+mod reminders;
+
+pub(crate) use certificate_file::{CertificateFile, NOTICE};
+pub(crate) use certificate_files::CertificateFiles;

@@ -1,0 +1,64 @@
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use rustix::process::{Resource, getrlimit};
+
+/// The `process_` metrics that every client library of Prometheus has. What `/proc` does not tell is left out.
+#[derive(Debug)]
+pub(super) struct Process;
+
+impl Collector for Process {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let process = procfs::process::Process::myself();
+        let Ok((stat, files)) = process.and_then(|it| Ok((it.stat()?, it.fd_count()))) else {
+            return Ok(());
+        };
+        let mut encode = |name, help, metric: &dyn EncodeMetric| {
+            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
+        };
+        let ticks = procfs::ticks_per_second().max(1);
+        let cpu = ConstCounter::new((stat.utime + stat.stime) as f64 / ticks as f64);
+        encode("process_cpu_seconds", "User and system CPU time", &cpu)?;
+        let started = procfs::boot_time_secs().map(|boot| boot + stat.starttime / ticks);
+        for (name, help, value) in [
+            (
+                "process_start_time_seconds",
+                "Unix time at which the process started",
+                started.ok(),
+            ),
+            (
+                "process_resident_memory_bytes",
+                "Resident memory",
+                Some(stat.rss * procfs::page_size()),
+            ),
+            (
+                "process_virtual_memory_bytes",
+                "Virtual memory",
+                Some(stat.vsize),
+            ),
+            (
+                "process_threads",
+                "Threads",
+                stat.num_threads.try_into().ok(),
+            ),
+            (
+                "process_open_fds",
+                "Open file descriptors",
+                files.ok().map(|files| files as u64),
+            ),
+            (
+                "process_max_fds",
+                "Limit of open file descriptors",
+                getrlimit(Resource::Nofile).current,
+            ),
+        ] {
+            if let Some(value) = value {
+                encode(name, help, &ConstGauge::new(value))?;
+            }
+        }
+        Ok(())
+    }
+}
