@@ -1,6 +1,7 @@
 use std::process::ExitCode;
 
 use crate::config::LoadError;
+use crate::logging::last_words;
 
 /// Exit code for a configuration that cannot be used (`EX_USAGE` of sysexits.h).
 const CONFIGURATION: u8 = 64;
@@ -19,11 +20,11 @@ impl Failure {
     pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Configuration(error) => {
-                eprintln!("{error}");
+                last_words(&error.to_string());
                 ExitCode::from(CONFIGURATION)
             }
             Self::Other(error) => {
-                eprintln!("switchyard: {}", one_line(&error));
+                last_words(&format!("switchyard: {}", one_line(&error)));
                 ExitCode::FAILURE
             }
         }

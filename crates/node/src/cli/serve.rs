@@ -26,7 +26,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         Signals::install()?
     };
     let loaded = config::load(&args.config)?;
-    let logging = logging::init(loaded.config.general.loglevel).context("cannot start logging")?;
+    let logging = logging::init(&loaded.config).context("cannot start logging")?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }

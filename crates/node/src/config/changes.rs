@@ -20,6 +20,7 @@ impl Changes {
         // Whoever adds a section has to say here whether it can change while a node runs.
         let Config {
             general,
+            log,
             node,
             cluster,
             registry,
@@ -35,6 +36,9 @@ impl Changes {
         } = new;
         let mut changes = Self::default();
         changes.add_general(&old.general, general);
+        if *log != old.log {
+            changes.live.push("log.format".to_owned());
+        }
         changes.add_node(&old.node, node);
         for (key, is_same) in [
             (

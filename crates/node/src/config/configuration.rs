@@ -6,7 +6,8 @@ use switchyard_registry::{DomainKey, Name};
 
 use super::reading::FromFiles;
 use super::{
-    Api, Cluster, ComponentListener, Disco, General, Http, Node, Registry, ServerListener, Uplink,
+    Api, Cluster, ComponentListener, Disco, General, Http, Log, Node, Registry, ServerListener,
+    Uplink,
 };
 use crate::expiry::CertificateFile;
 use crate::federation::{Reach, Settings};
@@ -17,6 +18,8 @@ use crate::waiting::WaitingLimits;
 pub(crate) struct Config {
     /// `[general]`
     pub(crate) general: General,
+    /// `[log]`
+    pub(crate) log: Log,
     /// `[node]`
     pub(crate) node: Node,
     /// `[cluster]`; `None`: a cluster of one.
@@ -98,6 +101,7 @@ impl Config {
         // Whoever adds a section has to say here whether it can change while a node runs.
         let Self {
             general,
+            log: _,
             node,
             cluster,
             registry,

@@ -9,7 +9,7 @@ use super::listen::{AccessRules, Acl, Shapers};
 use super::reading::{Problems, Section};
 use super::sockets::Sockets;
 use super::{
-    Api, Changes, Cluster, ComponentListener, Config, ConfigError, Disco, General, Http, Node,
+    Api, Changes, Cluster, ComponentListener, Config, ConfigError, Disco, General, Http, Log, Node,
     Registry, RoutingModule, ServerListener, Uplink, mongooseim, s2s, waiting,
 };
 
@@ -156,6 +156,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     if let Some(http) = &http {
         sockets.add(http.listen, false, "[http]", http_at, problems);
     }
+    let log = root.section("log").map(Log::read);
     let waiting = root.section("waiting").map(waiting::read);
     let hosts = general.as_ref().map_or(&[][..], |general| &general.hosts);
     let hosts = served.unwrap_or(hosts);
@@ -192,6 +193,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     };
     Some(Config {
         general: general.unwrap_or_default(),
+        log: log.unwrap_or_default(),
         node: node?,
         cluster,
         registry: registry.unwrap_or_default(),

@@ -36,7 +36,7 @@ pub(crate) struct Start {
     pub(crate) config: Config,
     /// The file that holds it, which is read again on SIGHUP.
     pub(crate) file: PathBuf,
-    /// Follows `general.loglevel`.
+    /// Follows `general.loglevel` and `[log]`.
     pub(crate) logging: Logging,
     /// Taken over before.
     pub(crate) signals: Signals,

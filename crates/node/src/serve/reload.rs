@@ -109,7 +109,7 @@ impl Reloader {
     }
 
     async fn apply(&self, new: &Config, added: Vec<Listener>) {
-        self.logging.set(new.general.loglevel);
+        self.logging.set(new);
         self.security.reload(new);
         self.switch.set_disco(new.disco.clone());
         self.switch.expect(new.expected());

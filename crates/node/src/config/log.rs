@@ -1,6 +1,27 @@
 use strum::{EnumString, VariantNames};
 use tracing_subscriber::filter::LevelFilter;
 
+use super::reading::{Section, one_of};
+
+/// `[log]`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Log {
+    pub(crate) format: LogFormat,
+}
+
+/// How the lines of the log are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
+pub(crate) enum LogFormat {
+    /// For people.
+    #[default]
+    Text,
+    /// One object on each line.
+    Json,
+    /// Pairs of key and value.
+    Logfmt,
+}
+
 /// How much is logged: MongooseIM's names (`general.loglevel`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
@@ -16,6 +37,15 @@ pub(crate) enum LogLevel {
     Info,
     Debug,
     All,
+}
+
+impl Log {
+    pub(crate) fn read(mut section: Section<'_>) -> Self {
+        let format = section.optional("format", one_of).unwrap_or_default();
+        section.refuse_with("level", "is called loglevel, and belongs into [general]");
+        section.finish();
+        Self { format }
+    }
 }
 
 impl LogLevel {

@@ -1,0 +1,312 @@
+use std::fmt::{self, Write};
+
+use tracing::Level;
+use tracing::field::{Field, Visit};
+
+use super::filter::OWN;
+use crate::config::LogFormat;
+
+/// The keys that every line for machines begins with. A field of such a name gets `_` behind it.
+const HEAD: [&str; 4] = ["time", "level", "msg", "target"];
+
+/// One event of the log.
+#[derive(Debug)]
+pub(super) struct Line {
+    level: Level,
+    /// The module that speaks.
+    target: &'static str,
+    pub(super) fields: Fields,
+}
+
+/// What an event or a span says.
+#[derive(Debug, Default)]
+pub(super) struct Fields {
+    message: String,
+    values: Vec<(&'static str, Value)>,
+}
+
+#[derive(Debug, Clone)]
+enum Value {
+    /// A number, `true` or `false`, which is never quoted.
+    Literal(String),
+    /// Something that displays itself, such as an address. It is quoted unless it is one word.
+    Shown(String),
+    /// A string, which is always quoted.
+    Text(String),
+}
+
+/// Where lines go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sink {
+    /// A file or a pipe.
+    File,
+    /// A terminal, where levels have colours.
+    Terminal,
+    /// The journal of systemd, which takes the priority from the start of a line, and notes the time itself.
+    Journal,
+}
+
+// === impl Line ===
+
+impl Line {
+    /// A line without values.
+    pub(super) fn new(level: Level, target: &'static str, message: &str) -> Self {
+        let fields = Fields {
+            message: message.to_owned(),
+            values: Vec::new(),
+        };
+        Self {
+            level,
+            target,
+            fields,
+        }
+    }
+
+    /// Appends it to `out`, with its line end.
+    pub(super) fn render(
+        &self,
+        out: &mut String,
+        format: LogFormat,
+        sink: Sink,
+        time: &str,
+    ) -> fmt::Result {
+        // The priorities are those of syslog, the colours those of ANSI.
+        let (priority, colour) = match self.level {
+            Level::ERROR => (3, 31),
+            Level::WARN => (4, 33),
+            Level::INFO => (6, 32),
+            _ => (7, 34),
+        };
+        let level = self.level;
+        match (sink, format) {
+            (Sink::Journal, LogFormat::Text) => write!(out, "<{priority}>{level} ")?,
+            (Sink::Journal, _) => write!(out, "<{priority}>")?,
+            (Sink::Terminal, LogFormat::Text) => {
+                write!(out, "{time} \x1b[{colour}m{level:>5}\x1b[0m ")?
+            }
+            (Sink::File, LogFormat::Text) => write!(out, "{time} {level:>5} ")?,
+            _ => {}
+        }
+        match format {
+            LogFormat::Text => self.text(out)?,
+            LogFormat::Json => self.json(out, time)?,
+            LogFormat::Logfmt => self.logfmt(out, time)?,
+        }
+        writeln!(out)
+    }
+
+    fn text(&self, out: &mut String) -> fmt::Result {
+        // Names of modules are for developers.
+        if self.level > Level::INFO || !self.target.starts_with(OWN) {
+            write!(out, "{}: ", self.target)?;
+        }
+        self.fields
+            .message
+            .chars()
+            .try_for_each(|it| escape(out, it))?;
+        let mut values = self.fields.values.iter();
+        values.try_for_each(|(name, value)| write!(out, " {name}={value}"))
+    }
+
+    fn logfmt(&self, out: &mut String, time: &str) -> fmt::Result {
+        let (level, target) = (self.level.as_str().to_lowercase(), self.target);
+        let message = Quoted(&self.fields.message);
+        write!(
+            out,
+            "time={time} level={level} msg={message} target={target}"
+        )?;
+        let mut values = self.fields.values.iter();
+        values.try_for_each(|(name, value)| write!(out, " {name}{}={value}", suffix(name)))
+    }
+
+    fn json(&self, out: &mut String, time: &str) -> fmt::Result {
+        let (level, target) = (self.level.as_str().to_lowercase(), Quoted(self.target));
+        let message = Quoted(&self.fields.message);
+        write!(
+            out,
+            r#"{{"time":"{time}","level":"{level}","msg":{message},"target":{target}"#
+        )?;
+        for (name, value) in &self.fields.values {
+            write!(out, r#","{name}{}":"#, suffix(name))?;
+            match value {
+                Value::Shown(text) => write!(out, "{}", Quoted(text))?,
+                other => write!(out, "{other}")?,
+            }
+        }
+        out.write_char('}')
+    }
+}
+
+fn suffix(name: &str) -> &'static str {
+    if HEAD.contains(&name) { "_" } else { "" }
+}
+
+// === impl Fields ===
+
+impl Fields {
+    /// Adds those values of `outer` whose names are not here yet.
+    pub(super) fn inherit(&mut self, outer: &Self) {
+        for (name, value) in &outer.values {
+            if self.values.iter().all(|(own, _)| own != name) {
+                self.values.push((name, value.clone()));
+            }
+        }
+    }
+
+    fn set(&mut self, field: &Field, value: Value) {
+        match (field.name(), value) {
+            ("message", Value::Shown(text) | Value::Text(text)) if self.message.is_empty() => {
+                self.message = text
+            }
+            (name, value) => {
+                self.values.retain(|(own, _)| *own != name);
+                self.values.push((name, value));
+            }
+        }
+    }
+}
+
+impl Visit for Fields {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.set(field, Value::Shown(format!("{value:?}")));
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.set(field, Value::Text(value.to_owned()));
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.set(field, Value::Literal(value.to_string()));
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.set(field, Value::Literal(value.to_string()));
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        // JSON has no NaN.
+        let number = serde_json::Value::from(value);
+        self.set(field, Value::Literal(number.to_string()));
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.set(field, Value::Literal(value.to_string()));
+    }
+}
+
+// === quoting ===
+
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_plain =
+            |it: char| (it.is_ascii_graphic() || it.is_alphanumeric()) && !"\"=\\".contains(it);
+        match self {
+            Self::Literal(text) => f.write_str(text),
+            Self::Shown(text) if !text.is_empty() && text.chars().all(is_plain) => {
+                f.write_str(text)
+            }
+            Self::Shown(text) | Self::Text(text) => Quoted(text).fmt(f),
+        }
+    }
+}
+
+/// A string as JSON writes it, which parsers of logfmt read as well.
+struct Quoted<'a>(&'a str);
+
+impl fmt::Display for Quoted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_char('"')?;
+        for character in self.0.chars() {
+            if let '"' | '\\' = character {
+                f.write_char('\\')?;
+            }
+            escape(f, character)?;
+        }
+        f.write_char('"')
+    }
+}
+
+/// Writes `character` so that it cannot end a line, command a terminal, or turn the text around. That is more than JSON
+/// asks for.
+fn escape(out: &mut impl Write, character: char) -> fmt::Result {
+    match character {
+        '\n' => out.write_str("\\n"),
+        '\r' => out.write_str("\\r"),
+        '\t' => out.write_str("\\t"),
+        '\0'..='\x1f' | '\x7f'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            write!(out, "\\u{:04x}", u32::from(character))
+        }
+        _ => out.write_char(character),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn render(message: &str, reason: &str, format: LogFormat, sink: Sink) -> String {
+        let mut line = Line::new(Level::WARN, "switchyard::x", message);
+        line.fields.values = vec![
+            ("peer", Value::Shown("[::1]:5".to_owned())),
+            ("level", Value::Literal("3".to_owned())),
+            ("reason", Value::Shown(reason.to_owned())),
+        ];
+        let mut out = String::new();
+        line.render(&mut out, format, sink, "T").unwrap();
+        out
+    }
+
+    #[test]
+    fn each_format_quotes_its_values() {
+        for (format, sink, expected) in [
+            (
+                LogFormat::Text,
+                Sink::File,
+                r#"T  WARN No way peer=[::1]:5 level=3 reason="a\" b=c""#,
+            ),
+            (
+                LogFormat::Text,
+                Sink::Journal,
+                r#"<4>WARN No way peer=[::1]:5 level=3 reason="a\" b=c""#,
+            ),
+            (
+                LogFormat::Logfmt,
+                Sink::Terminal,
+                r#"time=T level=warn msg="No way" target=switchyard::x peer=[::1]:5 level_=3 reason="a\" b=c""#,
+            ),
+            (
+                LogFormat::Json,
+                Sink::Journal,
+                r#"<4>{"time":"T","level":"warn","msg":"No way","target":"switchyard::x","peer":"[::1]:5","level_":3,"reason":"a\" b=c"}"#,
+            ),
+        ] {
+            assert_eq!(
+                render("No way", "a\" b=c", format, sink),
+                format!("{expected}\n")
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_text_forges_a_line_or_a_value(text in "([\\x00-\\xa0\\u{2028}\\u{202e}]|.){0,12}") {
+            for format in [LogFormat::Text, LogFormat::Logfmt, LogFormat::Json] {
+                let line = render(&text, &text, format, Sink::File);
+                let line = line.strip_suffix('\n').unwrap();
+                assert!(!line.contains(|it: char| it.is_control() || "\u{2028}\u{202e}".contains(it)));
+                if format == LogFormat::Json {
+                    let read: serde_json::Value = serde_json::from_str(line).unwrap();
+                    assert!(read["msg"] == text && read["reason"] == text);
+                    continue;
+                }
+                let (_, value) = line.split_once("=3 reason=").unwrap();
+                match value.starts_with('"') {
+                    true => assert_eq!(serde_json::from_str::<String>(value).unwrap(), text),
+                    false => assert!(value == text && !value.contains([' ', '=', '"'])),
+                }
+            }
+        }
+    }
+}

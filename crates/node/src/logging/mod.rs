@@ -1,0 +1,69 @@
+//! The log, on standard error: one line for each event, whatever its values hold.
+
+mod filter;
+mod layer;
+mod line;
+mod output;
+
+use tracing::Level;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
+use tracing_subscriber::{EnvFilter, Registry, reload};
+
+use self::filter::{START, filter};
+use self::layer::LineLayer;
+use self::line::Line;
+use crate::config::Config;
+use crate::version::{COMMIT, VERSION};
+
+/// Decides what is logged and how, from [`init`] on.
+pub(crate) struct Logging {
+    filter: reload::Handle<EnvFilter, Registry>,
+}
+
+/// Logs from here on as `config` says, and first of all which build this is.
+///
+/// # Errors
+///
+/// When the process logs already.
+pub(crate) fn init(config: &Config) -> Result<Logging, TryInitError> {
+    output::set_format(config.log.format);
+    let (layer, filter) = reload::Layer::new(filter(config.general.loglevel));
+    Registry::default().with(layer).with(LineLayer).try_init()?;
+    log_panics();
+    let (node, pid) = (&config.node.name, std::process::id());
+    tracing::info!(target: START, version = %VERSION, commit = %COMMIT, %node, pid, "Starting Switchyard");
+    Ok(Logging { filter })
+}
+
+/// Says why the program ends, at every log level. Where a machine reads the log, that is a line like all others.
+pub(crate) fn last_words(words: &str) {
+    if !output::is_for_machines() {
+        return eprintln!("{words}");
+    }
+    for words in words.lines() {
+        output::write(&Line::new(Level::ERROR, "switchyard", words));
+    }
+}
+
+/// A panic, too, is one line where a machine reads the log.
+fn log_panics() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if !output::is_for_machines() {
+            return usual(panic);
+        }
+        let words = format!("{panic}\n{}", std::backtrace::Backtrace::capture());
+        output::write(&Line::new(Level::ERROR, "switchyard", &words));
+    }));
+}
+
+impl Logging {
+    /// Logs from here on as `config` says.
+    pub(crate) fn set(&self, config: &Config) {
+        output::set_format(config.log.format);
+        if let Err(error) = self.filter.reload(filter(config.general.loglevel)) {
+            tracing::error!(%error, "The log level cannot be changed");
+        }
+    }
+}

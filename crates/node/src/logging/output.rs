@@ -1,0 +1,47 @@
+//! Standard error, of which a process has one.
+
+use std::io::{IsTerminal, Write, stderr};
+use std::sync::LazyLock;
+
+use parking_lot::RwLock;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+
+use super::line::{Line, Sink};
+use crate::config::LogFormat;
+
+static FORMAT: RwLock<LogFormat> = RwLock::new(LogFormat::Text);
+static SINK: LazyLock<Sink> = LazyLock::new(sink);
+
+/// Lines have this format from here on.
+pub(super) fn set_format(format: LogFormat) {
+    *FORMAT.write() = format;
+}
+
+/// Whether a line in another shape would be misread.
+pub(super) fn is_for_machines() -> bool {
+    *FORMAT.read() != LogFormat::Text || *SINK == Sink::Journal
+}
+
+/// Writes `line` in one piece. A log that cannot be written is no reason to stop routing.
+pub(super) fn write(line: &Line) {
+    let (mut time, mut text) = (String::new(), String::new());
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    let _ = line.render(&mut text, *FORMAT.read(), *SINK, &time);
+    let _ = stderr().write_all(text.as_bytes());
+}
+
+fn sink() -> Sink {
+    // Children of a service inherit the variable, wherever their output goes: it has to name this very stream
+    // (systemd.exec(5)).
+    if let (Ok(journal), Ok(own)) = (std::env::var("JOURNAL_STREAM"), rustix::fs::fstat(stderr()))
+        && journal == format!("{}:{}", own.st_dev, own.st_ino)
+    {
+        return Sink::Journal;
+    }
+    let wants_colour = std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
+    match wants_colour && stderr().is_terminal() {
+        true => Sink::Terminal,
+        false => Sink::File,
+    }
+}
