@@ -45,7 +45,7 @@ mod tasks;
 
 pub use caller::{Caller, carries};
 pub use claim::Claim;
-pub use cluster::NoQuorum;
+pub use cluster::{NoQuorum, RaftStatus};
 pub use config::{Config, DEFAULT_VOTERS, Founder, OnNoQuorum, Timings};
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream, TcpDialer};
 pub use domain_key::{DomainKey, PrepareDomain};

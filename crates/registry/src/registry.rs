@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft::error::Fatal;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::chronicle;
-use crate::cluster::{self, Core, NoQuorum, ReadGate};
+use crate::cluster::{self, Core, NoQuorum, RaftStatus, ReadGate};
 use crate::config::Config;
 use crate::joining::{JoinError, become_member};
 use crate::leader::{Liveness, Membership, Operations, keep_all_heard, keep_membership};
@@ -21,7 +22,7 @@ use crate::raft::disk::{Environment, Machine, OpenError};
 use crate::raft::wire::ClusterId;
 use crate::registrations::{Expected, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
-use crate::service::{ApiServices, Changing, ClusterService, Observer, RegistryService};
+use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, RegistryService};
 use crate::table::{Loss, Routes};
 use crate::{
     DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeInfo, NodeSecret, PeerAddress,
@@ -44,6 +45,7 @@ pub struct Registry {
     confirm: ReadGate<Result<u64, NoQuorum>>,
     alive: watch::Receiver<Option<Incarnation>>,
     gate: PeerGate,
+    registration_time: Histogram,
 }
 
 // === opening and closing ===
@@ -102,6 +104,7 @@ impl Registry {
             confirm: cluster::confirmation(&core),
             alive,
             gate,
+            registration_time: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             core,
         };
         Ok((registry, services))
@@ -230,7 +233,11 @@ impl Registry {
             let reason = "this node is drained".to_owned();
             return Err(RegistrationError::Refused(reason));
         }
-        self.names.register(new).await
+        let start = Instant::now();
+        self.names.register(new).await?;
+        self.registration_time
+            .observe(start.elapsed().as_secs_f64());
+        Ok(())
     }
 
     /// Whether `id` holds the name, or asks for it: false once it has lost it to another node (see
@@ -410,13 +417,38 @@ impl Registry {
     /// prepared by `prepare`.
     #[must_use]
     pub fn api_services(&self, prepare: PrepareDomain) -> ApiServices {
+        let core = self.core.clone();
+        let cluster_id = move || core.cluster().map_or(0, |id| id.0);
         ApiServices::new(
             RegistryService::new(
                 Arc::clone(&self.core.replica),
                 self.confirm.clone(),
+                Pulse::new(self.confirm.clone(), cluster_id, &self.core.tasks),
                 prepare,
             ),
             ClusterService::new(self.observer.clone(), self.changing.clone()),
         )
+    }
+}
+
+// === metrics ===
+
+impl Registry {
+    /// Where Raft stands on this node.
+    #[must_use]
+    pub fn raft_status(&self) -> RaftStatus {
+        self.core.raft_status()
+    }
+
+    /// Seconds that each append to the log took, with its fsync.
+    #[must_use]
+    pub fn fsync_time(&self) -> Histogram {
+        self.core.store.fsync_time.clone()
+    }
+
+    /// Seconds that each successful [`Self::register`] took.
+    #[must_use]
+    pub fn registration_time(&self) -> Histogram {
+        self.registration_time.clone()
     }
 }

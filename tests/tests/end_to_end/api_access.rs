@@ -10,6 +10,8 @@ use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
+use crate::query::next;
+
 use super::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
 
 #[test]
@@ -170,13 +172,12 @@ fn contract_a2_a_watch_ends_with_the_right_to_it() -> Result<()> {
             let mut lasting = watch(node, "the-second-hunter-2").await?;
             let first = tokens.split("\n\n").next().unwrap_or_default().to_owned();
             node.reload(|text| text.replace(first.trim(), ""))?;
-            let end = tokio::time::timeout(PATIENCE, ended.message()).await?;
-            let code = end.err().map(|status| status.code());
+            let end = next(&mut ended).await.err();
+            let code = end.and_then(|error| error.downcast_ref().map(tonic::Status::code));
             ensure!(code == Some(Code::Unauthenticated), "{code:?}");
             // Who still has it sees what happens.
             let _component = node.connect("a.example")?;
-            let change = tokio::time::timeout(PATIENCE, lasting.message()).await??;
-            ensure!(change.is_some(), "it has ended as well");
+            next(&mut lasting).await?;
             Ok(())
         })
     })

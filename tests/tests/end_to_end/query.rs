@@ -157,9 +157,17 @@ fn contract_a1_the_api_answers_lookups_lists_and_watches() -> Result<()> {
     })
 }
 
-async fn next(watch: &mut Streaming<WatchResponse>) -> Result<WatchResponse> {
-    let message = tokio::time::timeout(PATIENCE, watch.message()).await??;
-    message.context("the watch has ended")
+/// The next message that is no heartbeat.
+pub(crate) async fn next(watch: &mut Streaming<WatchResponse>) -> Result<WatchResponse> {
+    let next = async {
+        loop {
+            let message = watch.message().await?.context("the watch has ended")?;
+            if message.heartbeat.is_none() {
+                return Ok(message);
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, next).await?
 }
 
 /// Domain and node of the next change, which has to be of that kind, and its revision.

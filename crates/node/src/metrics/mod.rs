@@ -5,7 +5,9 @@ mod count;
 mod exposition;
 mod listeners;
 mod process;
+mod raft;
 
 pub(crate) use count::Count;
 pub(crate) use exposition::{Metrics, TextFormat};
 pub(crate) use listeners::add_listeners;
+pub(crate) use raft::add_raft;

@@ -195,7 +195,8 @@ impl Node {
         node_metrics::listeners(&mut metrics, &self.components);
         node_metrics::remotes(&mut metrics, &self.federation);
         node_metrics::uplinks(&mut metrics, &self.uplinks);
-        node_metrics::reloads(&mut metrics, reloads);
+        reloads.add_to(&mut metrics);
+        node_metrics::readiness(&mut metrics, self.state.clone());
         node_metrics::certificates(&mut metrics, security.certificates());
         node_metrics::api(&mut metrics, security.gate());
         let state = self.state.clone();

@@ -4,15 +4,16 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use prometheus_client::metrics::info::Info;
 use strum::VariantArray;
 use switchyard_registry::Registry;
 
 use super::component_ports::ComponentPorts;
-use super::reload_counters::ReloadCounters;
+use super::service_state::ServiceState;
 use crate::api_access::Gate;
 use crate::expiry::{CertificateFile, CertificateFiles};
 use crate::federation::{Federation, Phase};
-use crate::metrics::{Count, Metrics, add_listeners};
+use crate::metrics::{Count, Metrics, add_listeners, add_raft};
 use crate::peer::{LinkCounters, LinkStatus, Peers, ReturnReason};
 use crate::router::{RouterMetrics, Switch};
 use crate::uplink::{self, Connections};
@@ -24,6 +25,9 @@ const LARGEST: usize = 20;
 /// Every metric of the node but those of its listeners and its configuration.
 pub(super) fn all(switch: &Switch, registry: &Registry, peers: &Arc<Peers>) -> Metrics {
     let mut metrics = Metrics::new();
+    let node = Info::new([("name", registry.name().to_owned())]);
+    metrics.register("node", "What this node is called", node);
+    add_raft(&mut metrics, registry);
     stanzas(&mut metrics, switch);
     names(&mut metrics, switch, registry);
     links(&mut metrics, peers);
@@ -95,25 +99,10 @@ pub(super) fn uplinks(metrics: &mut Metrics, uplinks: &Arc<Connections>) {
     });
 }
 
-/// The metrics of the configuration.
-pub(super) fn reloads(metrics: &mut Metrics, counters: &Arc<ReloadCounters>) {
-    let reloads = Arc::clone(counters);
-    metrics.counters(
-        "config_reloads",
-        "Times that the configuration was read again",
-        "outcome",
-        move || {
-            let outcomes = [("applied", &reloads.applied), ("refused", &reloads.refused)];
-            let outcomes = outcomes.map(|(outcome, count)| (outcome.to_owned(), count.get()));
-            outcomes.into()
-        },
-    );
-    let reloads = Arc::clone(counters);
-    metrics.gauge(
-        "config_last_success_timestamp_seconds",
-        "Unix time at which the present configuration was read",
-        move || reloads.last_success(),
-    );
+/// What `/readyz` says.
+pub(super) fn readiness(metrics: &mut Metrics, state: ServiceState) {
+    let help = "1 while components may be sent to this node, as /readyz says";
+    metrics.gauge("ready", help, move || state.readiness().is_ready().into());
 }
 
 /// When the certificates expire (contract A6).

@@ -51,7 +51,7 @@ impl Reloader {
                 }
                 let file = self.file.display();
                 tracing::error!(%file, "Configuration not reloaded: kept the old configuration");
-                self.counters.refused.add(1);
+                self.counters.note_refusal();
             }
         }
     }

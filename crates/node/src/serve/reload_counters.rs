@@ -1,43 +1,76 @@
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::atomic::AtomicU64;
+use std::time::UNIX_EPOCH;
 
-use crate::metrics::Count;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
+use crate::metrics::Metrics;
+
+type Outcome = [(&'static str, &'static str); 1];
+
+const APPLIED: Outcome = [("outcome", "applied")];
+const REFUSED: Outcome = [("outcome", "refused")];
 
 /// What became of the configurations that the node was given.
 #[derive(Debug)]
 pub(super) struct ReloadCounters {
-    pub(super) applied: Count,
-    pub(super) refused: Count,
+    reloads: Family<Outcome, Counter>,
+    is_successful: Gauge,
     /// Unix time, in seconds, at which the present configuration was read.
-    last_success: AtomicU64,
+    last_success: Gauge<u64, AtomicU64>,
 }
-
-// === impl ReloadCounters ===
 
 impl Default for ReloadCounters {
     fn default() -> Self {
-        Self {
-            applied: Count::default(),
-            refused: Count::default(),
-            last_success: AtomicU64::new(unix_time()),
+        let counters = Self {
+            reloads: Family::default(),
+            is_successful: Gauge::default(),
+            last_success: Gauge::default(),
+        };
+        // A counter that begins at 1 has not grown, for Prometheus.
+        for outcome in [APPLIED, REFUSED] {
+            counters.reloads.get_or_create(&outcome).inc_by(0);
         }
+        counters.note_read();
+        counters
     }
 }
 
 impl ReloadCounters {
     /// Another configuration is in force from now on.
     pub(super) fn note_success(&self) {
-        self.applied.add(1);
-        self.last_success.store(unix_time(), Ordering::Relaxed);
+        self.note_read();
+        self.reloads.get_or_create(&APPLIED).inc();
     }
 
-    /// Unix time of the last that was applied, or of the start.
-    pub(super) fn last_success(&self) -> u64 {
-        self.last_success.load(Ordering::Relaxed)
+    /// The file is wrong.
+    pub(super) fn note_refusal(&self) {
+        self.is_successful.set(0);
+        self.reloads.get_or_create(&REFUSED).inc();
     }
-}
 
-fn unix_time() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-    since_epoch.map_or(0, |time| time.as_secs())
+    /// Has `metrics` show them.
+    pub(super) fn add_to(&self, metrics: &mut Metrics) {
+        let help = "Times that the configuration was read again";
+        metrics.register("config_reloads", help, self.reloads.clone());
+        let help = "0 if the last reload was refused: the node runs with an older configuration than its file";
+        metrics.register(
+            "config_last_reload_successful",
+            help,
+            self.is_successful.clone(),
+        );
+        let help = "Unix time at which the present configuration was read";
+        metrics.register(
+            "config_last_success_timestamp_seconds",
+            help,
+            self.last_success.clone(),
+        );
+    }
+
+    fn note_read(&self) {
+        self.is_successful.set(1);
+        self.last_success
+            .set(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+    }
 }

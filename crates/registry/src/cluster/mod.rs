@@ -7,6 +7,7 @@ mod leader_search;
 mod opening;
 mod pre_vote;
 mod quorum;
+mod raft_status;
 mod read_gate;
 mod reading;
 mod submitting;
@@ -16,5 +17,6 @@ pub(crate) use self::core::{Core, Leader, not_the_leader, removed, write_status}
 pub(crate) use self::hello::{Answer, ask, ask_stranger};
 pub(crate) use self::leader_search::{ask_who_belongs, find_leader};
 pub(crate) use self::pre_vote::{stand_when_wanted, watch_leader};
+pub use self::raft_status::RaftStatus;
 pub use self::read_gate::NoQuorum;
 pub(crate) use self::read_gate::{ReadGate, confirmation, proof_of_leadership};

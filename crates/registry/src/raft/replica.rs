@@ -40,6 +40,8 @@ pub(crate) struct State {
 struct Inner {
     state: State,
     history: History,
+    /// Revision of the last snapshot that has replaced the table.
+    installed: u64,
 }
 
 /// The last deltas, without gaps.
@@ -132,6 +134,11 @@ impl Replica {
         self.inner.read().history.after(revision, most)
     }
 
+    /// Whether a snapshot has taken the place of entries after `revision`: what came and went in them is in no delta.
+    pub(crate) fn has_gap_after(&self, revision: u64) -> bool {
+        self.inner.read_recursive().installed > revision
+    }
+
     /// Applies one log entry. `batch` is none for entries that do not concern the table.
     pub(crate) fn apply(
         &self,
@@ -140,7 +147,7 @@ impl Replica {
         batch: Option<&Batch>,
     ) {
         let mut inner = self.inner.write();
-        let Inner { state, history } = &mut *inner;
+        let Inner { state, history, .. } = &mut *inner;
         if membership.is_some() || batch.is_some_and(removes_somebody) {
             // Whoever wakes waits for the table.
             self.membership_changes.send_replace(log_id.index);
@@ -184,6 +191,7 @@ impl Replica {
             complete_after: revision,
             ..History::default()
         };
+        inner.installed = revision;
         self.membership_changes.send_replace(revision);
         self.routes.apply(&inner.state.table, &delta);
         if !delta.changes.is_empty() {

@@ -21,7 +21,7 @@ pub(super) fn watch_response(delta: &Delta) -> Option<pb::WatchResponse> {
     (!changes.is_empty()).then_some(pb::WatchResponse {
         revision: delta.revision,
         changes,
-        snapshot_end: false,
+        ..pb::WatchResponse::default()
     })
 }
 

@@ -7,13 +7,16 @@ mod convert;
 mod listing;
 mod long_answers;
 pub(crate) mod peer;
+mod pulse;
 mod registry;
 mod snapshots;
 mod status;
+mod watcher;
 mod watching;
 
 pub use self::api::{API_DESCRIPTOR_SET, API_SERVICES, ApiServices, LONGEST_QUESTION};
 pub(crate) use self::changing::Changing;
 pub(crate) use self::cluster::ClusterService;
+pub(crate) use self::pulse::Pulse;
 pub(crate) use self::registry::RegistryService;
 pub(crate) use self::status::Observer;

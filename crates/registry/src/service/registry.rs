@@ -5,6 +5,7 @@ use tonic::{Request, Response, Status};
 
 use super::listing::Listing;
 use super::long_answers::LongAnswers;
+use super::pulse::Pulse;
 use super::snapshots::Snapshots;
 use super::watching;
 use crate::PrepareDomain;
@@ -18,6 +19,7 @@ use crate::raft::Replica;
 pub(crate) struct RegistryService {
     replica: Arc<Replica>,
     confirmation: ReadGate<Result<u64, NoQuorum>>,
+    pulse: Pulse,
     snapshots: Arc<Snapshots>,
     long_answers: LongAnswers,
     prepare: PrepareDomain,
@@ -27,11 +29,13 @@ impl RegistryService {
     pub(crate) fn new(
         replica: Arc<Replica>,
         confirmation: ReadGate<Result<u64, NoQuorum>>,
+        pulse: Pulse,
         prepare: PrepareDomain,
     ) -> Self {
         Self {
             replica,
             confirmation,
+            pulse,
             snapshots: Arc::default(),
             long_answers: LongAnswers::default(),
             prepare,
@@ -89,8 +93,14 @@ impl registry_server::Registry for RegistryService {
         request: Request<pb::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let from = request.into_inner().from_revision;
-        watching::until_caught_up(&self.replica, from).await;
-        let stream = watching::watch(&self.replica, &self.snapshots, &self.long_answers, from)?;
+        watching::catch_up(&self.replica, &self.pulse, from).await?;
+        let stream = watching::watch(
+            &self.replica,
+            &self.snapshots,
+            &self.long_answers,
+            &self.pulse,
+            from,
+        )?;
         Ok(Response::new(stream))
     }
 }
@@ -110,7 +120,8 @@ mod tests {
         let replica = Arc::new(Replica::new());
         let confirmation = ReadGate::new(async || Ok(0), Duration::ZERO, &Tasks::default());
         let prepare = |domain: &str| Ok(DomainKey::prepared(domain));
-        let service = RegistryService::new(Arc::clone(&replica), confirmation, prepare);
+        let pulse = Pulse::new(confirmation.clone(), || 1, &Tasks::default());
+        let service = RegistryService::new(Arc::clone(&replica), confirmation, pulse, prepare);
         let behind = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             replica.apply(LogId::new(CommittedLeaderId::new(1, 1), 7), None, None);

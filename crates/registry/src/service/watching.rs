@@ -2,17 +2,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use tokio::time::timeout;
-use tokio_stream::wrappers::BroadcastStream;
 use tonic::Status;
 
-use super::convert;
 use super::long_answers::LongAnswers;
+use super::pulse::Pulse;
 use super::snapshots::{Snapshot, Snapshots};
+use super::watcher::{Watcher, too_slow};
 use crate::pb::registry as pb;
-use crate::raft::{OutOfRange, Replica};
-use crate::table::Delta;
+use crate::raft::{OutOfRange, Replica, State};
 
 type Message = Result<pb::WatchResponse, Status>;
 
@@ -20,8 +19,6 @@ type Message = Result<pb::WatchResponse, Status>;
 const SNAPSHOT_ROWS: usize = 200;
 /// Longest wait for entries of the log that another node has applied already.
 const CATCH_UP: Duration = Duration::from_secs(5);
-/// Deltas that are looked up at once for a watcher that comes back.
-const MISSED: usize = 64;
 
 /// What happens to the table after `revision`; 0: the table itself first.
 ///
@@ -31,6 +28,7 @@ pub(super) fn watch(
     replica: &Arc<Replica>,
     snapshots: &Snapshots,
     long_answers: &LongAnswers,
+    pulse: &Pulse,
     revision: u64,
 ) -> Result<BoxStream<'static, Message>, Status> {
     let (snapshot, after) = if revision == 0 {
@@ -40,71 +38,41 @@ pub(super) fn watch(
     } else {
         (None, revision)
     };
-    let (until, deltas) = replica.subscribe_after(after).map_err(out_of_range)?;
-    let missed = missed(Arc::clone(replica), after, until);
-    let changes = BroadcastStream::new(deltas).map(|delta| delta.map_err(|_lagged| too_slow()));
-    let changes = until_error(missed.chain(changes), long_answers.clone());
-    Ok(stream::iter(snapshot).flatten().chain(changes).boxed())
+    let watcher = Watcher::new(replica, after, pulse.subscribe()).map_err(out_of_range)?;
+    let changes = stream::try_unfold(
+        (watcher, long_answers.clone()),
+        |(mut watcher, answers)| async {
+            Ok(Some((watcher.next(&answers).await?, (watcher, answers))))
+        },
+    );
+    let cluster_id = pulse.cluster_id();
+    let all = stream::iter(snapshot).flatten().chain(changes);
+    Ok(all
+        .map_ok(move |message| pb::WatchResponse {
+            cluster_id,
+            ..message
+        })
+        .boxed())
 }
 
-/// Waits until the table has got to `revision`, for a while: a watcher that comes from another node may have
-/// seen more than this one has applied yet (contract A1).
-pub(super) async fn until_caught_up(replica: &Replica, revision: u64) {
+/// Brings the table up to date, and to `revision` at least: a watcher that comes from another node may have seen more
+/// than this one has applied yet (contract A1). Only a quorum can tell that there is no such revision.
+pub(super) async fn catch_up(
+    replica: &Replica,
+    pulse: &Pulse,
+    revision: u64,
+) -> Result<(), Status> {
+    // Before its first entry a node has no table, not an empty one.
+    let wanted = revision.max(1);
     let mut applied = replica.applied();
-    let _ = timeout(CATCH_UP, applied.wait_for(|applied| *applied >= revision)).await;
-}
-
-fn too_slow() -> Status {
-    Status::resource_exhausted(
-        "the watcher reads too slowly; watch again from the last revision seen",
-    )
-}
-
-/// The deltas after one revision and up to another, each looked up when it is its turn.
-fn missed(
-    replica: Arc<Replica>,
-    after: u64,
-    until: u64,
-) -> impl Stream<Item = Result<Arc<Delta>, Status>> + Send + 'static {
-    let some = stream::unfold(Some(after), move |after| {
-        let next = after.filter(|after| *after < until).map(|after| {
-            let Some(mut deltas) = replica.history(after, MISSED) else {
-                return (vec![Err(too_slow())], None);
-            };
-            deltas.retain(|delta| delta.revision <= until);
-            let last = deltas.last().map(|delta| delta.revision);
-            (deltas.into_iter().map(Ok).collect(), last)
-        });
-        std::future::ready(next)
-    });
-    some.flat_map(stream::iter)
-}
-
-/// The changes of each delta, up to and with the first error.
-fn until_error(
-    deltas: impl Stream<Item = Result<Arc<Delta>, Status>> + Send + 'static,
-    long_answers: LongAnswers,
-) -> impl Stream<Item = Message> + Send + 'static {
-    let mut failed = false;
-    deltas
-        .take_while(move |delta| {
-            let go_on = !failed;
-            failed |= delta.is_err();
-            std::future::ready(go_on)
-        })
-        .filter_map(move |delta| {
-            let long_answers = long_answers.clone();
-            async move {
-                match delta {
-                    // All components of a node that has died are one message.
-                    Ok(delta) => {
-                        let response = move || convert::watch_response(&delta);
-                        long_answers.make(response).await.transpose()
-                    }
-                    Err(status) => Some(Err(status)),
-                }
-            }
-        })
+    let _ = timeout(CATCH_UP, applied.wait_for(|applied| *applied >= wanted)).await;
+    let is_current = pulse.confirm().await;
+    match replica.read(State::revision) {
+        own if is_current || own >= wanted => Ok(()),
+        own => Err(Status::unavailable(format!(
+            "this node is behind, at revision {own}, and cannot catch up now; watch another node from the same revision"
+        ))),
+    }
 }
 
 /// The messages of a snapshot, each made when it is its turn. At least one.
@@ -129,6 +97,7 @@ fn messages(
                 revision,
                 changes: rows,
                 snapshot_end: next.is_none(),
+                ..pb::WatchResponse::default()
             };
             Some((Ok(message), next))
         }
@@ -137,8 +106,10 @@ fn messages(
 
 fn out_of_range(reason: OutOfRange) -> Status {
     Status::out_of_range(match reason {
-        OutOfRange::TooOld => "the revision is no longer known; watch again from 0",
-        OutOfRange::Future => "the revision lies in the future of this node; watch again from 0",
+        OutOfRange::TooOld => {
+            "this node no longer knows the revision; if no other does, watch again from 0"
+        }
+        OutOfRange::Future => "this cluster has never had the revision; watch again from 0",
     })
 }
 
@@ -151,8 +122,10 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::cluster::{NoQuorum, ReadGate};
     use crate::raft::{HISTORY, HISTORY_CHANGES};
     use crate::table::{Batch, Changes, Command, Name, RowChange};
+    use crate::tasks::Tasks;
     use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, RegistrationId};
 
     const NODE: NodeId = NodeId(1);
@@ -180,7 +153,23 @@ mod tests {
 
     fn watch(replica: &Arc<Replica>, revision: u64) -> Result<BoxStream<'static, Message>, Status> {
         let snapshots = Snapshots::default();
-        super::watch(replica, &snapshots, &LongAnswers::default(), revision)
+        super::watch(
+            replica,
+            &snapshots,
+            &LongAnswers::default(),
+            &cut_off(),
+            revision,
+        )
+    }
+
+    fn pulse(leader: impl Fn() -> Result<u64, NoQuorum> + Send + 'static) -> Pulse {
+        let tasks = Tasks::default();
+        let ask = move || std::future::ready(leader());
+        Pulse::new(ReadGate::new(ask, Duration::ZERO, &tasks), || 7, &tasks)
+    }
+
+    fn cut_off() -> Pulse {
+        pulse(|| Err(NoQuorum))
     }
 
     /// Registers `d<index>.example` at log index `index`.
@@ -270,13 +259,74 @@ mod tests {
                 behind.announce_applied();
             }
         });
-        until_caught_up(&replica, seen_elsewhere).await;
+        catch_up(&replica, &cut_off(), seen_elsewhere)
+            .await
+            .unwrap();
         let mut stream = watch(&replica, seen_elsewhere).ok().unwrap();
         catching_up.await.unwrap();
         assert_eq!(next(&mut stream).await.0, 4);
-        // What no node has seen is waited for no longer.
-        until_caught_up(&replica, 100).await;
-        assert!(watch(&replica, 100).is_err());
+        // A node that is cut off sends nobody back to 0, and one without a table shows no empty one.
+        for (replica, revision) in [(&*replica, 100), (&Replica::new(), 0)] {
+            let refused = catch_up(replica, &cut_off(), revision).await.unwrap_err();
+            assert_eq!(refused.code(), Code::Unavailable);
+        }
+        // One that is current knows that no node has seen it.
+        catch_up(&replica, &pulse(|| Ok(4)), 100).await.unwrap();
+        assert_eq!(watch(&replica, 100).err().unwrap().code(), Code::OutOfRange);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_a1_a_silent_watch_says_that_it_lives_and_how_fresh_it_is() {
+        let (replica, start) = (replica(), tokio::time::Instant::now());
+        let pulse = pulse(move || {
+            (start.elapsed().as_millis() < 1500)
+                .then_some(2)
+                .ok_or(NoQuorum)
+        });
+        let (snapshots, answers) = (Snapshots::default(), LongAnswers::default());
+        let mut stream = super::watch(&replica, &snapshots, &answers, &pulse, JOINED)
+            .ok()
+            .unwrap();
+        // This entry changes nothing.
+        replica.apply(LogId::new(CommittedLeaderId::new(1, 1), 2), None, None);
+        stream.next().await;
+        for staleness in [3000, 5000] {
+            let message = stream.next().await.unwrap().unwrap();
+            let expected = pb::Heartbeat {
+                has_quorum: false,
+                staleness_ms: Some(staleness),
+            };
+            assert_eq!(
+                (message.revision, message.cluster_id, message.heartbeat),
+                (2, 7, Some(expected))
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_a1_a_heartbeat_overtakes_no_change() {
+        let replica = replica();
+        (2..4).for_each(|index| register(&replica, index));
+        let mut stream = watch(&replica, JOINED).ok().unwrap();
+        (4..6).for_each(|index| register(&replica, index));
+        for expected in (2..6).flat_map(|revision| [(revision, 1), (revision, 0)]) {
+            let (revision, changes, _) = next(&mut stream).await;
+            assert_eq!((revision, changes.len()), expected);
+            tokio::time::sleep(Duration::from_secs(3)).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_a1_a_node_that_skips_entries_sends_its_watchers_elsewhere() {
+        let replica = replica();
+        let mut stream = watch(&replica, JOINED).ok().unwrap();
+        let state = replica.read(State::clone);
+        let later = LogId::new(CommittedLeaderId::new(1, 1), 9);
+        replica.install(state.table, Some(later), state.membership);
+        assert_eq!(
+            stream.next().await.unwrap().unwrap_err().code(),
+            Code::Unavailable
+        );
     }
 
     #[tokio::test]
@@ -340,7 +390,7 @@ mod tests {
         register_some(&replica, JOINED + 1, domains);
         let mut watchers = Vec::new();
         for index in JOINED + 2..JOINED + 12 {
-            let mut watcher = super::watch(&replica, &snapshots, &answers, 0)
+            let mut watcher = super::watch(&replica, &snapshots, &answers, &cut_off(), 0)
                 .ok()
                 .unwrap();
             assert!(!next(&mut watcher).await.2);
@@ -367,14 +417,14 @@ mod tests {
         let (snapshots, answers) = (Snapshots::default(), LongAnswers::default());
         let domains = (0..=SNAPSHOT_ROWS).map(|number| format!("d{number}.example"));
         register_some(&replica, JOINED + 1, domains);
-        let mut slow = super::watch(&replica, &snapshots, &answers, 0)
+        let mut slow = super::watch(&replica, &snapshots, &answers, &cut_off(), 0)
             .ok()
             .unwrap();
         next(&mut slow).await;
         for index in JOINED + 2..JOINED + 3 + HISTORY as u64 {
             register(&replica, index);
         }
-        let _later = super::watch(&replica, &snapshots, &answers, 0)
+        let _later = super::watch(&replica, &snapshots, &answers, &cut_off(), 0)
             .ok()
             .unwrap();
         let ended = slow.next().await.unwrap().unwrap_err();

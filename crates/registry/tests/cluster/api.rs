@@ -71,7 +71,10 @@ async fn contract_a1_any_node_answers_for_the_cluster() {
     nodes[0]
         .registry
         .unregister(&Name::of_domain(domain), RegistrationId(5));
-    let second = watch.message().await.unwrap().unwrap();
+    let mut second = watch.message().await.unwrap().unwrap();
+    if second.heartbeat.is_some() {
+        second = watch.message().await.unwrap().unwrap();
+    }
     assert!(second.revision > first.revision);
     assert_eq!(second.changes[0].kind(), change::Kind::Removed);
     assert_eq!(second.changes[0].component, Some(component.clone()));

@@ -3,6 +3,7 @@ use std::fs::File;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -10,7 +11,9 @@ use std::time::Duration;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::log_db::{LogDb, LogDbError};
 use crate::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
@@ -24,6 +27,10 @@ use crate::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     jobs: Jobs,
+    /// The index that Raft has last called committed, for those who must not wait for the disk.
+    committed: Arc<AtomicU64>,
+    /// Seconds that each append took, with its fsync.
+    pub(crate) fsync_time: Histogram,
 }
 
 /// Where jobs are done.
@@ -62,16 +69,25 @@ impl LogStore {
                     let _ = closer.send(());
                 }
             })?;
-        Ok(Self {
-            jobs: Jobs::Thread(jobs),
-        })
+        Ok(Self::new(Jobs::Thread(jobs)))
     }
 
     /// A store without a thread: each job is done before the call for it returns.
     pub(crate) fn inline(db: LogDb, lock: File) -> Self {
+        Self::new(Jobs::Inline(Arc::new(Mutex::new(Some((db, lock))))))
+    }
+
+    fn new(jobs: Jobs) -> Self {
         Self {
-            jobs: Jobs::Inline(Arc::new(Mutex::new(Some((db, lock))))),
+            jobs,
+            committed: Arc::default(),
+            fsync_time: Histogram::new(exponential_buckets(0.000_25, 2.0, 16)),
         }
+    }
+
+    /// The last index that was committed since the start; 0: none yet.
+    pub(crate) fn committed(&self) -> u64 {
+        self.committed.load(Ordering::Relaxed)
     }
 
     /// Runs `job` on the storage thread.
@@ -202,6 +218,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+        let index = committed.map_or(0, |log_id| log_id.index);
+        self.committed.store(index, Ordering::Relaxed);
         let saved = self
             .call(move |db| {
                 db.save_committed(committed);
@@ -226,8 +244,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
+        let fsync_time = self.fsync_time.clone();
         let job = Job::Run(Box::new(move |db| {
+            let start = Instant::now();
             let appended = db.append(&entries).map_err(|error| db.with_cause(error));
+            fsync_time.observe(start.elapsed().as_secs_f64());
             callback.log_io_completed(appended.map_err(io::Error::other));
         }));
         self.jobs

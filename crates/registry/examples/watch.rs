@@ -1,0 +1,135 @@
+//! Follows the component table from node to node, and prints each change once. `docs/api.md` explains the rules.
+//!
+//! ```sh
+//! cargo run -p switchyard-registry --example watch -- 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383
+//! ```
+//!
+//! `SWITCHYARD_TOKEN` is the token, where the API wants one.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use switchyard_registry::registry_api::change::Kind;
+use switchyard_registry::registry_api::registry_client::RegistryClient;
+use switchyard_registry::registry_api::{Component, WatchRequest, WatchResponse};
+use tokio::time::{sleep, timeout};
+use tonic::transport::Endpoint;
+use tonic::{Code, Request, Status, Streaming};
+
+/// Longer than a node takes to catch up or to give up, and as long as four heartbeats.
+const SILENCE: Duration = Duration::from_secs(8);
+
+/// A row is known by domain, `is_subdomain` and node.
+type Table = BTreeMap<(String, bool, String), Component>;
+
+#[derive(Default)]
+struct LiveList {
+    table: Table,
+    cluster_id: u64,
+    revision: u64,
+    /// So many times a node has not known `revision`.
+    refusals: usize,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let nodes: Vec<String> = std::env::args().skip(1).collect();
+    let mut list = LiveList::default();
+    for node in nodes.iter().cycle() {
+        // Every node gets its chance to know the revision before the list starts anew.
+        let anew = list.revision == 0 || list.refusals >= nodes.len();
+        if let Err(error) = list.follow(node, anew).await {
+            eprintln!("{node}: {error}");
+            match error.downcast_ref().map(Status::code) {
+                Some(Code::OutOfRange) => list.refusals += 1,
+                Some(Code::Unauthenticated | Code::PermissionDenied) => return ExitCode::FAILURE,
+                _ => {}
+            }
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+    eprintln!("usage: watch HOST:PORT...");
+    ExitCode::from(2)
+}
+
+impl LiveList {
+    /// Follows one node for as long as it is of use.
+    async fn follow(&mut self, node: &str, anew: bool) -> Result<(), Box<dyn Error>> {
+        let from_revision = if anew { 0 } else { self.revision };
+        eprintln!("{node}: watching from {from_revision}");
+        let mut watch = timeout(SILENCE, open(node, from_revision)).await??;
+        let mut snapshot = anew.then(Table::new);
+        while let Some(message) = timeout(SILENCE, watch.message()).await?? {
+            let is_same_cluster = message.cluster_id == self.cluster_id;
+            let changes = message.changes.into_iter();
+            let changes = changes.filter_map(|change| Some((change.kind(), change.component?)));
+            if let Some(rows) = &mut snapshot {
+                if is_same_cluster && message.revision < self.revision {
+                    return Err("its table is older than this list".into());
+                }
+                rows.extend(changes.map(|(_, row)| (key(&row), row)));
+                // Half a snapshot counts for nothing.
+                let Some(rows) = snapshot.take_if(|_| message.snapshot_end) else {
+                    continue;
+                };
+                self.replace(message.revision, &rows);
+            } else if is_same_cluster {
+                changes.for_each(|(kind, row)| self.apply(message.revision, kind, row));
+            } else {
+                return Err(Status::out_of_range("the cluster was made anew").into());
+            }
+            (self.cluster_id, self.revision, self.refusals) =
+                (message.cluster_id, message.revision, 0);
+            if message.heartbeat.is_some_and(|beat| !beat.has_quorum) {
+                return Err("no quorum: the list may be stale".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports only what differs, so that a second snapshot doubles nothing.
+    fn replace(&mut self, revision: u64, new: &Table) {
+        let old = self.table.clone();
+        for (kind, rows, others) in [(Kind::Removed, &old, new), (Kind::Added, new, &old)] {
+            for (_, row) in rows
+                .iter()
+                .filter(|(key, row)| others.get(key) != Some(row))
+            {
+                self.apply(revision, kind, row.clone());
+            }
+        }
+        println!("{revision} snapshot");
+    }
+
+    /// Your program goes here.
+    fn apply(&mut self, revision: u64, kind: Kind, row: Component) {
+        if kind == Kind::Added {
+            println!("{revision} + {} {}", row.domain, row.node);
+            self.table.insert(key(&row), row);
+        } else {
+            println!("{revision} - {} {}", row.domain, row.node);
+            self.table.remove(&key(&row));
+        }
+    }
+}
+
+fn key(row: &Component) -> (String, bool, String) {
+    (row.domain.clone(), row.is_subdomain, row.node.clone())
+}
+
+async fn open(node: &str, from_revision: u64) -> Result<Streaming<WatchResponse>, Box<dyn Error>> {
+    let channel = Endpoint::from_shared(format!("http://{node}"))?
+        .connect()
+        .await?;
+    let mut request = Request::new(WatchRequest { from_revision });
+    if let Ok(token) = std::env::var("SWITCHYARD_TOKEN") {
+        request
+            .metadata_mut()
+            .insert("authorization", format!("Bearer {token}").parse()?);
+    }
+    // All components of a node that has died are one message.
+    let mut client = RegistryClient::new(channel).max_decoding_message_size(usize::MAX);
+    Ok(client.watch(request).await?.into_inner())
+}
