@@ -32,9 +32,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     )?;
     tonic_prost_build::configure()
         // The command line prints it as JSON: fields may be added, never renamed.
+        .type_attribute("Connection", "#[derive(serde::Serialize)]")
+        .type_attribute("ConnectionsResponse", "#[derive(serde::Serialize)]")
+        .type_attribute("DisconnectResponse", "#[derive(serde::Serialize)]")
+        .type_attribute("NodeTraffic", "#[derive(serde::Serialize)]")
+        .type_attribute("TraceStep", "#[derive(serde::Serialize)]")
         .type_attribute("Queue", "#[derive(serde::Serialize)]")
         .type_attribute("Remote", "#[derive(serde::Serialize)]")
         .type_attribute("TestStep", "#[derive(serde::Serialize)]")
+        .btree_map(".")
         .compile_fds(traffic)?;
     Ok(())
 }

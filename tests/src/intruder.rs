@@ -37,7 +37,7 @@ pub(crate) mod api {
 }
 
 /// Every call on the port of peers but `Hello`, which anybody with a certificate may say.
-pub const CALLS: [&str; 18] = [
+pub const CALLS: [&str; 22] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -53,6 +53,10 @@ pub const CALLS: [&str; 18] = [
     "Open",
     "Detour",
     "Hello",
+    "Connections",
+    "Trace",
+    "TracePayloads",
+    "Disconnect",
     "Waiting",
     "Remotes",
     "Test",
@@ -451,6 +455,38 @@ impl Speaks {
                     None => Err(Status::permission_denied("it is not told who is a member")),
                     Some(_) => Ok(()),
                 }
+            }
+            "Connections" => {
+                let request = api::ConnectionsRequest {
+                    node: self.id,
+                    ..Default::default()
+                };
+                TrafficClient::new(channel)
+                    .connections(request)
+                    .await
+                    .map(drop)
+            }
+            "Trace" | "TracePayloads" => {
+                let request = api::TraceRequest {
+                    node: self.id,
+                    ..Default::default()
+                };
+                let mut traffic = TrafficClient::new(channel);
+                match call {
+                    "Trace" => traffic.trace(request).await.map(drop),
+                    _ => traffic.trace_payloads(request).await.map(drop),
+                }
+            }
+            "Disconnect" => {
+                let request = api::DisconnectRequest {
+                    domain: "a.example".to_owned(),
+                    node: self.id,
+                    at: None,
+                };
+                TrafficClient::new(channel)
+                    .disconnect(request)
+                    .await
+                    .map(drop)
             }
             "Waiting" => {
                 let request = api::WaitingRequest {

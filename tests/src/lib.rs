@@ -37,6 +37,7 @@ mod skipped;
 mod small_disk;
 mod socket_owner;
 mod stream_reader;
+mod trace;
 mod traffic;
 
 pub use authority::Authority;
@@ -58,4 +59,5 @@ pub use ports::PortBlock;
 pub use skipped::skipped;
 pub use small_disk::SmallDisk;
 pub use stream_reader::StreamReader;
+pub use trace::Trace;
 pub use traffic::Traffic;

@@ -11,6 +11,7 @@
 //! - `guard`: what keeps those who connect from harming others, on any port
 //! - [`tls`]: certificates, keys and handshakes, for any port
 //! - `settings`: how a listener serves: [`ListenerConfig`], secrets, access rules
+//! - `meter`: what a connection has carried, for operators
 //! - `outbox`: what waits to be written to a component
 //! - `port`: accepts connections, whatever is spoken on them
 //! - `wire`: bytes in and out of one connection
@@ -22,6 +23,7 @@ mod component;
 #[doc(hidden)]
 pub mod fuzzing;
 mod guard;
+mod meter;
 mod outbox;
 mod port;
 mod server;
@@ -35,9 +37,10 @@ pub use component::{
     ConnectionId, RegisterError, RegisterRequest, Registrar, RouteSession, Router,
 };
 pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};
+pub use meter::{Backlog, Counts, Endpoint, HeldUp, Holdup, Meter, Observer, Timestamp};
 pub use outbox::{
-    CloseReason, Compactor, Consignor, Delivery, Origin, Outbox, OutboxAccount, OutboxCounters,
-    Portion, Progress, PushError, Receipt, Sender,
+    CloseReason, Compactor, Consignor, Delivery, Origin, Outbox, OutboxAccount, Portion, Progress,
+    PushError, Receipt, Sender,
 };
 pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError};
 pub use server::{

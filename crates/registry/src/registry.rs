@@ -20,6 +20,7 @@ use crate::pb::cluster::StatusResponse;
 use crate::raft::Member;
 use crate::raft::disk::{Environment, Machine, OpenError};
 use crate::raft::wire::ClusterId;
+use crate::raft::wire::Lane;
 use crate::registrations::{Expected, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, RegistryService};
@@ -360,10 +361,17 @@ impl Registry {
     ///
     /// When its address is none.
     pub fn channel(&self, node: &NodeInfo) -> Result<Channel, Status> {
-        self.core.channel(PeerAddress {
+        let peer = PeerAddress {
             address: node.address.to_string(),
             name: Some(node.name.to_string()),
-        })
+        };
+        self.core.channel(peer, Lane::Operator)
+    }
+
+    /// The index of the Raft log that this node has applied.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        *self.core.replica.applied().borrow()
     }
 
     /// The cluster that this node belongs to, once it belongs to one.

@@ -68,6 +68,17 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
                 Some("this needs the role \"admin\""),
             ),
             (list, &by_own, None),
+            (&["trace", "--seconds", "1"], &by_own, None),
+            (
+                &["trace", "--seconds", "1", "--payload"],
+                &by_own,
+                Some("this needs the role \"admin\""),
+            ),
+            (
+                &["components", "disconnect", "a.example"],
+                &by_own,
+                Some("this needs the role \"admin\""),
+            ),
             (drain, &by_own, Some("this needs the role \"admin\"")),
         ] {
             let output = ask(command, credentials)?;
@@ -109,7 +120,7 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
         ensure!(!log.contains("hunter-2"), "the log has a token");
         let (_, metrics) = http::get(node.config().http, "/metrics")?;
         ensure!(
-            metrics.contains("api_refused_total{reason=\"permission_denied\"} 2"),
+            metrics.contains("api_refused_total{reason=\"permission_denied\"} 4"),
             "{metrics}"
         );
         Ok(())

@@ -8,6 +8,7 @@ mod chaos;
 mod cli;
 mod component_tls;
 mod conflict;
+mod diagnosis;
 mod disk;
 mod documents;
 mod entity;

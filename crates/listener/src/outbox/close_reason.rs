@@ -3,6 +3,8 @@ use crate::xmpp::{StreamCondition, StreamError};
 /// Why an outbox was closed, which ends its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseReason {
+    /// An operator has asked for it.
+    Disconnected,
     /// The connection ended by itself: the component left, broke the stream or was lost.
     Ended,
     /// Another connection took the name over (contract S8, `kick_old`).
@@ -17,6 +19,10 @@ impl CloseReason {
     /// What the component is told, if anything but `</stream:stream>`.
     pub(crate) fn stream_error(self) -> Option<StreamError> {
         let (condition, text) = match self {
+            Self::Disconnected => (
+                StreamCondition::PolicyViolation,
+                "Disconnected by an operator",
+            ),
             Self::Ended => return None,
             Self::Replaced => (StreamCondition::Conflict, "Replaced by new connection"),
             Self::Reset => (

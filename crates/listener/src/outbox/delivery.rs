@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::close_reason::CloseReason;
 use super::queue::Outbox;
 use super::receipt::{Portion, Progress, Receipt};
+use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::OutboxLimits;
 use crate::xmpp::xml::{Framer, Limits};
 
@@ -21,6 +22,8 @@ pub struct Delivery {
     pub origin: Option<Origin>,
     /// For what came from another node: tells it what became of the stanzas.
     pub receipt: Option<Receipt>,
+    /// When the stanzas came to this node, or were made here.
+    pub since: Timestamp,
 }
 
 /// A connection of this node as one that sends. It is held by each delivery from it that has no outcome yet.
@@ -28,6 +31,8 @@ pub struct Delivery {
 pub struct Sender {
     /// Error replies go there. Closed: they are routed as other stanzas are, by their address.
     pub outbox: Arc<Outbox>,
+    /// What becomes of its stanzas is counted there.
+    pub meter: Arc<Meter>,
     /// It is a server of elsewhere (contract F2).
     pub is_outside: bool,
 }
@@ -55,6 +60,7 @@ impl Sender {
     #[must_use]
     pub fn new(outbox: Arc<Outbox>) -> Arc<Self> {
         Arc::new(Self {
+            meter: Arc::clone(outbox.meter()),
             outbox,
             is_outside: false,
         })
@@ -62,11 +68,12 @@ impl Sender {
 
     /// A server, which speaks for many: replies to them find their way as other stanzas do.
     #[must_use]
-    pub fn server(is_outside: bool) -> Arc<Self> {
+    pub fn server(meter: Arc<Meter>, is_outside: bool) -> Arc<Self> {
         let outbox = Outbox::new(OutboxLimits::default());
         outbox.close(CloseReason::Ended);
         Arc::new(Self {
             outbox: Arc::new(outbox),
+            meter,
             is_outside,
         })
     }
@@ -86,12 +93,44 @@ const ANSWER: usize = 256;
 impl Delivery {
     /// Replies, `count` of them: they come from no component.
     #[must_use]
-    pub const fn reply(bytes: Bytes, count: u32) -> Self {
+    pub fn reply(bytes: Bytes, count: u32) -> Self {
         Self {
             bytes,
             count,
             origin: None,
             receipt: None,
+            since: Timestamp::now(),
+        }
+    }
+
+    /// What it amounts to while it waits.
+    #[must_use]
+    pub fn backlog(&self) -> Backlog {
+        Backlog {
+            stanzas: self.count.into(),
+            bytes: self.bytes.len() as u64,
+            oldest: Some(self.since),
+        }
+    }
+
+    /// Tells the observers of their senders how long `written` have taken. Neighbours that were read
+    /// together cost one call.
+    pub fn note_delivered<'a>(written: impl Iterator<Item = &'a Self>) {
+        let mut written = written
+            .filter_map(|it| Some((it.origin.as_ref()?, it)))
+            .peekable();
+        let mut now = None;
+        while let Some((origin, first)) = written.next() {
+            let mut stanzas = u64::from(first.count);
+            while let Some((_, next)) = written.next_if(|(_, next)| next.since == first.since) {
+                stanzas += u64::from(next.count);
+            }
+            if let Some(observer) = origin.sender.meter.observer() {
+                observer.delivered(
+                    stanzas,
+                    first.since.until(*now.get_or_insert_with(Timestamp::now)),
+                );
+            }
         }
     }
 
@@ -142,6 +181,7 @@ impl Delivery {
             count,
             origin: self.origin.clone(),
             receipt: None,
+            since: self.since,
         }
     }
 
@@ -178,6 +218,7 @@ impl Delivery {
             count: size.stanzas,
             origin: self.origin.clone(),
             receipt: None,
+            since: self.since,
         };
         self.count = self.count.saturating_sub(size.stanzas);
         if let Some(origin) = &mut self.origin {

@@ -8,7 +8,6 @@
 mod account;
 mod close_reason;
 mod compactor;
-mod counters;
 mod delivery;
 mod queue;
 mod receipt;
@@ -19,7 +18,6 @@ pub use account::OutboxAccount;
 pub(crate) use account::Share;
 pub use close_reason::CloseReason;
 pub use compactor::Compactor;
-pub use counters::OutboxCounters;
 pub use delivery::{Delivery, Origin, Sender};
 pub use queue::{Outbox, PushError};
 pub use receipt::{Consignor, Portion, Progress, Receipt};

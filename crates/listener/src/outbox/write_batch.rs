@@ -7,6 +7,7 @@ use bytes::Buf;
 use super::delivery::Delivery;
 use super::receipt::{Consignor, Progress, Receipt};
 use super::unacknowledged::Unacknowledged;
+use crate::meter::Backlog;
 use crate::xmpp::xml::{Framer, Limits};
 
 /// As many slices as one vectored write takes (`IOV_MAX` on Linux).
@@ -111,6 +112,29 @@ impl WriteBatch {
             filled += 1;
         }
         filled
+    }
+
+    /// What is left to write.
+    pub(crate) fn backlog(&self) -> Backlog {
+        Backlog {
+            bytes: self.bytes as u64,
+            ..self.deliveries.iter().map(Delivery::backlog).sum()
+        }
+    }
+
+    /// The deliveries that `written` more bytes complete.
+    pub(crate) fn completed_by(&self, written: usize) -> impl Iterator<Item = &Delivery> {
+        let mut left = self.offset + written;
+        self.deliveries.iter().map_while(move |delivery| {
+            left = left.checked_sub(delivery.bytes.len())?;
+            Some(delivery)
+        })
+    }
+
+    /// What is written of the delivery that is not complete, and how many stanzas the whole of that has.
+    pub(crate) fn partly_written(&self) -> Option<(&[u8], u32)> {
+        let first = self.deliveries.front()?;
+        Some((first.bytes.get(..self.offset)?, first.count))
     }
 
     /// Notes that `written` more bytes are out; returns how many stanzas the deliveries held that
@@ -226,6 +250,7 @@ impl WriteBatch {
                     count: written,
                     origin: first.origin.clone(),
                     receipt: None,
+                    since: first.since,
                 });
             }
             first.bytes.advance(progress.bytes);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::dialback::{Claim, Verdict};
 use super::visit::Visit;
 use crate::component::RouteSession;
+use crate::meter::Meter;
 use crate::outbox::Delivery;
 use crate::xmpp::Domain;
 
@@ -13,8 +14,9 @@ pub trait ServerRouter: Send + Sync + 'static {
     /// Routing state of one connection.
     type Session: RouteSession;
 
-    /// Starts routing for a server. Nothing that it sends goes to another server (contract F3).
-    fn session(&self) -> Self::Session;
+    /// Starts routing for a server, whose connection has `meter`. Nothing that it sends goes to another server
+    /// (contract F3).
+    fn session(&self, meter: Arc<Meter>) -> Self::Session;
 
     /// Takes error replies to whoever they are for.
     fn reply(&self, reply: Delivery);

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::proof::Proof;
+use crate::outbox::Outbox;
 use crate::xmpp::Domain;
 
 /// Claims that are looked into at the same time, for one connection...
@@ -21,6 +22,7 @@ const MOST_PROVEN: usize = 256;
 #[derive(Debug)]
 pub struct Visit {
     peer: SocketAddr,
+    outbox: Arc<Outbox>,
     since: Instant,
     proven: Mutex<Vec<(Domain, Proof)>>,
     first: Notify,
@@ -35,9 +37,10 @@ pub(super) struct Pending(Arc<Visit>);
 
 impl Visit {
     /// Of a server at `peer`, which has proven nothing.
-    pub(super) fn new(peer: SocketAddr) -> Self {
+    pub(super) fn new(peer: SocketAddr, outbox: Arc<Outbox>) -> Self {
         Self {
             peer,
+            outbox,
             since: Instant::now(),
             proven: Mutex::default(),
             first: Notify::new(),
@@ -50,6 +53,11 @@ impl Visit {
     /// Where it comes from.
     pub const fn peer(&self) -> SocketAddr {
         self.peer
+    }
+
+    /// What is written to it, which is no stanzas, and the meter of its connection.
+    pub const fn outbox(&self) -> &Arc<Outbox> {
+        &self.outbox
     }
 
     /// When its stream began.
@@ -105,8 +113,8 @@ impl Visit {
         self.proven.lock().is_empty()
     }
 
-    /// The first of them, by which the connection is known.
-    pub(super) fn name(&self) -> Option<Domain> {
+    /// The first domain that it has proven, by which the connection is known.
+    pub fn name(&self) -> Option<Domain> {
         self.proven.lock().first().map(|(domain, _)| domain.clone())
     }
 

@@ -68,6 +68,9 @@ pub struct ListenerConfig {
     /// How long what is sent to a component waits for its return once its connection has ended (contract P2).
     /// Default: 5 s.
     pub hold: Duration,
+    /// Stanzas per second from which on operators are told that a component floods (contract A5). It limits nothing.
+    /// `None`: at no rate. Default: 1000.
+    pub flood_rate: Option<u64>,
     /// Once a connection ends: how long it may take to unregister, how long to write what is
     /// queued (contract S10, S12). Default: 5 s each.
     pub flush_timeout: Duration,
@@ -115,6 +118,7 @@ impl ListenerConfig {
             keepalive: Duration::from_secs(30),
             write_timeout: Duration::from_secs(30),
             hold: Self::HOLD,
+            flood_rate: Some(1000),
             flush_timeout: Duration::from_secs(5),
             backlog: 1024,
             tls: None,

@@ -93,6 +93,7 @@ impl HostStream {
         stop: CancellationToken,
         abandon: CancellationToken,
     ) -> String {
+        self.conversation.transport.note_dialled(outbox.meter());
         let Conversation {
             transport: Transport { reading, writing },
             framer,

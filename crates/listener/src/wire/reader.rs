@@ -14,6 +14,7 @@ use super::shaper::Shaper;
 use super::transport::ReadHalf;
 use super::unfinished::Unfinished;
 use crate::guard::is_turn_over;
+use crate::meter::Holdup;
 use crate::outbox::{Delivery, Outbox};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
@@ -219,6 +220,7 @@ impl<P: Party> Reader<P> {
             }
             // Whoever causes more error replies than it reads is not read either.
             if self.outbox.is_overfull() {
+                let _held = self.outbox.meter().hold_up(Holdup::Replies);
                 tokio::select! {
                     () = self.outbox.wait_for_reply_room() => {}
                     () = &mut stopped => {}
@@ -248,10 +250,13 @@ impl<P: Party> Reader<P> {
                 .min(usize::try_from(left).unwrap_or(usize::MAX));
             self.shrink();
             self.unfinished.note(self.buffer.as_slice().len());
-            tokio::select! {
-                biased;
-                () = &mut stopped => return ReadEnd::Stopped,
-                () = self.shaper.pause(&self.metrics) => {}
+            if self.shaper.wait().is_some() {
+                let _held = self.outbox.meter().hold_up(Holdup::Shaper);
+                tokio::select! {
+                    biased;
+                    () = &mut stopped => return ReadEnd::Stopped,
+                    () = self.shaper.pause(&self.metrics) => {}
+                }
             }
             tokio::select! {
                 biased;
@@ -292,6 +297,7 @@ impl<P: Party> Reader<P> {
             .framer
             .read_elements(self.buffer.as_slice(), most, &mut stanzas);
         let chunk = self.buffer.split_to(progress.consumed);
+        self.outbox.meter().count_in(0, chunk.len() as u64);
         if !stanzas.is_empty() {
             ListenerMetrics::add(&self.metrics.stanzas_in, stanzas.len() as u64);
             self.forward(&chunk, &stanzas).await?;
@@ -371,13 +377,25 @@ impl<P: Party> Reader<P> {
     }
 
     async fn route(&mut self, bytes: &Bytes, stanzas: &[Stanza]) {
-        if !stanzas.is_empty() {
-            self.party.route(StanzaBatch { bytes, stanzas }).await;
+        if stanzas.is_empty() {
+            return;
         }
+        let (batch, meter) = (StanzaBatch { bytes, stanzas }, self.outbox.meter());
+        meter.count_in(stanzas.len() as u64, 0);
+        if let Some(observer) = meter.observer() {
+            observer.received(batch);
+        }
+        self.party.route(batch).await;
     }
 
     /// Answers a faulty stanza, unless it must not be answered (contract V1 to V6).
     fn answer(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
+        let meter = self.outbox.meter();
+        meter.count_in(1, 0);
+        meter.count_refused("invalid", 1);
+        if let Some(observer) = meter.observer() {
+            observer.invalid(buffer, stanza, fault);
+        }
         let mut reply = BytesMut::with_capacity(REPLY);
         let text = Some(&*fault.text);
         let answered = error_reply(buffer, stanza, fault.condition, text, &mut reply)

@@ -83,10 +83,12 @@ impl Shaper {
     }
 
     /// How long until more may be read; none: now.
-    fn wait(&self) -> Option<Duration> {
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        // Without a rate nobody has to look at the clock.
+        self.rate?;
         let owed = self.paid_at.saturating_duration_since(Instant::now());
         let wait = owed.checked_sub(BURST)?;
-        (self.rate.is_some() && !wait.is_zero()).then_some(wait)
+        (!wait.is_zero()).then_some(wait)
     }
 
     /// Takes over the rate that is in force now; what is owed stays owed.

@@ -17,6 +17,7 @@ use tokio_util::either::Either;
 
 use super::tls_failure::TlsFailure;
 use super::tls_halves::{Socket, TlsReadHalf, TlsWriteHalf, counted, halves};
+use crate::meter::Meter;
 use crate::tls;
 
 /// Both directions of a connection.
@@ -103,6 +104,16 @@ impl Transport {
             Either::Left(_) => None,
             Either::Right(half) => half.version(),
         }
+    }
+
+    /// Tells `meter` whom this connection has dialled.
+    pub(crate) fn note_dialled(&self, meter: &Meter) {
+        let peer = match &self.writing {
+            Either::Left(half) => half.peer_addr(),
+            Either::Right(half) => half.ask_tcp(TcpStream::peer_addr),
+        };
+        let address = peer.map(|peer| peer.to_string()).unwrap_or_default();
+        meter.connected(address, self.tls_version());
     }
 
     /// The TCP connection, unless it carries TLS.

@@ -90,6 +90,9 @@ impl Writer {
                 matches!(error, WriteError::Abandoned) && self.flush_last(&mut batch).await;
         }
         self.outbox.close(CloseReason::Ended);
+        if let Some(observer) = self.outbox.meter().observer() {
+            observer.written(&mut batch.partly_written().into_iter());
+        }
         let Unwritten {
             written,
             mut deliveries,
@@ -220,11 +223,21 @@ impl Writer {
 
     async fn write_some(&mut self, batch: &mut WriteBatch) -> Result<(), WriteError> {
         let socket = &mut self.socket;
-        let writing = poll_fn(|cx| poll_write_valid(cx, socket, batch));
+        let writing = poll_fn(|cx| {
+            let written = poll_write_valid(cx, socket, batch);
+            if written.is_pending() {
+                self.outbox.note_stalled(batch);
+            }
+            written
+        });
         let written = match timeout(self.write_timeout, writing).await {
             Ok(written) => written?,
             Err(_) => return Err(WriteError::TimedOut),
         };
+        if let Some(observer) = self.outbox.meter().observer() {
+            observer.written(&mut batch.completed_by(written).map(|it| (&*it.bytes, it.count)));
+            Delivery::note_delivered(batch.completed_by(written));
+        }
         let stanzas = batch.advance(written);
         if bytes_taken(&self.socket).is_none() {
             batch.confirm();
@@ -256,7 +269,7 @@ impl Writer {
     }
 
     fn count(&self, stanzas: u64, bytes: u64) {
-        self.outbox.counters().add(stanzas, bytes);
+        self.outbox.meter().count_out(stanzas, bytes);
         ListenerMetrics::add(&self.metrics.stanzas_out, stanzas);
         ListenerMetrics::add(&self.metrics.bytes_out, bytes);
     }

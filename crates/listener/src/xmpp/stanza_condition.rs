@@ -30,6 +30,12 @@ pub enum StanzaCondition {
 }
 
 impl StanzaCondition {
+    /// The name of its element.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        self.properties().0
+    }
+
     /// Appends an `<error/>` that is in no stanza: without the code of old.
     pub(crate) fn write_error(self, out: &mut BytesMut) {
         let (name, kind, _) = self.properties();

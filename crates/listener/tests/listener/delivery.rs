@@ -119,7 +119,7 @@ async fn contract_d4_who_takes_nothing_is_disconnected_and_its_queue_answered() 
         );
     }
     let (sent, outbox, _writing) = bounded("the sender ends", sending).await.unwrap();
-    let written = outbox.counters().stanzas() as usize;
+    let written = outbox.meter().stanzas_out() as usize;
     until("the deaf one is gone", || hasty.metrics.components() == 0).await;
     while written + answered.len() < sent {
         assert!(answered.insert(number(&sender.element().await)));
@@ -174,12 +174,12 @@ async fn contract_d1_each_stanza_is_written_or_answered_when_the_receiver_breaks
                     assert!(answered.insert(number(&element)), "seed {seed}: answered twice");
                 }
                 () = until("the rest is written", || {
-                    accounted + outbox.counters().stanzas() as usize >= COUNT
+                    accounted + outbox.meter().stanzas_out() as usize >= COUNT
                 }) => break,
             }
         }
         // Those that were written are the first.
-        let written = outbox.counters().stanzas() as usize;
+        let written = outbox.meter().stanzas_out() as usize;
         assert_eq!(answered, (written..COUNT).collect(), "seed {seed}");
         assert_eq!(fixture.switch.unanswered.load(Ordering::Relaxed), 0);
         bounded("the sender ends", sending).await.unwrap();

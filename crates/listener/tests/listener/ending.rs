@@ -130,7 +130,10 @@ async fn contract_s12_a_shutdown_flushes_and_says_so() {
     let mut waiting = fixture.open("b.example").await.0;
     client.send(message("a.example", "a.example", 1)).await;
     let outbox = fixture.switch.outbox("a.example").unwrap();
-    until("the stanza is written", || outbox.counters().stanzas() == 1).await;
+    until("the stanza is written", || {
+        outbox.meter().stanzas_out() == 1
+    })
+    .await;
     fixture.shutdown.cancel();
     assert_eq!(client.element().await, message("a.example", "a.example", 1));
     client.end(Some("system-shutdown")).await;

@@ -10,7 +10,7 @@ use switchyard_listener::tls::{
     ServerTls, TlsMode, TlsVersion, Wanted, server_name,
 };
 use switchyard_listener::{
-    Claim, Crowd, Delivery, Dial, DialbackSecret, Domain, Listener, ListenerConfig, Outbox,
+    Claim, Crowd, Delivery, Dial, DialbackSecret, Domain, Listener, ListenerConfig, Meter, Outbox,
     OutboxLimits, Proof, Router, Secret, ServerRouter, ServerRules, Verdict, Visit, dial,
 };
 use tokio::net::TcpStream;
@@ -86,7 +86,7 @@ struct Program {
 impl ServerRouter for Program {
     type Session = <SwitchRouter as Router>::Session;
 
-    fn session(&self) -> Self::Session {
+    fn session(&self, _: Arc<Meter>) -> Self::Session {
         let outbox = Arc::new(Outbox::new(OutboxLimits::default()));
         SwitchRouter(Arc::clone(&self.switch)).session(outbox)
     }

@@ -150,6 +150,7 @@ impl RouteSession for Session {
                     number: 0,
                 }),
                 receipt: None,
+                since: switchyard_listener::Timestamp::now(),
             };
             self.deliver(&to, delivery).await;
             stanzas = &stanzas[run..];

@@ -20,8 +20,11 @@ use super::quota::{Excess, Quota};
 use super::rules::Denial;
 use super::unsent::Unsent;
 
-/// The call whose answers are large.
-const LIST: &str = "/switchyard.registry.v1.Registry/List";
+/// The calls whose answers are large.
+const LARGE: [&str; 2] = [
+    "/switchyard.registry.v1.Registry/List",
+    "/switchyard.traffic.v1.Traffic/Connections",
+];
 
 /// Sees to the rules of access of the API, which may change at any time, and that nobody has more calls
 /// under way than he may.
@@ -121,7 +124,7 @@ async fn pass(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Re
         Ok(place) => place,
         Err(excess) => return gate.refuse(excess, &call),
     };
-    let page = match call.path == LIST {
+    let page = match LARGE.contains(&call.path.as_str()) {
         true => match place.page().await {
             Ok(page) => Some(page),
             Err(excess) => return gate.refuse(excess, &call),

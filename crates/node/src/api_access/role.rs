@@ -4,7 +4,7 @@ use strum::{EnumString, VariantNames};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum Role {
-    /// Look: `Lookup`, `List`, `Watch`, `Status`, health, reflection.
+    /// Look: `Lookup`, `List`, `Watch`, `Status`, connections, traces without payloads, health, reflection.
     #[default]
     Read,
     /// That, and change the cluster.
@@ -13,12 +13,14 @@ pub(crate) enum Role {
 
 /// What a reader may call: services, or methods of them. Everything else is for administrators,
 /// what a later version adds included.
-const READ: [&str; 6] = [
+const READ: [&str; 8] = [
     "/grpc.health.v1.Health/",
     "/grpc.reflection.",
     "/switchyard.cluster.v1.Cluster/Status",
     "/switchyard.registry.v1.Registry/",
+    "/switchyard.traffic.v1.Traffic/Connections",
     "/switchyard.traffic.v1.Traffic/Remotes",
+    "/switchyard.traffic.v1.Traffic/Trace",
     "/switchyard.traffic.v1.Traffic/Waiting",
 ];
 

@@ -27,9 +27,12 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::api_access::BEARER;
 use crate::config::{HostPort, HostPortError};
+use crate::traffic::LONGEST_ANSWER;
 use crate::traffic::proto::traffic_client::TrafficClient;
 use crate::traffic::proto::{
-    RemotesRequest, RemotesResponse, TestRequest, TestStep, WaitingRequest, WaitingResponse,
+    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse, RemotesRequest,
+    RemotesResponse, TestRequest, TestStep, TraceRequest, TraceResponse, WaitingRequest,
+    WaitingResponse,
 };
 
 /// How long a connection may take.
@@ -212,6 +215,59 @@ impl ApiClient {
         }
     }
 
+    /// The connections of the cluster, and how each is doing.
+    ///
+    /// # Errors
+    ///
+    /// When the node refuses or does not answer.
+    pub(crate) async fn connections(
+        &self,
+        request: ConnectionsRequest,
+    ) -> anyhow::Result<ConnectionsResponse> {
+        let mut client =
+            TrafficClient::new(self.channel.clone()).max_decoding_message_size(LONGEST_ANSWER);
+        self.answered(client.connections(request).await)
+    }
+
+    /// Ends the connections of a component.
+    ///
+    /// # Errors
+    ///
+    /// When the node refuses or does not answer.
+    pub(crate) async fn disconnect(
+        &self,
+        request: DisconnectRequest,
+    ) -> anyhow::Result<DisconnectResponse> {
+        self.answered(
+            TrafficClient::new(self.channel.clone())
+                .disconnect(request)
+                .await,
+        )
+    }
+
+    /// Begins a trace.
+    ///
+    /// # Errors
+    ///
+    /// When the node refuses or does not answer.
+    pub(crate) async fn trace(
+        &self,
+        request: TraceRequest,
+        with_payload: bool,
+    ) -> anyhow::Result<Streaming<TraceResponse>> {
+        let mut client = TrafficClient::new(self.channel.clone());
+        self.answered(match with_payload {
+            true => client.trace_payloads(request).await,
+            false => client.trace(request).await,
+        })
+    }
+
+    fn answered<T>(&self, answer: Result<tonic::Response<T>, Status>) -> anyhow::Result<T> {
+        answer
+            .map(tonic::Response::into_inner)
+            .map_err(|status| self.refused(&status))
+    }
+
     /// The streams to and from servers of elsewhere.
     ///
     /// # Errors
@@ -219,10 +275,7 @@ impl ApiClient {
     /// When the node refuses or does not answer.
     pub(crate) async fn remotes(&self, request: RemotesRequest) -> anyhow::Result<RemotesResponse> {
         let mut client = TrafficClient::new(self.channel.clone());
-        let response = client.remotes(request).await;
-        Ok(response
-            .map_err(|status| self.refused(&status))?
-            .into_inner())
+        self.answered(client.remotes(request).await)
     }
 
     /// Has the node reach the server of a domain of elsewhere; `tell` gets each step.
@@ -303,6 +356,12 @@ impl ApiClient {
         | Code::InvalidArgument = status.code()
         {
             return anyhow!("the node at {} refuses: {}", self.address, status.message());
+        }
+        if status.code() == Code::Unimplemented {
+            return anyhow!(
+                "the node at {} does not know this question: its version is older, or that is not its api.listen",
+                self.address
+            );
         }
         let reason = match status.message() {
             "" => status.code().description(),

@@ -3,9 +3,11 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use switchyard_listener::Domain;
+use switchyard_listener::jid::JidError;
 
 use super::api_client::{ApiAddress, parse_address};
 use crate::config::{DEFAULT_HTTP_LISTEN, HostPort, is_name};
+use crate::trace::Address;
 
 /// A cluster of routers for XMPP components (XEP-0114).
 #[derive(Debug, Parser)]
@@ -24,7 +26,7 @@ pub(crate) enum Command {
     /// Look at the cluster, or change its nodes
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// List the components of the cluster
+    /// List the components of the cluster and how each is doing, or disconnect one
     Components(ComponentsArgs),
     /// Run three nodes on this machine and two components that exchange messages
     Demo(DemoArgs),
@@ -35,6 +37,8 @@ pub(crate) enum Command {
     S2s(S2sCommand),
     /// Run a node
     Serve(ServeArgs),
+    /// Follow stanzas through all nodes, live: each step, its time, its outcome
+    Trace(TraceArgs),
 }
 
 /// Arguments of `check-config`.
@@ -141,8 +145,12 @@ pub(crate) struct ApiArgs {
 
 /// Arguments of `components`.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct ComponentsArgs {
-    /// Only this domain
+    /// What to do in place of listing them.
+    #[command(subcommand)]
+    pub(crate) command: Option<ComponentsCommand>,
+    /// Only this domain, with all that is known of it
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) domain: Option<Domain>,
     /// Only those that are connected to this node
@@ -154,6 +162,57 @@ pub(crate) struct ComponentsArgs {
     /// Whom to ask, and how to print
     #[command(flatten)]
     pub(crate) api: ApiArgs,
+}
+
+/// One command of `components`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ComponentsCommand {
+    /// End the connections of a component; it may connect again, and what is for it waits as after a restart
+    Disconnect(Box<DisconnectArgs>),
+}
+
+/// Arguments of `components disconnect`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DisconnectArgs {
+    /// The component
+    #[arg(value_name = "DOMAIN")]
+    pub(crate) domain: Domain,
+    /// Only its connection to this node [default: to all]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node: Option<String>,
+    /// Whom to ask, and how to print
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// Arguments of `trace`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TraceArgs {
+    /// The sender: a domain, a bare JID or a full one [default: anybody]
+    #[arg(long, value_name = "JID", value_parser = parse_jid)]
+    pub(crate) from: Option<String>,
+    /// The receiver, likewise [default: anybody]
+    #[arg(long, value_name = "JID", value_parser = parse_jid)]
+    pub(crate) to: Option<String>,
+    /// Only stanzas with this id
+    #[arg(long, value_name = "ID")]
+    pub(crate) id: Option<String>,
+    /// Also what goes the other way; errors that come back are always shown
+    #[arg(long)]
+    pub(crate) both: bool,
+    /// End after so many seconds
+    #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub(crate) seconds: u32,
+    /// Show what the stanzas hold; for administrators, and noted in the node's log
+    #[arg(long)]
+    pub(crate) payload: bool,
+    /// Whom to ask, and how to print
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+fn parse_jid(text: &str) -> Result<String, JidError> {
+    text.parse::<Address>().map(|_| text.to_owned())
 }
 
 /// Arguments of `demo`.

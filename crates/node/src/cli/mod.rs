@@ -18,6 +18,7 @@ mod runtime;
 mod s2s;
 mod serve;
 mod table;
+mod trace;
 mod writable;
 
 use std::process::ExitCode;
@@ -37,6 +38,7 @@ pub fn main() -> ExitCode {
         Command::Health(args) => health::run(&args),
         Command::S2s(command) => s2s::run(&command),
         Command::Serve(args) => serve::run(&args),
+        Command::Trace(args) => trace::run(&args),
     };
     outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
 }

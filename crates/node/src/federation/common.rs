@@ -17,6 +17,7 @@ use super::keys::Keys;
 use super::names::Names;
 use super::settings::Settings;
 use super::state::{Pair, RemoteStream, State};
+use crate::meters::Meters;
 
 /// How long a stanza waits until its server is reached (contract F8).
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
@@ -37,6 +38,7 @@ pub(super) struct Common {
     /// What waits to be written on them.
     outboxes: Arc<OutboxAccount>,
     pub(super) metrics: Arc<ListenerMetrics>,
+    pub(super) meters: Arc<Meters>,
     pub(super) log: LogLimit,
     pub(super) tasks: TaskTracker,
     /// Whatever is not written by now never is.
@@ -63,7 +65,7 @@ impl Source for Own {
 
 impl Common {
     /// With at most `connections`.
-    pub(super) fn new(keys: Keys, connections: usize) -> Self {
+    pub(super) fn new(keys: Keys, connections: usize, meters: Arc<Meters>) -> Self {
         let dialled = (connections / 2).min(DIALLED);
         let stop = CancellationToken::new();
         Self {
@@ -76,6 +78,7 @@ impl Common {
             reached: Crowd::of("servers that are written to", connections - dialled),
             outboxes: Arc::default(),
             metrics: Arc::default(),
+            meters,
             log: LogLimit::default(),
             tasks: TaskTracker::new(),
             stop,

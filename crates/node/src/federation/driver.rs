@@ -10,6 +10,7 @@ use super::common::{Common, Own, PATIENCE, busy, stopping, too_slow};
 use super::dialler::{Dialler, WRITE_TIMEOUT};
 use super::failure::{Failure, FailureKind};
 use super::state::{Pair, RemoteStream, State};
+use crate::meters::Kind;
 
 /// The pause after a first failure; it grows to ten times as much.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -86,7 +87,7 @@ impl<A: Answering> Driver<A> {
             let detail = "its server ends each stream at once";
             return Some(Failure::new(FailureKind::Timeout, detail));
         }
-        let is_in_vain = stream.outbox.counters().stanzas() == 0 && has_more;
+        let is_in_vain = stream.outbox.meter().stanzas_out() == 0 && has_more;
         let detail = || format!("its server ended the stream: {}", end.reason);
         is_in_vain.then(|| Failure::new(FailureKind::Refused, detail()))
     }
@@ -96,6 +97,9 @@ impl<A: Answering> Driver<A> {
         let Pair { own, remote } = &self.pair;
         let common = &self.common;
         let settings = common.settings()?;
+        common
+            .meters
+            .add(Kind::S2sOut, remote.as_str(), Some(own), &stream.outbox);
         let guest = common.dialled.admit(Own(own.clone())).await;
         let dialler = Dialler {
             names: &common.names,

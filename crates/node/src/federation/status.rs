@@ -65,7 +65,7 @@ impl StreamStatus {
                     phase: reached.map_or(Phase::Connecting, |_| Phase::Open),
                     lasts: now - reached.map_or(stream.since, |(since, _)| since),
                     proof: reached.map(|(_, proof)| proof),
-                    written: stream.outbox.counters().stanzas(),
+                    written: stream.outbox.meter().stanzas_out(),
                     waiting_bytes: stream.outbox.queued_bytes() as u64,
                     failure: stream.last_failure.as_ref().map(|why| why.to_string()),
                     ..status

@@ -17,6 +17,7 @@ use super::keys::Keys;
 use super::settings::Settings;
 use super::state::{Pair, State};
 use super::status::StreamStatus;
+use crate::meters::{Kind, Meters};
 
 /// Keys that are asked about at the same time.
 const ASKED: usize = 256;
@@ -41,9 +42,14 @@ pub(crate) struct Federation {
 
 impl Federation {
     /// With at most so many connections to others.
-    pub(crate) fn new(settings: Option<Settings>, keys: Keys, connections: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        settings: Option<Settings>,
+        keys: Keys,
+        connections: usize,
+        meters: Arc<Meters>,
+    ) -> Arc<Self> {
         let federation = Self {
-            common: Arc::new(Common::new(keys, connections)),
+            common: Arc::new(Common::new(keys, connections, meters)),
             asking: Crowd::new("servers whose dialback keys are verified", ASKED),
             visits: Mutex::default(),
         };
@@ -93,6 +99,11 @@ impl Federation {
 
     /// A server of elsewhere has connected, and shown whose it is.
     pub(crate) fn welcome(&self, visit: &Arc<Visit>) {
+        if let Some(name) = visit.name() {
+            self.common
+                .meters
+                .add(Kind::S2sIn, name.as_str(), None, visit.outbox());
+        }
         let mut visits = self.visits.lock();
         if visits.len() == visits.capacity() {
             visits.retain(|visit| visit.strong_count() > 0);

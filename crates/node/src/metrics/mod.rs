@@ -2,12 +2,14 @@
 //! counts it, so that counting costs an atomic increment and no more.
 
 mod count;
+mod delivery_times;
 mod exposition;
 mod listeners;
 mod process;
 mod raft;
 
 pub(crate) use count::Count;
+pub(crate) use delivery_times::DeliveryTimes;
 pub(crate) use exposition::{Metrics, TextFormat};
 pub(crate) use listeners::add_listeners;
 pub(crate) use raft::add_raft;

@@ -3,6 +3,8 @@ use std::time::Duration;
 
 use switchyard_registry::{Dialer, NodeId, PeerGate, TcpDialer};
 
+use crate::meters::Meters;
+
 /// Who this node is to its peers, and how it treats the links to them.
 #[derive(Debug, Clone)]
 pub(crate) struct PeersConfig {
@@ -22,6 +24,8 @@ pub(crate) struct PeersConfig {
     pub(crate) dialer: Arc<dyn Dialer>,
     /// Who may open links; `None`: anybody.
     pub(crate) gate: Option<PeerGate>,
+    /// Where operators see the links.
+    pub(crate) meters: Arc<Meters>,
 }
 
 /// How long links wait for what.
@@ -69,6 +73,7 @@ impl PeersConfig {
             timings: Timings::default(),
             dialer: Arc::new(TcpDialer),
             gate: None,
+            meters: Arc::default(),
         }
     }
 }

@@ -24,11 +24,13 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    pub(super) fn add(&self, batch: &proto::Batch) {
+    /// Adds the stanzas of `batch` and their bytes, and gives both.
+    pub(super) fn add(&self, batch: &proto::Batch) -> (u64, u64) {
         let parcels = batch.parcels.iter();
-        let stanzas = parcels.clone().map(|parcel| u64::from(parcel.count));
-        self.stanzas.add(stanzas.sum());
-        self.bytes
-            .add(parcels.map(|parcel| parcel.stanzas.len() as u64).sum());
+        let stanzas = parcels.clone().map(|parcel| u64::from(parcel.count)).sum();
+        let bytes = parcels.map(|parcel| parcel.stanzas.len() as u64).sum();
+        self.stanzas.add(stanzas);
+        self.bytes.add(bytes);
+        (stanzas, bytes)
     }
 }

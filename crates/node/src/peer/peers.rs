@@ -13,6 +13,7 @@ use super::proto::link_server::LinkServer;
 use super::receiving::{LinkService, Receivers};
 use super::sending::{Driver, Link, LinkStatus, Links};
 use super::{Life, LinkCounters, LocalDelivery, PeersConfig, Returns};
+use crate::meters::Kind;
 
 /// The links from this node to all others, and the receiving ends of theirs.
 pub(crate) struct Peers {
@@ -210,6 +211,9 @@ impl Peers {
     }
 
     fn drive(&self, link: Arc<Link>) {
+        self.config
+            .meters
+            .add(Kind::Link, &link.peer().name, None, &link);
         let driver = Driver {
             link,
             links: Arc::clone(&self.links),

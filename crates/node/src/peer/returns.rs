@@ -1,4 +1,4 @@
-use strum::{Display, VariantArray};
+use strum::{Display, IntoStaticStr, VariantArray};
 
 use super::{Parcel, Peer};
 
@@ -10,7 +10,7 @@ pub(crate) trait Returns: Send + Sync + 'static {
 }
 
 /// Why a parcel came back. Metrics name it as it is displayed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Display, VariantArray)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum ReturnReason {
     /// The access rules on the receiving node forbid it. It was not delivered.

@@ -5,7 +5,7 @@ use switchyard_listener::{
     AccessRule, Decision, Delivery, Outbox, Portion, Progress, Span, Stanza,
 };
 
-use super::stanzas::stanzas_in;
+use crate::stanzas::stanzas_in;
 
 /// What a rule says about the stanzas of a delivery.
 #[derive(Debug)]

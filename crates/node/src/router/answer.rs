@@ -16,9 +16,10 @@ use super::hand_over::Refused;
 use super::outside::sender_of;
 use super::places::Place;
 use super::shared::Shared;
-use super::stanzas::{first_stanza_in, stanzas_in};
 use super::undeliverable::Undeliverable;
 use crate::entity::{Answer, Request};
+use crate::stanzas::{first_stanza_in, stanzas_in};
+use crate::trace::{Event, Step};
 use crate::waiting::Awaited;
 
 /// Error replies to one asker's domain, adjacent.
@@ -34,7 +35,12 @@ impl Shared {
     /// answered.
     pub(super) fn answer(self: &Arc<Self>, delivery: Delivery, why: Undeliverable) {
         let origin = delivery.origin.as_ref().map(|origin| &origin.sender.outbox);
-        for replies in self.error_replies(&delivery.bytes, why) {
+        let stanzas = stanzas_in(&delivery.bytes);
+        let to = stanzas
+            .first()
+            .and_then(|first| jid::prepared_domain(first.to?.of(&delivery.bytes)).ok());
+        self.meters.count_refused(&delivery, to, why.into());
+        for replies in self.error_replies(&delivery.bytes, &stanzas, why) {
             let Replies {
                 asker,
                 bytes,
@@ -51,18 +57,25 @@ impl Shared {
     }
 
     /// The error replies to `stanzas`, neighbours whose askers have one domain together.
-    fn error_replies<'a>(&self, stanzas: &'a [u8], why: Undeliverable) -> Vec<Replies<'a>> {
+    fn error_replies<'a>(
+        &self,
+        run: &'a [u8],
+        stanzas: &[Stanza],
+        why: Undeliverable,
+    ) -> Vec<Replies<'a>> {
         let (condition, text) = why.error();
+        self.tracer
+            .note_framed(run, stanzas, || Event::refused(condition, text));
         let mut all: Vec<Replies<'a>> = Vec::new();
         let mut answered = 0;
-        for stanza in stanzas_in(stanzas) {
-            let asker = stanza.from.map_or(&[][..], |from| from.of(stanzas));
+        for stanza in stanzas {
+            let asker = stanza.from.map_or(&[][..], |from| from.of(run));
             let domain = jid::domain_bytes(asker);
             let is_same = |last: &&mut Replies<'a>| jid::domain_bytes(last.asker) == domain;
             let mut new = BytesMut::new();
             let last = all.last_mut().filter(is_same);
             let bytes = last.map_or(&mut new, |last| &mut last.bytes);
-            if !error_reply(stanzas, &stanza, condition, Some(text), bytes) {
+            if !error_reply(run, stanza, condition, Some(text), bytes) {
                 self.metrics.dropped.add(1);
                 continue;
             }
@@ -95,7 +108,7 @@ impl Shared {
                 Err(replies) => replies,
             };
         }
-        let count = u64::from(replies.count);
+        let (bytes, count) = (replies.bytes.clone(), replies.count);
         let sent = jid::prepared_domain(jid::domain_bytes(asker)).is_ok_and(|domain| {
             let awaited = Awaited::from(domain.clone());
             let place = match self.waiting.holds(&awaited) {
@@ -106,7 +119,6 @@ impl Shared {
                 let leads_out = self.leads_out(&domain);
                 leads_out.then(|| Place::Remote(domain.clone()))
             });
-            let bytes = replies.bytes.clone();
             let from = match &place {
                 Some(Place::Remote(_)) => Cow::Borrowed(sender_of(&bytes)),
                 _ => Cow::Owned(
@@ -131,8 +143,15 @@ impl Shared {
             }
         });
         if !sent {
-            self.metrics.dropped.add(count);
+            self.drop_replies(&bytes, count, "nobody is there to take the reply");
         }
+    }
+
+    /// Gives up the `count` replies in `run`: nobody answers for a reply.
+    pub(super) fn drop_replies(&self, run: &[u8], count: u32, why: &str) {
+        self.metrics.dropped.add(count.into());
+        self.tracer
+            .note(run, count, || Event::new(Step::Dropped, why));
     }
 
     /// Sends a reply that was made for somebody outside.
@@ -153,15 +172,17 @@ impl Shared {
         let Some(rule) = origin.access() else {
             return origin.push_reply(replies);
         };
-        let withheld = match Admission::of(&replies, &rule) {
-            Admission::All => 0,
+        let withhold = |it: Delivery| {
+            self.drop_replies(&it.bytes, it.count, "the access rule denies the reply")
+        };
+        match Admission::of(&replies, &rule) {
+            Admission::All => {}
             Admission::None => {
-                self.metrics.dropped.add(replies.count.into());
+                withhold(replies);
                 return Ok(());
             }
-            Admission::AllBut(denied) => replies.take_out(&denied).count,
-        };
-        self.metrics.dropped.add(withheld.into());
+            Admission::AllBut(denied) => withhold(replies.take_out(&denied)),
+        }
         origin.push_reply(replies)
     }
 
@@ -175,6 +196,9 @@ impl Shared {
     ) {
         let outbox = &sender.outbox;
         self.metrics.to_entity.add(1);
+        let handled = || Event::new(Step::Handled, "by the router itself");
+        self.tracer
+            .note_framed(bytes, std::slice::from_ref(stanza), handled);
         let mut answer = BytesMut::new();
         let refusal = match stanza.kind {
             // Contract H1.

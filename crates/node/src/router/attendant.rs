@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep};
 use super::hand_over::{Reason, Refused, Room};
 use super::places::{Generation, Place};
 use super::shared::Shared;
-use super::stanzas::stanzas_in;
 use super::undeliverable::Undeliverable;
+use crate::stanzas::stanzas_in;
+use crate::trace::{self, Event};
 use crate::waiting::Awaited;
 
 /// Attends to what waits for one domain: sends it on, in order, as soon as its component takes it, or answers it
@@ -64,10 +65,26 @@ impl Shared {
         awaited: &Awaited,
         delivery: Delivery,
     ) -> Result<(), Delivery> {
+        let attempt = self.tracer.attempt(&delivery);
         if self.waiting.add(awaited, delivery)? {
             self.attend(awaited.clone());
         }
+        attempt.note(|| Event::new(trace::Step::Waiting, self.why_waiting(&awaited.domain)));
         Ok(())
+    }
+
+    fn why_waiting(&self, domain: &Domain) -> String {
+        let why = match self.resolve(domain, &[]) {
+            None if self.absence(domain, Instant::now()).is_some() => "is away",
+            None if !self.leads_out(domain) => "is being looked for",
+            Some(Place::Instances { routes, .. })
+                if !routes.iter().any(|it| self.is_connected(it)) =>
+            {
+                "is on a node out of reach"
+            }
+            _ => "has not taken what was sent before",
+        };
+        format!("{domain} {why}")
     }
 
     /// Sees to a queue that has just begun.

@@ -12,6 +12,8 @@ use super::places::{Place, by_preference};
 use super::shared::Shared;
 use super::undeliverable::Undeliverable;
 use crate::peer::{Destination, Lineup, Link, Parcel, Peer, SendError};
+use crate::trace::{Event, Step};
+use crate::units;
 use crate::waiting::{Awaited, SlowInstance};
 
 /// A delivery that was not taken.
@@ -64,6 +66,17 @@ fn full(room: Room) -> Reason {
     Reason::Full(Box::new(room))
 }
 
+/// What a trace says of stanzas that `outbox` has taken.
+pub(super) fn queued(outbox: &Outbox) -> Event {
+    const WORTH_SAYING: u64 = 64 * 1024;
+    let detail = match (outbox.meter().endpoint(), outbox.queued_bytes() as u64) {
+        (None, _) => "for a server that is being dialled".to_owned(),
+        (Some(to), ..WORTH_SAYING) => format!("for {}", to.address),
+        (Some(to), bytes) => format!("for {}, where {} wait", to.address, units::bytes(bytes)),
+    };
+    Event::new(Step::Queued, detail)
+}
+
 impl Room {
     /// Waits until it is worth trying again, for `patience` at most. False: time was up.
     pub(super) async fn wait(&self, patience: Duration) -> bool {
@@ -79,7 +92,7 @@ impl Room {
     /// Changes whenever the component has taken something.
     pub(super) fn progress(&self) -> u64 {
         match self {
-            Self::Outbox(outbox, _) => outbox.counters().bytes(),
+            Self::Outbox(outbox, _) => outbox.meter().bytes_out(),
             Self::Link(link, destination) => link.progress(destination),
         }
     }
@@ -212,8 +225,10 @@ impl Shared {
 
     pub(super) fn push(&self, outbox: &Arc<Outbox>, delivery: Delivery) -> Result<(), Refused> {
         let count = u64::from(delivery.count);
+        let attempt = self.tracer.attempt(&delivery);
         match outbox.push(delivery) {
             Ok(()) => {
+                attempt.note(|| queued(outbox));
                 self.metrics.to_local.add(count);
                 Ok(())
             }
@@ -227,8 +242,11 @@ impl Shared {
 
     pub(super) fn try_link(&self, link: Arc<Link>, parcel: Parcel) -> Result<(), Refused> {
         let count = u64::from(parcel.delivery.count);
+        let attempt = self.tracer.attempt(&parcel.delivery);
         match link.try_send(parcel) {
             Ok(()) => {
+                attempt
+                    .note(|| Event::new(Step::Forwarded, format!("to node {}", link.peer().name)));
                 self.metrics.to_peer.add(count);
                 Ok(())
             }

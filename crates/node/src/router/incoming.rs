@@ -10,11 +10,13 @@ use switchyard_listener::{Delivery, Domain, Origin, Outbox, PushError, Receipt, 
 use switchyard_registry::Incarnation;
 
 use super::admission::Admission;
+use super::hand_over::queued;
 use super::shared::Shared;
-use super::stanzas::first_stanza_in;
 use super::switch::Switch;
 use super::undeliverable::Undeliverable;
 use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
+use crate::stanzas::first_stanza_in;
+use crate::trace::{Event, Step};
 use crate::waiting::{Awaited, Instance};
 
 impl LocalDelivery for Switch {
@@ -69,6 +71,14 @@ impl Returns for Switch {
         };
         let (again, answered): (Vec<_>, Vec<_>) = parcels.into_iter().partition(goes_on);
         for parcel in again {
+            let Delivery { bytes, count, .. } = &parcel.delivery;
+            let returned = || {
+                Event::new(
+                    Step::Returned,
+                    format!("by the link to node {}: {reason}", peer.name),
+                )
+            };
+            self.shared.tracer.note(bytes, *count, returned);
             // Who could not be reached may be there still.
             let is_over = reason != ReturnReason::Unreachable;
             let refusal = is_over.then_some((peer.incarnation, parcel.to.registration));
@@ -90,6 +100,8 @@ impl Returns for Switch {
 impl Shared {
     /// Lets what a component of this node has not been written wait for its return.
     pub(super) fn undelivered(self: &Arc<Self>, mut delivery: Delivery) {
+        let returned = || Event::new(Step::Returned, "the connection ended before it was written");
+        self.tracer.note(&delivery.bytes, delivery.count, returned);
         match delivery.receipt.take().map(Receipt::lost) {
             // The node that sent it has it still.
             Some(true) => return,
@@ -118,7 +130,7 @@ impl Shared {
         refusal: Option<Instance>,
     ) {
         if delivery.is_reply() && !self.waiting.takes_reply(&delivery) {
-            return self.metrics.dropped.add(delivery.count.into());
+            return self.drop_replies(&delivery.bytes, delivery.count, "too many replies wait");
         }
         let awaited = Awaited::from(domain.clone());
         if self.waiting.take_back(&awaited, delivery, refusal) {
@@ -128,8 +140,10 @@ impl Shared {
 
     fn push_from_peer(&self, outbox: &Outbox, delivery: Delivery) -> Outcome {
         let count = u64::from(delivery.count);
+        let attempt = self.tracer.attempt(&delivery);
         match outbox.push_from_peer(delivery) {
             Ok(()) => {
+                attempt.note(|| queued(outbox));
                 self.metrics.from_peer.add(count);
                 if outbox.is_congested() {
                     Outcome::Congested
@@ -199,7 +213,8 @@ pub(super) mod tests {
         let (registry, _) = Registry::open(config).await.unwrap();
         let keys = Keys::new(registry.clone());
         let config = SwitchConfig {
-            federation: Federation::new(None, keys, 0),
+            federation: Federation::new(None, keys, 0, Arc::default()),
+            meters: Arc::default(),
             route_subdomains: false,
             hosts: Arc::default(),
             chain: Chain::new(Vec::new()),
@@ -231,6 +246,7 @@ pub(super) mod tests {
                     number,
                 }),
                 receipt: None,
+                since: switchyard_listener::Timestamp::now(),
             };
             Parcel::new(to, domain.clone(), Lineup::default(), delivery)
         };

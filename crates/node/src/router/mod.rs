@@ -21,7 +21,6 @@ mod registrar;
 mod session;
 mod shared;
 mod slow_instance;
-mod stanzas;
 mod switch;
 mod undeliverable;
 mod uplinks;

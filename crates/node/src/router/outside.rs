@@ -4,19 +4,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use switchyard_listener::{
-    Claim, Delivery, Domain, PushError, Sender, ServerRouter, StanzaCondition, Verdict, Visit,
-    for_servers, jid,
+    Claim, Delivery, Domain, Meter, PushError, Sender, ServerRouter, StanzaCondition, Verdict,
+    Visit, for_servers, jid,
 };
 use tokio::time::Instant;
 
-use super::hand_over::{Reason, Refused, Room};
+use super::hand_over::{Reason, Refused, Room, queued};
 use super::places::{Directory, Place};
 use super::session::Session;
 use super::shared::Shared;
-use super::stanzas::first_stanza_in;
 use super::switch::Switch;
 use super::undeliverable::Undeliverable;
 use crate::federation::{Answering, FailureKind};
+use crate::stanzas::first_stanza_in;
 
 impl Shared {
     /// Whether stanzas for `domain`, which nobody in the cluster has, may go to a server of elsewhere, depending on their
@@ -103,8 +103,10 @@ impl Shared {
         if let Some(bytes) = for_servers(&as_sent) {
             delivery.bytes = bytes;
         }
+        let attempt = self.tracer.attempt(&delivery);
         let (delivery, reason) = match outbox.push(delivery) {
             Ok(()) => {
+                attempt.note(|| queued(&outbox));
                 self.metrics.to_remote.add(count);
                 return Ok(());
             }
@@ -168,8 +170,8 @@ impl Answering for Shared {
 impl ServerRouter for Switch {
     type Session = Session;
 
-    fn session(&self) -> Session {
-        Session::new(Arc::clone(&self.shared), Sender::server(true))
+    fn session(&self, meter: Arc<Meter>) -> Session {
+        Session::new(Arc::clone(&self.shared), Sender::server(meter, true))
     }
 
     fn reply(&self, reply: Delivery) {

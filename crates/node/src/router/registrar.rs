@@ -14,30 +14,16 @@ use tokio::time::Instant;
 use super::components::{Damping, Holder, Superseded};
 use super::places::Directory;
 use super::switch::Switch;
+use crate::meters::Kind;
 
 impl Registrar for Switch {
     async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
-        let name = name(&request.component);
-        self.refuse_served_hosts(&name)?;
-        self.settle_with_other_nodes(&name, &request).await?;
-        loop {
-            let holder = Arc::new(self.holder(&name, &request));
-            let Err(present) = self.shared.locals.take(&holder) else {
-                let committed = self.commit(&holder, &request).await;
-                if committed.is_err() {
-                    self.shared.locals.release(&name, request.connection);
-                }
-                return committed;
-            };
-            if request.conflict == ConflictBehaviour::Disconnect {
-                return Err(taken_here(&name, &present));
-            }
-            self.wait_before_kick(&name, request.deadline).await;
-            // They may have ended meanwhile, or have been kicked by somebody else.
-            if present.iter().any(|holder| self.shared.locals.has(holder)) {
-                return self.take_over(&name, &request).await;
-            }
-        }
+        self.take_name(&request).await?;
+        let name = request.component.domain.as_str();
+        self.shared
+            .meters
+            .add(Kind::Component, name, None, &request.outbox);
+        Ok(())
     }
 
     async fn unregister(&self, component: &Component, connection: ConnectionId) {
@@ -49,6 +35,30 @@ impl Registrar for Switch {
 }
 
 impl Switch {
+    async fn take_name(&self, request: &RegisterRequest) -> Result<(), RegisterError> {
+        let name = name(&request.component);
+        self.refuse_served_hosts(&name)?;
+        self.settle_with_other_nodes(&name, request).await?;
+        loop {
+            let holder = Arc::new(self.holder(&name, request));
+            let Err(present) = self.shared.locals.take(&holder) else {
+                let committed = self.commit(&holder, request).await;
+                if committed.is_err() {
+                    self.shared.locals.release(&name, request.connection);
+                }
+                return committed;
+            };
+            if request.conflict == ConflictBehaviour::Disconnect {
+                return Err(taken_here(&name, &present));
+            }
+            self.wait_before_kick(&name, request.deadline).await;
+            // They may have ended meanwhile, or have been kicked by somebody else.
+            if present.iter().any(|holder| self.shared.locals.has(holder)) {
+                return self.take_over(&name, request).await;
+            }
+        }
+    }
+
     /// A served host is the router's own name, unless the routing chain asks components first.
     fn refuse_served_hosts(&self, name: &Name) -> Result<(), RegisterError> {
         if self.shared.chain.components_supplant_hosts() {

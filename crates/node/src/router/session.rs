@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::{
-    Delivery, Domain, Origin, RouteSession, Sender, Stanza, StanzaBatch, jid,
+    Delivery, Domain, HeldUp, Holdup, Origin, RouteSession, Sender, Stanza, StanzaBatch, Timestamp,
+    jid,
 };
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
@@ -28,6 +29,8 @@ pub(crate) struct Session {
     sender: Arc<Sender>,
     /// The number of the last run that it has sent, see [`Origin`].
     sent: u64,
+    /// When the batch was read that is being routed.
+    read_at: Timestamp,
     focus: Focus,
     cache: PlaceCache,
     /// What the registry said when it was asked after the batch had been read: a domain that is
@@ -59,6 +62,7 @@ impl Session {
             shared,
             sender,
             sent: 0,
+            read_at: Timestamp::now(),
             focus: Focus::default(),
             cache: PlaceCache::default(),
             confirmed: None,
@@ -113,6 +117,7 @@ impl Session {
                 number: self.sent,
             }),
             receipt: None,
+            since: self.read_at,
         }
     }
 
@@ -189,28 +194,31 @@ impl Session {
         let Err(mut refused) = self.shared.try_hand_over(place, delivery, from) else {
             return;
         };
+        let Ok(domain) = jid::prepared_domain(run.to) else {
+            return self
+                .shared
+                .answer(refused.delivery, Undeliverable::UnknownDomain);
+        };
         while let Reason::Full(room) = &refused.reason
             && self.is_on_one()
-            && self.wait_for_room(room).await
+            && self.wait_for_room(&domain, room).await
         {
             match self.shared.try_hand_over(place, refused.delivery, from) {
                 Ok(()) => return,
                 Err(again) => refused = again,
             }
         }
-        match jid::prepared_domain(run.to) {
-            Ok(domain) => {
-                let awaited = refused.reason.awaited(domain);
-                self.put_apart(awaited, refused.delivery).await;
-            }
-            Err(_) => self
-                .shared
-                .answer(refused.delivery, Undeliverable::UnknownDomain),
-        }
+        let awaited = refused.reason.awaited(domain);
+        self.put_apart(awaited, refused.delivery).await;
+    }
+
+    fn held_up_by(&self, domain: &Domain) -> HeldUp {
+        self.sender.meter.hold_up(Holdup::Receiver(domain.clone()))
     }
 
     /// False: the component takes nothing.
-    async fn wait_for_room(&self, room: &Room) -> bool {
+    async fn wait_for_room(&self, domain: &Domain, room: &Room) -> bool {
+        let _held = self.held_up_by(domain);
         while !self.shared.stopping.load(Ordering::Relaxed) {
             let progress = room.progress();
             if room.wait(STANDSTILL).await {
@@ -238,6 +246,7 @@ impl Session {
             if !self.is_on_one() || self.waited_in_vain.as_ref() == Some(&awaited.domain) {
                 return self.shared.answer(delivery, Undeliverable::Overloaded);
             }
+            let _held = self.held_up_by(&awaited.domain);
             let room = self.shared.waiting.wait_for_room(&awaited, &delivery);
             if timeout(self.shared.patience(), room).await.is_ok() {
                 // Another instance may have this conversation by now.
@@ -270,7 +279,7 @@ impl Session {
 
 impl RouteSession for Session {
     async fn route(&mut self, batch: StanzaBatch<'_>) {
-        self.confirmed = None;
+        (self.confirmed, self.read_at) = (None, Timestamp::now());
         let mut rest = batch.stanzas;
         while !rest.is_empty() {
             let routed = self.route_run(batch, rest).await;
@@ -374,6 +383,7 @@ mod tests {
                 number,
             }),
             receipt: None,
+            since: Timestamp::now(),
         };
         let [hung, other] = ["hung", "other"].map(|it| Awaited::from(Domain::prepare(it).unwrap()));
         // Nobody attends to it.

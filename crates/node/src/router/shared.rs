@@ -14,7 +14,9 @@ use super::places::{Chain, Directory, Generation, Local, Place, Uplinks, without
 use super::undeliverable::Undeliverable;
 use crate::entity::Entity;
 use crate::federation::Federation;
+use crate::meters::Meters;
 use crate::peer::Peers;
+use crate::trace::Tracer;
 use crate::waiting::WaitingRoom;
 
 /// What all connections of a node route by.
@@ -41,6 +43,10 @@ pub(crate) struct Shared {
     pub(super) entity: Entity,
     /// What became of the stanzas.
     pub(super) metrics: RouterMetrics,
+    /// The same for each connection.
+    pub(super) meters: Arc<Meters>,
+    /// The same for single stanzas.
+    pub(super) tracer: Arc<Tracer>,
     /// What cannot be taken now.
     pub(super) waiting: WaitingRoom,
     /// What peers have sent that are gone counts as sent by this connection, which is closed.

@@ -15,6 +15,7 @@ use super::shared::Shared;
 use crate::config::Disco;
 use crate::entity::Entity;
 use crate::federation::Federation;
+use crate::meters::Meters;
 use crate::peer::Peers;
 use crate::waiting::{Waiting, WaitingLimits, WaitingRoom, WaitingTotal};
 
@@ -43,6 +44,8 @@ pub(crate) struct SwitchConfig {
     pub(crate) federation: Arc<Federation>,
     /// `general.route_subdomains`.
     pub(crate) route_subdomains: bool,
+    /// Where operators see the connections.
+    pub(crate) meters: Arc<Meters>,
 }
 
 impl Switch {
@@ -62,6 +65,8 @@ impl Switch {
             route_subdomains: config.route_subdomains,
             entity,
             metrics: RouterMetrics::default(),
+            tracer: Arc::clone(config.meters.tracer()),
+            meters: config.meters,
             waiting: WaitingRoom::new(config.waiting),
             departed: Sender::new(Arc::new(departed)),
             orphans: AtomicU64::new(0),
@@ -143,6 +148,22 @@ impl Switch {
     /// What became of the stanzas so far.
     pub(crate) fn metrics(&self) -> &RouterMetrics {
         &self.shared.metrics
+    }
+
+    /// The same for each connection.
+    pub(crate) fn meters(&self) -> &Arc<Meters> {
+        &self.shared.meters
+    }
+
+    /// Ends the connection of the component of this node that is reached at `domain`. False: there is none.
+    pub(crate) fn disconnect(&self, domain: &str) -> bool {
+        let local = self.shared.locals.at(domain);
+        local.is_some_and(|local| local.outbox.close(CloseReason::Disconnected))
+    }
+
+    /// `general.hosts`.
+    pub(crate) fn hosts(&self) -> &[Domain] {
+        &self.shared.hosts
     }
 
     /// How many names the components of this node hold.

@@ -1,11 +1,11 @@
-use strum::{Display, VariantArray};
+use strum::{Display, IntoStaticStr, VariantArray};
 use switchyard_listener::StanzaCondition;
 
 use crate::federation::FailureKind;
 use crate::peer::ReturnReason;
 
 /// Why a stanza cannot be delivered (contract D3). Metrics name it as it is displayed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display, VariantArray)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Undeliverable {
     /// The component was connected lately, and has not come back in time (contract P1, P2).

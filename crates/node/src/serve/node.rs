@@ -74,13 +74,19 @@ impl Node {
         let entity = Entity::new(config.disco.clone());
         let budget = Budget::new(&config);
         let keys = Keys::new(registry.clone());
-        let federation = Federation::new(config.federation(), keys, budget.dialled);
-        let switching = settings::switch(&config, Arc::clone(&federation));
+        let meters = Arc::default();
+        let federation = Federation::new(
+            config.federation(),
+            keys,
+            budget.dialled,
+            Arc::clone(&meters),
+        );
+        let switching = settings::switch(&config, Arc::clone(&federation), Arc::clone(&meters));
         let switch = Switch::new(switching, registry.clone(), entity);
         switch.expect(config.expected());
         let routing = Arc::new(switch.clone());
         let peers = Peers::new(
-            settings::peers(&config, &registry, security.dialer()),
+            settings::peers(&config, &registry, security.dialer(), meters),
             routing.clone(),
             routing,
         )
@@ -131,17 +137,14 @@ impl Node {
         reloads: &Arc<ReloadCounters>,
     ) {
         let http_state = self.http_state(reloads, security);
-        let traffic = |scope| {
-            let (federation, uplinks) = (Arc::clone(&self.federation), Arc::clone(&self.uplinks));
-            TrafficService::server(
-                self.switch.clone(),
-                federation,
-                uplinks,
-                self.registry.clone(),
-                scope,
-            )
-        };
-        let (for_peers, for_all) = (traffic(Scope::Node), traffic(Scope::Cluster));
+        let (federation, uplinks) = (Arc::clone(&self.federation), Arc::clone(&self.uplinks));
+        let traffic = TrafficService::new(
+            self.switch.clone(),
+            federation,
+            uplinks,
+            self.registry.clone(),
+        );
+        let (for_peers, for_all) = (traffic.server(Scope::Node), traffic.server(Scope::Cluster));
         let stop = &self.tasks.stop_servers;
         let servers = &mut self.tasks.servers;
         if let Some(listener) = ports.peers {
@@ -175,8 +178,12 @@ impl Node {
         servers.spawn(async { match reminding.await {} });
         let follow = links::follow(self.registry.clone(), self.peers.clone());
         let follow_losses = follow_losses(self.registry.losses(), self.switch.clone());
+        let sample = Arc::clone(self.switch.meters()).run();
         servers.spawn(async {
-            tokio::join!(follow, follow_losses);
+            tokio::select! {
+                _ = async { tokio::join!(follow, follow_losses) } => {}
+                () = sample => {}
+            }
             Ok(())
         });
         if let Some(http) = ports.http {
@@ -192,6 +199,7 @@ impl Node {
 
     fn http_state(&self, reloads: &Arc<ReloadCounters>, security: &Security) -> HttpState {
         let mut metrics = node_metrics::all(&self.switch, &self.registry, &self.peers);
+        self.switch.meters().export(&mut metrics);
         node_metrics::listeners(&mut metrics, &self.components);
         node_metrics::remotes(&mut metrics, &self.federation);
         node_metrics::uplinks(&mut metrics, &self.uplinks);

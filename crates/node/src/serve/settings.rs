@@ -9,6 +9,7 @@ use switchyard_registry::{
 
 use crate::config::{Config, Entry};
 use crate::federation::Federation;
+use crate::meters::Meters;
 use crate::peer::PeersConfig;
 use crate::router::{Chain, SwitchConfig};
 
@@ -61,7 +62,11 @@ pub(super) fn registry(
 }
 
 /// What the switch must know.
-pub(super) fn switch(config: &Config, federation: Arc<Federation>) -> SwitchConfig {
+pub(super) fn switch(
+    config: &Config,
+    federation: Arc<Federation>,
+    meters: Arc<Meters>,
+) -> SwitchConfig {
     let chain = Chain::new(config.general.routing_modules.clone());
     SwitchConfig {
         hosts: config.general.hosts.clone().into(),
@@ -69,15 +74,22 @@ pub(super) fn switch(config: &Config, federation: Arc<Federation>) -> SwitchConf
         patience: PATIENCE,
         waiting: config.waiting,
         federation,
+        meters,
         route_subdomains: config.general.route_subdomains,
     }
 }
 
 /// What the links must know.
-pub(super) fn peers(config: &Config, registry: &Registry, dialer: Arc<dyn Dialer>) -> PeersConfig {
+pub(super) fn peers(
+    config: &Config,
+    registry: &Registry,
+    dialer: Arc<dyn Dialer>,
+    meters: Arc<Meters>,
+) -> PeersConfig {
     let cluster = cluster_name(config);
     PeersConfig {
         dialer,
+        meters,
         gate: Some(registry.peer_gate()),
         ..PeersConfig::new(cluster, registry.node_id(), config.node.name.clone())
     }

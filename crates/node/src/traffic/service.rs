@@ -1,30 +1,31 @@
 use std::cmp::Reverse;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::join_all;
 use futures::{Stream, StreamExt, stream};
 use switchyard_listener::{Domain, jid};
-use switchyard_registry::{Caller, NodeId, NodeInfo, Registry};
+use switchyard_registry::{Caller, NodeId, Registry};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::census::Census;
+use super::cluster_trace::ClusterTrace;
+use super::node_trace::{Steps, filter, own_steps};
+use super::others::{Heard, Others, cut};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::traffic_server::{Traffic, TrafficServer};
 use super::proto::{
-    Queue, Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep, WaitingRequest,
-    WaitingResponse,
+    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse, NodeTraffic,
+    Queue, Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep, TraceRequest,
+    WaitingRequest, WaitingResponse,
 };
-use crate::federation::{Federation, Step, StreamStatus};
+use super::remotes::{described, of_uplink, remote, through_uplink};
+use crate::federation::Federation;
 use crate::router::Switch;
+use crate::units::millis;
 use crate::uplink::{self, Connections, UplinkStatus};
 
-/// How long another node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
 /// Queues in an answer.
 const MOST_QUEUES: usize = 1000;
 /// Streams in an answer.
@@ -37,6 +38,7 @@ pub(crate) struct TrafficService {
     federation: Arc<Federation>,
     uplinks: Arc<Connections>,
     registry: Registry,
+    census: Arc<Census>,
     scope: Scope,
 }
 
@@ -49,29 +51,49 @@ pub(crate) enum Scope {
     Cluster,
 }
 
-/// What the other nodes have said.
-struct Heard<T> {
-    answers: Vec<T>,
-    /// Names of those that did not answer.
-    silent: Vec<String>,
-}
-
 impl TrafficService {
-    /// The service, for a server on the port that `scope` is for.
-    pub(crate) fn server(
+    /// One that answers for the cluster.
+    pub(crate) fn new(
         switch: Switch,
         federation: Arc<Federation>,
         uplinks: Arc<Connections>,
         registry: Registry,
-        scope: Scope,
-    ) -> TrafficServer<Self> {
-        TrafficServer::new(Self {
+    ) -> Self {
+        let census = Census::new(
+            switch.clone(),
+            Arc::clone(&federation),
+            Arc::clone(&uplinks),
+            registry.clone(),
+        );
+        Self {
             switch,
             federation,
             uplinks,
             registry,
+            census,
+            scope: Scope::Cluster,
+        }
+    }
+
+    /// The service, for a server on the port that `scope` is for.
+    pub(crate) fn server(&self, scope: Scope) -> TrafficServer<Self> {
+        TrafficServer::new(Self {
             scope,
+            ..self.clone()
         })
+    }
+
+    /// What `Connections` answers on the API.
+    pub(crate) async fn connections_of_cluster(
+        &self,
+        request: ConnectionsRequest,
+    ) -> Result<ConnectionsResponse, Status> {
+        self.census.of_cluster(request).await
+    }
+
+    /// The sums of this node, a second old at most.
+    pub(crate) fn own_traffic(&self) -> NodeTraffic {
+        self.census.own_traffic()
     }
 
     /// What waits at this node.
@@ -120,44 +142,102 @@ impl TrafficService {
         at.is_none_or(|at| at == self.registry.name())
     }
 
-    /// Asks the other nodes, or the one called `at`, if the answer is for the whole cluster.
-    async fn ask_others<T, F>(
+    /// The other nodes, or the one called `at`, if the answer is for the whole cluster.
+    fn others(&self, at: Option<&str>) -> Others<'_> {
+        Others::new(&self.registry, |node| {
+            self.scope == Scope::Cluster && at.is_none_or(|at| at == &*node.name)
+        })
+    }
+
+    /// Ends the connections of a component: this node's own, and those of the others if it answers for them.
+    async fn end_connections(
         &self,
-        at: Option<&str>,
-        ask: impl Fn(TrafficClient<Channel>) -> F,
-    ) -> Heard<T>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let mut nodes = match self.scope {
-            Scope::Node => Vec::new(),
-            Scope::Cluster => self.registry.routes().nodes(),
-        };
-        let own = self.registry.node_id();
-        nodes.retain(|(id, node)| *id != own && at.is_none_or(|at| at == &*node.name));
-        let ask = &ask;
-        let ask_one = |node: NodeInfo| async move {
-            let channel = self.registry.channel(&node).ok();
-            let answer = match channel {
-                Some(channel) => timeout(PATIENCE, ask(TrafficClient::new(channel)))
-                    .await
-                    .ok(),
-                None => None,
-            };
-            let answer = answer.and_then(Result::ok).map(Response::into_inner);
-            answer.ok_or_else(|| node.name.to_string())
-        };
-        let mut heard = Heard {
-            answers: Vec::new(),
-            silent: Vec::new(),
-        };
-        for answer in join_all(nodes.into_iter().map(|(_, node)| ask_one(node))).await {
-            match answer {
-                Ok(answer) => heard.answers.push(answer),
-                Err(name) => heard.silent.push(name),
-            }
+        request: DisconnectRequest,
+    ) -> Result<DisconnectResponse, Status> {
+        let (domain, at) = (
+            self.reached_at(&prepared(&request.domain)?),
+            request.at.as_deref(),
+        );
+        let mut nodes = Vec::new();
+        if self.is_about(at) && self.switch.disconnect(&domain) {
+            nodes.push(self.registry.name().to_owned());
         }
-        heard
+        let node = self.registry.node_id().0;
+        let ask = |channel| {
+            let request = DisconnectRequest {
+                node,
+                ..request.clone()
+            };
+            async move { TrafficClient::new(channel).disconnect(request).await }
+        };
+        // All are asked: this node's table may be behind.
+        let Heard {
+            answers,
+            mut silent,
+        } = self.others(at).ask(ask).await;
+        nodes.extend(answers.into_iter().flat_map(|answer| answer.nodes));
+        nodes.sort();
+        let routes = self.registry.routes();
+        let holders = routes.lookup(&domain).unwrap_or_default();
+        silent.retain(|name| {
+            holders
+                .iter()
+                .filter_map(|it| routes.node(it.node))
+                .any(|it| *it.name == **name)
+        });
+        Ok(DisconnectResponse { nodes, silent })
+    }
+
+    /// `name` itself, or one of its domains if it is the prefix of a component (contract R4).
+    fn reached_at(&self, name: &Domain) -> String {
+        let below = self
+            .switch
+            .hosts()
+            .first()
+            .map(|host| format!("{name}.{host}"));
+        let is_held = |domain: &str| self.registry.routes().lookup(domain).is_some();
+        let is_prefix = |domain: &String| {
+            !is_held(name.as_str()) && self.census.name_at(domain) == name.as_str()
+        };
+        below.filter(is_prefix).unwrap_or_else(|| name.to_string())
+    }
+
+    fn begin_trace(
+        &self,
+        request: Request<TraceRequest>,
+        with_payload: bool,
+    ) -> Result<Response<Steps>, Status> {
+        let caller = Caller::of(request.extensions());
+        let request = request.into_inner();
+        self.check_peer(&caller, request.node)?;
+        let trace = self
+            .switch
+            .meters()
+            .tracer()
+            .begin(filter(&request)?, with_payload);
+        let own = own_steps(trace, self.registry.name().to_owned());
+        if self.scope == Scope::Node {
+            let gate = self.registry.peer_gate();
+            let removed = async move { gate.until_removed(NodeId(request.node)).await };
+            return Ok(Response::new(own.take_until(removed).boxed()));
+        }
+        if with_payload {
+            let address = caller.address.map(tracing::field::display);
+            let certificate = caller.names.map(|names| names.join(", "));
+            tracing::info!(
+                address,
+                certificate,
+                from = request.from,
+                to = request.to,
+                "An administrator traces payloads"
+            );
+        }
+        Ok(Response::new(ClusterTrace::start(
+            self.registry.clone(),
+            request,
+            with_payload,
+            own,
+        )))
     }
 }
 
@@ -166,89 +246,44 @@ fn prepared(domain: &str) -> Result<Domain, Status> {
     prepared.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn remote(stream: StreamStatus, node: &str) -> Remote {
-    Remote {
-        domain: stream.remote.to_string(),
-        direction: if stream.own.is_some() { "to" } else { "from" }.to_owned(),
-        own: stream.own.map(|own| own.to_string()).unwrap_or_default(),
-        node: node.to_owned(),
-        state: stream.phase.to_string(),
-        state_ms: millis(stream.lasts),
-        proof: stream
-            .proof
-            .map(|proof| proof.to_string())
-            .unwrap_or_default(),
-        address: stream.peer.unwrap_or_default(),
-        stanzas: stream.written,
-        waiting_bytes: stream.waiting_bytes,
-        failure: stream.failure.unwrap_or_default(),
-        retry_ms: stream.retry_in.map(millis).unwrap_or_default(),
-    }
-}
-
-fn of_uplink(uplink: UplinkStatus, node: &str) -> Remote {
-    Remote {
-        domain: uplink.server,
-        direction: "uplink".to_owned(),
-        own: uplink.domain.to_string(),
-        node: node.to_owned(),
-        state: uplink.phase.to_string(),
-        state_ms: millis(uplink.lasts),
-        stanzas: uplink.written,
-        waiting_bytes: uplink.waiting_bytes,
-        failure: uplink.failure.unwrap_or_default(),
-        retry_ms: uplink.retry_in.map(millis).unwrap_or_default(),
-        ..Remote::default()
-    }
-}
-
-/// Whoever has an uplink writes to all others by that.
-fn through_uplink(connected: Result<String, String>, own: &Domain, remote: &Domain) -> TestStep {
-    let failed = connected.is_err();
-    let (text, remedy) = match connected {
-        Ok(server) => (
-            format!("{server}, whose component {own} is, takes what is for {remote}"),
-            String::new(),
-        ),
-        Err(servers) => (
-            format!("no node is connected to {servers}, whose component {own} is"),
-            "\"switchyard s2s status\" says why".to_owned(),
-        ),
-    };
-    TestStep {
-        step: "uplink".to_owned(),
-        failed,
-        text,
-        remedy,
-    }
-}
-
-fn described(step: &Step, own: &Domain, remote: &Domain) -> TestStep {
-    TestStep {
-        step: step.name.to_owned(),
-        failed: step.outcome.is_err(),
-        text: match &step.outcome {
-            Ok(found) => found.clone(),
-            Err(failure) => failure.to_string(),
-        },
-        remedy: step.remedy(own, remote).unwrap_or_default(),
-    }
-}
-
-/// Leaves the first `most`, and gives how many there were beside them.
-fn cut<T>(items: &mut Vec<T>, most: usize) -> u64 {
-    let beside = items.len().saturating_sub(most) as u64;
-    items.truncate(most);
-    beside
-}
-
 #[tonic::async_trait]
 impl Traffic for TrafficService {
     type TestStream = Pin<Box<dyn Stream<Item = Result<TestStep, Status>> + Send>>;
+    type TraceStream = Steps;
+    type TracePayloadsStream = Steps;
+
+    async fn connections(
+        &self,
+        request: Request<ConnectionsRequest>,
+    ) -> Result<Response<ConnectionsResponse>, Status> {
+        self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
+        let response = match self.scope {
+            Scope::Node => self.census.of_node(request.into_inner().domain).await,
+            Scope::Cluster => self.connections_of_cluster(request.into_inner()).await,
+        };
+        response.map(Response::new)
+    }
+
+    async fn trace(&self, request: Request<TraceRequest>) -> Result<Response<Steps>, Status> {
+        self.begin_trace(request, false)
+    }
+
+    async fn trace_payloads(
+        &self,
+        request: Request<TraceRequest>,
+    ) -> Result<Response<Steps>, Status> {
+        self.begin_trace(request, true)
+    }
+
+    async fn disconnect(
+        &self,
+        request: Request<DisconnectRequest>,
+    ) -> Result<Response<DisconnectResponse>, Status> {
+        self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
+        self.end_connections(request.into_inner())
+            .await
+            .map(Response::new)
+    }
 
     async fn waiting(
         &self,
@@ -263,11 +298,11 @@ impl Traffic for TrafficService {
             response.queues = self.own_queues(&request)?;
         }
         request.node = self.registry.node_id().0;
-        let ask = |mut client: TrafficClient<Channel>| {
+        let ask = |channel| {
             let request = request.clone();
-            async move { client.waiting(request).await }
+            async move { TrafficClient::new(channel).waiting(request).await }
         };
-        let heard = self.ask_others(at.as_deref(), ask).await;
+        let heard = self.others(at.as_deref()).ask(ask).await;
         response.silent = heard.silent;
         for answer in heard.answers {
             response.queues.extend(answer.queues);
@@ -291,11 +326,11 @@ impl Traffic for TrafficService {
             response.streams = self.own_remotes(&request)?;
         }
         request.node = self.registry.node_id().0;
-        let ask = |mut client: TrafficClient<Channel>| {
+        let ask = |channel| {
             let request = request.clone();
-            async move { client.remotes(request).await }
+            async move { TrafficClient::new(channel).remotes(request).await }
         };
-        let heard = self.ask_others(at.as_deref(), ask).await;
+        let heard = self.others(at.as_deref()).ask(ask).await;
         response.silent = heard.silent;
         for answer in heard.answers {
             response.streams.extend(answer.streams);

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::status::{LASTING, Progress};
 use crate::config;
+use crate::meters::Kind;
 use crate::router::{Grants, OpenUplink, Switch, TurnError, Uplink};
 
 /// How long it may take until the server has accepted us.
@@ -136,6 +137,9 @@ impl Driver {
         tracing::info!(%server, %domain, "Uplink is open");
         let since = Instant::now();
         self.progress.opened(Arc::clone(&outbox));
+        self.switch
+            .meters()
+            .add(Kind::Uplink, server, Some(domain), &outbox);
         let grants = Arc::new(Grants::new(domain.clone()));
         let (stop, abandon) = (CancellationToken::new(), CancellationToken::new());
         let mut exchange = std::pin::pin!(self.exchange(stream, outbox, &grants, &stop, &abandon));
@@ -168,7 +172,9 @@ impl Driver {
         stop: &CancellationToken,
         abandon: &CancellationToken,
     ) -> String {
-        let session = self.switch.host_session(&self.uplink, grants);
+        let session = self
+            .switch
+            .host_session(&self.uplink, grants, outbox.meter());
         let (switch, metrics) = (Arc::new(self.switch.clone()), Arc::clone(&self.metrics));
         let (stop, abandon) = (stop.clone(), abandon.clone());
         stream

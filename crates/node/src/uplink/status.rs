@@ -99,7 +99,7 @@ impl Progress {
             domain: domain.clone(),
             phase: now.phase,
             lasts,
-            written: outbox.map_or(0, |outbox| outbox.counters().stanzas()),
+            written: outbox.map_or(0, |outbox| outbox.meter().stanzas_out()),
             waiting_bytes: outbox.map_or(0, |outbox| outbox.queued_bytes() as u64),
             failure: now.failure.clone().filter(|_| !is_settled),
             retry_in: now

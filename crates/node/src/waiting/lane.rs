@@ -1,7 +1,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use switchyard_listener::Delivery;
+use switchyard_listener::{Delivery, Timestamp};
 
 /// Small runs are put together up to so many bytes, and go on as one.
 const TOGETHER: usize = 16 * 1024;
@@ -86,6 +86,11 @@ impl Lane {
             self.close();
         }
         self.runs.pop_front()
+    }
+
+    /// When that came to this node which was sent first.
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        Some(self.runs.front().or(self.last.as_ref())?.since)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -1,7 +1,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use switchyard_listener::Delivery;
+use switchyard_listener::{Delivery, Timestamp};
 use tokio::time::Instant;
 
 use super::awaited::Instance;
@@ -75,6 +75,14 @@ impl Queue {
 
     pub(super) fn is_empty(&self) -> bool {
         self.turns.is_empty()
+    }
+
+    /// When the oldest stanza in it came to this node.
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        self.lanes
+            .values()
+            .filter_map(Lane::oldest)
+            .reduce(Timestamp::earlier)
     }
 
     /// How many take turns.

@@ -133,6 +133,7 @@ fn run(sender: &Arc<Sender>, from: u32, number: u64, bytes: usize) -> Delivery {
             number: number * Origin::STEP,
         }),
         receipt: None,
+        since: switchyard_listener::Timestamp::now(),
     }
 }
 

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use switchyard_listener::{Delivery, Domain};
+use switchyard_listener::{Delivery, Domain, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -56,6 +56,8 @@ pub(crate) struct Waiting {
     pub(crate) bytes: usize,
     /// Since when there has been something.
     pub(crate) since: Instant,
+    /// When the oldest of them came to this node.
+    pub(crate) oldest: Option<Timestamp>,
 }
 
 #[derive(Debug, Default)]
@@ -272,10 +274,16 @@ impl WaitingRoom {
                 stanzas: 0,
                 bytes: 0,
                 since: queue.since,
+                oldest: None,
             });
             waiting.stanzas += queue.stanzas;
             waiting.bytes += queue.bytes;
             waiting.since = waiting.since.min(queue.since);
+            waiting.oldest = waiting
+                .oldest
+                .into_iter()
+                .chain(queue.oldest())
+                .reduce(Timestamp::earlier);
         }
         let mut queues: Vec<_> = domains.into_values().collect();
         queues.sort_by_key(|queue| Reverse(queue.bytes));

@@ -205,13 +205,13 @@ impl Core {
 
     /// A client for the calls of `Membership`.
     pub(crate) fn client(&self, peer: PeerAddress) -> Result<MembershipClient<Channel>, Status> {
-        let client = MembershipClient::new(self.channel(peer)?);
+        let client = MembershipClient::new(self.channel(peer, Lane::Control)?);
         Ok(client.max_encoding_message_size(usize::MAX))
     }
 
     /// The connection for questions to a peer.
-    pub(crate) fn channel(&self, peer: PeerAddress) -> Result<Channel, Status> {
-        let channel = self.channels.get(peer, Lane::Control);
+    pub(crate) fn channel(&self, peer: PeerAddress, lane: Lane) -> Result<Channel, Status> {
+        let channel = self.channels.get(peer, lane);
         channel.map_err(|error| Status::unavailable(error.to_string()))
     }
 

@@ -308,6 +308,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             Arc::clone(&shared.port.outboxes),
         );
         let outbox = Arc::new(Outbox::of_listener(live, outboxes));
+        outbox
+            .meter()
+            .connected(self.peer.to_string(), transport.tls_version());
         let mut negotiation = self.negotiation(&shared, transport);
         let outcome = negotiation.register(component, &outbox).await;
         if outcome.is_err() {

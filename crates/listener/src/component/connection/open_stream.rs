@@ -24,7 +24,8 @@ use crate::xmpp::{Component, Farewell, SenderRule, StreamError};
 const HEARING_OUT: Duration = Duration::from_secs(10);
 /// A component that reads nothing for so long reads no answers either, and others may wait for it.
 const STANDSTILL: Duration = Duration::from_secs(2);
-/// How long what waits for a component is still written to a connection that another has replaced.
+/// How long what waits for a component is still written to a connection that another has replaced, or an operator
+/// has ended.
 const SUCCESSION: Duration = Duration::from_millis(200);
 
 impl<R: Registrar, Q: Router> Connection<R, Q> {
@@ -87,7 +88,8 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         shared.port.metrics.count_farewell(&farewell);
         let why = farewell.error.as_ref().map(StreamError::to_string).or(lost);
         let why = why.as_deref().unwrap_or("closed by the component");
-        let kind = match farewell.is_fault() {
+        let is_wanted = outbox.close_reason() == Some(CloseReason::Disconnected);
+        let kind = match farewell.is_fault() && !is_wanted {
             true => EventKind::StreamFailed,
             false => EventKind::Disconnected,
         };
@@ -172,7 +174,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         outbox.close(reason);
         // What it does not take at once is for its successor, which waits for it.
         let patience = match outbox.close_reason() {
-            Some(CloseReason::Replaced) => SUCCESSION.min(self.config.flush_timeout),
+            Some(CloseReason::Replaced | CloseReason::Disconnected) => {
+                SUCCESSION.min(self.config.flush_timeout)
+            }
             _ => self.config.flush_timeout,
         };
         let finished = match timeout(patience, &mut writer).await {

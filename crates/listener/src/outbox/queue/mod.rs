@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use super::account::{OutboxAccount, Share};
 use super::close_reason::CloseReason;
 use super::compactor::Compactor;
-use super::counters::OutboxCounters;
 use super::delivery::Delivery;
 use super::write_batch::WriteBatch;
+use crate::meter::{Backlog, Meter};
 use crate::settings::{AccessRule, LiveConfig, OutboxLimits};
 
 /// Once this much is queued, small deliveries are copied, so that memory stays in proportion to the
@@ -53,7 +53,7 @@ pub struct Outbox {
     closed: Notify,
     /// See [`Self::is_settled`].
     settled: AtomicBool,
-    counters: OutboxCounters,
+    meter: Arc<Meter>,
 }
 
 struct State {
@@ -66,6 +66,8 @@ struct State {
     cost: usize,
     /// What the writer took last counts with: it is written when the writer comes again.
     taken: usize,
+    /// What the writer still had of that when the socket last took no more.
+    stalled: Backlog,
     share: Share,
     closed: Option<CloseReason>,
     /// The writer, if it waits for something to write.
@@ -125,6 +127,7 @@ impl Outbox {
                 replies: 0,
                 cost: 0,
                 taken: 0,
+                stalled: Backlog::default(),
                 share: Share::new(Arc::clone(&account)),
                 closed: None,
                 writer: None,
@@ -134,7 +137,7 @@ impl Outbox {
             room: Notify::new(),
             closed: Notify::new(),
             settled: AtomicBool::new(false),
-            counters: OutboxCounters::default(),
+            meter: Arc::default(),
             account,
         }
     }
@@ -163,6 +166,12 @@ impl Outbox {
         self.listener
             .as_ref()
             .is_none_or(|listener| listener.load().s2s)
+    }
+
+    /// See [`ListenerConfig::flood_rate`](crate::ListenerConfig::flood_rate).
+    #[must_use]
+    pub fn flood_rate(&self) -> Option<u64> {
+        self.listener.as_ref()?.load().flood_rate
     }
 
     /// Queues what a component of this node sends.
@@ -241,7 +250,7 @@ impl Outbox {
                 return false;
             }
             state.closed = Some(reason);
-            self.congested.store(false, Ordering::Release);
+            self.set_congested(false);
             state.writer.take()
         };
         self.closed.notify_waiters();
@@ -296,13 +305,13 @@ impl Outbox {
     /// Waits until it holds something of which nothing is written for so long.
     pub(crate) async fn until_standstill(&self, time: Duration) {
         loop {
-            let written = self.counters.bytes();
+            let written = self.meter.bytes_out();
             sleep(time).await;
             let is_empty = {
                 let state = self.state.lock();
                 state.queue.is_empty() && state.taken == 0
             };
-            if !is_empty && self.counters.bytes() == written {
+            if !is_empty && self.meter.bytes_out() == written {
                 return;
             }
         }
@@ -319,10 +328,22 @@ impl Outbox {
         &self.account
     }
 
-    /// What has been written so far.
+    /// What waits, with what the writer has taken and cannot write. Looks at each delivery.
     #[must_use]
-    pub fn counters(&self) -> &OutboxCounters {
-        &self.counters
+    pub fn backlog(&self) -> Backlog {
+        let state = self.state.lock();
+        state.stalled + state.queue.iter().map(Delivery::backlog).sum()
+    }
+
+    /// The socket takes no more of `batch` now.
+    pub(crate) fn note_stalled(&self, batch: &WriteBatch) {
+        self.state.lock().stalled = batch.backlog();
+    }
+
+    /// What its connection has carried.
+    #[must_use]
+    pub fn meter(&self) -> &Arc<Meter> {
+        &self.meter
     }
 
     /// Moves what is queued into `batch`, as much as it takes. False when the outbox is closed and
@@ -349,7 +370,7 @@ impl Outbox {
             }
             state.push(delivery);
             if state.bytes >= self.limits.soft || state.cost >= self.account.part() {
-                self.congested.store(true, Ordering::Release);
+                self.set_congested(true);
             }
             state.writer.take()
         };
@@ -362,6 +383,7 @@ impl Outbox {
     fn poll_take_into(&self, writer: &Waker, batch: &mut WriteBatch) -> Poll<bool> {
         let relieved = {
             let mut state = self.state.lock();
+            state.stalled = Backlog::default();
             if state.queue.is_empty() {
                 state.taken = 0;
                 state.share.set(0);
@@ -376,7 +398,7 @@ impl Outbox {
                 && state.bytes <= self.limits.soft / 2
                 && state.cost <= self.account.part() / 2;
             if relieved {
-                self.congested.store(false, Ordering::Release);
+                self.set_congested(false);
             }
             relieved
         };
@@ -384,6 +406,12 @@ impl Outbox {
             self.room.notify_waiters();
         }
         Poll::Ready(true)
+    }
+
+    fn set_congested(&self, is_congested: bool) {
+        if self.congested.swap(is_congested, Ordering::AcqRel) != is_congested {
+            self.meter.set_full(is_congested);
+        }
     }
 
     async fn wait_while(&self, blocked: impl Fn(&Self) -> bool) {

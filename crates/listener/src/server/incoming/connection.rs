@@ -139,9 +139,12 @@ impl<F: ServerRouter> Connection<F> {
     /// Holds streams over `transport` until they are over, or TLS begins.
     async fn talk(&self, transport: Transport, in_tls: bool, stay: &mut Stay) -> Option<Secured> {
         let certificates = transport.peer_certificates();
-        let Transport { reading, writing } = transport;
         let limits = self.config.outbox;
         let outbox = Arc::new(Outbox::within(limits, Arc::clone(&self.port.outboxes)));
+        outbox
+            .meter()
+            .connected(self.peer.to_string(), transport.tls_version());
+        let Transport { reading, writing } = transport;
         let abandon = CancellationToken::new();
         let _when_dropped = abandon.clone().drop_guard();
         let writer = Writer {

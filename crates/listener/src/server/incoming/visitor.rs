@@ -154,8 +154,8 @@ impl<F: ServerRouter> Visitor<F> {
     pub(super) fn new(judge: Judge<F>, stream: Incoming, outbox: Arc<Outbox>) -> Self {
         Self {
             stream,
-            visit: Arc::new(Visit::new(judge.peer)),
-            session: judge.federation.session(),
+            visit: Arc::new(Visit::new(judge.peer, Arc::clone(&outbox))),
+            session: judge.federation.session(Arc::clone(outbox.meter())),
             outbox,
             rule: SenderRule::of_server(),
             judge: Arc::new(judge),

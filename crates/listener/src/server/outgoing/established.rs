@@ -94,6 +94,7 @@ impl Established {
             write_timeout,
             idle,
         } = pace;
+        self.transport.note_dialled(outbox.meter());
         let Transport {
             reading,
             mut writing,
@@ -193,9 +194,9 @@ impl Established {
 /// Waits until nothing is left to write and nothing was written for `idle`.
 async fn until_idle(outbox: &Outbox, idle: Duration) {
     loop {
-        let written = outbox.counters().stanzas();
+        let written = outbox.meter().stanzas_out();
         sleep(idle).await;
-        if outbox.counters().stanzas() == written && outbox.queued_bytes() == 0 {
+        if outbox.meter().stanzas_out() == written && outbox.queued_bytes() == 0 {
             return;
         }
     }

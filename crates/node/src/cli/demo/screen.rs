@@ -5,7 +5,6 @@ use rustix::termios::tcgetwinsize;
 
 use super::plan::{NodePlan, PASSWORD, Ports};
 use crate::cli::api_client::Listing;
-use crate::cli::components::describe_listing;
 use crate::cli::output::print;
 use crate::cli::table::Table;
 
@@ -29,6 +28,15 @@ pub(crate) struct Standing {
     pub(crate) rate: u64,
     /// Seconds since the first.
     pub(crate) seconds: u64,
+}
+
+/// Who is connected where.
+fn describe_listing(listing: &Listing) -> String {
+    let mut table = Table::new(["DOMAIN", "NODE"]);
+    for component in &listing.components {
+        table.push([component.domain.clone(), component.node.clone()]);
+    }
+    table.to_string()
 }
 
 impl Screen {

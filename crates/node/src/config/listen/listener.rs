@@ -103,6 +103,7 @@ impl ComponentListener {
             keepalive,
             write_timeout,
             hold,
+            flood_rate,
             s2s,
             domains,
             backlog,
@@ -142,6 +143,7 @@ impl ComponentListener {
             ("keepalive", *keepalive == was.keepalive),
             ("write_timeout", *write_timeout == was.write_timeout),
             ("hold", *hold == was.hold),
+            ("flood_rate", *flood_rate == was.flood_rate),
             ("s2s", *s2s == was.s2s),
             ("domains", *domains == was.domains),
             ("backlog", *backlog == was.backlog),
@@ -167,6 +169,7 @@ fn read_plain_options(section: &mut Section<'_>, config: &mut ListenerConfig) {
     section.assign("conflict_behaviour", &mut config.conflict, one_of);
     section.assign("conflict_scope", &mut config.conflict_scope, one_of);
     section.assign("hold", &mut config.hold, millis(0..=MAX_HOLD));
+    section.assign("flood_rate", &mut config.flood_rate, positive_or_infinity);
     section.assign("s2s", &mut config.s2s, boolean);
     config.domains = read_domains(section);
     read_port_options(section, config);

@@ -7,13 +7,14 @@ use futures::stream::{FuturesUnordered, StreamExt, unfold};
 use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
 use switchyard_listener::Consignor;
-use switchyard_registry::Incarnation;
+use switchyard_registry::{Incarnation, NodeId};
 use tonic::{Status, Streaming};
 
 use super::link_service::LinkService;
 use super::receive_error::ReceiveError;
 use super::receiver::Receiver;
 use super::settlements::Settlements;
+use crate::meters::Measurable;
 use crate::peer::hello::StreamId;
 use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{LinkRequest, LinkResponse, link_request};
@@ -29,6 +30,7 @@ type Relief = Pin<Box<dyn Future<Output = Destination> + Send>>;
 /// when the transport drops them.
 pub(crate) struct Incoming {
     service: LinkService,
+    sender: NodeId,
     /// The life of this node that the stream was opened to.
     life: Incarnation,
     requests: Streaming<LinkRequest>,
@@ -51,6 +53,7 @@ pub(crate) struct Incoming {
 impl Incoming {
     pub(crate) fn new(
         service: LinkService,
+        sender: NodeId,
         life: Incarnation,
         requests: Streaming<LinkRequest>,
         (receiver, stream): (Arc<Mutex<Receiver>>, StreamId),
@@ -60,6 +63,7 @@ impl Incoming {
         let settlements = Arc::clone(receiver.lock().settlements());
         Self {
             service,
+            sender,
             life,
             requests,
             receiver,
@@ -204,7 +208,10 @@ impl Incoming {
             settlements,
             ..
         } = self;
-        service.counters.received.add(&batch);
+        let (stanzas, bytes) = service.counters.received.add(&batch);
+        if let Some(link) = service.links.read().get(&self.sender) {
+            link.meter().count_in(stanzas, bytes);
+        }
         // A process that was stopped finds batches in its socket buffers, and reads them before it
         // hears that it has been given up. The sender keeps them: should this life go on after all,
         // they come again, in their order. Should the process be stopped just here, writers ask again.

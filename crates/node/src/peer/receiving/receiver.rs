@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchyard_listener::{Consignor, Delivery, Receipt};
+use switchyard_listener::{Consignor, Delivery, Receipt, Timestamp};
 use switchyard_registry::Incarnation;
 
 use super::local_delivery::Outcome;
@@ -133,7 +133,7 @@ impl Receiver {
         self.settlements.confirm_rejects(batch.rejects_seen);
         let destinations = decode_destinations(&batch)?;
         let small = batch_bytes(&batch) / MAX_PINNED_FACTOR;
-        let mut answer = Answer::default();
+        let (mut answer, now) = (Answer::default(), Timestamp::now());
         let end = batch.first_seq.saturating_add(batch.parcels.len() as u64);
         // Before they are delivered: a writer may be done with one at once.
         self.settlements.expect(expected..=end.saturating_sub(1));
@@ -150,7 +150,7 @@ impl Receiver {
             };
             let consignor = Arc::clone(&self.settlements) as Arc<dyn Consignor>;
             let receipt = Receipt::new(consignor, seq);
-            let outcome = deliver(to, delivery(parcel, small, receipt));
+            let outcome = deliver(to, delivery(parcel, small, receipt, now));
             self.last_seq = seq;
             self.note(seq, to, outcome, &mut answer);
         }
@@ -191,7 +191,7 @@ fn batch_bytes(batch: &proto::Batch) -> usize {
         .sum()
 }
 
-fn delivery(parcel: proto::Parcel, small: usize, receipt: Receipt) -> Delivery {
+fn delivery(parcel: proto::Parcel, small: usize, receipt: Receipt, since: Timestamp) -> Delivery {
     let bytes = if parcel.stanzas.len() < small {
         Bytes::copy_from_slice(&parcel.stanzas)
     } else {
@@ -202,5 +202,6 @@ fn delivery(parcel: proto::Parcel, small: usize, receipt: Receipt) -> Delivery {
         count: parcel.count,
         origin: None,
         receipt: Some(receipt),
+        since,
     }
 }

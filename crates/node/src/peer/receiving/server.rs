@@ -38,7 +38,13 @@ impl LinkService {
         let removed = until_removed(self.config.gate.clone(), accepted.sender);
         let removed = Box::pin(removed);
         Ok(Incoming::new(
-            service, life, requests, stream, welcome, removed,
+            service,
+            accepted.sender,
+            life,
+            requests,
+            stream,
+            welcome,
+            removed,
         ))
     }
 }

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Buf;
-use switchyard_listener::{Compactor, Progress};
+use switchyard_listener::{Compactor, Delivery, Progress};
 
 use super::flows::Flows;
 use crate::peer::{Parcel, proto};
@@ -45,6 +45,11 @@ impl Held {
         if written.is_empty() {
             return;
         }
+        let delivered = self
+            .parcels
+            .range(written.clone())
+            .map(|(_, it)| &it.parcel.delivery);
+        Delivery::note_delivered(delivered);
         for (_, entry) in self.parcels.extract_if(written, |_, _| true) {
             self.bytes -= entry.parcel.delivery.bytes.len();
             flows.settle(entry.parcel.flow);

@@ -6,6 +6,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use switchyard_listener::{Backlog, Meter};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -13,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::link_state::{LinkState, Phase, Returned};
 use super::window::Violation;
+use crate::meters::Measurable;
 use crate::peer::ends::Peer;
 use crate::peer::hello::Position;
 use crate::peer::{Destination, Lineup, LinkCounters, Parcel, PeersConfig, Returns, proto};
@@ -32,6 +34,9 @@ pub(crate) struct Link {
     /// See [`crate::peer::Peers::changes`].
     changes: Arc<AtomicU64>,
     retired: CancellationToken,
+    /// Counts what the peer sends on its own link too.
+    meter: Arc<Meter>,
+    tls: Option<&'static str>,
 }
 
 /// Why a link did not take a parcel. It is given back.
@@ -60,6 +65,17 @@ pub(crate) struct LinkStatus {
     pub(crate) held_bytes: usize,
 }
 
+impl Measurable for Link {
+    fn meter(&self) -> &Arc<Meter> {
+        &self.meter
+    }
+
+    fn backlog(&self) -> Option<Backlog> {
+        let state = self.state.lock();
+        (state.phase != Phase::Gone).then(|| state.window.backlog())
+    }
+}
+
 impl Link {
     pub(crate) fn new(
         peer: Peer,
@@ -80,6 +96,9 @@ impl Link {
             counters,
             changes,
             retired: CancellationToken::new(),
+            meter: Arc::default(),
+            // Nodes speak no other version with each other.
+            tls: config.dialer.proves_names().then_some("1.3"),
         }
     }
 
@@ -103,7 +122,10 @@ impl Link {
         if !state.is_reachable() {
             return Err(SendError::Unreachable(parcel));
         }
-        state.window.push(parcel).map_err(SendError::Full)?;
+        if let Err(parcel) = state.window.push(parcel) {
+            self.meter.set_full(state.window.holds_up());
+            return Err(SendError::Full(parcel));
+        }
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -296,7 +318,8 @@ impl Link {
             && let Some(batch) = state.window.take_batch(max_bytes)
         {
             drop(state);
-            self.counters.sent.add(&batch);
+            let (stanzas, bytes) = self.counters.sent.add(&batch);
+            self.meter.count_out(stanzas, bytes);
             return Poll::Ready(Some(batch));
         }
         state.waker = Some(waker.clone());
@@ -321,6 +344,14 @@ impl Link {
             .then(|| state.waker.take())
             .flatten();
         let is_changed = (before.0 == Phase::Open) != (state.phase == Phase::Open);
+        if relief {
+            self.meter.set_full(state.window.holds_up());
+        }
+        match (is_changed, state.phase) {
+            (true, Phase::Open) => self.meter.connected(self.address(), self.tls),
+            (true, _) => self.meter.disconnected(),
+            (false, _) => {}
+        }
         drop(state);
         if is_changed {
             self.changes.fetch_add(1, Ordering::Release);
@@ -361,8 +392,9 @@ impl Link {
         });
         if !returned.is_empty() {
             for (parcels, reason) in returned {
-                let stanzas = parcels.iter().map(|it| u64::from(it.delivery.count));
-                self.counters.returned[reason as usize].add(stanzas.sum());
+                let stanzas = parcels.iter().map(|it| u64::from(it.delivery.count)).sum();
+                self.counters.returned[reason as usize].add(stanzas);
+                self.meter.count_refused(reason.into(), stanzas);
                 self.returns.returned(&self.peer, parcels, reason);
             }
             self.state.lock().handing_back -= 1;

@@ -1,6 +1,6 @@
 use std::collections::VecDeque;
 
-use switchyard_listener::Portion;
+use switchyard_listener::{Backlog, Portion};
 
 use super::flows::Flows;
 use super::held;
@@ -318,6 +318,20 @@ impl Window {
     /// Parcels and bytes that wait to be sent or acknowledged.
     pub(crate) fn size(&self) -> (usize, usize) {
         (self.entries.len(), self.bytes)
+    }
+
+    /// The same in stanzas. Looks at each parcel.
+    pub(crate) fn backlog(&self) -> Backlog {
+        self.entries
+            .iter()
+            .flatten()
+            .map(|it| it.delivery.backlog())
+            .sum()
+    }
+
+    /// Senders wait for the link itself, whatever their destination.
+    pub(crate) fn holds_up(&self) -> bool {
+        self.full
     }
 
     /// Parcels and bytes that the peer has taken and not written.

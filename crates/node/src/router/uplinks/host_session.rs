@@ -2,8 +2,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use switchyard_listener::{
-    Delivery, Domain, HostRouter, RouteSession, Sender, Stanza, StanzaBatch, StanzaCondition,
-    error_reply, jid,
+    Delivery, Domain, HostRouter, Meter, RouteSession, Sender, Stanza, StanzaBatch,
+    StanzaCondition, error_reply, jid,
 };
 
 use super::grants::Grants;
@@ -11,6 +11,7 @@ use crate::router::places::Uplink;
 use crate::router::session::Session;
 use crate::router::shared::Shared;
 use crate::router::switch::Switch;
+use crate::trace::{Event, Step};
 
 /// Routes what a server sends whose component we are.
 pub(crate) struct HostSession {
@@ -19,16 +20,26 @@ pub(crate) struct HostSession {
     domain: Domain,
     grants: Arc<Grants>,
     session: Session,
+    meter: Arc<Meter>,
 }
 
 impl Switch {
     /// Starts routing for the server of `uplink`. What it grants is left in `grants`.
-    pub(crate) fn host_session(&self, uplink: &Uplink, grants: &Arc<Grants>) -> HostSession {
+    pub(crate) fn host_session(
+        &self,
+        uplink: &Uplink,
+        grants: &Arc<Grants>,
+        meter: &Arc<Meter>,
+    ) -> HostSession {
         HostSession {
             shared: Arc::clone(&self.shared),
             domain: uplink.domain.clone(),
             grants: Arc::clone(grants),
-            session: Session::new(Arc::clone(&self.shared), Sender::server(false)),
+            session: Session::new(
+                Arc::clone(&self.shared),
+                Sender::server(Arc::clone(meter), false),
+            ),
+            meter: Arc::clone(meter),
         }
     }
 }
@@ -52,7 +63,24 @@ impl HostSession {
             return true;
         }
         *known = domain;
-        self.grants.learn(bytes, stanza)
+        let is_grant = self.grants.learn(bytes, stanza);
+        if is_grant {
+            self.trace(
+                bytes,
+                stanza,
+                Step::Handled,
+                "a grant, which every instance is given",
+            );
+        }
+        is_grant
+    }
+
+    fn trace(&self, bytes: &[u8], stanza: &Stanza, step: Step, detail: &str) {
+        self.shared
+            .tracer
+            .note_framed(bytes, std::slice::from_ref(stanza), || {
+                Event::new(step, detail)
+            });
     }
 
     /// Tells `from`, who is at the server although his domain is one of ours. Every other answer would go to whom we know
@@ -80,6 +108,13 @@ impl HostSession {
 
     fn note_astray(&self, bytes: &[u8], stanza: &Stanza) {
         self.shared.metrics.dropped.add(1);
+        self.meter.count_refused("invalid", 1);
+        self.trace(
+            bytes,
+            stanza,
+            Step::Dropped,
+            "the server speaks for one of this cluster, or to somebody else",
+        );
         if let Some(suppressed) = self.shared.uplinks.log.admit() {
             let shown = |address: Option<switchyard_listener::Span>| {
                 let address = address.map_or(&[][..], |address| address.of(bytes));

@@ -11,9 +11,9 @@ use crate::peer::{Destination, Lineup, Parcel};
 use crate::router::hand_over::Refused;
 use crate::router::places::{Uplink, WaysUp};
 use crate::router::shared::Shared;
-use crate::router::stanzas::stanzas_in;
 use crate::router::switch::Switch;
 use crate::router::undeliverable::Undeliverable;
+use crate::stanzas::stanzas_in;
 
 /// How long stanzas wait for a connection (contract U1): it moves from node to node within a lease and a moment.
 const PATIENCE: Duration = Duration::from_secs(30);

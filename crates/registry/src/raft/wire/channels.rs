@@ -30,6 +30,8 @@ pub(crate) enum Lane {
     Snapshot,
     /// Membership, proposals, reads and leases.
     Control,
+    /// What operators ask of all nodes.
+    Operator,
 }
 
 /// `host:port` is no address that a URI can hold.

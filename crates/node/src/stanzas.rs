@@ -3,15 +3,16 @@
 use switchyard_listener::Stanza;
 use switchyard_listener::xml::{Framer, Limits};
 
-/// All of them: only what cannot be delivered pays for this, and what is for a component with an access rule.
-pub(super) fn stanzas_in(delivery: &[u8]) -> Vec<Stanza> {
+/// All of them: only what cannot be delivered pays for this, what is traced, and what is for a component with an
+/// access rule.
+pub(crate) fn stanzas_in(delivery: &[u8]) -> Vec<Stanza> {
     let mut stanzas = Vec::new();
     Framer::for_stanzas(Limits::forwarded()).read_elements(delivery, usize::MAX, &mut stanzas);
     stanzas
 }
 
 /// The first of them.
-pub(super) fn first_stanza_in(delivery: &[u8]) -> Option<Stanza> {
+pub(crate) fn first_stanza_in(delivery: &[u8]) -> Option<Stanza> {
     let mut stanzas = Vec::with_capacity(1);
     Framer::for_stanzas(Limits::forwarded()).read_elements(delivery, 1, &mut stanzas);
     stanzas.pop()

@@ -1,3 +1,8 @@
+//! `switchyard components`: who is connected where, and how each is doing.
+
+mod disconnect;
+mod listing;
+
 use anyhow::bail;
 use serde::Serialize;
 use switchyard_listener::Domain;
@@ -6,17 +11,20 @@ use switchyard_registry::registry_api::{Component, ListRequest};
 
 use super::api_client::{ApiClient, Listing};
 use super::api_target;
-use super::args::ComponentsArgs;
+use super::args::{ComponentsArgs, ComponentsCommand};
 use super::exit::Failure;
 use super::output::{print, print_json};
 use super::runtime::block_on;
 use super::table::Table;
-use crate::traffic::proto::{Queue, WaitingResponse};
+use crate::traffic::proto::{Connection, ConnectionsRequest, Queue, WaitingResponse};
 
-/// Lists the registered components of the cluster.
+/// Lists the registered components of the cluster, or disconnects one.
 pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
+    if let Some(ComponentsCommand::Disconnect(args)) = &args.command {
+        return disconnect::run(args);
+    }
     let target = api_target::resolve(&args.api)?;
-    let (listing, waiting) = block_on(async {
+    let (listing, waiting, traffic) = block_on(async {
         let client = ApiClient::connect(target).await?;
         let listing = client.list(request(args)).await?;
         if let Some(node) = &args.node
@@ -24,21 +32,40 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
         {
             check_node(node, &client.status().await?)?;
         }
-        let domain = args.domain.as_ref().map(Domain::to_string);
-        let waiting = client.waiting(domain, args.node.clone()).await?;
-        Ok((listing, waiting))
+        let (domain, at) = (
+            args.domain.as_ref().map(Domain::to_string),
+            args.node.clone(),
+        );
+        let waiting = client.waiting(domain.clone(), at.clone());
+        let traffic = client.connections(ConnectionsRequest {
+            domain,
+            at,
+            limit: u32::MAX,
+            node: 0,
+        });
+        let (waiting, traffic) = tokio::join!(waiting, traffic);
+        // The table is worth having without the figures, from a node of an earlier version for one.
+        let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no figures: {error}"));
+        Ok((listing, waiting?, traffic.unwrap_or_default()))
     })?;
-    let printed = match args.api.json {
-        true => print_json(&ComponentsJson::new(&listing, &waiting)),
-        false => {
-            let listed = match listing.components.is_empty() {
-                true => describe_none(args, listing.revision),
-                false => describe_listing(&listing),
-            };
-            print(&(listed + &describe_waiting(&waiting)))
-        }
+    let mut connections = traffic.connections;
+    connections.retain(|it| matches!(&*it.kind, "component" | "domain"));
+    if args.api.json {
+        return Ok(print_json(&ComponentsJson::new(
+            &listing,
+            &waiting,
+            &connections,
+        ))?);
+    }
+    let table = match listing.components.is_empty() {
+        true => describe_none(args, listing.revision),
+        false => listing::table(&listing, &connections),
     };
-    Ok(printed?)
+    let more = match args.domain {
+        Some(_) => connections.iter().map(listing::details).collect(),
+        None => listing::troubles(&connections),
+    };
+    Ok(print(&(table + &more + &describe_waiting(&waiting)))?)
 }
 
 /// A node of a wrong name has no components either.
@@ -72,16 +99,23 @@ struct ComponentsJson<'a> {
     silent: &'a [String],
     /// How many smaller queues there are beside those in `waiting`.
     waiting_omitted: u64,
+    /// How each component is doing, and domains without one for which stanzas wait or were bounced.
+    connections: &'a [Connection],
 }
 
 impl<'a> ComponentsJson<'a> {
-    fn new(listing: &'a Listing, waiting: &'a WaitingResponse) -> Self {
+    fn new(
+        listing: &'a Listing,
+        waiting: &'a WaitingResponse,
+        connections: &'a [Connection],
+    ) -> Self {
         Self {
             revision: listing.revision,
             components: &listing.components,
             waiting: &waiting.queues,
             silent: &waiting.silent,
             waiting_omitted: waiting.omitted,
+            connections,
         }
     }
 }
@@ -92,31 +126,6 @@ fn describe_none(args: &ComponentsArgs, revision: u64) -> String {
     let to = args.node.as_ref().map(|node| format!(" to {node}"));
     let (of, to) = (of.unwrap_or_default(), to.unwrap_or_default());
     format!("no components are connected{of}{to} (revision {revision})\n")
-}
-
-/// What people see: a row for each component, and how many there are.
-pub(crate) fn describe_listing(listing: &Listing) -> String {
-    let count = match listing.components.len() {
-        1 => "1 component".to_owned(),
-        count => format!("{count} components"),
-    };
-    let mut table = Table::new(["DOMAIN", "NODE", "INCARNATION", "KIND"]);
-    for component in &listing.components {
-        let kinds = [
-            (component.is_subdomain, "subdomain"),
-            (component.hidden, "hidden"),
-            (component.exclusive, "exclusive"),
-        ];
-        let kinds = kinds.into_iter().filter(|(holds, _)| *holds);
-        let kind = kinds.map(|(_, kind)| kind).collect::<Vec<_>>().join(", ");
-        table.push([
-            component.domain.clone(),
-            component.node.clone(),
-            component.incarnation.to_string(),
-            kind,
-        ]);
-    }
-    format!("{table}{count} (revision {})\n", listing.revision)
 }
 
 /// What people see of stanzas that wait for components that are slow, restarting or gone: nothing if there are
@@ -202,20 +211,20 @@ mod tests {
     #[test]
     fn json_has_the_promised_fields() {
         let listing = listing();
-        let json = serde_json::to_string(&ComponentsJson::new(&listing, &waiting())).unwrap();
+        let json = serde_json::to_string(&ComponentsJson::new(&listing, &waiting(), &[])).unwrap();
         let expected = "{\"revision\":42,\"components\":[{\"domain\":\"a.example\",\
                         \"node\":\"node1\",\"incarnation\":7,\"is_subdomain\":true,\
                         \"hidden\":false,\"connection\":3,\"node_id\":11,\"exclusive\":true}],\"waiting\":[{\"domain\":\"b.example\",\"node\":\"node2\",\
-                        \"stanzas\":3,\"bytes\":600,\"waiting_ms\":1250}],\"silent\":[\"node3\"],\"waiting_omitted\":2}";
+                        \"stanzas\":3,\"bytes\":600,\"waiting_ms\":1250}],\"silent\":[\"node3\"],\"waiting_omitted\":2,\"connections\":[]}";
         assert_eq!(json, expected);
     }
 
     #[test]
     fn people_see_a_table_or_that_there_is_nothing() {
-        let expected = "DOMAIN     NODE   INCARNATION  KIND\n\
-                        a.example  node1  7            subdomain, exclusive\n\
+        let expected = "DOMAIN     NODE   STATE  UP  IN/S  OUT/S  WAITING  ERRORS  KIND\n\
+                        a.example  node1  ?      ?   ?     ?      ?        ?       subdomain, exclusive\n\
                         1 component (revision 42)\n";
-        assert_eq!(describe_listing(&listing()), expected);
+        assert_eq!(listing::table(&listing(), &[]), expected);
         for (options, expected) in [
             (&[][..], "no components are connected (revision 9)\n"),
             (

@@ -1,0 +1,195 @@
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::counts::Counts;
+use super::observer::Observer;
+use super::stopwatch::Stopwatch;
+use crate::xmpp::Domain;
+
+/// Counts what one connection carries, and notes what goes wrong with it.
+#[derive(Debug, Default)]
+pub struct Meter {
+    stanzas_in: AtomicU64,
+    bytes_in: AtomicU64,
+    stanzas_out: AtomicU64,
+    bytes_out: AtomicU64,
+    observer: OnceLock<Arc<dyn Observer>>,
+    endpoint: Mutex<Option<Endpoint>>,
+    /// Most connections never have any, and keep no room for them.
+    troubles: Mutex<Option<Box<Troubles>>>,
+}
+
+#[derive(Debug, Default)]
+struct Troubles {
+    refused: Vec<(&'static str, u64)>,
+    held: Stopwatch,
+    holdup: Option<Holdup>,
+    full: Stopwatch,
+}
+
+/// The other end of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    /// `HOST:PORT`.
+    pub address: Box<str>,
+    /// The version of TLS; `None`: plain text.
+    pub tls: Option<&'static str>,
+    /// When it was connected.
+    pub since: Instant,
+}
+
+/// Why a connection is not read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Holdup {
+    /// It has sent more than its shaper allows (contract L3).
+    Shaper,
+    /// It does not read the errors that it causes.
+    Replies,
+    /// The domain that it writes to has no room (contract D4).
+    Receiver(Domain),
+}
+
+/// A connection counts as held up until this is dropped.
+#[derive(Debug)]
+pub struct HeldUp(Arc<Meter>);
+
+// === what is noted ===
+
+impl Meter {
+    /// The connection is open from now on, to `address` and with this version of TLS.
+    pub fn connected(&self, address: String, tls: Option<&'static str>) {
+        *self.endpoint.lock() = Some(Endpoint {
+            address: address.into(),
+            tls,
+            since: Instant::now(),
+        });
+    }
+
+    /// The connection is lost, and another may follow.
+    pub fn disconnected(&self) {
+        *self.endpoint.lock() = None;
+    }
+
+    /// Shows `observer` the stanzas from now on. False: there is one already, which stays.
+    pub fn observe(&self, observer: Arc<dyn Observer>) -> bool {
+        self.observer.set(observer).is_ok()
+    }
+
+    /// Counts what was read.
+    #[inline]
+    pub fn count_in(&self, stanzas: u64, bytes: u64) {
+        add(&self.stanzas_in, stanzas);
+        add(&self.bytes_in, bytes);
+    }
+
+    /// Counts what was written.
+    #[inline]
+    pub fn count_out(&self, stanzas: u64, bytes: u64) {
+        add(&self.stanzas_out, stanzas);
+        add(&self.bytes_out, bytes);
+    }
+
+    /// Counts stanzas from this connection that are not delivered.
+    pub fn count_refused(&self, reason: &'static str, stanzas: u64) {
+        let mut troubles = self.troubles.lock();
+        let refused = &mut troubles.get_or_insert_default().refused;
+        match refused.iter_mut().find(|(known, _)| *known == reason) {
+            Some((_, count)) => *count += stanzas,
+            None => refused.push((reason, stanzas)),
+        }
+    }
+
+    /// The connection is not read for a while.
+    #[must_use]
+    pub fn hold_up(self: &Arc<Self>, why: Holdup) -> HeldUp {
+        let mut troubles = self.troubles.lock();
+        let troubles = troubles.get_or_insert_default();
+        troubles.holdup = Some(why);
+        troubles.held.set_running(true);
+        HeldUp(Arc::clone(self))
+    }
+
+    /// Those who write to this connection find no room from now on, or find it again.
+    pub fn set_full(&self, is_full: bool) {
+        let mut troubles = self.troubles.lock();
+        troubles.get_or_insert_default().full.set_running(is_full);
+    }
+}
+
+#[inline]
+fn add(count: &AtomicU64, more: u64) {
+    if more > 0 {
+        count.fetch_add(more, Ordering::Relaxed);
+    }
+}
+
+impl Drop for HeldUp {
+    fn drop(&mut self) {
+        if let Some(troubles) = &mut *self.0.troubles.lock() {
+            troubles.held.set_running(false);
+        }
+    }
+}
+
+// === what is read ===
+
+impl Meter {
+    /// Whole stanzas written.
+    #[must_use]
+    pub fn stanzas_out(&self) -> u64 {
+        self.stanzas_out.load(Ordering::Relaxed)
+    }
+
+    /// Bytes written, those of a stanza cut in half included.
+    #[must_use]
+    pub fn bytes_out(&self) -> u64 {
+        self.bytes_out.load(Ordering::Relaxed)
+    }
+
+    /// All counts so far.
+    #[must_use]
+    pub fn counts(&self) -> Counts {
+        let mut counts = Counts {
+            stanzas_in: self.stanzas_in.load(Ordering::Relaxed),
+            bytes_in: self.bytes_in.load(Ordering::Relaxed),
+            stanzas_out: self.stanzas_out(),
+            bytes_out: self.bytes_out(),
+            ..Counts::default()
+        };
+        if let Some(troubles) = &*self.troubles.lock() {
+            counts.refused = troubles.refused.iter().map(|(_, count)| count).sum();
+            counts.held = troubles.held.total();
+            counts.full = troubles.full.total();
+        }
+        counts
+    }
+
+    /// [`Counts::refused`] by reason.
+    #[must_use]
+    pub fn refused(&self) -> Vec<(&'static str, u64)> {
+        let troubles = self.troubles.lock();
+        troubles
+            .as_ref()
+            .map_or_else(Vec::new, |it| it.refused.clone())
+    }
+
+    /// Why the connection was held up last.
+    #[must_use]
+    pub fn holdup(&self) -> Option<Holdup> {
+        self.troubles.lock().as_ref()?.holdup.clone()
+    }
+
+    /// The other end; `None`: it is not connected.
+    #[must_use]
+    pub fn endpoint(&self) -> Option<Endpoint> {
+        self.endpoint.lock().clone()
+    }
+
+    #[inline]
+    pub(crate) fn observer(&self) -> Option<&dyn Observer> {
+        self.observer.get().map(|observer| &**observer)
+    }
+}

@@ -1,0 +1,103 @@
+use std::collections::HashMap;
+use std::time::Duration;
+
+use switchyard_listener::{Domain, Meter};
+use tokio::time::Instant;
+
+use super::window::Window;
+
+/// Domains that are remembered (contract G3).
+const MOST: usize = 1024;
+/// A domain is forgotten when nothing for it was bounced for so long.
+const MEMORY: Duration = Duration::from_secs(600);
+
+/// Stanzas that this node has not delivered, by the domain that they were for. Its connection may be on another node, or
+/// there may be none.
+#[derive(Debug, Default)]
+pub(super) struct Bounces(HashMap<Domain, Entry>);
+
+#[derive(Debug)]
+struct Entry {
+    meter: Meter,
+    window: Window,
+    active: Instant,
+}
+
+/// What was bounced for one domain.
+#[derive(Debug)]
+pub(crate) struct Bounced {
+    pub(crate) domain: Domain,
+    pub(crate) reasons: Vec<(&'static str, u64)>,
+    /// Stanzas per second.
+    pub(crate) rate: f64,
+}
+
+impl Bounces {
+    pub(super) fn add(&mut self, domain: Domain, reason: &'static str, stanzas: u64) {
+        if self.0.len() >= MOST && !self.0.contains_key(&domain) {
+            self.forget_smaller_half();
+        }
+        let entry = self.0.entry(domain).or_insert_with(|| {
+            let active = Instant::now();
+            Entry {
+                meter: Meter::default(),
+                window: Window::new(active),
+                active,
+            }
+        });
+        entry.meter.count_refused(reason, stanzas);
+    }
+
+    /// Who writes to ever new domains pushes out none that matters.
+    fn forget_smaller_half(&mut self) {
+        let mut counts: Vec<_> = self
+            .0
+            .values()
+            .map(|it| it.meter.counts().refused)
+            .collect();
+        let median = *counts.select_nth_unstable(MOST / 2).1;
+        self.0.retain(|_, it| it.meter.counts().refused > median);
+    }
+
+    pub(super) fn sample(&mut self, now: Instant) {
+        self.0.retain(|_, entry| {
+            entry.window.push(now, entry.meter.counts());
+            if !entry.window.is_idle() {
+                entry.active = now;
+            }
+            now - entry.active < MEMORY
+        });
+    }
+
+    pub(super) fn list(&self) -> Vec<Bounced> {
+        let bounced = self.0.iter().map(|(domain, entry)| Bounced {
+            domain: domain.clone(),
+            reasons: entry.meter.refused(),
+            rate: entry.window.rates().refused,
+        });
+        bounced.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_g3_many_domains_take_bounded_room_and_hide_no_busy_one() {
+        let (mut bounces, busy) = (Bounces::default(), Domain::prepare("busy.example").unwrap());
+        bounces.add(busy.clone(), "overloaded", 2);
+        for n in 0..5 * MOST {
+            bounces.add(
+                Domain::prepare(&format!("d{n}.example")).unwrap(),
+                "unknown_domain",
+                1,
+            );
+        }
+        assert!(bounces.0.len() <= MOST && bounces.0.contains_key(&busy));
+        for minutes in [0, 1, 2, 3, 14] {
+            bounces.sample(Instant::now() + Duration::from_mins(minutes));
+            assert_eq!(bounces.list().is_empty(), minutes == 14);
+        }
+    }
+}

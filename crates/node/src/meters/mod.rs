@@ -1,0 +1,20 @@
+//! Who is slow, who floods (contract A5). Each connection counts for itself, in a `Meter`; here all of them are read once
+//! in a second, apart from the stanzas' way.
+//!
+//! - `panel`: [`Meters`], all of a node; `metered`: one connection; `probe`: what sees its stanzas
+//! - `window`: rates; `trend`: when somebody is slow or floods, pure; `complaints`: what the log says of it
+//! - `bounces`: for whom stanzas were not delivered; `export`: what Prometheus is told
+
+mod bounces;
+mod complaints;
+mod export;
+mod metered;
+mod panel;
+mod probe;
+mod trend;
+mod window;
+
+pub(crate) use bounces::Bounced;
+pub(crate) use metered::{Measurable, Reading};
+pub(crate) use panel::Meters;
+pub(crate) use probe::Kind;

@@ -1,0 +1,150 @@
+use switchyard_listener::Counts;
+use tokio::time::Instant;
+
+use super::window::{INTERVALS, Window};
+
+/// So many bytes flood as much as a stanza does.
+const STANZA: f64 = 10.0 * 1024.0;
+
+/// Decides from one sample in each second whether a connection is slow, and whether it floods.
+#[derive(Debug)]
+pub(super) struct Trend {
+    pub(super) window: Window,
+    /// Bytes that waited at the last sample.
+    waiting: u64,
+    pub(super) slow: Condition<2>,
+    /// A burst raises the rate for as long as it is in the window, and is no flood.
+    pub(super) floods: Condition<{ INTERVALS + 1 }>,
+}
+
+/// One look at a connection.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Sample {
+    pub(super) counts: Counts,
+    /// Bytes that wait to be written to it.
+    pub(super) waiting: u64,
+    /// What has held it up last was its shaper.
+    pub(super) is_shaped: bool,
+    /// Stanzas per second that are a flood.
+    pub(super) flood_rate: Option<u64>,
+}
+
+/// Begins with so many samples in a row that speak for it, and ends with as many that speak against it.
+#[derive(Debug, Default)]
+pub(super) struct Condition<const SAMPLES: usize> {
+    holds: bool,
+    against: u8,
+    first_sign: Option<Instant>,
+}
+
+impl Trend {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            window: Window::new(now),
+            waiting: 0,
+            slow: Condition::default(),
+            floods: Condition::default(),
+        }
+    }
+
+    pub(super) fn push(&mut self, now: Instant, sample: Sample) {
+        let written = sample
+            .counts
+            .bytes_out
+            .saturating_sub(self.window.last().bytes_out);
+        // It has not taken in a second what was waiting then. The age of what waits would also blame a component that has
+        // just come back, and a link that carries what has waited for somebody else.
+        let is_behind = sample.waiting > 0 && written < self.waiting;
+        self.waiting = sample.waiting;
+        self.window.push(now, sample.counts);
+        let rates = self.window.rates();
+        self.slow.see(now, is_behind || rates.full >= 0.5);
+        let sent = rates.stanzas_in.max(rates.bytes_in / STANZA);
+        let is_too_fast = sample.flood_rate.is_some_and(|most| sent >= most as f64);
+        self.floods
+            .see(now, is_too_fast || (sample.is_shaped && rates.is_held()));
+    }
+}
+
+impl<const SAMPLES: usize> Condition<SAMPLES> {
+    /// Since when it has held.
+    pub(super) fn since(&self) -> Option<Instant> {
+        self.first_sign.filter(|_| self.holds)
+    }
+
+    fn see(&mut self, now: Instant, sign: bool) {
+        if sign && !self.holds && self.against == 0 {
+            self.first_sign = Some(now);
+        }
+        self.against = if sign == self.holds {
+            0
+        } else {
+            self.against + 1
+        };
+        if usize::from(self.against) == SAMPLES {
+            (self.holds, self.against) = (sign, 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A letter for each of twelve seconds, in which `second` changes the sample.
+    fn verdicts(second: impl Fn(u32, &mut Sample)) -> String {
+        let start = Instant::now();
+        let mut trend = Trend::new(start);
+        let mut sample = Sample {
+            flood_rate: Some(1000),
+            ..Sample::default()
+        };
+        let verdict = |n| {
+            second(n, &mut sample);
+            trend.push(start + SECOND * (n + 1), sample);
+            match (trend.slow.since(), trend.floods.since()) {
+                (Some(_), _) => 'S',
+                (_, Some(_)) => 'F',
+                _ => '.',
+            }
+        };
+        (0..12).map(verdict).collect()
+    }
+
+    #[test]
+    fn contract_a5_slow_is_who_does_not_take_in_a_second_what_waits() {
+        let takes = |bytes, until| {
+            verdicts(|n, it| {
+                it.waiting = if n < until { 50_000 } else { 0 };
+                it.counts.bytes_out += bytes;
+            })
+        };
+        assert_eq!(takes(60_000, 12), "............");
+        assert_eq!(takes(0, 2), "............");
+        assert_eq!(takes(40_000, 6), "..SSSSS.....");
+        assert_eq!(verdicts(|_, it| it.counts.full += SECOND), ".SSSSSSSSSSS");
+    }
+
+    #[test]
+    fn contract_a5_a_flood_lasts_and_who_waits_for_another_does_not_flood() {
+        let sends = |rate, until| {
+            verdicts(|n, it| it.counts.stanzas_in += if n < until { rate } else { 0 })
+        };
+        assert_eq!(sends(999, 12), "............");
+        assert_eq!(sends(100_000, 1), "............");
+        assert_eq!(sends(1000, 6), "...FFFFFF...");
+        assert_eq!(
+            verdicts(|_, it| it.counts.bytes_in += 20_000_000),
+            "...FFFFFFFFF"
+        );
+        let held = |is_shaped| {
+            verdicts(|_, it| (it.counts.held, it.is_shaped) = (it.counts.held + SECOND, is_shaped))
+        };
+        assert_eq!(held(true), "...FFFFFFFFF");
+        assert_eq!(held(false), "............");
+    }
+}

@@ -1,0 +1,85 @@
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use switchyard_listener::Counts;
+use tokio::time::Instant;
+
+/// Rates are over so many intervals between samples.
+pub(super) const INTERVALS: usize = 3;
+
+/// The last samples of a meter. Of an idle one it keeps a single sample.
+#[derive(Debug)]
+pub(super) struct Window {
+    earlier: VecDeque<(Instant, Counts)>,
+    last: (Instant, Counts),
+}
+
+/// [`Counts`] per second; times as a share, from 0 to 1.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub(crate) struct Rates {
+    pub(crate) stanzas_in: f64,
+    pub(crate) bytes_in: f64,
+    pub(crate) stanzas_out: f64,
+    pub(crate) bytes_out: f64,
+    pub(crate) refused: f64,
+    pub(crate) held: f64,
+    pub(crate) full: f64,
+}
+
+impl Window {
+    /// Of a meter that begins to count `now`.
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            earlier: VecDeque::new(),
+            last: (now, Counts::default()),
+        }
+    }
+
+    pub(super) fn push(&mut self, now: Instant, counts: Counts) {
+        let before = std::mem::replace(&mut self.last, (now, counts));
+        if self.earlier.len() == INTERVALS {
+            self.earlier.pop_front();
+        }
+        match self.earlier.front().unwrap_or(&before).1 == counts {
+            true => self.earlier = VecDeque::new(),
+            false => self.earlier.push_back(before),
+        }
+    }
+
+    pub(super) const fn last(&self) -> Counts {
+        self.last.1
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.earlier.is_empty()
+    }
+
+    pub(super) fn rates(&self) -> Rates {
+        let (until, last) = &self.last;
+        let Some((from, first)) = self.earlier.front() else {
+            return Rates::default();
+        };
+        // One stanza in the first millisecond of a connection is not a thousand in a second.
+        let seconds = (*until - *from).as_secs_f64().max(1.0);
+        let rate = |of: fn(&Counts) -> u64| of(last).saturating_sub(of(first)) as f64 / seconds;
+        let share = |of: fn(&Counts) -> Duration| {
+            (of(last).saturating_sub(of(first)).as_secs_f64() / seconds).min(1.0)
+        };
+        Rates {
+            stanzas_in: rate(|it| it.stanzas_in),
+            bytes_in: rate(|it| it.bytes_in),
+            stanzas_out: rate(|it| it.stanzas_out),
+            bytes_out: rate(|it| it.bytes_out),
+            refused: rate(|it| it.refused),
+            held: share(|it| it.held),
+            full: share(|it| it.full),
+        }
+    }
+}
+
+impl Rates {
+    /// Whether the connection was not read for most of the time.
+    pub(crate) fn is_held(&self) -> bool {
+        self.held >= 0.5
+    }
+}

@@ -1,0 +1,122 @@
+use std::str::FromStr;
+
+use switchyard_listener::jid::{self, JidError, PreparedJid};
+use switchyard_listener::xml::unescape_attribute;
+use switchyard_listener::{Span, Stanza};
+
+/// Which stanzas a trace follows. What is left out fits all.
+#[derive(Debug, Default)]
+pub(crate) struct Filter {
+    pub(crate) from: Option<Address>,
+    pub(crate) to: Option<Address>,
+    pub(crate) id: Option<String>,
+    /// All that goes the other way fits too. Errors that do so always fit.
+    pub(crate) both: bool,
+}
+
+/// A prepared JID whose missing parts fit all.
+#[derive(Debug, Clone)]
+pub(crate) struct Address {
+    local: String,
+    domain: String,
+    resource: String,
+}
+
+impl Filter {
+    /// Those of `stanzas` that fit. Neighbours with the same addresses cost a comparison.
+    pub(super) fn select<'a>(
+        &self,
+        buffer: &'a [u8],
+        stanzas: &'a [Stanza],
+    ) -> impl Iterator<Item = &'a Stanza> {
+        let raw = |span: Option<Span>| span.map_or(&[][..], |span| span.of(buffer));
+        let mut last = None;
+        stanzas.iter().filter(move |stanza| {
+            if self
+                .id
+                .as_ref()
+                .is_some_and(|id| *id != unescape_attribute(raw(stanza.id)))
+            {
+                return false;
+            }
+            let head @ [from, to, kind] = [stanza.from, stanza.to, stanza.kind_attribute].map(raw);
+            last.take_if(|(before, _)| *before != head);
+            let fits = || {
+                self.leads(from, to) || ((self.both || kind == b"error") && self.leads(to, from))
+            };
+            last.get_or_insert_with(|| (head, fits())).1
+        })
+    }
+
+    fn leads(&self, from: &[u8], to: &[u8]) -> bool {
+        self.from.as_ref().is_none_or(|it| it.covers(from))
+            && self.to.as_ref().is_none_or(|it| it.covers(to))
+    }
+}
+
+impl Address {
+    /// Prepares only the parts that are asked for: a stanza that is refused for another part is found too.
+    fn covers(&self, raw: &[u8]) -> bool {
+        let parts = jid::split(raw);
+        let is_local = |it| jid::prepared_local(it).is_ok_and(|it| it == self.local);
+        let is_resource = |it| jid::prepared_resource(it).is_ok_and(|it| it == self.resource);
+        jid::prepared_domain(raw).is_ok_and(|it| it.as_str() == self.domain)
+            && (self.local.is_empty() || parts.local().is_some_and(is_local))
+            && (self.resource.is_empty() || parts.resource().is_some_and(is_resource))
+    }
+}
+
+impl FromStr for Address {
+    type Err = JidError;
+
+    fn from_str(text: &str) -> Result<Self, JidError> {
+        // Addresses are read as they stand in an attribute.
+        let raw = text.replace('&', "&amp;");
+        let parts = jid::check(raw.as_bytes())?;
+        let prepared = PreparedJid::prepare(&parts)?;
+        Ok(Self {
+            local: prepared.local().to_owned(),
+            domain: prepared.domain().to_owned(),
+            resource: prepared.resource().to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stanzas::stanzas_in;
+
+    const STANZAS: &str = "<message id='0' from='ann@a.example/r&amp;d' to='b.example'/>\
+        <message id='1' from='ANN@A.Example.' to='bob@&#98;.example'/>\
+        <message id='2' from='amy@a.example' to='b.example'/>\
+        <message id='3' from='b.example' to='ann@a.example'/>\
+        <message id='4' from='b.example' to='ann@a.example' type='error'/>\
+        <message id='5' from='sub.a.example' to='b.example'/>\
+        <message id='6' from='a.example'/>";
+
+    #[test]
+    fn contract_a5_addresses_fit_in_any_spelling_and_errors_on_their_way_back() {
+        let (buffer, stanzas) = (STANZAS.as_bytes(), stanzas_in(STANZAS.as_bytes()));
+        for (from, to, id, both, expected) in [
+            ("a.example", "B.example", None, false, "0124"),
+            ("a.example", "b.example", None, true, "01234"),
+            ("a.example", "b.example", Some("2"), true, "2"),
+            ("Ann@a.example", "", None, false, "014"),
+            ("ann@a.example/r&d", "", None, false, "0"),
+            ("a.example", "", None, false, "01246"),
+            ("", "bob@b.example", None, false, "1"),
+        ] {
+            let filter = Filter {
+                from: from.parse().ok(),
+                to: to.parse().ok(),
+                id: id.map(str::to_owned),
+                both,
+            };
+            let found = filter
+                .select(buffer, &stanzas)
+                .map(|it| it.id.unwrap().of(buffer)[0] as char);
+            assert_eq!(found.collect::<String>(), expected, "{filter:?}");
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Who is slow, who floods, where did it go (contract A5).
+
+use std::net::TcpStream;
+use std::thread;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use switchyard_tests::{Cluster, Node, PATIENCE, SERVED_HOST, Trace, eventually, http};
+
+/// What `node` says of `domain`, once that has all fields of `expected`.
+fn row(node: &Node, domain: &str, expected: &Value) -> Result<Value> {
+    eventually(&format!("{domain} with {expected}"), PATIENCE, || {
+        let row = node.query(&["components", "--domain", domain])?["connections"][0].clone();
+        let mut fields = expected.as_object().context("no fields")?.iter();
+        ensure!(fields.all(|(key, value)| row[key] == *value), "{row}");
+        Ok(row)
+    })
+}
+
+fn metric(node: &Node, line: &str) -> Result<()> {
+    eventually(line, PATIENCE, || {
+        let (_, page) = http::get(node.config().http, "/metrics")?;
+        ensure!(page.contains(&format!("\nswitchyard_{line}")), "{page}");
+        Ok(())
+    })
+}
+
+/// Two nodes whose first listener has `options`, and with `more` in their files.
+fn cluster_with(options: &str, more: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(2)?;
+    let listener = "[[listen.component]]\n";
+    for node in &cluster[..] {
+        super::node_tls::edit(node, |text| {
+            text.replacen(listener, &format!("{listener}{options}\n"), 1) + more
+        })?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+#[test]
+fn contract_a5_each_connection_has_its_own_counts_and_each_bounce_two_names() -> Result<()> {
+    cluster_with("keepalive = \"infinity\"", "")?.run(|cluster| {
+        let mut a = cluster[0].connect("a.example")?;
+        let mut b = cluster[1].connect("b.example")?;
+        let message = "<message from='a.example' to='b.example'><body>x</body></message>";
+        a.send(&message.repeat(7))?;
+        (0..7).try_for_each(|_| b.receive_message("x").map(drop))?;
+        let socket: TcpStream = b.into_socket();
+        let (bytes, address) = (7 * message.len(), socket.local_addr()?.to_string());
+        row(&cluster[1], "a.example", &json!({"stanzas_in": 7, "bytes_in": bytes, "stanzas_out": 0, "node": "node1"}))?;
+        row(&cluster[0], "b.example", &json!({"stanzas_out": 7, "bytes_out": bytes, "address": address, "tls": "", "state": "ok"}))?;
+
+        a.send(&"<message from='a.example' to='Typo.example'/>".repeat(3))?;
+        a.send("<message from='forged.example' to='b.example'/><message from='a.example' to='a.example'/>")?;
+        row(&cluster[1], "a.example", &json!({"stanzas_in": 12, "stanzas_out": 5, "refused": {"unknown_domain": 3, "invalid": 1}}))?;
+        row(&cluster[1], "typo.example", &json!({"kind": "domain", "bounced": {"unknown_domain": 3}}))?;
+        metric(&cluster[0], "delivery_duration_seconds_count 8\n")?;
+        metric(&cluster[1], "delivery_duration_seconds_count 0\n")
+    })
+}
+
+#[test]
+fn contract_a5_a_slow_component_is_named_everywhere_and_can_be_disconnected() -> Result<()> {
+    const STANZAS: usize = 400;
+    cluster_with("write_timeout = 600000", "")?.run(|cluster| {
+        let mut sender = cluster[0].connect("sender.example")?;
+        let (_hung, _well) = (cluster[1].connect("hung.example")?, cluster[1].connect("well.example")?);
+        let padding = "x".repeat(32 * 1024);
+        for id in 0..STANZAS {
+            sender.send(&format!("<message from='sender.example' to='hung.example' id='{id}'><body>{padding}</body></message>"))?;
+        }
+        // What waits on both nodes is in the sum, and nothing twice.
+        let hung = eventually("all stanzas in the account", PATIENCE, || {
+            let hung = row(&cluster[0], "hung.example", &json!({"state": "slow"}))?;
+            let figure = |key: &str| hung[key].as_u64().unwrap_or_default();
+            ensure!(figure("waiting_stanzas") + figure("stanzas_out") == STANZAS as u64, "{hung}");
+            ensure!(figure("oldest_ms") > 1000 && figure("senders_held_ms") > 500, "{hung}");
+            Ok(hung)
+        })?;
+        row(&cluster[0], "well.example", &json!({"state": "ok", "waiting_bytes": 0}))?;
+        cluster[1].wait_for_log("Component is slow domain=")?;
+        metric(&cluster[1], "component_slow{domain=\"hung.example\"} 1")?;
+        let shown = cluster[1].switchyard(&["components"])?.stdout;
+        let address = hung["address"].as_str().unwrap_or_default();
+        ensure!(shown.contains(&format!("hung.example on node2, from {address}: slow for")), "{shown}");
+        ensure!(shown.lines().all(|line| line.len() <= 80), "{shown}");
+
+        cluster[1].query(&["components", "disconnect", "hung.example"])?;
+        let error = sender.receive()?;
+        ensure!(error.attribute("type") == "error", "{error:?}");
+        row(&cluster[0], "hung.example", &json!({"kind": "domain", "waiting_stanzas": 0})).map(drop)
+    })
+}
+
+#[test]
+fn contract_a5_who_floods_is_named_with_what_holds_it_back() -> Result<()> {
+    cluster_with("shaper = \"slow\"", "\n[shaper.slow]\nmax_rate = 2000\n")?.run(|cluster| {
+        let (mut sender, _answers) = cluster[0].connect("flood.example")?.split();
+        let flood = format!("<presence from='flood.example' to='{SERVED_HOST}'/>").repeat(5000);
+        // The node takes two minutes for it, and ends before.
+        thread::spawn(move || sender.send(&flood));
+        let flooder = row(
+            &cluster[1],
+            "flood.example",
+            &json!({"state": "floods", "slow": false}),
+        )?;
+        ensure!(flooder["held_ms"].as_u64() > Some(1000), "{flooder}");
+        ensure!(
+            flooder["why"]
+                .to_string()
+                .contains("its shaper holds it back"),
+            "{flooder}"
+        );
+        metric(
+            &cluster[0],
+            "component_flooding{domain=\"flood.example\"} 1",
+        )?;
+        cluster[0].wait_for_log("Component floods domain=")
+    })
+}
+
+#[test]
+fn contract_a3_disconnect_ends_the_instances_that_are_named_and_no_others() -> Result<()> {
+    Cluster::start(2)?.run(|cluster| {
+        let mut first = cluster[0].connect("bot.example")?;
+        let mut second = cluster[1].connect("bot.example")?;
+        let listener = cluster[0].listener(switchyard_tests::Listener::Disconnect);
+        let mut prefix = switchyard_tests::Component::connect_subdomain(listener, "chat")?;
+        let disconnect = |options: &[&str]| {
+            cluster[0].switchyard(&[&["components", "disconnect"], options].concat())
+        };
+        disconnect(&["BOT.example", "--node", "node2"])?;
+        ensure!(second.receive_stream_error("policy-violation")? == "Disconnected by an operator");
+        first.send_message("bot.example", "still here")?;
+        first.receive_message("still here")?;
+        let wrong = disconnect(&["bot.example", "--node", "node9"])?;
+        ensure!(
+            wrong.code == 1
+                && wrong
+                    .stderr
+                    .contains("not connected to node9, but to node1"),
+            "{wrong:?}"
+        );
+
+        let mut second = cluster[1].connect("bot.example")?;
+        disconnect(&["bot.example"])?;
+        disconnect(&["chat"])?;
+        for component in [&mut first, &mut second, &mut prefix] {
+            component.receive_stream_error("policy-violation")?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> {
+    Cluster::start(3)?.run(|cluster| {
+        let mut a = cluster[1].connect("a.example")?;
+        let mut b = cluster[2].connect("b.example")?;
+        a.send_message("b.example", "before")?;
+        b.receive_message("before")?;
+        row(&cluster[2], "b.example", &json!({"stanzas_out": 1}))?;
+        let trace = Trace::start(cluster, &["--from", "X@a.example", "--to", "b.example"])?;
+        let bodies = Trace::start(cluster, &["--id", "1", "--payload"])?;
+        b.send_message("x@a.example", "the other way")?;
+        a.send("<message from='y@a.example' to='b.example' id='another sender'/>")?;
+        let secret =
+            "<message from='x@a.example/r' to='u@b.example' id='1'><body>secret</body></message>";
+        a.send(secret)?;
+        let way = [
+            "1 node2 received",
+            "1 node2 forwarded",
+            "1 node3 queued",
+            "1 node3 delivered",
+        ];
+        ensure!(!json!(trace.expect(&way)?).to_string().contains("secret"));
+        ensure!(bodies.expect(&way)?[0]["payload"] == secret);
+        drop(bodies);
+
+        b.send("<iq from='x@a.example' to='b.example' id='2' type='result'/>")?;
+        trace.expect(&["2 node3 received", "2 node3 dropped bad-request"])?;
+
+        // The node that is asked dies, and the next one goes on.
+        cluster[0].kill();
+        trace.wait_for("asking again")?;
+        trace.wait_for("tracing on node2, node3;")?;
+        cluster[0].start()?;
+        trace.wait_for("tracing on node1, node2, node3;")?;
+        drop(trace);
+        cluster
+            .iter()
+            .try_for_each(|node| metric(node, "traces 0\n"))
+    })
+}
+
+#[test]
+fn contract_a5_a_trace_says_why_a_stanza_waits_and_why_it_comes_back() -> Result<()> {
+    let mut cluster = Cluster::prepare(1)?;
+    super::node_tls::edit(&cluster[0], |text| {
+        text.replace("hold = 2000", "hold = 600000")
+    })?;
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let mut a = cluster[0].connect("a.example")?;
+        cluster[0].connect("b.example")?.close()?;
+        let trace = Trace::start(cluster, &["--to", "b.example"])?;
+        a.send_message("b.example", "1")?;
+        ensure!(
+            trace.expect(&["1 node1 received", "1 node1 waiting"])?[1]["detail"]
+                == "b.example is away"
+        );
+        row(
+            &cluster[0],
+            "b.example",
+            &json!({"state": "absent", "waiting_stanzas": 1}),
+        )?;
+        let _b = cluster[0].connect("b.example")?;
+        trace.expect(&["1 node1 queued", "1 node1 delivered"])?;
+        a.send("<message from='c.example' to='b.example' id='2'/>")?;
+        trace.expect(&[
+            "2 node1 received",
+            "2 node1 bounced bad-request",
+            "2 node1 delivered bad-request",
+        ])?;
+
+        let silent = cluster[0].switchyard(&["trace", "--id", "none", "--seconds", "1"])?;
+        ensure!(
+            silent.code == 0
+                && silent.stdout.is_empty()
+                && silent.stderr.contains("no such stanza"),
+            "{silent:?}"
+        );
+        Ok(())
+    })
+}
