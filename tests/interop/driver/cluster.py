@@ -34,6 +34,7 @@ class Node:
         self.log = directory / f"node{number}.log"
         self.component = ("127.0.0.1", int(re.search(r"(?m)^port = (\d+)$", text)[1]))
         self.http = re.search(r'(?ms)^\[http\].*?^listen = "(.*?)"$', text)[1]
+        self.api = re.search(r'(?ms)^\[api\].*?^listen = "(.*?)"$', text)[1]
         self.process = None
 
     def start(self):

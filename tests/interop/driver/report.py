@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 
 # Longest that anything may take. Far more than it needs: only something broken takes so long.
 PATIENCE = 30
@@ -46,3 +47,15 @@ class Report:
 def expect(value, wanted):
     if value != wanted:
         raise AssertionError(f"{value!r} instead of {wanted!r}")
+
+
+async def until(check):
+    """Waits until `check` raises no AssertionError."""
+    deadline = time.monotonic() + PATIENCE
+    while True:
+        try:
+            return await asyncio.to_thread(check)
+        except AssertionError:
+            if time.monotonic() > deadline:
+                raise
+        await asyncio.sleep(0.1)

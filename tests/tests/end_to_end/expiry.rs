@@ -1,7 +1,7 @@
 //! Certificates that expire (contract A6).
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Authority, Cluster, Node, PATIENCE, eventually, http};
+use switchyard_tests::{Authority, Cluster, Node, PATIENCE, cli, eventually, http};
 
 use crate::node_tls::edit;
 
@@ -28,7 +28,8 @@ fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed
         has_metric(node, "listen.component.tls.certfile", YEAR_2021)?;
         has_metric(node, "api.tls.cacertfile", "subject=\"ca\"")?;
 
-        node.switchyard(&["components", "--cacert", &ca, "--cert", &old, "--key", &old])?;
+        let address = format!("https://{}", node.config().api);
+cli::run(["components", "--api", &address, "--cacert", &ca, "--cert", &old, "--key", &old])?;
         node.wait_for_log(&format!("The certificate of a client has expired {named}"))?;
 
         authority.issue("old", &["old.example"])?;

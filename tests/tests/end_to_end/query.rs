@@ -1,5 +1,6 @@
 //! Asking a cluster who is connected where: the command line's JSON and the API (contract A1, A3).
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 
@@ -153,6 +154,61 @@ fn contract_a1_the_api_answers_lookups_lists_and_watches() -> Result<()> {
             let (removed, at) = one_change(&mut missed, Kind::Removed).await?;
             ensure!(removed == added && at == end, "{removed:?} at {at}");
             pages(cluster, &mut client).await
+        })
+    })
+}
+
+#[test]
+fn contract_a1_a_watch_follows_a_list_of_several_pages_from_the_first_one() -> Result<()> {
+    Cluster::start(1)?.run(|cluster| {
+        let node = &cluster[0];
+        let (first, second) = (node.connect("b.example")?, node.connect("c.example")?);
+        block_on(async {
+            let channel = Channel::from_shared(format!("http://{}", node.config().api))?;
+            let mut client = RegistryClient::new(channel.connect().await?);
+            let mut request = ListRequest {
+                page_size: 1,
+                ..ListRequest::default()
+            };
+            let one = client.list(request.clone()).await?.into_inner();
+            // Rows come and go on both sides of the end of the page.
+            for component in [first, second] {
+                let domain = component.domain().to_owned();
+                component.close()?;
+                node.wait_until_forgotten(&domain, PATIENCE)?;
+            }
+            let _new = [node.connect("a.example")?, node.connect("d.example")?];
+            request.page_token = one.next_page_token;
+            let two = client.list(request).await?.into_inner();
+            let rows = one.components.into_iter().chain(two.components);
+            let mut domains: BTreeSet<_> = rows.map(|row| row.domain).collect();
+
+            let request = WatchRequest {
+                from_revision: one.revision,
+            };
+            let mut watch = client.watch(request).await?.into_inner();
+            let heartbeat = loop {
+                let message = tokio::time::timeout(PATIENCE, watch.message()).await??;
+                let message = message.context("the watch has ended")?;
+                for change in message.changes {
+                    match (change.kind(), change.component.context("no row")?.domain) {
+                        (Kind::Added, domain) => domains.insert(domain),
+                        (_, domain) => domains.remove(&domain),
+                    };
+                }
+                if let Some(heartbeat) = message
+                    .heartbeat
+                    .filter(|_| message.revision >= two.revision)
+                {
+                    break heartbeat;
+                }
+            };
+            ensure!(domains.iter().eq(["a.example", "d.example"]), "{domains:?}");
+            ensure!(
+                heartbeat.has_quorum && heartbeat.staleness_ms.is_some(),
+                "{heartbeat:?}"
+            );
+            Ok(())
         })
     })
 }

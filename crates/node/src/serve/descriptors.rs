@@ -51,7 +51,11 @@ impl Budget {
         let limit = raise();
         let budget = Self::within(limit);
         let connections = budget.components.available_permits();
-        tracing::info!(open_files = ?limit, connections, "Connections that components may have in all");
+        tracing::info!(
+            open_files = limit,
+            connections,
+            "Connections that components may have in all"
+        );
         let listeners = config.listeners.iter();
         let wanted = listeners.filter_map(|listener| listener.config.max_connections);
         let wanted = wanted.fold(0, usize::saturating_add);
