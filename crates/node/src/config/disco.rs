@@ -73,8 +73,8 @@ fn server_info(mut section: Section<'_>) -> Option<ServerInfo> {
 /// A list of modules; `"all"`, which MongooseIM knows too, is the same as none given.
 fn modules<'a>(value: Value<'a>) -> Parsed<Vec<&'a str>> {
     match value.get() {
-        DeValue::Array(names) => names.iter().map(|name| string(Value(name))).collect(),
-        DeValue::String(all) if all == "all" => Ok(vec!["mod_disco"]),
+        DeValue::Array(names) => names.iter().map(|name| string(value.part(name))).collect(),
+        DeValue::String(_) if string(value)? == "all" => Ok(vec!["mod_disco"]),
         _ => value.expected("an array of module names or \"all\""),
     }
 }

@@ -6,7 +6,7 @@ use switchyard_listener::tls::Certificates;
 use toml::de::DeTable;
 
 use super::listen::{AccessRules, Acl, Shapers};
-use super::reading::{Problems, Section};
+use super::reading::{Environment, Problems, Section, Value, Variables, quote_variables};
 use super::sockets::Sockets;
 use super::{
     Api, Changes, Cluster, ComponentListener, Config, ConfigError, Disco, General, Http, Log, Node,
@@ -64,17 +64,27 @@ fn load_for(file: &Path, served: Option<&[Domain]>) -> Result<Loaded, LoadError>
         error,
     };
     let text = std::fs::read_to_string(file).map_err(unreadable)?;
-    Ok(parse_for(file, &text, served)?)
+    Ok(parse_with(file, &text, served, &|name| {
+        std::env::var_os(name)
+    })?)
 }
 
 /// Validates `text`, the text of `file`.
 pub(crate) fn parse(file: &Path, text: &str) -> Result<Loaded, ConfigError> {
-    parse_for(file, text, None)
+    parse_with(file, text, None, &|name| std::env::var_os(name))
 }
 
-fn parse_for(file: &Path, text: &str, served: Option<&[Domain]>) -> Result<Loaded, ConfigError> {
+/// As [`parse`], with the variables of `environment`.
+pub(super) fn parse_with(
+    file: &Path,
+    text: &str,
+    served: Option<&[Domain]>,
+    environment: Environment<'_>,
+) -> Result<Loaded, ConfigError> {
     let problems = Problems::new(file, text);
-    let (table, syntax_errors) = DeTable::parse_recoverable(text);
+    let toml = quote_variables(text);
+    let (table, syntax_errors) = DeTable::parse_recoverable(&toml);
+    let variables = Variables::new(table.get_ref(), text, environment);
     for error in &syntax_errors {
         match error.span() {
             Some(span) => problems.error(Some(span.start), syntax_error(error, text, span)),
@@ -87,7 +97,11 @@ fn parse_for(file: &Path, text: &str, served: Option<&[Domain]>) -> Result<Loade
     }
     // After a syntax error anything may be missing: to complain about that would mislead.
     let config = match syntax_errors.is_empty() {
-        true => read(Section::root(table.get_ref(), &problems), &problems, served),
+        true => read(
+            Section::root(table.get_ref(), &variables, &problems),
+            &problems,
+            served,
+        ),
         false => None,
     };
     let warnings = problems.finish()?;
@@ -141,9 +155,15 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     // a reload would close every port.
     let may_lack_name = root.has("listen") && !root.has("cluster");
     let node = Node::read(&mut root, may_lack_name);
+    let name = root.section("node").and_then(|mut node| node.value("name"));
+    let is_shared = name.is_some_and(Value::has_variables);
     let cluster = root.section("cluster").map(|section| {
         let at = section.place_of("listen");
-        let cluster = Cluster::read(section, node.as_ref().map(|node| node.name.as_str()))?;
+        let cluster = Cluster::read(
+            section,
+            node.as_ref().map(|node| node.name.as_str()),
+            is_shared,
+        )?;
         sockets.add(cluster.listen, false, "[cluster]", at, problems);
         Some(cluster)
     });
@@ -216,7 +236,12 @@ fn read_s2s(root: &mut Section<'_>, problems: &Problems) -> Option<Option<s2s::R
     }
     let mut listen = root.section("listen");
     match listen.as_mut().is_some_and(|listen| listen.has("s2s")) {
-        true => s2s::read(Section::root(&DeTable::new(), problems)).map(Some),
+        true => s2s::read(Section::root(
+            &DeTable::new(),
+            &Variables::default(),
+            problems,
+        ))
+        .map(Some),
         false => Some(None),
     }
 }

@@ -52,8 +52,13 @@ pub(crate) enum Entry {
 const MOST_VOTERS: u64 = 9;
 
 impl Cluster {
-    /// Reads the section of the node called `node_name`, if that is known.
-    pub(crate) fn read(mut section: Section<'_>, node_name: Option<&str>) -> Option<Self> {
+    /// Reads the section of the node called `node_name`, if that is known. The file `is_shared` by several nodes
+    /// if that name comes from a variable.
+    pub(crate) fn read(
+        mut section: Section<'_>,
+        node_name: Option<&str>,
+        is_shared: bool,
+    ) -> Option<Self> {
         let name = section.required("name", name);
         let listen = section.required("listen", socket_address);
         let advertise = section.optional("advertise", host_port);
@@ -69,13 +74,19 @@ impl Cluster {
         if let (Some(listen), Some(advertise)) = (listen, &advertise) {
             check_addresses(&section, listen, advertise, insecure || !is_plain);
         }
+        let founders = members.as_ref().map_or(0, Vec::len);
+        let is_founder = members
+            .iter()
+            .flatten()
+            .any(|(_, member)| node_name == Some(&member.name));
         let entry = match (members, seeds) {
-            (Some(members), None) => {
+            (Some(_), Some(seeds)) if is_shared && !is_founder => Some(Entry::Seeds(seeds)),
+            (Some(members), seeds) if seeds.is_none() || is_shared => {
                 let members = check_members(&section, members, node_name, advertise.as_ref());
                 Some(Entry::Members(members))
             }
             (None, Some(seeds)) => Some(Entry::Seeds(seeds)),
-            (Some(_), Some(_)) => {
+            (Some(_), _) => {
                 let message = "a founder has no seeds: keep cluster.members if this node forms the \
                                cluster, cluster.seeds if it joins a running one";
                 section.error_at_key("seeds", message);
@@ -88,7 +99,7 @@ impl Cluster {
         };
         let voters = entry
             .as_ref()
-            .map(|entry| check_voters(&section, entry, voters));
+            .map(|_| check_voters(&section, founders, voters));
         section.finish();
         Some(Self {
             name: name?,
@@ -132,11 +143,7 @@ fn require_entry(section: &Section<'_>) {
 }
 
 /// All founders vote; by default as many voters are kept up, and not fewer than three.
-fn check_voters(section: &Section<'_>, entry: &Entry, voters: Option<usize>) -> usize {
-    let founders = match entry {
-        Entry::Members(members) => members.len(),
-        Entry::Seeds(_) => 0,
-    };
+fn check_voters(section: &Section<'_>, founders: usize, voters: Option<usize>) -> usize {
     let Some(voters) = voters else {
         return DEFAULT_VOTERS.max(founders | 1);
     };

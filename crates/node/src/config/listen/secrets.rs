@@ -207,7 +207,7 @@ fn read_entry(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
         (None, Some(name), 1) => (SecretSource::Environment, name),
         _ => return value.expected(EXPECTED),
     };
-    source.0.read_one(TABLE, section, Value(source.1))
+    source.0.read_one(TABLE, section, value.part(source.1))
 }
 
 /// One secret, or an array of two: the new one and the one before.
@@ -218,7 +218,7 @@ fn one_or_two<'a>(
     let DeValue::Array(elements) = value.get() else {
         return read(value).map(SecretSet::new);
     };
-    let mut elements = elements.iter().map(Value);
+    let mut elements = elements.iter().map(|element| value.part(element));
     match (elements.next(), elements.next(), elements.next()) {
         (Some(only), None, _) => read(only).map(SecretSet::new),
         (Some(newest), Some(previous), None) => {

@@ -8,6 +8,7 @@ mod secret_file;
 mod section;
 mod suggestion;
 mod value;
+mod variables;
 
 pub(super) use file_of_key::FileOfKey;
 pub(crate) use from_files::FromFiles;
@@ -21,3 +22,4 @@ pub(super) use value::{
     Parsed, Value, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,
     socket_address, string, text, whole_or_infinity,
 };
+pub(super) use variables::{Environment, Variables, quote_variables};

@@ -7,6 +7,7 @@ use toml::de::{DeTable, DeValue};
 use super::problem::Problems;
 use super::suggestion::suggestion;
 use super::value::{Parsed, Value};
+use super::variables::Variables;
 use crate::expiry::CertificateFile;
 
 /// A table of a configuration file that is being read. Every key must be asked for, one way or
@@ -20,17 +21,23 @@ pub(crate) struct Section<'a> {
     table: &'a DeTable<'a>,
     /// Keys asked for.
     known: Vec<&'a str>,
+    variables: &'a Variables,
     problems: &'a Problems,
 }
 
 impl<'a> Section<'a> {
     /// The file as a whole.
-    pub(crate) const fn root(table: &'a DeTable<'a>, problems: &'a Problems) -> Self {
+    pub(crate) const fn root(
+        table: &'a DeTable<'a>,
+        variables: &'a Variables,
+        problems: &'a Problems,
+    ) -> Self {
         Self {
             path: String::new(),
             at: None,
             table,
             known: Vec::new(),
+            variables,
             problems,
         }
     }
@@ -46,7 +53,7 @@ impl<'a> Section<'a> {
         if !self.known.contains(&key) {
             self.known.push(key);
         }
-        self.table.get(key).map(Value)
+        Some(Value::new(self.table.get(key)?, self.variables))
     }
 
     /// The value of `key`, if it is there and right.
@@ -111,7 +118,7 @@ impl<'a> Section<'a> {
         };
         let mut list = Vec::with_capacity(elements.len());
         for element in elements.iter() {
-            let element = Value(element);
+            let element = value.part(element);
             let parsed = self.accept(key, parse(element));
             list.extend(parsed.map(|parsed| (element.at(), parsed)));
         }
@@ -156,8 +163,8 @@ impl<'a> Section<'a> {
             return Vec::new();
         };
         let element = |element: &'a Spanned<DeValue<'a>>| match element.get_ref() {
-            DeValue::Table(table) => Some(self.child(key, Value(element), table)),
-            _ => self.accept(key, Value(element).expected("a table")),
+            DeValue::Table(table) => Some(self.child(key, value.part(element), table)),
+            _ => self.accept(key, value.part(element).expected("a table")),
         };
         elements.iter().filter_map(element).collect()
     }
@@ -167,7 +174,13 @@ impl<'a> Section<'a> {
     pub(crate) fn entries(self) -> Vec<(&'a str, usize, Value<'a>)> {
         let entries = self.table.iter();
         let mut entries: Vec<(&str, _, _)> = entries
-            .map(|(key, value)| (&**key.get_ref(), key.span().start, Value(value)))
+            .map(|(key, value)| {
+                (
+                    &**key.get_ref(),
+                    key.span().start,
+                    Value::new(value, self.variables),
+                )
+            })
             .collect();
         entries.sort_by_key(|(_, at, _)| *at);
         entries
@@ -268,6 +281,7 @@ impl<'a> Section<'a> {
             at: Some(value.at()),
             table,
             known: Vec::new(),
+            variables: self.variables,
             problems: self.problems,
         }
     }

@@ -6,14 +6,18 @@ use std::str::FromStr;
 use strum::VariantNames;
 use switchyard_listener::Domain;
 use toml::Spanned;
-use toml::de::{DeInteger, DeValue};
+use toml::de::DeValue;
 
 use super::suggestion::suggestion;
+use super::variables::{Expanded, Variables};
 use crate::config::HostPort;
 
 /// A value of a configuration file, and where it stands.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Value<'a>(pub(crate) &'a Spanned<DeValue<'a>>);
+pub(crate) struct Value<'a> {
+    written: &'a Spanned<DeValue<'a>>,
+    variables: &'a Variables,
+}
 
 /// Why a value is refused. Never quotes the value: it could be a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,21 +34,42 @@ pub(crate) type Parsed<T> = Result<T, Complaint>;
 // === impl Value ===
 
 impl<'a> Value<'a> {
-    /// Byte offset of its first character.
-    pub(crate) fn at(self) -> usize {
-        self.0.span().start
+    pub(super) const fn new(written: &'a Spanned<DeValue<'a>>, variables: &'a Variables) -> Self {
+        Self { written, variables }
     }
 
-    /// The value itself.
+    /// An element or an entry of it.
+    pub(crate) const fn part(self, written: &'a Spanned<DeValue<'a>>) -> Self {
+        Self::new(written, self.variables)
+    }
+
+    /// True if the environment has a say in it.
+    pub(crate) fn has_variables(self) -> bool {
+        self.variables.at(self.at()).is_some()
+    }
+
+    /// Byte offset of its first character.
+    pub(crate) fn at(self) -> usize {
+        self.written.span().start
+    }
+
+    /// The value as it is written. The text of a string is to be had from [`string`], which puts variables in.
     pub(crate) fn get(self) -> &'a DeValue<'a> {
-        self.0.get_ref()
+        self.written.get_ref()
     }
 
     /// Refuses the value.
     pub(crate) fn complain<T>(self, message: impl fmt::Display) -> Parsed<T> {
+        let message = match self.variables.at(self.at()) {
+            Some(Ok(Expanded { names, .. })) if !names.is_empty() => format!(
+                "{message} (with the environment variable {})",
+                names.join(" and ")
+            ),
+            _ => message.to_string(),
+        };
         Err(Complaint {
             at: self.at(),
-            message: message.to_string(),
+            message,
         })
     }
 
@@ -61,14 +86,36 @@ impl<'a> Value<'a> {
         };
         self.complain(format_args!("expected {what}, found {found}"))
     }
+
+    /// Its text with variables put in, if it has any.
+    fn expanded(self) -> Parsed<Option<&'a str>> {
+        match self.variables.at(self.at()) {
+            Some(Ok(expanded)) => Ok(Some(&expanded.text)),
+            Some(Err(error)) => self.complain(error),
+            None => Ok(None),
+        }
+    }
+
+    /// The integer that it is, or that its variables spell.
+    fn number(self) -> Parsed<Option<i128>> {
+        Ok(match self.get() {
+            DeValue::Integer(integer) => {
+                Some(i128::from_str_radix(integer.as_str(), integer.radix()).unwrap_or(i128::MAX))
+            }
+            _ => self.expanded()?.and_then(|text| text.parse().ok()),
+        })
+    }
 }
 
 // === parsers ===
 
 /// `true` or `false`.
 pub(crate) fn boolean(value: Value<'_>) -> Parsed<bool> {
-    match value.get() {
-        DeValue::Boolean(boolean) => Ok(*boolean),
+    match (value.get(), value.expanded()?) {
+        (DeValue::Boolean(boolean), _) => Ok(*boolean),
+        (_, Some(text)) => text
+            .parse()
+            .or_else(|_| value.complain("expected true or false")),
         _ => value.expected("a boolean"),
     }
 }
@@ -76,7 +123,7 @@ pub(crate) fn boolean(value: Value<'_>) -> Parsed<bool> {
 /// A string.
 pub(crate) fn string(value: Value<'_>) -> Parsed<&str> {
     match value.get() {
-        DeValue::String(string) => Ok(string),
+        DeValue::String(string) => Ok(value.expanded()?.unwrap_or(string)),
         _ => value.expected("a string"),
     }
 }
@@ -91,30 +138,20 @@ pub(crate) fn text(value: Value<'_>) -> Parsed<String> {
 
 /// An integer of `range`.
 pub(crate) fn integer(range: RangeInclusive<u64>) -> impl Fn(Value<'_>) -> Parsed<u64> {
-    move |value| match value.get() {
-        DeValue::Integer(integer) => in_range(value, integer, &range),
-        _ => value.expected("an integer"),
+    move |value| match value.number()? {
+        Some(number) => in_range(value, number, &range),
+        None => value.expected("an integer"),
     }
 }
 
 /// A positive integer, or the string `"infinity"`, which is `None`.
 pub(crate) fn positive_or_infinity(value: Value<'_>) -> Parsed<Option<u64>> {
-    match value.get() {
-        DeValue::Integer(integer) => in_range(value, integer, &(1..=u64::MAX)).map(Some),
-        DeValue::String(string) if string == "infinity" => Ok(None),
-        DeValue::String(_) => value.complain("expected a positive integer or \"infinity\""),
-        _ => value.expected("a positive integer or \"infinity\""),
-    }
+    or_infinity(value, 1, "a positive integer")
 }
 
 /// An integer that is not negative, or the string `"infinity"`, which is `None`.
 pub(crate) fn whole_or_infinity(value: Value<'_>) -> Parsed<Option<u64>> {
-    match value.get() {
-        DeValue::Integer(integer) => in_range(value, integer, &(0..=u64::MAX)).map(Some),
-        DeValue::String(string) if string == "infinity" => Ok(None),
-        DeValue::String(_) => value.complain("expected an integer from 0 or \"infinity\""),
-        _ => value.expected("an integer from 0 or \"infinity\""),
-    }
+    or_infinity(value, 0, "an integer from 0")
 }
 
 /// A TCP port; not 0, which would leave the choice to the system and nobody the wiser.
@@ -153,8 +190,17 @@ pub(crate) fn one_of<T: FromStr + VariantNames>(value: Value<'_>) -> Parsed<T> {
     })
 }
 
-fn in_range(value: Value<'_>, integer: &DeInteger<'_>, range: &RangeInclusive<u64>) -> Parsed<u64> {
-    match u64::from_str_radix(integer.as_str(), integer.radix()) {
+fn or_infinity(value: Value<'_>, least: u64, what: &str) -> Parsed<Option<u64>> {
+    match (value.number()?, string(value)) {
+        (Some(number), _) => in_range(value, number, &(least..=u64::MAX)).map(Some),
+        (None, Ok("infinity")) => Ok(None),
+        (None, Ok(_)) => value.complain(format_args!("expected {what} or \"infinity\"")),
+        (None, Err(_)) => value.expected(format_args!("{what} or \"infinity\"")),
+    }
+}
+
+fn in_range(value: Value<'_>, number: i128, range: &RangeInclusive<u64>) -> Parsed<u64> {
+    match u64::try_from(number) {
         Ok(number) if range.contains(&number) => Ok(number),
         _ if *range.end() == u64::MAX => {
             value.complain(format_args!("must be at least {}", range.start()))

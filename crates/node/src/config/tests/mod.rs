@@ -5,6 +5,7 @@ mod samples;
 mod secrets;
 mod tls;
 mod uplink;
+mod variables;
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,17 +1,23 @@
 use std::path::{Path, PathBuf};
 
-use crate::config::load::parse;
+use crate::config::load::parse_with;
 
 #[test]
 fn every_sample_and_every_documented_file_is_valid() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let scratch = tempfile::tempdir().unwrap();
     make_files(scratch.path());
+    let environment = |name: &str| match name {
+        "NODE" => Some("node1".into()),
+        "COMPONENT_PASSWORD" => Some("secret".into()),
+        _ => None,
+    };
     let mut checked = 0;
     let mut check = |name: &Path, text: &str| {
         // What it refers to is looked for where the file is.
         let file = scratch.path().join(name.file_name().unwrap());
-        parse(&file, text).unwrap_or_else(|error| panic!("{}: {error}", name.display()));
+        parse_with(&file, text, None, &environment)
+            .unwrap_or_else(|error| panic!("{}: {error}", name.display()));
         checked += 1;
     };
     for sample in toml_files(&root.join("deploy")) {
@@ -42,6 +48,7 @@ fn make_files(directory: &Path) {
     ] {
         std::fs::copy(keys.join(key), directory.join("tls").join(name)).unwrap();
     }
+    std::fs::write(directory.join("components.secret"), "secret").unwrap();
     let pem = |name: &str| std::fs::read_to_string(keys.join(name)).unwrap();
     let certificate = pem("gateway.pem");
     std::fs::write(directory.join("ca.pem"), &certificate).unwrap();

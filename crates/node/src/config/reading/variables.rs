@@ -1,0 +1,162 @@
+//! `${NAME}` in the values of a file.
+//!
+//! Variables are put in after the TOML has been parsed. So what they hold is never read as TOML, and lines stay
+//! where they are.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
+
+/// Keys whose values are secrets.
+const SECRET_KEYS: [&str; 3] = ["password", "passwords", "shared"];
+
+/// Gives the value of a variable, if it is set.
+pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
+
+/// What has become of the values of a file that contain `${`, by their byte offsets. A mistake is reported when
+/// its value is read: sections that are skipped may hold anything.
+#[derive(Default)]
+pub(crate) struct Variables(BTreeMap<usize, Result<Expanded, VariableError>>);
+
+/// A value with its variables put in. It may be a secret.
+#[derive(Default)]
+pub(super) struct Expanded {
+    pub(super) text: String,
+    /// The variables, as messages name them.
+    pub(super) names: Vec<String>,
+}
+
+/// Why the variables of a value cannot be put in.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum VariableError {
+    #[error(
+        "a variable is written ${{NAME}} or ${{NAME:-default}}, with a name of letters, digits and _; for the \
+         characters ${{ themselves, write $${{"
+    )]
+    Malformed,
+    #[error("the environment variable {0} is not UTF-8")]
+    NotUtf8(String),
+    #[error(
+        "the environment variable {0} is not set: set it, or give a default, as in ${{NAME:-default}}; for the \
+         characters ${{ themselves, write $${{"
+    )]
+    Unset(String),
+}
+
+impl Variables {
+    /// Looks up the variables of `table`, which was parsed from what [`quote_variables`] made of `text`.
+    pub(crate) fn new(table: &DeTable<'_>, text: &str, environment: Environment<'_>) -> Self {
+        let mut expanded = BTreeMap::new();
+        let mut values: Vec<_> = values_of(table, false).collect();
+        while let Some((value, is_secret)) = values.pop() {
+            match value.get_ref() {
+                DeValue::Table(table) => values.extend(values_of(table, is_secret)),
+                DeValue::Array(array) => values.extend(array.iter().map(|each| (each, is_secret))),
+                DeValue::String(string) => {
+                    let unquoted = text.get(value.span()).filter(|text| text.starts_with('$'));
+                    let written = unquoted.unwrap_or(string);
+                    if written.contains("${") {
+                        expanded
+                            .insert(value.span().start, expand(written, is_secret, environment));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Self(expanded)
+    }
+
+    /// What has become of the value at byte `at`; `None`: it stands as it is written.
+    pub(super) fn at(&self, at: usize) -> Option<&Result<Expanded, VariableError>> {
+        self.0.get(&at)
+    }
+}
+
+impl fmt::Debug for Variables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Variables").finish_non_exhaustive()
+    }
+}
+
+/// Makes TOML of `port = ${PORT}`: quotes take the places of `$` and `}`, so that no byte moves.
+pub(crate) fn quote_variables(text: &str) -> String {
+    let mut quoted = text.to_owned();
+    for token in Source::new(text).lex() {
+        let start = token.span().start();
+        if token.kind() == TokenKind::Atom
+            && let Some(inside) = text.get(start..).and_then(unquoted_variable)
+        {
+            let string = format!("'{{{inside}'");
+            quoted.replace_range(start..start + string.len(), &string);
+        }
+    }
+    quoted
+}
+
+/// What stands between the braces, if `text` begins with a value that is one variable and nothing else.
+fn unquoted_variable(text: &str) -> Option<&str> {
+    let rest = text.strip_prefix("${")?;
+    let (inside, rest) = rest.split_at(rest.find(['}', '$', '\'', '"', '#', '\n'])?);
+    let next = rest.strip_prefix('}')?.chars().next();
+    next.is_none_or(|next| " \t\r\n,]}#".contains(next))
+        .then_some(inside)
+}
+
+/// Each value of `table`, and whether it is a secret.
+fn values_of<'a>(
+    table: &'a DeTable<'a>,
+    is_secret: bool,
+) -> impl Iterator<Item = (&'a Spanned<DeValue<'a>>, bool)> {
+    let entries = table.iter();
+    entries.map(move |(key, value)| (value, is_secret || SECRET_KEYS.contains(&&**key.get_ref())))
+}
+
+fn expand(
+    written: &str,
+    is_secret: bool,
+    environment: Environment<'_>,
+) -> Result<Expanded, VariableError> {
+    let mut expanded = Expanded::default();
+    let mut rest = written;
+    while let Some((before, behind)) = rest.split_once("${") {
+        expanded.text.push_str(before);
+        if before.ends_with('$') {
+            expanded.text.push('{');
+            rest = behind;
+            continue;
+        }
+        let (inside, behind) = behind.split_once('}').ok_or(VariableError::Malformed)?;
+        let (name, default) = name_and_default(inside).ok_or(VariableError::Malformed)?;
+        // What looks like a variable within a password may be a part of the password (contract L4).
+        let shown = match is_secret && written.len() > inside.len() + "${}".len() {
+            true => "within this secret".to_owned(),
+            false => name.to_owned(),
+        };
+        let value = environment(name).filter(|value| !value.is_empty() || default.is_none());
+        let Some(value) = value.or_else(|| default.map(OsString::from)) else {
+            return Err(VariableError::Unset(shown));
+        };
+        let Some(value) = value.to_str() else {
+            return Err(VariableError::NotUtf8(shown));
+        };
+        expanded.text.push_str(value);
+        expanded.names.push(shown);
+        rest = behind;
+    }
+    expanded.text.push_str(rest);
+    Ok(expanded)
+}
+
+/// The parts of `NAME` or `NAME:-default`.
+fn name_and_default(inside: &str) -> Option<(&str, Option<&str>)> {
+    let parts = inside.split_once(":-");
+    let (name, default) = parts.map_or((inside, None), |(name, default)| (name, Some(default)));
+    let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    (is_name && !inside.contains("${")).then_some((name, default))
+}
