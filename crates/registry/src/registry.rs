@@ -184,6 +184,12 @@ impl Registry {
         }
     }
 
+    /// True once this node has learnt that the cluster does not have it any longer.
+    #[must_use]
+    pub fn was_removed(&self) -> bool {
+        self.core.was_removed.load(Ordering::Relaxed)
+    }
+
     async fn raft_failed(&self) -> String {
         match end_of_raft(self.core.raft.metrics()).await {
             Fatal::Stopped => std::future::pending().await,

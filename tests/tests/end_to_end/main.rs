@@ -15,6 +15,7 @@ mod entity;
 mod expiry;
 mod faults;
 mod federation;
+mod install;
 mod intruders;
 mod log;
 mod members;

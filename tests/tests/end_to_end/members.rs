@@ -8,6 +8,8 @@ use switchyard_tests::{
 };
 
 const REFUSED: i32 = 1;
+/// `RestartPreventExitStatus` of `deploy/switchyard.service`.
+const NO_RESTART: i32 = 64;
 
 /// Starts `count` founders with these lines in `[cluster]`.
 fn start_with(count: usize, cluster_keys: &str) -> Result<Cluster> {
@@ -266,7 +268,7 @@ fn ends_as_removed(cluster: &mut Cluster, index: usize) -> Result<()> {
             node.start()?;
         }
         let status = node.wait_exit()?;
-        ensure!(status.code() == Some(REFUSED), "{status}");
+        ensure!(status.code() == Some(NO_RESTART), "{status}");
         let log = node.log();
         let last = log.lines().last().unwrap_or_default();
         ensure!(last.contains(&format!("{} (node ", node.name())), "{last}");

@@ -26,12 +26,22 @@ pub(crate) enum Command {
     /// Look at the cluster, or change its nodes
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Print the script by which a shell completes commands and options
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
     /// List the components of the cluster and how each is doing, or disconnect one
     Components(ComponentsArgs),
     /// Run three nodes on this machine and two components that exchange messages
     Demo(DemoArgs),
     /// Ask a node whether it is ready; exits 0 if it is, 1 if not
     Health(HealthArgs),
+    /// Write a man page for each command
+    ManPages {
+        /// The directory for them, such as /usr/local/share/man/man1
+        dir: PathBuf,
+    },
     /// Look at what goes to and comes from other XMPP servers (federation)
     #[command(subcommand)]
     S2s(S2sCommand),

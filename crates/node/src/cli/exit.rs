@@ -2,8 +2,10 @@ use std::process::ExitCode;
 
 use crate::config::LoadError;
 use crate::logging::last_words;
+use crate::serve::Removed;
 
-/// Exit code for a configuration that cannot be used (`EX_USAGE` of sysexits.h).
+/// Exit code for a configuration that cannot be used (`EX_USAGE` of sysexits.h). A service manager is to
+/// leave it at that.
 const CONFIGURATION: u8 = 64;
 
 /// Why a command failed; decides the exit code (contract A3).
@@ -11,7 +13,7 @@ const CONFIGURATION: u8 = 64;
 pub(crate) enum Failure {
     /// The configuration is wrong: 64.
     Configuration(LoadError),
-    /// Anything else: 1.
+    /// Anything else: 1, but 64 for a node that was removed, which cannot use its `data_dir` again.
     Other(anyhow::Error),
 }
 
@@ -25,7 +27,10 @@ impl Failure {
             }
             Self::Other(error) => {
                 last_words(&format!("switchyard: {}", one_line(&error)));
-                ExitCode::FAILURE
+                match error.is::<Removed>() {
+                    true => ExitCode::from(CONFIGURATION),
+                    false => ExitCode::FAILURE,
+                }
             }
         }
     }

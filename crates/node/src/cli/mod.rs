@@ -13,6 +13,7 @@ mod exit;
 mod health;
 mod http_client;
 mod listener_summary;
+mod manual;
 mod output;
 mod runtime;
 mod s2s;
@@ -33,9 +34,11 @@ pub fn main() -> ExitCode {
     let outcome = match Args::parse().command {
         Command::CheckConfig(args) => check_config::run(&args),
         Command::Cluster(command) => cluster::run(&command),
+        Command::Completions { shell } => manual::print_completions(shell),
         Command::Components(args) => components::run(&args),
         Command::Demo(args) => demo::run(&args),
         Command::Health(args) => health::run(&args),
+        Command::ManPages { dir } => manual::write_pages(&dir),
         Command::S2s(command) => s2s::run(&command),
         Command::Serve(args) => serve::run(&args),
         Command::Trace(args) => trace::run(&args),

@@ -34,6 +34,15 @@ impl Readiness {
     pub(crate) const fn is_ready(&self) -> bool {
         self.ready
     }
+
+    /// The reasons of the conditions that are not met, in one line.
+    pub(crate) fn why_not(&self) -> String {
+        let reasons = self
+            .conditions
+            .iter()
+            .filter_map(|condition| condition.reason.as_deref());
+        reasons.collect::<Vec<_>>().join("; ")
+    }
 }
 
 impl IntoResponse for Readiness {

@@ -14,6 +14,7 @@ mod ports;
 mod reload;
 mod reload_counters;
 mod security;
+mod service_manager;
 mod service_state;
 mod settings;
 mod signals;
@@ -24,8 +25,10 @@ use anyhow::Context;
 use switchyard_registry::{NodeSecret, Registry};
 
 use self::node::Node;
+pub(crate) use self::node::Removed;
 use self::ports::Ports;
 use self::security::Security;
+use self::service_manager::ServiceManager;
 pub(crate) use self::signals::Signals;
 use crate::config::Config;
 use crate::logging::Logging;
@@ -70,14 +73,17 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
         registry,
         peer_services,
     )?;
+    let manager = ServiceManager::new(node.state());
     let outcome = tokio::select! {
         outcome = node.run() => outcome,
         name = signals.stop.wait() => {
             tracing::info!(signal = name, "Stopping");
             Ok(())
         }
-        never = signals.reload.drive(&mut reloader) => match never {},
+        never = signals.reload.drive(&mut reloader, &manager) => match never {},
+        never = manager.follow() => match never {},
     };
+    ServiceManager::stopping(&outcome);
     node.drain().await;
     outcome
 }

@@ -50,6 +50,11 @@ pub(super) struct Node {
     state: ServiceState,
 }
 
+/// The end of a node that its cluster does not have any longer. Every later start would end the same way.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct Removed(anyhow::Error);
+
 /// What runs, and how it is told to stop.
 #[derive(Default)]
 struct Tasks {
@@ -214,6 +219,11 @@ impl Node {
         }
     }
 
+    /// Whether components may be sent here.
+    pub(super) fn state(&self) -> ServiceState {
+        self.state.clone()
+    }
+
     /// Joins the cluster, then serves until something that the node cannot do without fails.
     pub(super) async fn run(&mut self) -> anyhow::Result<()> {
         let drained = follow_drain(
@@ -229,7 +239,7 @@ impl Node {
                 Err(refused) => refused,
             }
         };
-        tokio::select! {
+        let outcome = tokio::select! {
             // First: what has failed makes joining fail as well, in vaguer words.
             biased;
             reason = registry.failed() => Err(anyhow!("the node cannot go on: {reason}")),
@@ -238,7 +248,11 @@ impl Node {
             Some(ended) = self.tasks.servers.join_next() => {
                 ended.context("a server panicked")?.and(Err(anyhow!("a server ended by itself")))
             }
-        }
+        };
+        outcome.map_err(|error| match registry.was_removed() {
+            true => Removed(error).into(),
+            false => error,
+        })
     }
 
     /// Takes the node out of service: components first, so that no stanza is lost, the cluster

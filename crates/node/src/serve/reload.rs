@@ -41,9 +41,10 @@ impl Reloader {
         &self.counters
     }
 
-    /// Reads the file again. If anything is wrong, says what, and the node goes on as before.
-    pub(super) async fn reload(&mut self) {
-        match self.try_reload().await {
+    /// Reads the file again. If anything is wrong, says what, and the node goes on as before: false then.
+    pub(super) async fn reload(&mut self) -> bool {
+        let outcome = self.try_reload().await;
+        match &outcome {
             Ok(()) => self.counters.note_success(),
             Err(error) => {
                 for line in format!("{error:#}").lines() {
@@ -54,6 +55,7 @@ impl Reloader {
                 self.counters.note_refusal();
             }
         }
+        outcome.is_ok()
     }
 
     async fn try_reload(&mut self) -> anyhow::Result<()> {

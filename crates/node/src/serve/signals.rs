@@ -4,6 +4,7 @@ use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::reload::Reloader;
+use super::service_manager::ServiceManager;
 
 /// The signals that a node knows. What comes before anybody waits for it is not lost.
 #[derive(Debug)]
@@ -63,10 +64,14 @@ impl StopSignals {
 
 impl ReloadSignal {
     /// Has `reloader` reload at every signal; signals that come meanwhile count as one.
-    pub(super) async fn drive(&mut self, reloader: &mut Reloader) -> Infallible {
+    pub(super) async fn drive(
+        &mut self,
+        reloader: &mut Reloader,
+        manager: &ServiceManager,
+    ) -> Infallible {
         loop {
             self.0.recv().await;
-            reloader.reload().await;
+            manager.reloading(reloader.reload()).await;
         }
     }
 }

@@ -44,6 +44,8 @@ pub(crate) struct Core {
     pub(crate) peers: Arc<Reachability>,
     /// An operator wants the node to take no components.
     pub(crate) drained: Arc<watch::Sender<bool>>,
+    /// The node finds itself removed in its table, or the leader refuses it for good.
+    pub(crate) was_removed: Arc<AtomicBool>,
     /// Why the node must end, other than a failure of Raft.
     pub(crate) fatal: Arc<watch::Sender<Option<String>>>,
 }

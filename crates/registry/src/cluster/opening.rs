@@ -85,6 +85,7 @@ impl Core {
             peers,
             tasks: Tasks::default(),
             drained: Arc::default(),
+            was_removed: Arc::default(),
             fatal: Arc::default(),
         })
     }

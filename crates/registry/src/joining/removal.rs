@@ -24,6 +24,7 @@ const ASK: Duration = Duration::from_secs(1);
 /// It votes, and stands for election no more: whoever knows that it was removed refuses it, and the others
 /// would vote for it again and again, and for nobody who can win.
 pub(crate) async fn until_dispensable(core: &Core) {
+    core.was_removed.store(true, Ordering::Relaxed);
     core.may_stand.store(false, Ordering::Relaxed);
     let mut progress = Progress::new("Waiting until the cluster can do without this node's vote");
     while may_be_needed(core) {

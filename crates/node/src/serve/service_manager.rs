@@ -1,0 +1,91 @@
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use sd_notify::NotifyState;
+use tokio::time::{Instant, sleep_until};
+
+use super::service_state::ServiceState;
+
+/// How long `systemctl start` waits for the node to be ready. The first node of three cannot be before the others
+/// run, and must hold up neither its machine's boot nor the operator who is about to start them.
+const START_PATIENCE: Duration = Duration::from_secs(15);
+
+/// Tells systemd what the node does (`Type=notify`). Without `NOTIFY_SOCKET` nobody is told anything.
+pub(super) struct ServiceManager {
+    state: ServiceState,
+    has_started: AtomicBool,
+    reload_failed: AtomicBool,
+}
+
+impl ServiceManager {
+    pub(super) const fn new(state: ServiceState) -> Self {
+        Self {
+            state,
+            has_started: AtomicBool::new(false),
+            reload_failed: AtomicBool::new(false),
+        }
+    }
+
+    /// Says when the start is over, and keeps the status in step with `/readyz`.
+    pub(super) async fn follow(&self) -> Infallible {
+        let mut changes = pin!(self.state.changes());
+        let deadline = Instant::now() + START_PATIENCE;
+        loop {
+            self.tell_status();
+            let is_due = self.state.readiness().is_ready() || Instant::now() >= deadline;
+            if is_due && !self.has_started.swap(true, Ordering::Relaxed) {
+                tell(&[NotifyState::Ready]);
+            }
+            tokio::select! {
+                Some(()) = changes.next() => {}
+                () = sleep_until(deadline), if !is_due => {}
+                else => return std::future::pending().await,
+            }
+        }
+    }
+
+    /// Says when `reload` begins and ends, which gives false if it has kept the old configuration.
+    pub(super) async fn reloading(&self, reload: impl Future<Output = bool>) {
+        // The word for the end of a reload would end the start as well.
+        let has_started = self.has_started.load(Ordering::Relaxed);
+        if has_started && let Ok(now) = NotifyState::monotonic_usec_now() {
+            tell(&[NotifyState::Reloading, now]);
+        }
+        self.reload_failed.store(!reload.await, Ordering::Relaxed);
+        self.tell_status();
+        if has_started {
+            tell(&[NotifyState::Ready]);
+        }
+    }
+
+    /// Says that the node ends. The reason stays in `systemctl status`.
+    pub(super) fn stopping(outcome: &anyhow::Result<()>) {
+        let status = match outcome {
+            Ok(()) => "told to stop".to_owned(),
+            // A second line would be another message, and these may be the words of a peer.
+            Err(error) => error.to_string().replace(char::is_control, " "),
+        };
+        tell(&[NotifyState::Stopping, NotifyState::Status(&status)]);
+    }
+
+    fn tell_status(&self) {
+        let readiness = self.state.readiness();
+        let mut status = match readiness.is_ready() {
+            true => "ready".to_owned(),
+            false => format!("not ready: {}", readiness.why_not()),
+        };
+        if self.reload_failed.load(Ordering::Relaxed) {
+            status.push_str("; the last reload failed: see the log");
+        }
+        tell(&[NotifyState::Status(&status)]);
+    }
+}
+
+fn tell(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        tracing::warn!(%error, "Cannot notify the service manager");
+    }
+}
