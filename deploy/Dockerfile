@@ -1,12 +1,12 @@
 # One static binary and nothing else. Built by deploy/build-image, which lays out the context:
 #
-#   switchyard   the binary
-#   state/       empty: becomes /var/lib/switchyard, and /tmp for `demo`, owned by the user below
+#   root/    the binary, /tmp, and /etc/switchyard: mount the directory of switchyard.toml there
+#   state/   empty: becomes /var/lib/switchyard, owned by the user below
 FROM scratch
 
-COPY switchyard /switchyard
+COPY root /
 COPY --chown=65532:65532 state /var/lib/switchyard
-COPY --chown=65532:65532 state /tmp
+ENV PATH=/usr/local/bin
 
 USER 65532:65532
 VOLUME /var/lib/switchyard
@@ -17,7 +17,7 @@ EXPOSE 8888 7371 7381 7391
 # Healthy means that /readyz says yes: the node has joined its cluster and its lease runs, it is not
 # stopping and not drained.
 HEALTHCHECK --interval=2s --timeout=2s --start-period=10s --retries=5 \
-    CMD ["/switchyard", "health", "--config", "/etc/switchyard/switchyard.toml"]
+    CMD ["switchyard", "health", "--config", "/etc/switchyard/switchyard.toml"]
 
-ENTRYPOINT ["/switchyard"]
+ENTRYPOINT ["switchyard"]
 CMD ["serve", "--config", "/etc/switchyard/switchyard.toml"]

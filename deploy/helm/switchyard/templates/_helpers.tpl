@@ -1,0 +1,77 @@
+{{/* Kubernetes appends a hash to the name of a StatefulSet, and the two must fit into a label. */}}
+{{- define "switchyard.name" -}}
+{{- ternary .Release.Name (print .Release.Name "-switchyard") (contains "switchyard" .Release.Name) | replace "." "-" | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "switchyard.selector" -}}
+app.kubernetes.io/name: switchyard
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{/* What the metadata of every object has besides its name. */}}
+{{- define "switchyard.metadata" -}}
+namespace: {{ .Release.Namespace | quote }}
+labels:
+  {{- include "switchyard.selector" . | nindent 2 }}
+  app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
+{{/* How many founders there are. A founder that starts empty refuses those that have another list. */}}
+{{- define "switchyard.founders" -}}
+{{- $replicas := int .Values.replicaCount -}}
+{{- $before := lookup "v1" "ConfigMap" .Release.Namespace (include "switchyard.name" .) | dig "metadata" "annotations" "switchyard/founders" "0" | int -}}
+{{- $founders := int .Values.cluster.founders | default $before | default (ternary 3 1 (ge $replicas 3)) -}}
+{{- if and $before (ne $before $founders) -}}
+{{- fail (printf "cluster.founders cannot change: leave it at %d" $before) -}}
+{{- end -}}
+{{- if lt $replicas $founders -}}
+{{- fail (printf "replicaCount must be at least %d, the number of founders" $founders) -}}
+{{- end -}}
+{{- $founders -}}
+{{- end -}}
+
+{{/* The one file of all nodes. */}}
+{{- define "switchyard.config" -}}
+{{- $name := include "switchyard.name" . -}}
+{{- $peers := printf "%s-peers.%s.svc.%s:7371" $name .Release.Namespace .Values.clusterDomain -}}
+{{- $founders := until (include "switchyard.founders" . | int) -}}
+[general]
+hosts = {{ toJson .Values.hosts }}
+loglevel = {{ toJson .Values.logLevel }}
+
+[node]
+name = "${POD_NAME}"
+# The volume itself belongs to root, and a node keeps its directory to itself.
+data_dir = "/var/lib/switchyard/data"
+
+[cluster]
+name = "{{ $name }}"
+listen = "0.0.0.0:7371"
+advertise = "${POD_NAME}.{{ $peers }}"
+members = [
+{{- range $founders }}
+  "{{ $name }}-{{ . }}={{ $name }}-{{ . }}.{{ $peers }}",
+{{- end }}
+]
+seeds = [
+{{- range $founders }}
+  "{{ $name }}-{{ . }}.{{ $peers }}",
+{{- end }}
+]
+
+[cluster.tls]
+certfile = "${POD_NAME}.pem"
+keyfile = "${POD_NAME}.key"
+cacertfile = "ca.pem"
+
+[http]
+listen = "0.0.0.0:7391"
+
+[[listen.component]]
+port = 8888
+password_file = "components.secret"
+{{ .Values.components.extraConfig }}
+
+{{ .Values.extraConfig }}
+{{- end -}}

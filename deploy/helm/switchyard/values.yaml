@@ -1,0 +1,54 @@
+# Change it with "helm upgrade", not "kubectl scale": each node needs a certificate.
+replicaCount: 3
+
+# Made by deploy/build-image. Push it to a registry of yours.
+image:
+  repository: switchyard
+  tag: ""  # the appVersion of the chart
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# general.hosts, the router's own names, and general.loglevel.
+hosts: []
+logLevel: info
+
+cluster:
+  # How many of the first pods form the cluster; the others join them. It must never change.
+  # 0: three, or one where there are fewer replicas; "helm upgrade" then remembers it.
+  founders: 0
+  # A Secret with ca.pem, and POD.pem and POD.key for each pod, as "switchyard cluster certs" makes them.
+  # Without one the chart makes certificates for ten years, and "helm upgrade" keeps them.
+  existingSecret: ""
+clusterDomain: cluster.local
+
+components:
+  # A Secret with the key "password". Without one the chart makes a secret, and "helm upgrade" keeps it.
+  existingSecret: ""
+  # More keys of [[listen.component]], as TOML, such as: conflict_scope = "cluster"
+  extraConfig: ""
+
+# More sections of the configuration, as TOML, and the variables and files that they name.
+extraConfig: ""
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# What components connect to.
+service:
+  type: ClusterIP
+  port: 8888
+  annotations: {}
+  # For ports that extraConfig opens, such as {name: s2s, port: 5269}.
+  extraPorts: []
+
+persistence:
+  size: 1Gi
+  storageClass: ""  # the default class
+
+resources:
+  requests: {cpu: 100m, memory: 256Mi}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+# Without any, the pods prefer different machines.
+affinity: {}

@@ -1,0 +1,25 @@
+# Values that take the other branch of each template of the chart.
+replicaCount: 7
+image: {repository: registry.example/switchyard, tag: 2, pullPolicy: Always}
+imagePullSecrets: [{name: registry}]
+hosts: [router.example.org]
+logLevel: warning
+cluster: {founders: 5, existingSecret: peers}
+clusterDomain: k8s.example
+components: {existingSecret: components, extraConfig: hold = 10000}
+extraConfig: |
+  [registry]
+  on_no_quorum = "${ON_NO_QUORUM}"
+extraEnv: [{name: ON_NO_QUORUM, value: accept_local}]
+extraVolumes: [{name: tls, secret: {secretName: tls}}]
+extraVolumeMounts: [{name: tls, mountPath: /tls}]
+service: {type: LoadBalancer, port: 5347, annotations: {team: chat}, extraPorts: [{name: s2s, port: 5269}]}
+persistence: {size: 2Gi, storageClass: fast}
+resources: {limits: {memory: 2Gi}}
+podAnnotations: {prometheus.io/port: "7391"}
+nodeSelector: {disk: ssd}
+tolerations: [{key: chat, operator: Exists}]
+affinity:
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - {topologyKey: topology.kubernetes.io/zone, labelSelector: {matchLabels: {app.kubernetes.io/name: switchyard}}}
