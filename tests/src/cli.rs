@@ -51,20 +51,26 @@ pub fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Result<Ou
     })
 }
 
-/// Runs a command that has to succeed and to print one JSON value.
+/// Runs a command that has to succeed and to print one JSON value. A status that names problems is an answer too, and
+/// has to end with 1.
 ///
 /// # Errors
 ///
 /// When it does not.
 pub fn json<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Result<Value> {
     let output = run(arguments)?;
+    let value = serde_json::from_str::<Value>(&output.stdout);
+    let is_status = |value: &Value| value["cluster_id"].is_string();
+    let has_problems = value
+        .as_ref()
+        .is_ok_and(|it| is_status(it) && it["problems"][0].is_string());
     ensure!(
-        output.code == 0,
+        output.code == i32::from(has_problems),
         "exit code {}: {}",
         output.code,
         output.stderr
     );
-    serde_json::from_str(&output.stdout).with_context(|| format!("no JSON: {}", output.stdout))
+    value.with_context(|| format!("no JSON: {}", output.stdout))
 }
 
 fn drain(pipe: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String> {

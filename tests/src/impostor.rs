@@ -119,6 +119,7 @@ impl Membership for Impostor {
             address,
             membership: Some(membership),
             hears_leader: false,
+            supersedes: false,
         }))
     }
 
@@ -175,6 +176,20 @@ impl Membership for Impostor {
         &self,
         _: Request<api::DrainRequest>,
     ) -> Result<Response<api::DrainResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn undrain(
+        &self,
+        _: Request<api::UndrainRequest>,
+    ) -> Result<Response<api::UndrainResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn report(
+        &self,
+        _: Request<api::ReportRequest>,
+    ) -> Result<Response<api::ReportResponse>, Status> {
         Err(Status::unimplemented(""))
     }
 

@@ -37,7 +37,7 @@ pub(crate) mod api {
 }
 
 /// Every call on the port of peers but `Hello`, which anybody with a certificate may say.
-pub const CALLS: [&str; 22] = [
+pub const CALLS: [&str; 24] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -50,6 +50,8 @@ pub const CALLS: [&str; 22] = [
     "TimeoutNow",
     "Reach",
     "Drain",
+    "Undrain",
+    "Report",
     "Open",
     "Detour",
     "Hello",
@@ -425,6 +427,14 @@ impl Speaks {
             "Drain" => {
                 let request = api::DrainRequest { header };
                 members.drain(request).await.map(drop)
+            }
+            "Undrain" => {
+                let request = api::UndrainRequest { header };
+                members.undrain(request).await.map(drop)
+            }
+            "Report" => {
+                let request = api::ReportRequest { header };
+                members.report(request).await.map(drop)
             }
             "Open" => {
                 let mut link = Intruder::open_link(&channel, self).await?;

@@ -16,6 +16,7 @@ mod logging;
 mod meters;
 mod metrics;
 mod peer;
+mod profile;
 mod router;
 mod serve;
 mod stanzas;

@@ -11,9 +11,9 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::chronicle;
-use crate::cluster::{self, Core, NoQuorum, RaftStatus, ReadGate};
+use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadGate};
 use crate::config::Config;
-use crate::joining::{JoinError, become_member};
+use crate::joining::{JoinError, become_member, end_if_superseded};
 use crate::leader::{Liveness, Membership, Operations, keep_all_heard, keep_membership};
 use crate::life::{LeaseKeeper, Life, Lifecycle, OwnLease};
 use crate::pb::cluster::StatusResponse;
@@ -27,7 +27,7 @@ use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, Reg
 use crate::table::{Loss, Routes};
 use crate::{
     DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeInfo, NodeSecret, PeerAddress,
-    PrepareDomain, RegistrationId,
+    PrepareDomain, Profile, RegistrationId,
 };
 
 /// One node's part of the registry: its copy of the component table, and the way to change it.
@@ -72,6 +72,7 @@ impl Registry {
         tasks.spawn(core.quorum.clone().follow());
         tasks.spawn(cluster::watch_leader(core.clone()));
         tasks.spawn(cluster::stand_when_wanted(core.clone()));
+        tasks.spawn(end_if_superseded(core.clone()));
         let life = watch::Sender::new(Life::default());
         let (alive_tx, alive) = watch::channel(None);
         let (stale_tx, stale) = mpsc::channel(1);
@@ -108,6 +109,7 @@ impl Registry {
             registration_time: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             core,
         };
+        tasks.spawn(registry.observer.clone().keep_comparing());
         Ok((registry, services))
     }
 
@@ -236,7 +238,7 @@ impl Registry {
     /// commit it in time (a few seconds), or at once if it is known not to; should it be committed
     /// after all, it is undone.
     pub async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
-        if *self.core.drained.borrow() {
+        if self.core.drain.is_drained() {
             let reason = "this node is drained".to_owned();
             return Err(RegistrationError::Refused(reason));
         }
@@ -408,21 +410,30 @@ impl Registry {
         self.lease.runs()
     }
 
-    /// True once an operator wants this node to take no components.
+    /// True while an operator wants this node to take no components.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        *self.core.drained.borrow()
+        self.core.drain.is_drained()
     }
 
-    /// Resolves when an operator wants this node to take no components any longer, until it is
-    /// started again.
-    pub async fn drained(&self) {
-        let mut drained = self.core.drained.subscribe();
-        // Cannot fail: the sender is held here.
-        let _ = drained.wait_for(|drained| *drained).await;
+    /// What operators want of this node's ports.
+    #[must_use]
+    pub fn drain(&self) -> &Drain {
+        &self.core.drain
     }
 
-    /// The cluster as this node sees it. Asks the leader what it knows, for a second at most.
+    /// What this node says of itself from now on.
+    pub fn set_profile(&self, profile: Arc<dyn Profile>) {
+        self.core.profile.send_replace(Some(profile));
+    }
+
+    /// In how many keys the configurations of the nodes differed a few seconds ago, where they must agree.
+    #[must_use]
+    pub fn config_differences(&self) -> usize {
+        self.observer.differences()
+    }
+
+    /// The cluster as this node sees it, and what is wrong with it. Asks the other nodes, for a second at most.
     pub async fn status(&self) -> StatusResponse {
         self.observer.describe().await
     }

@@ -148,7 +148,7 @@ fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Re
         cluster[new].wait_for_log("until \\\"switchyard cluster add\\\"")?;
         let shown = cluster[new].cluster(&["status"])?;
         ensure!(
-            shown.stdout.starts_with("node4 belongs to no cluster yet"),
+            shown.code == 1 && shown.stdout.contains("node4 belongs to no cluster yet"),
             "{shown:?}"
         );
         for arguments in [&["drain", "node4"][..], &["add", "node1", "127.0.0.1:1"]] {

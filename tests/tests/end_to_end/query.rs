@@ -65,6 +65,7 @@ fn check_status(cluster: &Cluster, node: &Node) -> Result<()> {
     eventually("a complete cluster status", PATIENCE, || {
         let status = node.query(&["cluster", "status"])?;
         ensure!(status["cluster"] == "test", "{status}");
+        ensure!(status["problems"][0].is_null(), "{status}");
         ensure!(status["revision"].as_u64() > Some(0), "{status}");
         let leader = status["leader"].as_str().context("no leader")?;
         let rows = status["nodes"].as_array().context("no nodes")?;

@@ -78,6 +78,18 @@ impl Listener {
         })
     }
 
+    /// Binds the port of a listener that has stopped, whose configuration and counters it takes over.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::bind`].
+    pub fn bind_again(former: &ListenerHandle) -> Result<Self, BindError> {
+        let mut listener = Self::bind(ListenerConfig::clone(&former.config.load()))?;
+        listener.handle.config = Arc::clone(&former.config);
+        listener.handle.metrics = former.metrics();
+        Ok(listener)
+    }
+
     /// Bounds the components of all listeners that are given the same `budget`, one permit each, so
     /// that they leave the process descriptors for everything else. Beyond it connections wait, as
     /// they do beyond `max_connections`.

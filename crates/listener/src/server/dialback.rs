@@ -43,6 +43,12 @@ impl DialbackSecret {
         Self(hex::encode(Sha256::digest(secret)))
     }
 
+    /// The secret itself, for a digest alone.
+    #[must_use]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
     /// The key that proves to `to` on its stream `id` that `from` is ours.
     #[must_use]
     pub fn key(&self, from: &Domain, to: &Domain, id: &str) -> String {

@@ -12,7 +12,7 @@ pub enum ConflictBehaviour {
 }
 
 /// Where a name may be taken once (contract R3).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
 #[strum(serialize_all = "snake_case")]
 pub enum ConflictScope {
     /// Once on each node.

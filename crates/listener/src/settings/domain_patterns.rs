@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use regex::Regex;
 
 use crate::xmpp::{Domain, DomainError};
@@ -8,6 +10,8 @@ pub struct DomainPatterns {
     /// Those without a `*`.
     names: Vec<Domain>,
     patterns: Vec<Regex>,
+    /// All of them, prepared.
+    texts: BTreeSet<String>,
 }
 
 impl DomainPatterns {
@@ -20,6 +24,7 @@ impl DomainPatterns {
         // What stands for the unknown part is a label, or a piece of one, like any other.
         const ANY: &str = "x0any0x";
         let prepared = Domain::prepare(&pattern.replace('*', ANY))?;
+        self.texts.insert(prepared.as_str().replace(ANY, "*"));
         if !pattern.contains('*') {
             self.names.push(prepared);
             return Ok(());
@@ -30,6 +35,11 @@ impl DomainPatterns {
             Regex::new(&format!("^{expression}$")).map_err(|_| DomainError::TooLong)?;
         self.patterns.push(expression);
         Ok(())
+    }
+
+    /// Each of them, prepared.
+    pub fn texts(&self) -> impl Iterator<Item = &str> {
+        self.texts.iter().map(String::as_str)
     }
 
     /// The names among them.
@@ -47,10 +57,7 @@ impl DomainPatterns {
 
 impl PartialEq for DomainPatterns {
     fn eq(&self, other: &Self) -> bool {
-        let texts = |patterns: &Self| -> Vec<String> {
-            patterns.patterns.iter().map(ToString::to_string).collect()
-        };
-        self.names == other.names && texts(self) == texts(other)
+        self.texts == other.texts
     }
 }
 

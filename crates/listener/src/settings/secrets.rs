@@ -48,6 +48,11 @@ impl SecretSet {
         }
     }
 
+    /// Each of them.
+    pub fn secrets(&self) -> impl Iterator<Item = &Secret> {
+        std::iter::once(&self.newest).chain(&self.previous)
+    }
+
     fn contains(&self, secret: &Secret) -> bool {
         self.newest == *secret || self.previous.as_ref() == Some(secret)
     }
@@ -60,6 +65,18 @@ impl Secrets {
     #[must_use]
     pub fn new(shared: Option<SecretSet>, by_name: BTreeMap<Domain, SecretSet>) -> Self {
         Self { shared, by_name }
+    }
+
+    /// What opens the names without an entry of their own.
+    #[must_use]
+    pub fn shared(&self) -> Option<&SecretSet> {
+        self.shared.as_ref()
+    }
+
+    /// The entries.
+    #[must_use]
+    pub fn by_name(&self) -> &BTreeMap<Domain, SecretSet> {
+        &self.by_name
     }
 
     /// What opens the name of `component` on a router that serves `hosts`.

@@ -10,7 +10,7 @@ use switchyard_listener::Secret;
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::{
     AddRequest, ChangeProgress, DrainRequest, PromoteRequest, RemoveRequest, StatusRequest,
-    StatusResponse,
+    StatusResponse, UndrainRequest,
 };
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{Component, ListRequest};
@@ -88,6 +88,7 @@ pub(crate) enum Change {
     Drain(DrainRequest),
     Promote(PromoteRequest),
     Remove(RemoveRequest),
+    Undrain(UndrainRequest),
 }
 
 /// A change under way.
@@ -340,6 +341,7 @@ impl ApiClient {
             Change::Drain(request) => client.drain(request).await,
             Change::Promote(request) => client.promote(request).await,
             Change::Remove(request) => client.remove(request).await,
+            Change::Undrain(request) => client.undrain(request).await,
         };
         let steps = answer.map_err(|status| self.refused(&status))?.into_inner();
         Ok(ChangeSteps {

@@ -66,14 +66,21 @@ pub(crate) enum ClusterCommand {
     Add(AddArgs),
     /// Make certificates for TLS between nodes: an authority for tests and small clusters
     Certs(CertsArgs),
-    /// Take a node out of service until it is started again; it remains a member
+    /// Take a node out of service until it is undrained or started again; it remains a member
     Drain(NodeArgs),
     /// Make a voter of a learner
     Promote(NodeArgs),
+    /// After a majority is lost for good: make this stopped node the first of a new cluster
+    ///
+    /// Run it on the machine of one surviving node, as the user of the service, while that node is stopped. It says what
+    /// it will do and asks before it changes anything. Nothing is deleted.
+    Recover(RecoverArgs),
     /// Remove a node for good: it can come back as a new node only, without its data
     Remove(NodeArgs),
-    /// Show the nodes of the cluster
+    /// Show the nodes, their versions and what is wrong; exits 1 if something is
     Status(ApiArgs),
+    /// Put a drained node back into service
+    Undrain(NodeArgs),
 }
 
 /// Arguments of `cluster add`.
@@ -99,6 +106,17 @@ pub(crate) struct NodeArgs {
     /// Whom to ask, and how to print
     #[command(flatten)]
     pub(crate) api: ApiArgs,
+}
+
+/// Arguments of `cluster recover`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// The configuration file of the surviving node
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Do not ask
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 /// Arguments of `cluster certs`.

@@ -112,6 +112,12 @@ impl Switch {
         }
     }
 
+    /// Takes [`Self::stop`] back.
+    pub(crate) fn resume(&self) {
+        self.shared.closing.store(false, Ordering::Relaxed);
+        self.shared.stopping.store(false, Ordering::Relaxed);
+    }
+
     /// See [`Shared::is_last_node`].
     pub(crate) fn is_last_node(&self) -> bool {
         self.shared.is_last_node()

@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchyard_listener::{Crowd, Listener, ListenerHandle, OutboxAccount};
+use switchyard_listener::{BindError, Crowd, Listener, ListenerHandle, OutboxAccount};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -14,7 +14,7 @@ use crate::router::Switch;
 pub(super) struct ComponentPorts {
     switch: Arc<Switch>,
     serving: TaskTracker,
-    stop: CancellationToken,
+    stop: Mutex<CancellationToken>,
     /// The components that all of them may have, a permit each.
     components: Arc<Semaphore>,
     /// Servers of elsewhere that have shown who they are.
@@ -23,7 +23,7 @@ pub(super) struct ComponentPorts {
     strangers: Arc<Crowd>,
     /// What waits for the components of all of them.
     outboxes: Arc<OutboxAccount>,
-    /// Those that accept connections.
+    /// Those that accept connections, unless the node is drained.
     open: Mutex<Vec<ListenerHandle>>,
 }
 
@@ -35,7 +35,7 @@ impl ComponentPorts {
         Self {
             switch: Arc::new(switch),
             serving: TaskTracker::new(),
-            stop: CancellationToken::new(),
+            stop: Mutex::default(),
             components: Arc::clone(&budget.components),
             servers: Arc::clone(&budget.servers),
             strangers: Arc::clone(&budget.strangers),
@@ -50,7 +50,7 @@ impl ComponentPorts {
         let listener = listener
             .beside(Arc::clone(&self.strangers))
             .accounted(Arc::clone(&self.outboxes));
-        let (switch, stop) = (Arc::clone(&self.switch), self.stop.clone());
+        let (switch, stop) = (Arc::clone(&self.switch), self.stop.lock().clone());
         if listener.handle().config().load().servers.is_some() {
             let listener = listener.knowing(Arc::clone(&self.servers));
             self.serving.spawn(listener.serve_servers(switch, stop));
@@ -86,8 +86,20 @@ impl ComponentPorts {
 
     /// Ends all of them; returns when every connection has ended.
     pub(super) async fn stop(&self) {
-        self.stop.cancel();
+        self.stop.lock().cancel();
         self.serving.close();
         self.serving.wait().await;
+    }
+
+    /// Opens all of them again after [`Self::stop`], as they are configured by now; or none.
+    pub(super) fn resume(&self) -> Result<(), BindError> {
+        let handles = self.handles();
+        let bound = handles.iter().map(Listener::bind_again);
+        let bound = bound.collect::<Result<Vec<_>, _>>()?;
+        *self.stop.lock() = CancellationToken::new();
+        self.serving.reopen();
+        self.open.lock().clear();
+        bound.into_iter().for_each(|listener| self.serve(listener));
+        Ok(())
     }
 }

@@ -88,6 +88,12 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
     outcome
 }
 
+/// What the registry must know of a node that does not run.
+pub(crate) fn registry_settings(config: &Config) -> switchyard_registry::Config {
+    let dialer = Security::new(config).dialer();
+    settings::registry(config, dialer, NodeSecret::default())
+}
+
 /// What this life of the node makes its dialback keys with.
 fn fresh_secret() -> anyhow::Result<NodeSecret> {
     let mut secret = [0; 32];

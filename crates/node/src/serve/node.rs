@@ -25,6 +25,7 @@ use crate::federation::{Federation, Keys};
 use crate::http::HttpState;
 use crate::logging::Logging;
 use crate::peer::Peers;
+use crate::profile::NodeProfile;
 use crate::router::{Switch, follow_losses};
 use crate::traffic::{Scope, TrafficService};
 use crate::uplink::Connections;
@@ -76,6 +77,7 @@ impl Node {
         registry: Registry,
         peer_services: PeerServices,
     ) -> anyhow::Result<(Self, Reloader)> {
+        registry.set_profile(Arc::new(NodeProfile::new(&config, &[])));
         let entity = Entity::new(config.disco.clone());
         let budget = Budget::new(&config);
         let keys = Keys::new(registry.clone());
@@ -105,6 +107,7 @@ impl Node {
         let reloader = Reloader {
             file: file.to_owned(),
             running: config,
+            registry: registry.clone(),
             ports: Arc::clone(&components),
             switch: switch.clone(),
             federation: Arc::clone(&federation),
@@ -289,18 +292,29 @@ impl Node {
     }
 }
 
-/// Closes the components when an operator drains the node, which stays a member. Never ends.
+/// Closes the ports when an operator drains the node, which stays a member, and opens them when he undrains it. Never ends.
 async fn follow_drain(
     registry: Registry,
     switch: Switch,
     components: Arc<ComponentPorts>,
     uplinks: Arc<Connections>,
 ) {
-    registry.drained().await;
-    registry.transfer_leadership().await;
-    switch.stop();
-    stop_connections(&switch, &components, &uplinks).await;
-    std::future::pending().await
+    let open = || {
+        components.resume().map_err(|error| {
+            let cause = &error.source;
+            format!("{error}: {cause}; free the port, and repeat the command")
+        })?;
+        switch.resume();
+        uplinks.resume();
+        Ok(())
+    };
+    loop {
+        registry.drain().until_drained().await;
+        registry.transfer_leadership().await;
+        switch.stop();
+        stop_connections(&switch, &components, &uplinks).await;
+        registry.drain().serve_undrain(open).await;
+    }
 }
 
 /// Ends the connections of components and the uplinks. Other nodes can have these at once; where there is no other, they

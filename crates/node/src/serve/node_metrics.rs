@@ -31,6 +31,12 @@ pub(super) fn all(switch: &Switch, registry: &Registry, peers: &Arc<Peers>) -> M
     stanzas(&mut metrics, switch);
     names(&mut metrics, switch, registry);
     links(&mut metrics, peers);
+    let compared = registry.clone();
+    metrics.gauge(
+        "config_differences",
+        "Keys in which the configurations of the nodes differ where they must agree; cluster status names them",
+        move || compared.config_differences() as u64,
+    );
     metrics
 }
 

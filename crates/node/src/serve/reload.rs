@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
 use switchyard_listener::{Listener, ListenerConfig};
+use switchyard_registry::Registry;
 use tokio::task::spawn_blocking;
 
 use super::component_ports::ComponentPorts;
@@ -15,6 +16,7 @@ use super::security::Security;
 use crate::config::{self, Changes, Config};
 use crate::federation::Federation;
 use crate::logging::Logging;
+use crate::profile::NodeProfile;
 use crate::router::Switch;
 use crate::uplink::Connections;
 
@@ -25,6 +27,7 @@ pub(super) struct Reloader {
     /// What the node runs with.
     pub(super) running: Config,
     pub(super) ports: Arc<ComponentPorts>,
+    pub(super) registry: Registry,
     pub(super) switch: Switch,
     pub(super) federation: Arc<Federation>,
     pub(super) uplinks: Arc<Connections>,
@@ -50,6 +53,8 @@ impl Reloader {
                 for line in format!("{error:#}").lines() {
                     tracing::error!("{line}");
                 }
+                let profile = NodeProfile::not_reloaded(&self.running);
+                self.registry.set_profile(Arc::new(profile));
                 let file = self.file.display();
                 tracing::error!(%file, "Configuration not reloaded: kept the old configuration");
                 self.counters.note_refusal();
@@ -69,6 +74,8 @@ impl Reloader {
         let new = loaded.config;
         let added = self.bind_added(&new)?;
         self.apply(&new, added).await;
+        let profile = NodeProfile::new(&new, &changes.pending);
+        self.registry.set_profile(Arc::new(profile));
         self.running = new;
         self.report(&changes);
         Ok(())

@@ -48,8 +48,7 @@ impl ServiceState {
         let incarnation = WatchStream::from_changes(self.registry.incarnation()).map(drop);
         let quorum = WatchStream::from_changes(self.registry.quorum_lost()).map(drop);
         let cluster = stream::select(incarnation, quorum);
-        let registry = self.registry.clone();
-        let drained = stream::once(async move { registry.drained().await });
+        let drained = self.registry.drain().changes();
         let stopping = stream::once(self.stopping.clone().cancelled_owned());
         stream::select(cluster, stream::select(drained, stopping))
     }

@@ -18,7 +18,7 @@ pub(crate) struct Connections {
     registry: Registry,
     metrics: Arc<ListenerMetrics>,
     tasks: TaskTracker,
-    stop: CancellationToken,
+    stop: Mutex<CancellationToken>,
     driven: Mutex<Vec<Driven>>,
 }
 
@@ -39,7 +39,7 @@ impl Connections {
             registry,
             metrics: Arc::default(),
             tasks: TaskTracker::new(),
-            stop: CancellationToken::new(),
+            stop: Mutex::default(),
             driven: Mutex::default(),
         })
     }
@@ -64,6 +64,10 @@ impl Connections {
         for gone in former {
             gone.stop.cancel();
         }
+        self.route_by(&driven);
+    }
+
+    fn route_by(&self, driven: &[Driven]) {
         let uplinks: Vec<_> = driven.iter().map(|it| Arc::clone(&it.uplink)).collect();
         self.switch.set_uplinks(&uplinks);
     }
@@ -81,7 +85,7 @@ impl Connections {
             settings: settings.clone(),
             uplink: Arc::new(uplink),
             progress: Arc::default(),
-            stop: self.stop.child_token(),
+            stop: self.stop.lock().child_token(),
         };
         let driver = Driver {
             switch: self.switch.clone(),
@@ -108,9 +112,20 @@ impl Connections {
 
     /// Gives all of them up, to other nodes. Returns when that is done, which takes a few seconds at most.
     pub(crate) async fn stop(&self) {
-        self.stop.cancel();
+        self.stop.lock().cancel();
         self.tasks.close();
         self.tasks.wait().await;
+    }
+
+    /// Is ready again to have any of them, after [`Self::stop`].
+    pub(crate) fn resume(&self) {
+        *self.stop.lock() = CancellationToken::new();
+        self.tasks.reopen();
+        let mut driven = self.driven.lock();
+        for it in driven.iter_mut() {
+            *it = self.drive(&it.settings, &it.uplink.domain, &it.uplink.spelling);
+        }
+        self.route_by(&driven);
     }
 }
 

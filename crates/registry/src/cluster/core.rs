@@ -8,6 +8,7 @@ use tokio::sync::{RwLock, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::drain::Drain;
 use super::quorum::Quorum;
 use crate::config::Config;
 use crate::dialer::PeerAddress;
@@ -18,7 +19,7 @@ use crate::raft::wire::{Channels, Identity, Lane, Reachability};
 use crate::raft::{Member, Raft, Replica, StoredMembership, Vote};
 use crate::table::Batch;
 use crate::tasks::Tasks;
-use crate::{ClusterId, NodeId};
+use crate::{ClusterId, NodeId, Profile};
 
 /// What every part of a node's registry works with.
 #[derive(Clone)]
@@ -26,6 +27,8 @@ pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
     pub(crate) environment: Arc<dyn Environment>,
     pub(crate) identity: Arc<Identity>,
+    /// The clusters that an operator has given up for the one that this node has begun.
+    pub(crate) former_clusters: Arc<[u64]>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
     /// Held by each write to the log, and by nobody else unless leadership is handed over.
@@ -42,8 +45,10 @@ pub(crate) struct Core {
     pub(crate) may_stand: Arc<AtomicBool>,
     /// Which peers do not answer, and why.
     pub(crate) peers: Arc<Reachability>,
-    /// An operator wants the node to take no components.
-    pub(crate) drained: Arc<watch::Sender<bool>>,
+    /// Whether an operator wants the node to take no components.
+    pub(crate) drain: Drain,
+    /// What the program says of this node, once it does.
+    pub(crate) profile: watch::Sender<Option<Arc<dyn Profile>>>,
     /// The node finds itself removed in its table, or the leader refuses it for good.
     pub(crate) was_removed: Arc<AtomicBool>,
     /// Why the node must end, other than a failure of Raft.

@@ -2,7 +2,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::core::Core;
+use super::drain::Drain;
 use super::quorum::Quorum;
 use crate::config::Config;
 use crate::raft::disk::{
@@ -28,6 +31,8 @@ impl Core {
         let saved = dir.log.cluster();
         let saved = saved.map_err(|error| corrupted(&path, error.to_string()))?;
         let cluster = Arc::new(AtomicU64::new(saved.unwrap_or(0)));
+        let former = dir.log.former_clusters();
+        let former = former.map_err(|error| corrupted(&path, error.to_string()))?;
         let purged = dir.log.purged();
         let replica = Arc::new(Replica::new());
         let machine = StateMachine::open(
@@ -71,6 +76,7 @@ impl Core {
         })?;
         Ok(Self {
             identity,
+            former_clusters: former.into(),
             replica,
             quorum: Quorum::new(raft.clone(), config.timings, Arc::clone(&peers)),
             config: Arc::new(config),
@@ -84,7 +90,8 @@ impl Core {
             may_stand: Arc::default(),
             peers,
             tasks: Tasks::default(),
-            drained: Arc::default(),
+            drain: Drain::default(),
+            profile: watch::Sender::default(),
             was_removed: Arc::default(),
             fatal: Arc::default(),
         })

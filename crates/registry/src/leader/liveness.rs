@@ -104,9 +104,12 @@ impl Liveness {
             true => drained.insert(node),
             false => drained.remove(&node),
         };
-        if is_news && is_drained && node != self.core.id() {
+        if is_news && node != self.core.id() {
             let name = self.core.name_of(node.0);
-            tracing::info!(node = name, id = %node, "Node is drained: out of service until its next start");
+            match is_drained {
+                true => tracing::info!(node = name, id = %node, "Node is drained"),
+                false => tracing::info!(node = name, id = %node, "Node is in service again"),
+            }
         }
     }
 

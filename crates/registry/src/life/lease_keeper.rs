@@ -1,5 +1,6 @@
+use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::lifecycle::Life;
@@ -58,6 +59,7 @@ impl LeaseKeeper {
             publish(alive, life, self.own.runs().then_some(incarnation));
         };
         let mut is_lost = false;
+        let mut drains = self.core.drain.changes();
         while life.borrow_and_update().incarnation == Some(incarnation) {
             publish_lease(life);
             if self.core.is_removed(self.core.id()) {
@@ -88,7 +90,13 @@ impl LeaseKeeper {
             publish_lease(life);
             is_lost = !self.own.runs();
             let pause = if renewed { lease / 3 } else { lease / 20 };
-            let _ = timeout(pause, life.changed()).await;
+            tokio::select! {
+                biased;
+                _ = life.changed() => {}
+                // The leader learns of it with the renewal.
+                _ = drains.next() => {}
+                () = sleep(pause) => {}
+            }
         }
     }
 
@@ -105,7 +113,7 @@ impl LeaseKeeper {
 
     async fn renew_with_leader(&self, incarnation: Incarnation) -> Result<Renewal, Status> {
         let lease = self.core.config.timings.lease;
-        let drained = *self.core.drained.borrow();
+        let drained = self.core.drain.is_drained();
         let here = self.liveness.renew(self.core.id(), incarnation, drained);
         let asking = self
             .core

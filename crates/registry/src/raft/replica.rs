@@ -1,11 +1,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use openraft::{LogId, StoredMembership};
+use openraft::{EntryPayload, LogId, StoredMembership};
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 
-use super::types::Member;
+use super::types::{Entry, Member};
 use crate::NodeId;
 use crate::table::{Batch, Command, Delta, Routes, Table};
 
@@ -139,7 +139,16 @@ impl Replica {
         self.inner.read_recursive().installed > revision
     }
 
-    /// Applies one log entry. `batch` is none for entries that do not concern the table.
+    /// Applies one log entry.
+    pub(crate) fn apply_entry(&self, Entry { log_id, payload }: Entry) {
+        match payload {
+            EntryPayload::Blank => self.apply(log_id, None, None),
+            EntryPayload::Normal(batch) => self.apply(log_id, None, Some(&batch)),
+            EntryPayload::Membership(membership) => self.apply(log_id, Some(membership), None),
+        }
+    }
+
+    /// Applies the parts of one log entry. `batch` is none for entries that do not concern the table.
     pub(crate) fn apply(
         &self,
         log_id: LogId<u64>,

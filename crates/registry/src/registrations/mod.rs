@@ -1,6 +1,5 @@
 //! The names that the components of this node hold: what is wanted against what the table has.
 
-mod draining;
 mod error;
 mod expected;
 mod holdings;
@@ -8,7 +7,6 @@ mod holdings;
 mod holdings_test;
 mod reconciler;
 
-pub(crate) use self::draining::drain;
 pub use self::error::RegistrationError;
 pub(crate) use self::expected::Expected;
 pub(crate) use self::reconciler::Reconciler;

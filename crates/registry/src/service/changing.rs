@@ -11,7 +11,7 @@ use crate::leader::Operations;
 use crate::pb::cluster::ChangeProgress;
 use crate::pb::peer as pb;
 use crate::pb::peer::change_request::Change;
-use crate::registrations::{Reconciler, drain};
+use crate::registrations::Reconciler;
 
 /// Who waits for a change.
 pub(crate) type Watcher = mpsc::Sender<Result<ChangeProgress, Status>>;
@@ -93,6 +93,30 @@ impl Changing {
         Err(nobody_waits())
     }
 
+    /// Puts a node back into service that is given by its name or its id.
+    pub(crate) async fn undrain(&self, node: &str, watcher: &Watcher) -> Result<(), Status> {
+        self.check_membership()?;
+        let (id, address) = self.locate(node)?;
+        let answer = self.undrain_step(id, &address).await;
+        let answer = answer.map_err(|status| not_undrained(node, &status))?;
+        let message = match answer.was_drained {
+            true => format!("{node} is in service again: its ports are open"),
+            false => format!("{node} is already in service: it is not drained"),
+        };
+        say(watcher, message, true, 0).await
+    }
+
+    async fn undrain_step(&self, id: u64, address: &str) -> Result<pb::UndrainResponse, Status> {
+        if id == self.core.id().0 {
+            return self.core.drain.undrain().await;
+        }
+        let header = Some(self.core.identity.header(id));
+        let mut client = self.core.client_of(id, address)?;
+        let call = timeout(STEP, client.undrain(pb::UndrainRequest { header })).await;
+        let answer = call.map_err(|_| Status::deadline_exceeded("no answer in time"))?;
+        Ok(answer?.into_inner())
+    }
+
     /// A node that waits to be taken in can do nothing for an operator.
     fn check_membership(&self) -> Result<(), Status> {
         let metrics = self.core.raft.metrics();
@@ -110,7 +134,7 @@ impl Changing {
     async fn drain_step(&self, node: &str) -> Result<pb::DrainResponse, Status> {
         let (id, address) = self.locate(node)?;
         if id == self.core.id().0 {
-            return Ok(drain(&self.core, &self.names));
+            return Ok(self.core.drain.drain(self.names.count()));
         }
         let header = Some(self.core.identity.header(id));
         let mut client = self.core.client_of(id, &address)?;
@@ -165,6 +189,19 @@ async fn step(
         Ok(client.change(request).await?.into_inner())
     })
     .await
+}
+
+fn not_undrained(node: &str, status: &Status) -> Status {
+    let reason = status.message();
+    match status.code() {
+        Code::Aborted => Status::failed_precondition(format!("{node} is still drained: {reason}")),
+        Code::Unimplemented => Status::failed_precondition(format!(
+            "{node} runs an earlier version, which cannot be undrained: restart it"
+        )),
+        _ => Status::unavailable(format!(
+            "{node} does not answer: {reason}; if it does not run, start it: a node starts in service"
+        )),
+    }
 }
 
 /// True for refusals of the change itself; everything else may pass.

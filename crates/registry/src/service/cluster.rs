@@ -2,7 +2,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::changing::Changing;
+use super::changing::{Changing, Watcher};
 use super::status::Observer;
 use crate::pb::cluster as pb;
 use crate::pb::cluster::cluster_server;
@@ -26,13 +26,20 @@ impl ClusterService {
         Self { observer, changing }
     }
 
+    fn change(&self, change: Change) -> Response<Progress> {
+        self.follow(|changing, watcher| async move { changing.change(change, &watcher).await })
+    }
+
     /// Makes a change, and says meanwhile how it goes. It ends with the stream; the step that is
     /// under way then is finished.
-    fn change(&self, change: Change) -> Response<Progress> {
+    fn follow<F>(&self, change: impl FnOnce(Changing, Watcher) -> F) -> Response<Progress>
+    where
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
         let (progress, answers) = mpsc::channel(PROGRESS);
-        let changing = self.changing.clone();
+        let change = change(self.changing.clone(), progress.clone());
         self.changing.core.tasks.spawn(async move {
-            if let Err(status) = changing.change(change, &progress).await {
+            if let Err(status) = change.await {
                 let _ = progress.send(Err(status)).await;
             }
         });
@@ -46,6 +53,7 @@ impl cluster_server::Cluster for ClusterService {
     type RemoveStream = Progress;
     type PromoteStream = Progress;
     type DrainStream = Progress;
+    type UndrainStream = Progress;
 
     async fn status(
         &self,
@@ -80,13 +88,15 @@ impl cluster_server::Cluster for ClusterService {
         &self,
         request: Request<pb::DrainRequest>,
     ) -> Result<Response<Progress>, Status> {
-        let (progress, answers) = mpsc::channel(PROGRESS);
-        let (changing, node) = (self.changing.clone(), request.into_inner().node);
-        self.changing.core.tasks.spawn(async move {
-            if let Err(status) = changing.drain(&node, &progress).await {
-                let _ = progress.send(Err(status)).await;
-            }
-        });
-        Ok(Response::new(ReceiverStream::new(answers)))
+        let node = request.into_inner().node;
+        Ok(self.follow(|changing, watcher| async move { changing.drain(&node, &watcher).await }))
+    }
+
+    async fn undrain(
+        &self,
+        request: Request<pb::UndrainRequest>,
+    ) -> Result<Response<Progress>, Status> {
+        let node = request.into_inner().node;
+        Ok(self.follow(|changing, watcher| async move { changing.undrain(&node, &watcher).await }))
     }
 }

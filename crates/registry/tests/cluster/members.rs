@@ -288,7 +288,9 @@ async fn an_operator_adds_promotes_and_drains_a_node() {
     let mut steps = cluster.drain(drain.clone()).await.unwrap().into_inner();
     let step = steps.message().await.unwrap().unwrap();
     assert_eq!((step.remaining, step.done), (1, false));
-    timeout(PATIENCE, second.registry.drained()).await.unwrap();
+    timeout(PATIENCE, second.registry.drain().until_drained())
+        .await
+        .unwrap();
     second
         .registry
         .register(registration("b.example", 2))

@@ -92,6 +92,9 @@ const PARTS: [PartKeys; 3] = [
 impl<'a> Acl<'a> {
     /// Reads the section, if there is one, of a router that serves `hosts` itself.
     pub(crate) fn read(section: Option<Section<'a>>, hosts: &[Domain]) -> Self {
+        // Rules that mean the same are equal, in whatever order the hosts are written.
+        let mut hosts = hosts.to_vec();
+        hosts.sort();
         let hosts: Arc<[Domain]> = hosts.into();
         let mut classes = BTreeMap::new();
         let Some(mut section) = section else {

@@ -90,8 +90,9 @@ pub enum OpenError {
 }
 
 const FORMAT: &str = "1";
-const IDENTITY: &str = "identity";
-const LOG: &str = "registry.redb";
+pub(super) const IDENTITY: &str = "identity";
+pub(super) const LOG: &str = "registry.redb";
+pub(super) const SNAPSHOT: &str = "snapshot";
 
 // === impl DataDir ===
 
@@ -119,13 +120,32 @@ impl DataDir {
         };
         let opened = environment.open_log(&log, id.0);
         let opened = opened.map_err(|error| log_error(&log, error))?;
+        if let Some(cluster) = opened.cluster().map_err(|error| log_error(&log, error))? {
+            take_first_snapshot(path, cluster)?;
+        }
         Ok(Self {
             node: id,
             log: opened,
-            snapshot: SnapshotFile::new(path.join("snapshot")),
+            snapshot: SnapshotFile::new(path.join(SNAPSHOT)),
             lock,
         })
     }
+}
+
+/// Where the snapshot with which a recovery begins `cluster` waits until the log is that cluster's.
+pub(super) fn first_snapshot(path: &Path, cluster: u64) -> PathBuf {
+    path.join(format!("{SNAPSHOT}.{cluster:016x}"))
+}
+
+/// The last step of a recovery, if that is still to be taken.
+pub(super) fn take_first_snapshot(path: &Path, cluster: u64) -> Result<(), OpenError> {
+    let (first, snapshot) = (first_snapshot(path, cluster), path.join(SNAPSHOT));
+    if !first.exists() {
+        return Ok(());
+    }
+    fs::rename(&first, &snapshot)
+        .and_then(|()| private_file::sync_directory(&snapshot))
+        .map_err(|error| io_error(&first, error))
 }
 
 fn lock(path: &Path) -> Result<File, OpenError> {
@@ -201,7 +221,7 @@ fn check_identity(path: &Path, text: &str, cluster: &str, node: &str) -> Result<
 
 // === errors ===
 
-fn io_error(path: &Path, error: io::Error) -> OpenError {
+pub(super) fn io_error(path: &Path, error: io::Error) -> OpenError {
     OpenError::Io {
         path: path.to_owned(),
         error,
@@ -215,7 +235,7 @@ pub(crate) fn corrupted(path: &Path, detail: impl Into<String>) -> OpenError {
     }
 }
 
-fn log_error(path: &Path, error: LogDbError) -> OpenError {
+pub(super) fn log_error(path: &Path, error: LogDbError) -> OpenError {
     // redb says so when the file does not start as its files do, or ends early.
     let unreadable = |path: &Path, error: io::Error| match error.kind() {
         io::ErrorKind::InvalidData => corrupted(path, error.to_string()),
@@ -237,7 +257,7 @@ fn log_error(path: &Path, error: LogDbError) -> OpenError {
 }
 
 pub(crate) fn snapshot_error(path: &Path, error: SnapshotError) -> OpenError {
-    let path = path.join("snapshot");
+    let path = path.join(SNAPSHOT);
     match error {
         SnapshotError::Io(error) => OpenError::Io { path, error },
         SnapshotError::Format => OpenError::Version {

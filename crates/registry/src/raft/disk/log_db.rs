@@ -71,6 +71,7 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const KEY_FORMAT: &str = "format";
 const KEY_NODE: &str = "node";
 const KEY_CLUSTER: &str = "cluster";
+const KEY_FORMER_CLUSTERS: &str = "former_clusters";
 const KEY_BOOT: &str = "boot";
 const KEY_VOTE: &str = "vote";
 const KEY_COMMITTED: &str = "committed";
@@ -251,14 +252,7 @@ impl LogDb {
 
     /// Removes the entries up to `log_id`, which a snapshot covers.
     pub(crate) fn purge(&mut self, log_id: LogId) -> Result<(), LogDbError> {
-        self.write(|write| {
-            put(write, KEY_PURGED, &pb::LogId::from(log_id).encode_to_vec())?;
-            let mut table = write.open_table(LOG).map_err(redb::Error::from)?;
-            table
-                .retain_in(..=log_id.index, |_, _| false)
-                .map_err(redb::Error::from)?;
-            Ok(())
-        })?;
+        self.write(|write| purge(write, log_id))?;
         self.purged = Some(log_id);
         self.last = self.last.max(self.purged);
         Ok(())
@@ -345,6 +339,29 @@ impl LogDb {
         self.write(|write| put(write, KEY_CLUSTER, &cluster.to_le_bytes()))
     }
 
+    /// The clusters that the node has left by [`Self::begin_cluster`].
+    pub(crate) fn former_clusters(&self) -> Result<Vec<u64>, LogDbError> {
+        let bytes = self.meta(KEY_FORMER_CLUSTERS)?.unwrap_or_default();
+        let (ids, _) = bytes.as_chunks();
+        Ok(ids.iter().copied().map(u64::from_le_bytes).collect())
+    }
+
+    /// Makes this the log of another cluster, which begins with a snapshot at `first`. One transaction.
+    pub(super) fn begin_cluster(&mut self, cluster: u64, first: LogId) -> Result<(), LogDbError> {
+        let former = self.former_clusters()?.into_iter().chain(self.cluster()?);
+        let former: Vec<u8> = former.flat_map(u64::to_le_bytes).collect();
+        let vote = Vote::new(first.leader_id.term, first.leader_id.node_id);
+        self.save_committed(Some(first));
+        self.write(|write| {
+            put(write, KEY_CLUSTER, &cluster.to_le_bytes())?;
+            put(write, KEY_FORMER_CLUSTERS, &former)?;
+            put(write, KEY_VOTE, &pb::Vote::from(vote).encode_to_vec())?;
+            purge(write, first)
+        })?;
+        (self.purged, self.last) = (Some(first), Some(first));
+        Ok(())
+    }
+
     /// Begins another life of the node and returns its number, never the same twice.
     pub(crate) fn next_boot(&mut self) -> Result<u64, LogDbError> {
         let boot = self.number(KEY_BOOT)?.unwrap_or(0) + 1;
@@ -417,6 +434,15 @@ impl LogDb {
 fn put(write: &WriteTransaction, key: &str, value: &[u8]) -> Result<(), LogDbError> {
     let mut table = write.open_table(META).map_err(redb::Error::from)?;
     table.insert(key, value).map_err(redb::Error::from)?;
+    Ok(())
+}
+
+fn purge(write: &WriteTransaction, log_id: LogId) -> Result<(), LogDbError> {
+    put(write, KEY_PURGED, &pb::LogId::from(log_id).encode_to_vec())?;
+    let mut table = write.open_table(LOG).map_err(redb::Error::from)?;
+    table
+        .retain_in(..=log_id.index, |_, _| false)
+        .map_err(redb::Error::from)?;
     Ok(())
 }
 

@@ -10,6 +10,7 @@ mod snapshot;
 mod state_machine;
 #[cfg(test)]
 mod store_test;
+mod survivor;
 
 pub use self::data_dir::OpenError;
 pub(crate) use self::data_dir::{DataDir, corrupted, snapshot_error};
@@ -19,3 +20,4 @@ pub(crate) use self::log_db::{LogDb, LogDbError};
 pub(crate) use self::log_store::LogStore;
 pub(crate) use self::snapshot::SnapshotContent;
 pub(crate) use self::state_machine::StateMachine;
+pub(crate) use self::survivor::Survivor;

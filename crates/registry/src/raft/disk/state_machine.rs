@@ -4,9 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
-use openraft::{
-    AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, RaftTypeConfig, StorageIOError,
-};
+use openraft::{AnyError, OptionalSend, RaftSnapshotBuilder, RaftTypeConfig, StorageIOError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -95,12 +93,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut answers = Vec::new();
         for entry in entries {
-            let (membership, batch) = match entry.payload {
-                EntryPayload::Blank => (None, None),
-                EntryPayload::Normal(batch) => (None, Some(batch)),
-                EntryPayload::Membership(membership) => (Some(membership), None),
-            };
-            self.replica.apply(entry.log_id, membership, batch.as_ref());
+            self.replica.apply_entry(entry);
             answers.push(());
         }
         self.replica.announce_applied();

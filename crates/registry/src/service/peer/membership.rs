@@ -13,7 +13,7 @@ use crate::leader::{AddressCheck, Membership, Operations, Renewal, lease_ms};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server;
 use crate::raft::Invalid;
-use crate::registrations::{Reconciler, drain};
+use crate::registrations::Reconciler;
 use crate::table::{Batch, Command};
 use crate::{ClusterId, Incarnation, NodeId};
 
@@ -175,6 +175,7 @@ impl membership_server::Membership for MembershipService {
             address: self.core.config.advertise.clone(),
             membership: self.membership_for(&asker),
             hears_leader: self.core.hears_leader().await,
+            supersedes: self.core.former_clusters.contains(&asker.cluster_id),
         }))
     }
 
@@ -328,7 +329,25 @@ impl membership_server::Membership for MembershipService {
     ) -> Result<Response<pb::DrainResponse>, Status> {
         let caller = Caller::of(request.extensions());
         self.gate.member(&caller, request.into_inner().header)?;
-        Ok(Response::new(drain(&self.core, &self.names)))
+        Ok(Response::new(self.core.drain.drain(self.names.count())))
+    }
+
+    async fn undrain(
+        &self,
+        request: Request<pb::UndrainRequest>,
+    ) -> Result<Response<pb::UndrainResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        self.gate.member(&caller, request.into_inner().header)?;
+        self.core.drain.undrain().await.map(Response::new)
+    }
+
+    async fn report(
+        &self,
+        request: Request<pb::ReportRequest>,
+    ) -> Result<Response<pb::ReportResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let from = self.gate.member(&caller, request.into_inner().header)?;
+        Ok(Response::new(self.core.report(from)))
     }
 
     async fn progress(

@@ -1,17 +1,21 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio::time::timeout;
 use tonic::Status;
 
+use super::diagnosis::Diagnosis;
 use crate::NodeId;
-use crate::cluster::{Core, Leader, ReadGate, not_the_leader};
+use crate::cluster::{Core, Leader, ReadGate, Report, not_the_leader};
 use crate::leader::Liveness;
 use crate::life::OwnLease;
 use crate::pb::cluster::node::Role;
 use crate::pb::cluster::{Node, StatusResponse};
 use crate::pb::peer as pb;
 
-/// Describes the cluster to all who ask: the leader is asked once for those who come together.
+/// Describes the cluster to all who ask: the other nodes are asked once for those who come together.
 #[derive(Clone)]
 pub(crate) struct Observer {
     view: View,
@@ -25,9 +29,14 @@ struct View {
     /// For when this node leads.
     liveness: Liveness,
     lease: OwnLease,
+    /// Where configurations differed when they were compared last.
+    differences: Arc<Mutex<Vec<String>>>,
 }
 
-const ASK_LEADER: Duration = Duration::from_secs(1);
+/// Longest wait for the answers of other nodes.
+const ASK: Duration = Duration::from_secs(1);
+/// How often configurations are compared while nobody asks.
+const COMPARE: Duration = Duration::from_secs(5);
 /// Time from one description to the next at least, however many ask (contract G3).
 const SPACING: Duration = Duration::from_millis(20);
 
@@ -39,6 +48,7 @@ impl Observer {
             core,
             liveness,
             lease,
+            differences: Arc::default(),
         };
         let looking = view.clone();
         let look = move || {
@@ -47,6 +57,22 @@ impl Observer {
         };
         let asking = ReadGate::new(look, SPACING, &view.core.tasks);
         Self { view, asking }
+    }
+
+    /// In how many keys the configurations of the nodes differ.
+    pub(crate) fn differences(&self) -> usize {
+        self.view.differences.lock().len()
+    }
+
+    /// Compares the configurations for the log and the metrics, from when this node has one. Never ends.
+    pub(crate) async fn keep_comparing(self) {
+        let mut profile = self.view.core.profile.subscribe();
+        // Cannot fail: the sender is held here.
+        let _ = profile.wait_for(Option::is_some).await;
+        loop {
+            let _ = timeout(COMPARE, profile.changed()).await;
+            self.describe().await;
+        }
     }
 
     /// Describes the cluster.
@@ -63,12 +89,49 @@ impl Observer {
 
 impl View {
     async fn describe(&self) -> StatusResponse {
-        let Self {
-            core,
-            liveness,
-            lease,
-        } = self;
-        let progress = ask_leader(core, liveness).await.unwrap_or_default();
+        let core = &self.core;
+        let asking = ask_leader(core, &self.liveness);
+        let (progress, reports) = tokio::join!(biased; asking, core.ask_for_reports(ASK));
+        let mut status = self.by_leader(progress.unwrap_or_default());
+        for node in &mut status.nodes {
+            match reports.get(&node.id) {
+                Some(Report::Given(report)) => {
+                    node.version.clone_from(&report.version);
+                    node.drained = report.drained;
+                    node.applied = node.applied.max(report.applied);
+                }
+                Some(Report::Missing(reason)) if node.problem.is_empty() => {
+                    node.problem.clone_from(reason);
+                }
+                _ => {}
+            }
+        }
+        let diagnosis = Diagnosis {
+            status: &status,
+            reports: &reports,
+            is_meant_alone: core.config.voters == 1 || core.config.founders().len() == 1,
+        };
+        let differences = diagnosis.differences();
+        self.note(&differences.problems);
+        let findings = diagnosis.findings(differences);
+        (status.problems, status.warnings) = (findings.problems, findings.warnings);
+        status
+    }
+
+    /// Tells the log what is news.
+    fn note(&self, differences: &[String]) {
+        let before = std::mem::replace(&mut *self.differences.lock(), differences.to_vec());
+        for difference in differences.iter().filter(|it| !before.contains(it)) {
+            tracing::warn!(difference, "Configurations of nodes differ");
+        }
+        if differences.is_empty() && !before.is_empty() {
+            tracing::info!("Configurations of the nodes that answer agree again");
+        }
+    }
+
+    /// The nodes by this node's table, and by what the leader knows of them.
+    fn by_leader(&self, progress: Vec<pb::NodeProgress>) -> StatusResponse {
+        let Self { core, lease, .. } = self;
         let mut progress: BTreeMap<u64, pb::NodeProgress> =
             progress.into_iter().map(|node| (node.id, node)).collect();
         let applied = core.replica.read(|state| state.revision());
@@ -101,7 +164,6 @@ impl View {
                 if *id == core.id().0 {
                     known.acknowledged = applied;
                     known.alive = lease.runs();
-                    known.drained = *core.drained.borrow();
                 }
                 Node {
                     node: member.name.clone(),
@@ -146,7 +208,7 @@ fn known_leader(core: &Core) -> Option<u64> {
 
 async fn ask_leader(core: &Core, liveness: &Liveness) -> Result<Vec<pb::NodeProgress>, Status> {
     let here = async { liveness.progress().ok_or_else(not_the_leader) };
-    core.ask_leader(ASK_LEADER, here, |mut client, header| async move {
+    core.ask_leader(ASK, here, |mut client, header| async move {
         let header = Some(header);
         let answer = client.progress(pb::ProgressRequest { header }).await?;
         Ok(answer.into_inner().nodes)

@@ -1,0 +1,105 @@
+//! `cluster recover`.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use switchyard_registry::Recovery;
+
+use crate::cli::args::RecoverArgs;
+use crate::cli::exit::Failure;
+use crate::cli::output::{paragraph, print};
+use crate::cli::runtime::block_on;
+use crate::{config, serve};
+
+/// Makes the node of a configuration file the first of a new cluster.
+pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
+    let settings = serve::registry_settings(&config::load(&args.config)?.config);
+    check_user(&settings.data_dir, &args.config)?;
+    let node = &settings.node;
+    Ok(block_on(async {
+        let recovery = Recovery::prepare(settings.clone()).await?;
+        if recovery.left_behind().next().is_none() {
+            return print(&format!(
+                "{node} is already the only node of its cluster: start it\n"
+            ));
+        }
+        eprint!("{}", warning(node, &recovery));
+        if !args.yes {
+            confirm()?;
+        }
+        let cluster = recovery.carry_out().await?;
+        print(&format!(
+            "{node} is the first node of a new cluster, {cluster}. Next:\n{}",
+            next_steps(&settings)
+        ))
+    })?)
+}
+
+/// The node could not read what another user writes there.
+fn check_user(data_dir: &Path, config: &Path) -> anyhow::Result<()> {
+    let owner = match fs::metadata(data_dir.join("identity")) {
+        Ok(identity) if identity.uid() != rustix::process::geteuid().as_raw() => identity.uid(),
+        _ => return Ok(()),
+    };
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let name = users.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1)?.parse() == Ok(owner)).then(|| name.to_owned())
+    });
+    bail!(
+        "{} belongs to another user, who could not read what this one writes: \
+         sudo -u {} switchyard cluster recover --config {}",
+        data_dir.display(),
+        name.unwrap_or_else(|| format!("'#{owner}'")),
+        config.display()
+    )
+}
+
+fn warning(node: &str, recovery: &Recovery) -> String {
+    let head = format!("this makes {node} the only node of a NEW cluster, without");
+    let others = recovery.left_behind();
+    let others = others.map(|(name, state)| paragraph(&format!("         {name}: "), state));
+    let (others, copy) = (others.collect::<String>(), recovery.copy());
+    let points = [
+        "Do it only if a majority of the voters is lost for good, and on one node only. If they can be started again, \
+         start them instead.",
+        "If they are only cut off from here, there will be two clusters, whose components do not reach each other.",
+        "What they decided and this node has not heard of, such as the removal of a node, is lost.",
+        &format!(
+            "Nothing is deleted: the present files are kept in {}",
+            copy.display()
+        ),
+    ];
+    paragraph("WARNING: ", &head) + &others + &points.map(|point| paragraph("  - ", point)).concat()
+}
+
+fn confirm() -> anyhow::Result<()> {
+    eprint!("Type \"yes\" to go on: ");
+    let mut answer = String::new();
+    let read = std::io::stdin().read_line(&mut answer);
+    if read.context("cannot read the answer")? == 0 {
+        eprintln!();
+    }
+    ensure!(
+        answer.trim().eq_ignore_ascii_case("yes"),
+        "nothing was changed: answer \"yes\", or give --yes"
+    );
+    Ok(())
+}
+
+fn next_steps(settings: &switchyard_registry::Config) -> String {
+    let seeds = format!("seeds = [\"{}\"]", settings.advertise);
+    let entry = match settings.seeds {
+        None => format!(
+            "Those in cluster.members keep their configuration; others need {seeds} in [cluster]."
+        ),
+        Some(_) => format!("Each needs {seeds} in [cluster], and no members."),
+    };
+    let start = format!("Start {}, with its configuration as it is.", settings.node);
+    let join = format!("Start the other nodes, or new ones, each with an empty data_dir. {entry}");
+    let check = "See that \"switchyard cluster status\" shows them.";
+    paragraph("  1. ", &start) + &paragraph("  2. ", &join) + &paragraph("  3. ", check)
+}

@@ -1,0 +1,185 @@
+//! `cluster status`.
+
+use anyhow::anyhow;
+use switchyard_registry::cluster_api::{Node, StatusResponse};
+
+use crate::cli::api_client::ApiClient;
+use crate::cli::api_target;
+use crate::cli::args::ApiArgs;
+use crate::cli::exit::Failure;
+use crate::cli::output::{COLUMNS, paragraph, print, print_json};
+use crate::cli::runtime::block_on;
+use crate::cli::table::Table;
+
+/// Shows the cluster; fails if something is wrong with it.
+pub(super) fn run(args: &ApiArgs) -> Result<(), Failure> {
+    let target = api_target::resolve(args)?;
+    let mut status = block_on(async {
+        let client = ApiClient::connect(target).await?;
+        client.status().await
+    })?;
+    if status.problems.is_empty() && status.nodes.iter().all(|node| node.version.is_empty()) {
+        judge_for_earlier_version(&mut status);
+    }
+    match args.json {
+        true => print_json(&status)?,
+        false => print(&describe(&status))?,
+    }
+    match status.problems.len() {
+        0 => Ok(()),
+        1 => Err(anyhow!("the cluster has 1 problem").into()),
+        count => Err(anyhow!("the cluster has {count} problems").into()),
+    }
+}
+
+/// A node of an earlier version names no problems, which must not pass for there being none.
+fn judge_for_earlier_version(status: &mut StatusResponse) {
+    let asked = &status.answered_by;
+    if status.leader.is_empty() {
+        status.problems.push(format!("{asked} knows no leader"));
+    }
+    let nodes = status.nodes.iter();
+    let down = nodes.filter(|node| !node.alive || !node.problem.is_empty());
+    let down = down.map(|node| format!("{} is down or cut off", node.node));
+    status.problems.extend(down);
+    status.warnings.push(format!(
+        "{asked} runs an earlier version, which does not look at versions, configurations and certificates: ask \
+         another node (--api)"
+    ));
+}
+
+fn describe(status: &StatusResponse) -> String {
+    let StatusResponse {
+        cluster,
+        revision,
+        answered_by,
+        nodes,
+        ..
+    } = status;
+    let leader = match status.leader.as_str() {
+        "" => "no leader known",
+        leader => &format!("leader {leader}"),
+    };
+    let head = format!("cluster {cluster}, {leader}, revision {revision} on {answered_by}");
+    let problems = status.problems.iter().map(|it| paragraph("problem: ", it));
+    let warnings = status.warnings.iter().map(|it| paragraph("warning: ", it));
+    let findings: String = problems.chain(warnings).collect();
+    if nodes.is_empty() {
+        return findings;
+    }
+    let gap = if findings.is_empty() { "" } else { "\n" };
+    format!("{}{}{gap}{findings}", paragraph("", &head), table(nodes))
+}
+
+/// Addresses that are too long for a column get a table of their own.
+fn table(nodes: &[Node]) -> String {
+    let mut whole = Table::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED", "ADDRESS"]);
+    let mut states = Table::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED"]);
+    let mut addresses = Table::new(["NODE", "ADDRESS"]);
+    for node in nodes {
+        let applied = node.applied.to_string();
+        let row = [
+            &*node.node,
+            node.role().name(),
+            alive(node),
+            &node.version,
+            &applied,
+            &node.address,
+        ];
+        let row = row.map(|cell| if let "" | "0" = cell { "-" } else { cell }.to_owned());
+        whole.push(row.clone());
+        let [state @ .., address] = row;
+        states.push(state);
+        addresses.push([node.node.clone(), address]);
+    }
+    let whole = whole.to_string();
+    match whole.lines().all(|line| line.len() <= COLUMNS) {
+        true => whole,
+        false => format!("{states}\n{addresses}"),
+    }
+}
+
+fn alive(node: &Node) -> &'static str {
+    let answers = !node.version.is_empty();
+    match node.alive {
+        false if answers => "waiting",
+        false => "no",
+        // Its lease has yet to run out.
+        true if !answers && !node.problem.is_empty() => "silent",
+        true if node.drained => "drained",
+        true => "yes",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use switchyard_registry::cluster_api::node::Role;
+
+    use super::*;
+
+    fn status() -> StatusResponse {
+        let node = |name: &str, role: Role, alive| Node {
+            node: name.to_owned(),
+            id: 5,
+            address: "127.0.0.1:7371".to_owned(),
+            role: role.into(),
+            incarnation: if alive { 3 } else { 0 },
+            applied: 9,
+            alive,
+            ..Node::default()
+        };
+        StatusResponse {
+            cluster: "demo".to_owned(),
+            leader: "node1".to_owned(),
+            revision: 9,
+            nodes: vec![
+                node("node1", Role::Leader, true),
+                node("node2", Role::Follower, false),
+            ],
+            answered_by: "node1".to_owned(),
+            cluster_id: "00000000000000ab".to_owned(),
+            ..StatusResponse::default()
+        }
+    }
+
+    #[test]
+    fn json_has_the_promised_fields() {
+        let mut status = status();
+        status.nodes.truncate(1);
+        let json = serde_json::to_string(&status).unwrap();
+        let expected = "{\"cluster\":\"demo\",\"leader\":\"node1\",\"revision\":9,\"nodes\":[{\
+                        \"node\":\"node1\",\"id\":5,\"address\":\"127.0.0.1:7371\",\
+                        \"role\":\"leader\",\"incarnation\":3,\"applied\":9,\"alive\":true,\
+                        \"drained\":false,\"problem\":\"\",\"version\":\"\"}],\
+                        \"answered_by\":\"node1\",\"cluster_id\":\"00000000000000ab\",\
+                        \"problems\":[],\"warnings\":[]}";
+        assert_eq!(json, expected);
+        status.leader.clear();
+        let json = serde_json::to_string(&status).unwrap();
+        assert!(json.contains("\"leader\":null"), "{json}");
+    }
+
+    #[test]
+    fn people_see_a_table_and_what_is_wrong_in_80_columns() {
+        let mut status = status();
+        status.nodes[0].version = "0.1.0".to_owned();
+        let expected = "cluster demo, leader node1, revision 9 on node1\n\
+            NODE   ROLE      ALIVE  VERSION  APPLIED  ADDRESS\n\
+            node1  leader    yes    0.1.0    9        127.0.0.1:7371\n\
+            node2  follower  no     -        9        127.0.0.1:7371\n";
+        assert_eq!(describe(&status), expected);
+        let long = "switchyard-0.switchyard-peers.default.svc.cluster.local:7371";
+        status.nodes[0].address = long.to_owned();
+        status.problems.push("word ".repeat(40));
+        let described = describe(&status);
+        assert!(described.contains(long) && described.contains("\nproblem: word"));
+        assert!(described.lines().all(|it| it.len() <= 80), "{described}");
+    }
+
+    #[test]
+    fn a_node_of_an_earlier_version_does_not_make_a_dead_one_look_well() {
+        let mut status = status();
+        judge_for_earlier_version(&mut status);
+        assert_eq!(status.problems, ["node2 is down or cut off"]);
+    }
+}

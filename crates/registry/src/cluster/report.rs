@@ -1,0 +1,80 @@
+//! What nodes say of themselves when the status of the cluster is asked for.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+use tonic::Code;
+
+use super::core::Core;
+use crate::NodeId;
+use crate::pb::peer as pb;
+use crate::profile::keyed_digest;
+use crate::raft::Member;
+
+/// What came of asking a member.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Report {
+    Given(pb::ReportResponse),
+    /// It is there, in a version that does not know the question.
+    TooOld,
+    /// Why there is no answer.
+    Missing(String),
+}
+
+impl Core {
+    /// What this node says of itself to the member `asker`.
+    pub(crate) fn report(&self, asker: NodeId) -> pb::ReportResponse {
+        let (applied, key) = self.replica.read(|state| {
+            let key = state.table.node(asker).map(|row| row.secret.clone());
+            (state.revision(), key.unwrap_or_default())
+        });
+        let bare = pb::ReportResponse {
+            drained: self.drain.is_drained(),
+            applied,
+            ..pb::ReportResponse::default()
+        };
+        let Some(profile) = self.profile.borrow().clone() else {
+            return bare;
+        };
+        let (settings, findings) = (profile.settings().iter(), profile.findings());
+        pb::ReportResponse {
+            version: profile.version().to_owned(),
+            settings: settings.filter_map(|setting| setting.told(&key)).collect(),
+            key_check: keyed_digest(&key, &[]).unwrap_or_default(),
+            problems: findings.problems,
+            warnings: findings.warnings,
+            ..bare
+        }
+    }
+
+    /// Asks all members at once, this node included. Needs no leader.
+    pub(crate) async fn ask_for_reports(&self, patience: Duration) -> BTreeMap<u64, Report> {
+        let members = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let reports = members.nodes().map(|(id, member)| async move {
+            let report = timeout(patience, self.ask_for_report(*id, member)).await;
+            let late = |_| Report::Missing("no answer in time".to_owned());
+            (*id, report.unwrap_or_else(late))
+        });
+        join_all(reports).await.into_iter().collect()
+    }
+
+    async fn ask_for_report(&self, id: u64, member: &Member) -> Report {
+        if id == self.id().0 {
+            return Report::Given(self.report(self.id()));
+        }
+        let address = self.address(id, Some(member)).unwrap_or_default();
+        let header = Some(self.identity.header(id));
+        let call = async {
+            let mut client = self.client_named(id, Some(member.name.clone()), &address)?;
+            client.report(pb::ReportRequest { header }).await
+        };
+        match call.await {
+            Ok(report) => Report::Given(report.into_inner()),
+            Err(status) if status.code() == Code::Unimplemented => Report::TooOld,
+            Err(status) => Report::Missing(status.message().to_owned()),
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! A new cluster from one node of a cluster whose majority is lost for good, and the end of the other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Answer, Core};
+use crate::config::Config;
+use crate::dialer::PeerAddress;
+use crate::pb::peer as pb;
+use crate::pb::peer::membership_client::MembershipClient;
+use crate::raft::Member;
+use crate::raft::disk::{OpenError, Survivor};
+use crate::raft::wire::Channels;
+use crate::{ClusterId, NodeId};
+
+/// A node that can be made the first of a new cluster. Its data directory is locked, and nothing has changed yet.
+#[derive(Debug)]
+pub struct Recovery {
+    config: Config,
+    survivor: Survivor,
+    /// What came of asking each of the other members, by their names.
+    answers: BTreeMap<String, Answer>,
+}
+
+/// Why a node cannot be made the first of a new cluster, or should not.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    /// The data directory is locked.
+    #[error("{0} is running (its data directory is in use): stop it first")]
+    Running(String),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The node has never been a member.
+    #[error(
+        "{0} holds no data of a cluster: recover a node that was a member and still has its data_dir"
+    )]
+    NoData(PathBuf),
+    /// The node is no member any longer.
+    #[error("{0} was removed from its cluster: recover a node that is a member")]
+    Removed(String),
+    /// Enough voters answer.
+    #[error(
+        "the majority is not lost: with {0} enough voters are up; start this node again, and see \"switchyard cluster status\""
+    )]
+    HasMajority(String),
+    /// Another node was faster.
+    #[error("{}", superseded_by(.0))]
+    Superseded(String),
+}
+
+/// Longest wait for the answer of another member.
+const ASK: Duration = Duration::from_secs(3);
+/// How often a node without a quorum asks whether its cluster was given up.
+const ASK_AGAIN: Duration = Duration::from_secs(2);
+
+impl Recovery {
+    /// Reads the data directory of a node that does not run, and asks the other members whether they are there.
+    ///
+    /// # Errors
+    ///
+    /// When the node runs, is no member, or its cluster needs no recovery.
+    pub async fn prepare(config: Config) -> Result<Self, RecoveryError> {
+        let survivor = match Survivor::open(&config.data_dir, &config.cluster, &config.node) {
+            Err(OpenError::Locked(_)) => return Err(RecoveryError::Running(config.node)),
+            opened => opened?.ok_or_else(|| RecoveryError::NoData(config.data_dir.clone()))?,
+        };
+        if survivor.state.table.is_removed(survivor.id()) {
+            return Err(RecoveryError::Removed(config.node));
+        }
+        let mut recovery = Self {
+            config,
+            survivor,
+            answers: BTreeMap::new(),
+        };
+        recovery.check_others().await?;
+        Ok(recovery)
+    }
+
+    /// The other members, which the new cluster will not have: the name of each, and what came of asking it.
+    pub fn left_behind(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.answers.iter().map(|(name, answer)| {
+            let state = match answer {
+                Ok(answer) if answer.cluster_id == self.survivor.cluster => "it runs",
+                Ok(_) => "it runs, without the data of this cluster",
+                Err(reason) => reason,
+            };
+            (&**name, state)
+        })
+    }
+
+    /// Where the files of the data directory will be kept as they are now.
+    #[must_use]
+    pub fn copy(&self) -> PathBuf {
+        self.survivor.copy()
+    }
+
+    /// Makes the node the only member of a new cluster.
+    ///
+    /// # Errors
+    ///
+    /// When the disk fails, or the others have come back meanwhile. It may be tried again.
+    pub async fn carry_out(mut self) -> Result<ClusterId, RecoveryError> {
+        // The operator may have thought about it for long.
+        self.check_others().await?;
+        let member = Member {
+            name: self.config.node,
+            address: self.config.advertise,
+        };
+        Ok(ClusterId(self.survivor.begin_cluster(member)?))
+    }
+
+    fn others(&self) -> impl Iterator<Item = (&u64, &Member)> {
+        let members = self.survivor.state.membership.nodes();
+        members.filter(|(id, _)| **id != self.survivor.id().0)
+    }
+
+    async fn check_others(&mut self) -> Result<(), RecoveryError> {
+        let answers = join_all(self.others().map(|(id, member)| self.ask(*id, member))).await;
+        let names = self.others().map(|(_, member)| member.name.clone());
+        self.answers = names.zip(answers).collect();
+        let mut answers: Vec<_> = self.answers.values().flatten().collect();
+        if let Some(first) = answers.iter().find(|answer| answer.supersedes) {
+            return Err(RecoveryError::Superseded(first.name.clone()));
+        }
+        answers.retain(|answer| answer.cluster_id == self.survivor.cluster);
+        let up = answers.iter().map(|answer| answer.id);
+        let up: BTreeSet<u64> = up.chain([self.survivor.id().0]).collect();
+        let membership = self.survivor.state.membership.membership();
+        let mut sets = membership.get_joint_config().iter();
+        let has_majority = sets.all(|voters| voters.intersection(&up).count() * 2 > voters.len());
+        if answers.is_empty() || !has_majority {
+            return Ok(());
+        }
+        let names: Vec<&str> = answers.iter().map(|answer| &*answer.name).collect();
+        Err(RecoveryError::HasMajority(names.join(", ")))
+    }
+
+    async fn ask(&self, id: u64, member: &Member) -> Answer {
+        let row = self.survivor.state.table.node(NodeId(id));
+        let peer = PeerAddress {
+            address: row.map_or_else(|| member.address.clone(), |row| row.address.to_string()),
+            name: Some(member.name.clone()),
+        };
+        let channels = Channels::new(Arc::clone(&self.config.dialer));
+        let mut client =
+            MembershipClient::new(channels.once(peer).map_err(|error| error.to_string())?);
+        let hello = client.hello(pb::HelloRequest {
+            cluster: self.config.cluster.clone(),
+            id: self.survivor.id().0,
+            name: self.config.node.clone(),
+            founders: Vec::new(),
+            cluster_id: self.survivor.cluster,
+        });
+        let answer = timeout(ASK, hello).await.map_err(|_| "no answer in time")?;
+        Ok(answer
+            .map_err(|status| status.message().to_owned())?
+            .into_inner())
+    }
+}
+
+/// Ends this node if a fellow member has become the first of a new cluster: nodes that were believed lost would be a
+/// second cluster beside it. It asks at its start and while it has no quorum, so that a recovery by mistake ends no
+/// cluster that works.
+pub(crate) async fn end_if_superseded(core: Core) {
+    loop {
+        let members = Arc::clone(&core.raft.metrics().borrow().membership_config);
+        let others = members.nodes().map(|(id, _)| NodeId(*id));
+        let others = others.filter(|id| *id != core.id() && !core.is_removed(*id));
+        let mut answers: FuturesUnordered<_> = others.map(|id| core.ask_member(id.0)).collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(first) = answer.ok().filter(|answer| answer.supersedes) {
+                core.was_removed.store(true, Ordering::Relaxed);
+                return core.fail(superseded_by(&first.name));
+            }
+        }
+        sleep(ASK_AGAIN).await;
+        core.quorum.until_lost().await;
+    }
+}
+
+fn superseded_by(first: &str) -> String {
+    format!(
+        "this node's cluster was given up, and {first} has begun a new one (cluster recover): to join that, move this \
+         node's data_dir aside and start it"
+    )
+}

@@ -1,0 +1,191 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use openraft::CommittedLeaderId;
+
+use super::data_dir::{
+    DataDir, IDENTITY, LOG, OpenError, SNAPSHOT, corrupted, first_snapshot, io_error, log_error,
+    snapshot_error, take_first_snapshot,
+};
+use super::environment::{Environment, Machine};
+use super::log_db::LogDbError;
+use super::private_file;
+use super::snapshot::{self, SnapshotFile};
+use crate::NodeId;
+use crate::raft::replica::{Replica, State};
+use crate::raft::types::{LogId, Member, Membership, StoredMembership};
+use crate::table::{Command, Delta, Table};
+
+/// The data directory of a node that does not run, of which a new cluster can be made.
+#[derive(Debug)]
+pub(crate) struct Survivor {
+    path: PathBuf,
+    dir: DataDir,
+    pub(crate) cluster: u64,
+    /// The table at the end of the log: what this node does not know to be committed may be so all the same.
+    pub(crate) state: State,
+}
+
+/// The revisions of the new cluster begin so far ahead. The lost nodes may have got further than this one, and a watcher
+/// that comes with one of their revisions must be told to begin anew.
+const REVISION_GAP: u64 = 1_000_000;
+
+impl Survivor {
+    /// Locks and reads the directory. None: the node has never been a member of a cluster.
+    pub(crate) fn open(path: &Path, cluster: &str, node: &str) -> Result<Option<Self>, OpenError> {
+        let has_log = path.join(LOG).try_exists();
+        if !has_log.map_err(|error| io_error(path, error))? {
+            return Ok(None);
+        }
+        let dir = DataDir::open(path, cluster, node, &Machine)?;
+        let state = replay(path, &dir)?;
+        let cluster = dir.log.cluster().map_err(in_log(path))?;
+        let cluster = cluster.filter(|_| state.applied.is_some());
+        Ok(cluster.map(|cluster| Self {
+            path: path.to_owned(),
+            dir,
+            cluster,
+            state,
+        }))
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.dir.node
+    }
+
+    /// Where the files are kept as they were before.
+    pub(crate) fn copy(&self) -> PathBuf {
+        let name = format!("before-recovery-{:016x}", self.cluster);
+        self.path.join(name)
+    }
+
+    /// Makes the node, as `member`, the only one of a new cluster, and returns that cluster's id.
+    ///
+    /// One transaction of the log decides: after a crash the directory is that of the old cluster or of the new one.
+    pub(crate) fn begin_cluster(mut self, member: Member) -> Result<u64, OpenError> {
+        let (cluster, first) = self.prepare(member)?;
+        let begun = self.dir.log.begin_cluster(cluster, first);
+        begun.map_err(in_log(&self.path))?;
+        take_first_snapshot(&self.path, cluster)?;
+        Ok(cluster)
+    }
+
+    /// Writes what changes nothing yet.
+    fn prepare(&self, member: Member) -> Result<(u64, LogId), OpenError> {
+        let failed = |error| io_error(&self.path, error);
+        self.keep_copy().map_err(failed)?;
+        let cluster = Machine.random().map_err(failed)?.max(1);
+        let id = self.id().0;
+        let term = self.state.applied.map_or(0, |last| last.leader_id.term) + 1;
+        let index = self.state.revision() + REVISION_GAP;
+        let first = LogId::new(CommittedLeaderId::new(term, id), index);
+        let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]));
+        let state = State {
+            table: without_nodes(&self.state),
+            applied: Some(first),
+            membership: StoredMembership::new(Some(first), alone),
+        };
+        let (_, bytes) = snapshot::encode(cluster, &state);
+        let file = SnapshotFile::new(first_snapshot(&self.path, cluster));
+        file.store(Some(first), &bytes).map_err(failed)?;
+        Ok((cluster, first))
+    }
+
+    fn keep_copy(&self) -> io::Result<()> {
+        let copy = self.copy();
+        private_file::make_directory(&copy)?;
+        let mark = Path::new(LOG).with_extension("mark");
+        for name in [IDENTITY.as_ref(), LOG.as_ref(), &*mark, SNAPSHOT.as_ref()] {
+            let (from, to) = (self.path.join(name), copy.join(name));
+            if from.try_exists()? {
+                fs::copy(from, &to)?;
+                File::open(to)?.sync_all()?;
+            }
+        }
+        File::open(copy)?.sync_all()
+    }
+}
+
+fn in_log(path: &Path) -> impl Fn(LogDbError) -> OpenError {
+    move |error| log_error(&path.join(LOG), error)
+}
+
+fn replay(path: &Path, dir: &DataDir) -> Result<State, OpenError> {
+    let replica = Replica::new();
+    let kept = dir.snapshot.load();
+    if let Some((kept, _)) = kept.map_err(|error| snapshot_error(path, error))? {
+        replica.install(kept.table, kept.last_log_id, kept.membership);
+    }
+    let applied = replica.read(|state| state.applied);
+    if dir.log.purged() > applied {
+        let detail = "it is older than the log, or missing";
+        return Err(corrupted(&path.join(SNAPSHOT), detail));
+    }
+    let next = applied.map_or(0, |applied| applied.index + 1);
+    for entry in dir.log.entries(next..).map_err(in_log(path))? {
+        replica.apply_entry(entry);
+    }
+    Ok(replica.read(State::clone))
+}
+
+/// What is left of a table when all of its nodes are gone: their components are away, and who was removed stays out.
+fn without_nodes(state: &State) -> Table {
+    let mut old = state.table.clone();
+    for (node, row) in state.table.nodes() {
+        if let Some(incarnation) = row.incarnation {
+            let ended = Command::NodeExpired { node, incarnation };
+            old.apply(0, &ended, &mut Delta::new(0));
+        }
+    }
+    // The former identity of a node that was replaced must not keep that node out, which is no member now.
+    let is_in_use = |name: &str| old.nodes().any(|(_, row)| *row.name == *name);
+    let removed = old.removed().filter(|(_, name)| !is_in_use(name));
+    let mut table = Table::default();
+    table.restore_removed(removed.map(|(id, name)| (id, name.clone())));
+    table.away = old.away;
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry_test::{config, registration};
+    use crate::{ClusterId, Registry};
+
+    #[tokio::test]
+    async fn a_recovery_that_is_cut_short_leaves_the_old_cluster_or_the_new_one() {
+        for is_decided in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut config = config(&dir);
+            config.timings.snapshot_entries = 2;
+            let (registry, _services) = Registry::open(config.clone()).await.unwrap();
+            registry.join().await.unwrap();
+            let gateway = registration("a.example", 1);
+            registry.register(gateway.clone()).await.unwrap();
+            registry.shutdown().await;
+
+            let survivor = Survivor::open(&config.data_dir, &config.cluster, &config.node);
+            let mut survivor = survivor.unwrap().unwrap();
+            let member = Member {
+                name: config.node.clone(),
+                address: config.advertise.clone(),
+            };
+            let (new, first) = survivor.prepare(member).unwrap();
+            let mut expected = survivor.cluster;
+            if is_decided {
+                survivor.dir.log.begin_cluster(new, first).unwrap();
+                expected = new;
+            }
+            drop(survivor);
+
+            let (registry, _services) = Registry::open(config).await.unwrap();
+            registry.join().await.unwrap();
+            assert_eq!(registry.cluster_id(), Some(ClusterId(expected)));
+            assert!(registry.absence(&gateway.name.domain).is_some());
+            registry.register(gateway).await.unwrap();
+            registry.shutdown().await;
+        }
+    }
+}

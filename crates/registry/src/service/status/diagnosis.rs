@@ -1,0 +1,159 @@
+use std::collections::BTreeMap;
+
+use super::differences::compare;
+use crate::Findings;
+use crate::cluster::Report;
+use crate::pb::cluster::node::Role;
+use crate::pb::cluster::{Node, StatusResponse};
+use crate::pb::peer as pb;
+
+/// Says what is wrong with a cluster. Sans-IO.
+pub(super) struct Diagnosis<'a> {
+    pub(super) status: &'a StatusResponse,
+    /// By the ids of the nodes.
+    pub(super) reports: &'a BTreeMap<u64, Report>,
+    /// The configuration asks for no more than one voter.
+    pub(super) is_meant_alone: bool,
+}
+
+impl Diagnosis<'_> {
+    /// Where the configurations of the nodes differ.
+    pub(super) fn differences(&self) -> Findings {
+        compare(&self.given().collect::<Vec<_>>())
+    }
+
+    /// All there is to say, the gravest first.
+    pub(super) fn findings(&self, differences: Findings) -> Findings {
+        let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+        let nodes = || self.status.nodes.iter();
+        let leaderless = self.leaderless();
+        let has_leader = leaderless.is_none();
+        problems.extend(leaderless);
+        problems.extend(nodes().filter_map(|node| self.absent(node, has_leader)));
+        problems.extend(differences.problems);
+        for (name, report) in self.given() {
+            let named = |finding| format!("{name}: {finding}");
+            problems.extend(report.problems.iter().map(named));
+            warnings.extend(report.warnings.iter().map(named));
+        }
+        let up = || nodes().filter(|node| self.answers(node));
+        let drained = up().filter(|node| node.drained).map(|Node { node, .. }| {
+            format!("{node} is drained and takes no components, until \"switchyard cluster undrain {node}\"")
+        });
+        warnings.extend(drained);
+        warnings.extend(differences.warnings);
+        warnings.extend(self.mixed_versions());
+        warnings.extend(self.too_few_voters());
+        Findings { problems, warnings }
+    }
+
+    fn given(&self) -> impl Iterator<Item = (&str, &pb::ReportResponse)> {
+        let nodes = self.status.nodes.iter();
+        nodes.filter_map(|node| match self.reports.get(&node.id)? {
+            Report::Given(report) => Some((&*node.node, report)),
+            Report::TooOld | Report::Missing(_) => None,
+        })
+    }
+
+    fn answers(&self, node: &Node) -> bool {
+        !matches!(self.reports.get(&node.id), Some(Report::Missing(_)))
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Node> {
+        let nodes = self.status.nodes.iter();
+        nodes.filter(|node| node.role() != Role::Learner)
+    }
+
+    /// Why nothing can be registered. Who answers tells that sooner than Raft does.
+    fn leaderless(&self) -> Option<String> {
+        let StatusResponse {
+            cluster,
+            leader,
+            answered_by,
+            nodes,
+            ..
+        } = self.status;
+        if nodes.is_empty() {
+            return Some(format!(
+                "{answered_by} belongs to no cluster yet, and waits to become a member of {cluster:?}: its log says \
+                 what for"
+            ));
+        }
+        let (up, silent): (Vec<_>, Vec<_>) = self.voters().partition(|node| self.answers(node));
+        let is_led = leader != answered_by && up.iter().any(|node| node.node == *leader);
+        if up.len() > silent.len() || is_led {
+            return leader.is_empty().then(|| {
+                format!(
+                    "{answered_by} knows no leader, though a majority answers: an election takes seconds; if it stays \
+                     so, see to the network between the nodes"
+                )
+            });
+        }
+        let (up, all) = (up.len(), up.len() + silent.len());
+        let silent: Vec<&str> = silent.iter().map(|node| &*node.node).collect();
+        Some(format!(
+            "the majority is lost (no quorum): {answered_by} reaches {up} of {all} voters and needs {}, so no component \
+             can register. Start {}, or mend the network. Only if they are lost for good: stop {answered_by} and run \
+             \"switchyard cluster recover --config FILE\" there",
+            all / 2 + 1,
+            silent.join(", ")
+        ))
+    }
+
+    /// Why a node does not take part. Without a leader none does, and the remedy is the same for all.
+    fn absent(&self, node: &Node, has_leader: bool) -> Option<String> {
+        let Node {
+            node: name,
+            address,
+            problem,
+            ..
+        } = node;
+        let down = format!("{name} is down or cut off ({address}: {problem})");
+        match (self.answers(node), has_leader) {
+            (false, false) => Some(down),
+            (false, true) => Some(format!(
+                "{down}: start it, or mend the connection; if it is lost for good, \"switchyard cluster remove {name}\""
+            )),
+            (true, true) if !problem.is_empty() => Some(format!(
+                "{name} runs, and the leader does not reach it ({problem}): see to the network between the two"
+            )),
+            (true, true) if !node.alive => Some(format!(
+                "{name} runs and has not joined: its log says what it waits for"
+            )),
+            (true, _) => None,
+        }
+    }
+
+    fn mixed_versions(&self) -> Option<String> {
+        let mut versions = BTreeMap::<&str, Vec<&str>>::new();
+        for node in &self.status.nodes {
+            let version = match self.reports.get(&node.id) {
+                Some(Report::Given(report)) => &report.version,
+                Some(Report::TooOld) => "an earlier one, which does not tell its configuration,",
+                Some(Report::Missing(_)) | None => continue,
+            };
+            versions.entry(version).or_default().push(&node.node);
+        }
+        let versions = versions.iter();
+        let versions =
+            versions.map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")));
+        let versions: Vec<String> = versions.collect();
+        (versions.len() > 1).then(|| {
+            format!(
+                "versions differ: {}. Finish the upgrade",
+                versions.join("; ")
+            )
+        })
+    }
+
+    fn too_few_voters(&self) -> Option<String> {
+        let voters = match self.voters().count() {
+            1 if !self.is_meant_alone => "one voter",
+            2 => "two voters",
+            _ => return None,
+        };
+        Some(format!(
+            "the cluster has only {voters} and cannot lose any: add nodes until there are three"
+        ))
+    }
+}

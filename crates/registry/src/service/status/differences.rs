@@ -1,0 +1,191 @@
+//! Where the configurations of nodes differ. Sans-IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::Findings;
+use crate::pb::peer as pb;
+use crate::pb::peer::setting::Value;
+
+/// What nodes have said, with their names.
+type Reports<'a> = [(&'a str, &'a pb::ReportResponse)];
+
+/// The values that one key has, and on which nodes.
+type Values<'a> = Vec<(&'a Value, Vec<&'a str>)>;
+
+/// Of longer lists only those items are shown that not all nodes have.
+const SHORT: usize = 60;
+/// No more characters of a value are shown.
+const LONGEST: usize = 200;
+
+/// A problem for each key that differs, and a warning for each listener that not all nodes have: that may be meant.
+pub(super) fn compare(reports: &Reports<'_>) -> Findings {
+    let key_check = commonest_key_check(reports);
+    let mut by_port = BTreeMap::new();
+    let mut keys = BTreeMap::<String, Values<'_>>::new();
+    let mut listeners = BTreeMap::<String, BTreeSet<&str>>::new();
+    for (node, report) in reports {
+        for setting in &report.settings {
+            let mut key = setting.key.clone();
+            if let Some(section) = section(setting) {
+                let by_port = by_port.entry(section);
+                let which = match by_port.or_insert_with(|| go_by_port(reports, section)) {
+                    true => format!("(port {})", setting.port),
+                    false => format!("(listener {} in the file)", setting.position),
+                };
+                let listener = format!("{section} {which}");
+                listeners.entry(listener).or_default().insert(node);
+                key = format!("{key} {which}");
+            }
+            match &setting.value {
+                Some(Value::Digest(_)) if Some(&*report.key_check) != key_check => {}
+                Some(value) => add(keys.entry(key).or_default(), value, node),
+                None => {}
+            }
+        }
+    }
+    let differing = keys.into_iter().filter(|(_, values)| values.len() > 1);
+    let missing = listeners.iter().filter_map(|(listener, nodes)| {
+        let all = reports.iter().map(|(node, _)| *node);
+        let without: Vec<&str> = all.filter(|node| !nodes.contains(node)).collect();
+        (!without.is_empty()).then(|| format!("{listener} is missing on {}", without.join(", ")))
+    });
+    Findings {
+        problems: differing
+            .map(|(key, values)| describe(&key, values))
+            .collect(),
+        warnings: missing.collect(),
+    }
+}
+
+/// A node whose table is behind makes its digests with an earlier key.
+fn commonest_key_check<'a>(reports: &Reports<'a>) -> Option<&'a [u8]> {
+    let checks = || reports.iter().map(|(_, report)| &*report.key_check);
+    checks().max_by_key(|check| checks().filter(|other| other == check).count())
+}
+
+/// `listen.component` or `listen.s2s`, if the key is a listener's.
+fn section(setting: &pb::Setting) -> Option<&str> {
+    let (section, _) = setting.key.rsplit_once('.')?;
+    (setting.position != 0).then_some(section)
+}
+
+/// Whether ports tell which listeners belong together. Nodes that share a machine have none in common, and their
+/// listeners go by their order.
+fn go_by_port(reports: &Reports<'_>, wanted: &str) -> bool {
+    let mut common: Option<BTreeSet<u32>> = None;
+    for (_, report) in reports {
+        let settings = report.settings.iter();
+        let settings = settings.filter(|setting| section(setting) == Some(wanted));
+        let (positions, ports): (BTreeSet<u32>, BTreeSet<u32>) =
+            settings.map(|it| (it.position, it.port)).unzip();
+        if ports.len() < positions.len() {
+            return false;
+        }
+        if !ports.is_empty() {
+            common = Some(common.as_ref().unwrap_or(&ports) & &ports);
+        }
+    }
+    common.is_some_and(|common| !common.is_empty())
+}
+
+fn add<'a>(values: &mut Values<'a>, value: &'a Value, node: &'a str) {
+    match values.iter_mut().find(|(known, _)| *known == value) {
+        Some((_, nodes)) => nodes.push(node),
+        None => values.push((value, vec![node])),
+    }
+}
+
+/// Those that are fewest come first: the mistake is most likely theirs.
+fn describe(key: &str, mut values: Values<'_>) -> String {
+    values.sort_by_key(|(_, nodes)| nodes.len());
+    let texts = values.iter().map(|(value, _)| match value {
+        Value::Text(text) => Some(&**text),
+        Value::Digest(_) => None,
+    });
+    let texts: Option<Vec<&str>> = texts.collect();
+    let parts = values.iter().enumerate().map(|(at, (_, nodes))| {
+        let value = match &texts {
+            Some(texts) => shorten(texts[at], texts),
+            None if at == 0 => "one value".to_owned(),
+            None => "another".to_owned(),
+        };
+        let verb = if nodes.len() == 1 { "has" } else { "have" };
+        format!("{} {verb} {value}", nodes.join(", "))
+    });
+    let parts = parts.collect::<Vec<_>>().join("; ");
+    format!("configuration differs in {key}: {parts}. Make it the same on all nodes")
+}
+
+/// What sets `text` apart among `all`.
+fn shorten(text: &str, all: &[&str]) -> String {
+    let items = |text| str::split(text, ", ").collect::<BTreeSet<&str>>();
+    let lists: Vec<_> = all.iter().copied().map(items).collect();
+    let is_common = |item: &str| lists.iter().all(|list| list.contains(item));
+    let every = || lists.iter().flatten();
+    let is_worth_it = all.iter().any(|text| text.len() > SHORT)
+        && every().any(|item| is_common(item))
+        && !every().all(|item| is_common(item));
+    let own = text.split(", ").filter(|item| !is_common(item));
+    let text = match own.collect::<Vec<_>>().join(", ") {
+        _ if !is_worth_it => text.to_owned(),
+        own if own.is_empty() => "fewer".to_owned(),
+        own => format!("{own} as well"),
+    };
+    match text.char_indices().nth(LONGEST) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{NodeSecret, Setting};
+
+    /// Of a node with these ports and their passwords.
+    fn report(key: &[u8], listeners: &[(u16, &str)]) -> pb::ReportResponse {
+        let settings = (1..).zip(listeners).filter_map(|(at, (port, password))| {
+            let setting = Setting::hidden("password", password).of_listener("l", at, *port);
+            setting.told(&NodeSecret::new(key))
+        });
+        pb::ReportResponse {
+            settings: settings.collect(),
+            key_check: key.to_vec(),
+            ..pb::ReportResponse::default()
+        }
+    }
+
+    #[test]
+    fn contract_a6_listeners_are_compared_by_their_ports_or_else_by_their_order() {
+        let usual = report(b"k", &[(1, "a"), (2, "b")]);
+        let found = |odd| compare(&[("n1", &usual), ("n2", &odd), ("n3", &usual)]);
+        for same in [
+            report(b"k", &[(2, "b"), (1, "a")]),
+            report(b"k", &[(9, "a"), (8, "b")]),
+            report(b"earlier", &[(1, "a"), (2, "b")]),
+        ] {
+            assert_eq!(found(same), Findings::default());
+        }
+        let found = found(report(b"k", &[(2, "x")]));
+        let expected = "configuration differs in l.password (port 2): n2 has one value; n1, n3 have another. \
+                        Make it the same on all nodes";
+        assert_eq!(found.problems, [expected]);
+        assert_eq!(found.warnings, ["l (port 1) is missing on n2"]);
+    }
+
+    #[test]
+    fn contract_l4_a_digest_is_of_no_use_without_a_secret_of_the_cluster() {
+        let told = |key| report(key, &[(1, "a")]).settings;
+        assert_ne!(told(b"one"), told(b"two"));
+        assert_eq!(told(b""), []);
+    }
+
+    #[test]
+    fn of_long_lists_what_differs_is_shown() {
+        let long = "x".repeat(SHORT);
+        let (more, turned) = (format!("{long}, y"), format!("y, {long}"));
+        assert_eq!(shorten(&more, &[&more, &long]), "y as well");
+        assert_eq!(shorten(&long, &[&more, &long]), "fewer");
+        assert_eq!(shorten(&more, &[&more, &turned]), more);
+    }
+}
