@@ -23,6 +23,8 @@ pub struct Node {
     log_file: PathBuf,
     /// The command that runs the binary; empty: it runs by itself.
     wrapper: Vec<String>,
+    /// `None`: the binary under test.
+    binary: Option<PathBuf>,
     process: Option<Child>,
     /// Its id, for [`Links`](crate::Links); 0: it does not run.
     process_id: Arc<AtomicU32>,
@@ -43,6 +45,7 @@ impl Node {
             config_file,
             log_file,
             wrapper: Vec::new(),
+            binary: None,
             process: None,
             process_id: Arc::default(),
         })
@@ -146,8 +149,13 @@ impl Node {
         self.wrapper = wrapper;
     }
 
+    /// Has it run this binary, from the next start on.
+    pub fn install(&mut self, binary: &Path) {
+        self.binary = Some(binary.to_owned());
+    }
+
     fn command(&self, log: File) -> Result<Command> {
-        let binary = crate::switchyard()?;
+        let binary = self.binary.as_deref().unwrap_or(crate::switchyard()?);
         let mut command = match self.wrapper.split_first() {
             None => Command::new(binary),
             Some((wrapper, arguments)) => {

@@ -116,6 +116,21 @@ impl Traffic {
         )
     }
 
+    /// As [`Self::finish`], where every message has to be delivered. Returns how many there were.
+    ///
+    /// # Errors
+    ///
+    /// When one was not.
+    pub fn finish_delivered(self) -> Result<u64> {
+        let shared = Arc::clone(&self.shared);
+        let sent = self.finish(&[])?.values().sum();
+        for (flow, history) in &shared.flows {
+            let history = history.lock();
+            ensure!(history.bounces().is_empty(), "{flow:?}: {history}");
+        }
+        Ok(sent)
+    }
+
     fn flow(&self, from: &str, to: &str) -> Result<&Mutex<History>> {
         let flow = self.shared.flows.get(&(from.to_owned(), to.to_owned()));
         flow.with_context(|| format!("no traffic from {from} to {to}"))

@@ -11,6 +11,9 @@ mod expiry;
 mod federation;
 #[doc(hidden)]
 pub mod fuzzing;
+#[path = "../../../tests/golden/mod.rs"]
+#[cfg(test)]
+mod golden;
 mod http;
 mod logging;
 mod meters;

@@ -23,6 +23,9 @@ mod cluster;
 mod config;
 mod dialer;
 mod domain_key;
+#[path = "../../../tests/golden/mod.rs"]
+#[cfg(test)]
+mod golden;
 mod joining;
 mod leader;
 mod life;

@@ -69,6 +69,17 @@ impl Setting {
         })
     }
 
+    /// `KEY = VALUE`, as the node learns it whose secret is `key`.
+    #[must_use]
+    pub fn in_words(&self, key: &NodeSecret) -> String {
+        let value = match self.told(key).and_then(|told| told.value) {
+            Some(Value::Text(text)) => text,
+            Some(Value::Digest(digest)) => digest.iter().map(|it| format!("{it:02x}")).collect(),
+            None => "***".to_owned(),
+        };
+        format!("{} = {value}", self.0.key)
+    }
+
     /// As it is told to the node whose secret is `key`. Without one, what is hidden is not told at all.
     pub(crate) fn told(&self, key: &NodeSecret) -> Option<pb::Setting> {
         let mut told = self.0.clone();
@@ -81,10 +92,7 @@ impl Setting {
 
 impl fmt::Debug for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0.value {
-            Some(Value::Text(text)) => write!(f, "{} = {text}", self.0.key),
-            _ => write!(f, "{} = ***", self.0.key),
-        }
+        f.write_str(&self.in_words(&NodeSecret::default()))
     }
 }
 

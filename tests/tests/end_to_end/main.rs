@@ -15,6 +15,8 @@ mod entity;
 mod expiry;
 mod faults;
 mod federation;
+#[path = "../../golden/mod.rs"]
+mod golden;
 mod install;
 mod intruders;
 mod log;
@@ -29,5 +31,6 @@ mod restarts;
 mod routing;
 mod steering;
 mod unwritten;
+mod upgrade;
 mod uplinks;
 mod zombies;

@@ -13,23 +13,23 @@ use switchyard_tests::{
 
 use super::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
 
-const GATEWAY: &str = "gateway.example";
+pub(crate) const GATEWAY: &str = "gateway.example";
 const SENDER: &str = "sender.example";
 /// Stanzas without an outcome at a time.
 const WINDOW: u64 = 2000;
 
 /// Numbered stanzas to one gateway, whose connections come and go.
-struct Scene {
-    history: Mutex<History>,
+pub(crate) struct Scene {
+    pub(crate) history: Mutex<History>,
     /// The number that has arrived last, on whatever connection.
     last: Mutex<u64>,
     bounced: Mutex<Vec<String>>,
-    stop: AtomicBool,
+    pub(crate) stop: AtomicBool,
     is_over: AtomicBool,
 }
 
 impl Scene {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             history: Mutex::new(History::unordered()),
             last: Mutex::new(0),
@@ -40,7 +40,7 @@ impl Scene {
     }
 
     /// Sends from the node `home` to a gateway on the node `first`, while `act` restarts what it likes.
-    fn play(
+    pub(crate) fn play(
         &self,
         cluster: &mut Cluster,
         (home, first): (usize, usize),
@@ -89,7 +89,7 @@ impl Scene {
 
     /// Receives at a connection until it ends, or for so long and then ends it. If nobody sends any more by then, it
     /// stays until everything is there: on a busy machine that takes longer.
-    fn receive(&self, gateway: Component, time: Duration) -> Result<()> {
+    pub(crate) fn receive(&self, gateway: Component, time: Duration) -> Result<()> {
         let mut gateway = gateway;
         let start = Instant::now();
         let is_awaited = || {

@@ -196,3 +196,27 @@ fn list(items: impl IntoIterator<Item = impl Display>) -> String {
         false => items.join(", "),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use switchyard_registry::NodeSecret;
+
+    use crate::{config, golden};
+
+    #[test]
+    fn golden_settings_are_told_as_before() {
+        let text = include_str!("../../../../tests/golden/settings.toml");
+        let config = config::parse(Path::new("n.toml"), text).unwrap().config;
+        let key = NodeSecret::new(b"key");
+        let told: String = super::of(&config)
+            .iter()
+            .map(|it| it.in_words(&key) + "\n")
+            .collect();
+        let before = String::from_utf8(golden::read("settings.txt", told.as_bytes())).unwrap();
+        for line in before.lines() {
+            assert!(told.lines().any(|it| it == line), "no {line} in\n{told}");
+        }
+    }
+}

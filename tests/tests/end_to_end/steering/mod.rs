@@ -1,6 +1,6 @@
 //! What an operator does when something is wrong (contract A3, A6).
 
-mod recover;
+pub(crate) mod recover;
 mod several_addresses;
-mod status;
+pub(crate) mod status;
 mod undrain;

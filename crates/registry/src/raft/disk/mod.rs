@@ -2,6 +2,8 @@
 
 mod data_dir;
 mod environment;
+#[cfg(test)]
+mod golden_test;
 mod high_water_mark;
 mod log_db;
 mod log_store;

@@ -1,0 +1,4 @@
+//! Neighbouring versions get along.
+
+mod protocols;
+mod two_versions;
