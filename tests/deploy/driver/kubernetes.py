@@ -38,7 +38,8 @@ def start(plugins, images, cgroup):
         "cgroupRoot": f"/{cgroup}", "featureGates": {"KubeletInUserNamespace": True}})
     daemon("kubelet", kubeconfig, f"--config={settings}", "--hostname-override=machine", f"--node-ip={MACHINE}")
     daemon("kube-proxy", kubeconfig, "--hostname-override=machine", "--conntrack-max-per-core=0")
-    zone = f".:53 {{\nkubernetes cluster.local {{\nkubeconfig {os.environ['KUBECONFIG']} test\n}}\n}}"
+    # As in usual clusters, the old address of a pod is remembered for a while.
+    zone = f".:53 {{\ncache 30\nkubernetes cluster.local {{\nttl 30\nkubeconfig {os.environ['KUBECONFIG']} test\n}}\n}}"
     daemon("coredns", "-conf", write("Corefile", zone))
     eventually("the kubelet", lambda: succeeds("kubectl", "wait", "--for=condition=Ready", "node/machine"))
 

@@ -9,6 +9,8 @@ spec:
   serviceName: {{ $name }}-peers
   # The first pod is not ready before the others run. Updates go one pod at a time all the same.
   podManagementPolicy: Parallel
+  # DNS may give the old address of a pod for so long, and both others must reach it before the next one goes.
+  minReadySeconds: 30
   selector:
     matchLabels:
       {{- include "switchyard.selector" . | nindent 6 }}
