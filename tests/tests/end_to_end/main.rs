@@ -21,6 +21,7 @@ mod install;
 mod intruders;
 mod log;
 mod members;
+mod metrics;
 mod node_tls;
 mod order;
 mod partitions;

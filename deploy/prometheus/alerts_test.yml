@@ -1,0 +1,319 @@
+# promtool test rules alerts_test.yml
+#
+# In each test the instance "bad" has to raise the alert, and "good" must not.
+rule_files:
+  - alerts.yml
+
+tests:
+  - interval: 1m
+    input_series:
+      - series: up{job="switchyard", instance="bad"}
+        values: "0x20"
+      - series: up{job="switchyard", instance="good"}
+        values: "1x20"
+    alert_rule_test:
+      - alertname: SwitchyardNodeDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "critical"}
+            exp_annotations:
+              summary: "bad cannot be scraped"
+              description: "Start it. The last line of its log says why it ended."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_raft_has_quorum{job="switchyard", instance="bad"}
+        values: "0x20"
+      - series: switchyard_raft_has_quorum{job="switchyard", instance="good"}
+        values: "1x19 0"
+    alert_rule_test:
+      - alertname: SwitchyardNoQuorum
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "critical"}
+            exp_annotations:
+              summary: "bad reaches no majority of the voters"
+              description: "No component can register there. switchyard cluster status names the silent nodes: start them, or mend the network. If they are lost for good, see switchyard cluster recover."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_ready{job="switchyard", instance="bad"}
+        values: "0x20"
+      - series: switchyard_ready{job="switchyard", instance="good"}
+        values: "0x20"
+      - series: switchyard_raft_has_quorum{job="switchyard", instance="bad"}
+        values: "1x20"
+      - series: switchyard_raft_has_quorum{job="switchyard", instance="good"}
+        values: "0x20"
+    alert_rule_test:
+      - alertname: SwitchyardNodeNotReady
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad takes no components"
+              description: "Its /readyz says why. If it was drained, switchyard cluster undrain ends that."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_raft_term{job="switchyard", instance="bad"}
+        values: "1+1x20"
+      - series: switchyard_raft_term{job="switchyard", instance="good"}
+        values: "1x10 2x9"
+    alert_rule_test:
+      - alertname: SwitchyardFrequentElections
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad has seen many elections"
+              description: "Look for a slow disk, a starved machine or a network that drops."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_link_open{job="switchyard", instance="bad", peer="node2"}
+        values: "0x20"
+      - series: switchyard_link_open{job="switchyard", instance="good", peer="node2"}
+        values: "1x20"
+    alert_rule_test:
+      - alertname: SwitchyardLinkDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", peer: "node2", severity: "critical"}
+            exp_annotations:
+              summary: "Stanzas do not get from bad to node2"
+              description: "The log of both says why: the network, or a certificate."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_raft_fsync_duration_seconds_bucket{job="switchyard", instance="bad", le="0.256"}
+        values: "0x20"
+      - series: switchyard_raft_fsync_duration_seconds_bucket{job="switchyard", instance="good", le="0.256"}
+        values: "0+60x20"
+      - series: switchyard_raft_fsync_duration_seconds_bucket{job="switchyard", instance="bad", le="1.024"}
+        values: "0+60x20"
+      - series: switchyard_raft_fsync_duration_seconds_bucket{job="switchyard", instance="good", le="1.024"}
+        values: "0+60x20"
+      - series: switchyard_raft_fsync_duration_seconds_bucket{job="switchyard", instance="bad", le="+Inf"}
+        values: "0+60x20"
+      - series: switchyard_raft_fsync_duration_seconds_bucket{job="switchyard", instance="good", le="+Inf"}
+        values: "0+60x20"
+    alert_rule_test:
+      - alertname: SwitchyardSlowDisk
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "The disk of bad takes more than 0.5 s for an fsync"
+              description: "Registrations wait for it. Give node.data_dir a faster disk."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_config_differences{job="switchyard", instance="bad"}
+        values: "1x20"
+      - series: switchyard_config_differences{job="switchyard", instance="good"}
+        values: "0x20"
+    alert_rule_test:
+      - alertname: SwitchyardConfigurationDiffers
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad sees configurations that differ where they must agree"
+              description: "switchyard cluster status names the keys and the nodes."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_config_last_reload_successful{job="switchyard", instance="bad"}
+        values: "0x20"
+      - series: switchyard_config_last_reload_successful{job="switchyard", instance="good"}
+        values: "0x10 1x9"
+    alert_rule_test:
+      - alertname: SwitchyardReloadRefused
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad has refused its configuration file"
+              description: "It runs with the old one, and may not start again. Its log names the mistake."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_certificate_expiry_timestamp_seconds{job="switchyard", instance="bad", key="cluster.tls.certfile", file="/etc/switchyard/node.pem", subject="node1"}
+        values: "2505600x20"
+      - series: switchyard_certificate_expiry_timestamp_seconds{job="switchyard", instance="good", key="cluster.tls.certfile", file="/etc/switchyard/node.pem", subject="node1"}
+        values: "2678400x20"
+    alert_rule_test:
+      - alertname: SwitchyardCertificateExpiresSoon
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", key: "cluster.tls.certfile", file: "/etc/switchyard/node.pem", subject: "node1", severity: "warning"}
+            exp_annotations:
+              summary: "/etc/switchyard/node.pem on bad expires within 30 days"
+              description: "Renew the certificate of node1 (cluster.tls.certfile), then send SIGHUP."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_certificate_expiry_timestamp_seconds{job="switchyard", instance="bad", key="cluster.tls.certfile", file="/etc/switchyard/node.pem", subject="node1"}
+        values: "518400x20"
+      - series: switchyard_certificate_expiry_timestamp_seconds{job="switchyard", instance="good", key="cluster.tls.certfile", file="/etc/switchyard/node.pem", subject="node1"}
+        values: "691200x20"
+    alert_rule_test:
+      - alertname: SwitchyardCertificateExpiresThisWeek
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", key: "cluster.tls.certfile", file: "/etc/switchyard/node.pem", subject: "node1", severity: "critical"}
+            exp_annotations:
+              summary: "/etc/switchyard/node.pem on bad expires within 7 days"
+              description: "Renew the certificate of node1 (cluster.tls.certfile), then send SIGHUP."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_certificate_expiry_timestamp_seconds{job="switchyard", instance="bad", key="cluster.tls.certfile", file="/etc/switchyard/node.pem", subject="node1"}
+        values: "600x20"
+      - series: switchyard_certificate_expiry_timestamp_seconds{job="switchyard", instance="good", key="cluster.tls.certfile", file="/etc/switchyard/node.pem", subject="node1"}
+        values: "86400x20"
+    alert_rule_test:
+      - alertname: SwitchyardCertificateExpired
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", key: "cluster.tls.certfile", file: "/etc/switchyard/node.pem", subject: "node1", severity: "critical"}
+            exp_annotations:
+              summary: "/etc/switchyard/node.pem on bad has expired"
+              description: "New connections fail. Renew the certificate of node1 (cluster.tls.certfile), then send SIGHUP."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_tls_handshake_failures_total{job="switchyard", instance="bad", listener="0.0.0.0:8888"}
+        values: "0+1x20"
+      - series: switchyard_tls_handshake_failures_total{job="switchyard", instance="good", listener="0.0.0.0:8888"}
+        values: "0x17 1x2"
+    alert_rule_test:
+      - alertname: SwitchyardTlsHandshakesFail
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", listener: "0.0.0.0:8888", severity: "warning"}
+            exp_annotations:
+              summary: "TLS keeps failing at 0.0.0.0:8888 of bad"
+              description: "The certificate of a component may have expired. The log says whose."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_auth_failures_total{job="switchyard", instance="bad", listener="0.0.0.0:8888"}
+        values: "0+1x20"
+      - series: switchyard_auth_failures_total{job="switchyard", instance="good", listener="0.0.0.0:8888"}
+        values: "0x17 1x2"
+    alert_rule_test:
+      - alertname: SwitchyardHandshakesFail
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", listener: "0.0.0.0:8888", severity: "warning"}
+            exp_annotations:
+              summary: "Secrets keep being wrong at 0.0.0.0:8888 of bad"
+              description: "The log names the domain and the address. If other nodes accept the component, this node has the wrong secret."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_component_slow{job="switchyard", instance="bad", domain="gateway.example"}
+        values: "1x20"
+      - series: switchyard_component_slow{job="switchyard", instance="good", domain="gateway.example"}
+        values: "_x19 1 stale"
+    alert_rule_test:
+      - alertname: SwitchyardComponentSlow
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", domain: "gateway.example", severity: "warning"}
+            exp_annotations:
+              summary: "gateway.example on bad does not read what is sent to it"
+              description: "switchyard top shows what waits. Look at the component, or end its connection with switchyard components disconnect gateway.example."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_component_flooding{job="switchyard", instance="bad", domain="gateway.example"}
+        values: "1x20"
+      - series: switchyard_component_flooding{job="switchyard", instance="good", domain="gateway.example"}
+        values: "_x19 1 stale"
+    alert_rule_test:
+      - alertname: SwitchyardComponentFlooding
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", domain: "gateway.example", severity: "warning"}
+            exp_annotations:
+              summary: "gateway.example on bad floods"
+              description: "switchyard trace --from gateway.example shows what it sends. A shaper at its listener slows it down."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_damped_kicks_total{job="switchyard", instance="bad"}
+        values: "0+2x20"
+      - series: switchyard_damped_kicks_total{job="switchyard", instance="good"}
+        values: "5x20"
+    alert_rule_test:
+      - alertname: SwitchyardComponentsFight
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "Components on bad keep taking a name from each other"
+              description: "The log names it. Stop the second copy."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_stanzas_bounced_total{job="switchyard", instance="bad", reason="overloaded"}
+        values: "0+600x20"
+      - series: switchyard_stanzas_bounced_total{job="switchyard", instance="good", reason="overloaded"}
+        values: "0+6x20"
+    alert_rule_test:
+      - alertname: SwitchyardStanzasBounce
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", reason: "overloaded", severity: "warning"}
+            exp_annotations:
+              summary: "bad answers stanzas with errors: overloaded"
+              description: "switchyard top shows whose they are, switchyard s2s status what is wrong with other servers."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_delivery_duration_seconds_bucket{job="switchyard", instance="bad", le="0.5"}
+        values: "0x20"
+      - series: switchyard_delivery_duration_seconds_bucket{job="switchyard", instance="good", le="0.5"}
+        values: "0+60x20"
+      - series: switchyard_delivery_duration_seconds_bucket{job="switchyard", instance="bad", le="5"}
+        values: "0+60x20"
+      - series: switchyard_delivery_duration_seconds_bucket{job="switchyard", instance="good", le="5"}
+        values: "0+60x20"
+      - series: switchyard_delivery_duration_seconds_bucket{job="switchyard", instance="bad", le="+Inf"}
+        values: "0+60x20"
+      - series: switchyard_delivery_duration_seconds_bucket{job="switchyard", instance="good", le="+Inf"}
+        values: "0+60x20"
+    alert_rule_test:
+      - alertname: SwitchyardSlowDelivery
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "Stanzas take more than a second on bad"
+              description: "switchyard top shows for whom they wait."
+
+  - interval: 1m
+    input_series:
+      - series: process_open_fds{job="switchyard", instance="bad"}
+        values: "650x20"
+      - series: process_open_fds{job="switchyard", instance="good"}
+        values: "100x20"
+      - series: process_max_fds{job="switchyard", instance="bad"}
+        values: "1024x20"
+      - series: process_max_fds{job="switchyard", instance="good"}
+        values: "1024x20"
+      - series: switchyard_ready{job="switchyard", instance="bad"}
+        values: "1x20"
+      - series: switchyard_ready{job="switchyard", instance="good"}
+        values: "1x20"
+    alert_rule_test:
+      - alertname: SwitchyardOutOfFiles
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad is running out of open files"
+              description: "A part of the limit is kept from components, who may soon have to wait. Raise it (LimitNOFILE)."
