@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 const PROTO_ROOT: &str = "../proto";
-const PEER: [&str; 3] = [
+const PEER: [&str; 4] = [
     "switchyard/peer/v1/raft.proto",
     "switchyard/peer/v1/link.proto",
+    "switchyard/peer/v1/history.proto",
     "switchyard/traffic/v1/traffic.proto",
 ];
 

@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
+use self::api::history_client::HistoryClient;
 use self::api::link_client::LinkClient;
 use self::api::membership_client::MembershipClient;
 use self::api::raft_client::RaftClient;
@@ -33,11 +34,12 @@ use crate::Node;
 )]
 pub(crate) mod api {
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rs"));
+    include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.history.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.traffic.v1.rs"));
 }
 
 /// Every call on the port of peers but `Hello`, which anybody with a certificate may say.
-pub const CALLS: [&str; 24] = [
+pub const CALLS: [&str; 25] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -62,6 +64,7 @@ pub const CALLS: [&str; 24] = [
     "Waiting",
     "Remotes",
     "Test",
+    "Read",
 ];
 
 /// Somebody with a certificate who says to a node what only other nodes may say.
@@ -497,6 +500,13 @@ impl Speaks {
                     .disconnect(request)
                     .await
                     .map(drop)
+            }
+            "Read" => {
+                let request = api::ReadRequest {
+                    node: self.id,
+                    samples: true,
+                };
+                HistoryClient::new(channel).read(request).await.map(drop)
             }
             "Waiting" => {
                 let request = api::WaitingRequest {

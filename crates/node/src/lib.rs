@@ -18,6 +18,8 @@ mod http;
 mod logging;
 mod meters;
 mod metrics;
+mod overview;
+mod page;
 mod peer;
 mod profile;
 mod router;

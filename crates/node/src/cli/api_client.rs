@@ -168,6 +168,11 @@ impl ApiClient {
         })
     }
 
+    /// Where the node is.
+    pub(crate) const fn address(&self) -> &ApiAddress {
+        &self.address
+    }
+
     /// The rows that match the filters of `request`, whose paging is seen to here.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use switchyard_listener::jid::JidError;
 
 use super::api_client::{ApiAddress, parse_address};
 use crate::config::{DEFAULT_HTTP_LISTEN, HostPort, is_name};
+use crate::overview::Column;
 use crate::trace::Address;
 
 /// A cluster of routers for XMPP components (XEP-0114).
@@ -47,6 +48,8 @@ pub(crate) enum Command {
     S2s(S2sCommand),
     /// Run a node
     Serve(ServeArgs),
+    /// Watch the whole cluster live: who is slow, who floods, what is wrong
+    Top(TopArgs),
     /// Follow stanzas through all nodes, live: each step, its time, its outcome
     Trace(TraceArgs),
 }
@@ -241,6 +244,32 @@ pub(crate) struct TraceArgs {
 
 fn parse_jid(text: &str) -> Result<String, JidError> {
     text.parse::<Address>().map(|_| text.to_owned())
+}
+
+/// Arguments of `top`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TopArgs {
+    /// The column to sort by
+    #[arg(
+        long,
+        value_name = "COLUMN",
+        value_enum,
+        ignore_case = true,
+        default_value_t
+    )]
+    pub(crate) sort: Column,
+    /// Sort the other way round
+    #[arg(long)]
+    pub(crate) reverse: bool,
+    /// Only connections with these words in their name, kind, node, state or address
+    #[arg(long, value_name = "WORDS", alias = "filter")]
+    pub(crate) search: Option<String>,
+    /// Print once and end, as with --json or without a terminal
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// Whom to ask, and how to print
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
 }
 
 /// Arguments of `demo`.

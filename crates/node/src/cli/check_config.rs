@@ -51,7 +51,11 @@ impl Display for Summary<'_> {
         };
         line(f, "api", format_args!("{}, {carrier}, {who}", api.listen))?;
         if let Some(http) = &self.config.http {
-            line(f, "http", format_args!("{}", http.listen))?;
+            line(
+                f,
+                "http",
+                format_args!("{}, {}", http.listen, http.viewers()),
+            )?;
         }
         line(f, "hosts", or_none(&joined(&general.hosts, ", ")))?;
         line(

@@ -19,6 +19,7 @@ mod runtime;
 mod s2s;
 mod serve;
 mod table;
+mod top;
 mod trace;
 mod writable;
 
@@ -41,6 +42,7 @@ pub fn main() -> ExitCode {
         Command::ManPages { dir } => manual::write_pages(&dir),
         Command::S2s(command) => s2s::run(&command),
         Command::Serve(args) => serve::run(&args),
+        Command::Top(args) => top::run(&args),
         Command::Trace(args) => trace::run(&args),
     };
     outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)

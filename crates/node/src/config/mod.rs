@@ -35,7 +35,7 @@ pub(crate) use cluster::{Cluster, Entry};
 pub(crate) use configuration::Config;
 pub(crate) use disco::{Disco, ServerInfo};
 pub(crate) use general::General;
-pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http};
+pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http, PageAccess};
 pub(crate) use listen::{ComponentListener, ListenerSecrets};
 pub(crate) use load::{LoadError, load, parse, reload};
 pub(crate) use log::{Log, LogFormat, LogLevel};

@@ -3,12 +3,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::State;
+use axum::extract::{ConnectInfo, State};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -35,6 +35,8 @@ pub(crate) struct HttpServer {
     listener: TcpListener,
     /// How long a connection may last.
     patience: Duration,
+    /// What is served beside probes and metrics.
+    more: Router,
 }
 
 /// How long a connection may last, from the accept to the last byte of the one answer that it gets:
@@ -47,11 +49,17 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 impl HttpServer {
     /// On a port that is bound; connections wait until [`Self::serve`].
-    pub(crate) const fn new(listener: TcpListener) -> Self {
+    pub(crate) fn new(listener: TcpListener) -> Self {
         Self {
             listener,
             patience: CONNECTION,
+            more: Router::new(),
         }
+    }
+
+    /// Serves `more` as well, whose requests have the client's address as [`ConnectInfo`].
+    pub(crate) fn with(self, more: Router) -> Self {
+        Self { more, ..self }
     }
 
     /// Where it listens.
@@ -81,7 +89,8 @@ impl HttpServer {
             .route("/healthz", get(healthz))
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
-            .with_state(state);
+            .with_state(state)
+            .merge(self.more.clone());
         let serving = self.accept(pages, Crowd::new("HTTP", most));
         shutdown.run_until_cancelled(serving).await;
         Ok(())
@@ -93,7 +102,8 @@ impl HttpServer {
             match self.listener.accept().await {
                 Ok((stream, address)) => {
                     let visitor = visitors.admit(address.ip()).await;
-                    let serving = serve_one(stream, pages.clone(), self.patience);
+                    let pages = pages.clone().layer(Extension(ConnectInfo(address)));
+                    let serving = serve_one(stream, pages, self.patience);
                     tokio::spawn(async move {
                         tokio::select! {
                             // Whoever has asked is answered first.

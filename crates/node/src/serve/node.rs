@@ -19,11 +19,12 @@ use super::reload_counters::ReloadCounters;
 use super::security::Security;
 use super::service_state::ServiceState;
 use super::{api_server, links, node_metrics, peer_server, settings};
-use crate::config::Config;
+use crate::config::{Config, Http, PageAccess};
 use crate::entity::Entity;
 use crate::federation::{Federation, Keys};
-use crate::http::HttpState;
+use crate::http::{HttpServer, HttpState};
 use crate::logging::Logging;
+use crate::page::{self, Recorder, Reporter};
 use crate::peer::Peers;
 use crate::profile::NodeProfile;
 use crate::router::{Switch, follow_losses};
@@ -132,6 +133,7 @@ impl Node {
             &budget,
             &security,
             reloader.counters(),
+            reloader.running.http.as_ref(),
         );
         Ok((node, reloader))
     }
@@ -143,6 +145,7 @@ impl Node {
         budget: &Budget,
         security: &Security,
         reloads: &Arc<ReloadCounters>,
+        http: Option<&Http>,
     ) {
         let http_state = self.http_state(reloads, security);
         let (federation, uplinks) = (Arc::clone(&self.federation), Arc::clone(&self.uplinks));
@@ -153,6 +156,12 @@ impl Node {
             self.registry.clone(),
         );
         let (for_peers, for_all) = (traffic.server(Scope::Node), traffic.server(Scope::Cluster));
+        let recorder = Recorder::new(self.registry.clone(), traffic.clone());
+        let history = recorder.service();
+        let http = ports
+            .http
+            .zip(http)
+            .map(|(server, http)| self.add_page(server, http, traffic, recorder));
         let stop = &self.tasks.stop_servers;
         let servers = &mut self.tasks.servers;
         if let Some(listener) = ports.peers {
@@ -160,6 +169,7 @@ impl Node {
             peer_services.add_to(&mut services);
             services.add_service(self.peers.service());
             services.add_service(for_peers);
+            services.add_service(history);
             servers.spawn(peer_server::serve(
                 listener,
                 security.peer_server(),
@@ -194,7 +204,7 @@ impl Node {
             }
             Ok(())
         });
-        if let Some(http) = ports.http {
+        if let Some(http) = http {
             let (most, stop) = (budget.http, stop.clone());
             servers.spawn(apart("HTTP server", move || async move {
                 Ok(http.serve(http_state, most, stop).await?)
@@ -203,6 +213,27 @@ impl Node {
         for listener in ports.components {
             self.components.serve(listener);
         }
+    }
+
+    /// Starts what the page needs. Its answers are made apart from the HTTP server, so that no probe waits for them.
+    fn add_page(
+        &mut self,
+        server: HttpServer,
+        http: &Http,
+        traffic: TrafficService,
+        recorder: Recorder,
+    ) -> HttpServer {
+        let (reporter, asking) = Reporter::new(self.registry.clone(), traffic, recorder.clone());
+        if http.page != PageAccess::Off {
+            let servers = &mut self.tasks.servers;
+            servers.spawn(async { match recorder.run().await {} });
+            servers.spawn(apart("page", || async {
+                reporter.run().await;
+                // The HTTP server has ended, and says why.
+                std::future::pending().await
+            }));
+        }
+        server.with(page::routes(http.clone(), asking))
     }
 
     fn http_state(&self, reloads: &Arc<ReloadCounters>, security: &Security) -> HttpState {

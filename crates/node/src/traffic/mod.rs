@@ -15,4 +15,5 @@ mod rows;
 mod service;
 
 pub(crate) use census::LONGEST_ANSWER;
+pub(crate) use others::Others;
 pub(crate) use service::{Scope, TrafficService};

@@ -129,7 +129,8 @@ fn introduction(plan: &[NodePlan]) -> String {
             "Join with a component of your own (XEP-0114) on any of them, by any name, with\n\
              the password \"{PASSWORD}\"; with slixmpp for example:\n\n    \
              ComponentXMPP(\"me.example\", \"{PASSWORD}\", \"{}\", {})\n\n\
-             Ask any of them who is connected where:\n\n    \
+             Watch them in a browser at http://{http}/ or ask any of them:\n\n    \
+             {program} top --api {api}\n    \
              {program} components --api {api}\n    \
              {program} cluster status --api {api}\n    \
              curl http://{http}/metrics\n\n\

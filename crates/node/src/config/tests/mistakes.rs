@@ -40,7 +40,7 @@ fn contract_l1_mistakes_are_named_with_their_place() {
         (
             "[http]\n",
             "[http]\nzzz = 1\n",
-            "17: unknown key \"http.zzz\": possible here: listen, tls",
+            "17: unknown key \"http.zzz\": possible here: listen, page, page_hosts, tls",
         ),
         (
             "[[listen.component]]\nport = 8889",

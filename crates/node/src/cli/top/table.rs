@@ -1,0 +1,111 @@
+use ratatui::style::{Style, Stylize};
+use ratatui::text::{Line, Span};
+
+use super::text::{cut, cut_middle, pad, style, width_of};
+use crate::overview::{Column, Level, Selection, title};
+use crate::traffic::proto::Connection;
+
+/// Columns in the order in which they get room, after the name and the one that is sorted by.
+const IMPORTANCE: [Column; 17] = [
+    Column::State,
+    Column::Node,
+    Column::In,
+    Column::Out,
+    Column::Waiting,
+    Column::Errors,
+    Column::Oldest,
+    Column::Why,
+    Column::Address,
+    Column::Age,
+    Column::BytesIn,
+    Column::BytesOut,
+    Column::Refused,
+    Column::Bounced,
+    Column::HeldUp,
+    Column::Tls,
+    Column::Kind,
+];
+/// The least room for reasons. They get what the other columns leave.
+const WHY: usize = 36;
+
+/// The columns of the table of connections that fit into a width.
+pub(super) struct Table {
+    /// From left to right, each with its width.
+    columns: Vec<(Column, usize)>,
+}
+
+impl Table {
+    /// For `rows`, sorted by `sort`, in `width` cells.
+    pub(super) fn new(rows: &[&Connection], sort: Column, width: usize) -> Self {
+        let (mut columns, mut left) = (Vec::new(), width.saturating_add(1));
+        for column in [Column::Name, sort].into_iter().chain(IMPORTANCE) {
+            let least = match column {
+                Column::Name | Column::Address => wanted(column, rows).min(width / 3),
+                Column::Node => wanted(column, rows).min((width / 8).max(5)),
+                Column::Why => (width / 4).clamp(WHY, 2 * WHY),
+                _ => wanted(column, rows),
+            };
+            if least < left && columns.iter().all(|(it, _)| *it != column) {
+                columns.push((column, least));
+                left -= least + 1;
+            }
+        }
+        columns.sort_by_key(|(column, _)| *column as usize);
+        for (column, width) in &mut columns {
+            let more = wanted(*column, rows).saturating_sub(*width).min(left);
+            *width += more;
+            left -= more;
+        }
+        Self { columns }
+    }
+
+    /// The headings, with an arrow at the one that is sorted by.
+    pub(super) fn headings(&self, selection: &Selection) -> Line<'static> {
+        let arrow = if selection.is_descending() {
+            '▼'
+        } else {
+            '▲'
+        };
+        let line = self.line(|column, _| match column == selection.sort {
+            true => format!("{}{arrow}", column.heading()).cyan(),
+            false => column.heading().into(),
+        });
+        line.bold().underlined()
+    }
+
+    /// The row of `connection`.
+    pub(super) fn row(&self, connection: &Connection) -> Line<'static> {
+        let line = self.line(|column, width| match column {
+            Column::Name => cut_middle(&title(connection), width).into(),
+            Column::Node => cut_middle(&connection.node, width).into(),
+            _ => cut(&column.text(connection), width).into(),
+        });
+        line.style(match Level::of(connection) {
+            Level::Ok if connection.kind == "link" => Style::new().dim(),
+            level => style(level),
+        })
+    }
+
+    fn line(&self, cell: impl Fn(Column, usize) -> Span<'static>) -> Line<'static> {
+        let cells = self.columns.iter().map(|&(column, width)| {
+            let Span { style, content } = cell(column, width);
+            Span::styled(pad(&content, width, column.is_figure()) + " ", style)
+        });
+        cells.collect()
+    }
+}
+
+/// The width in which nothing is cut. That of figures does not depend on them, so that columns stand still.
+fn wanted(column: Column, rows: &[&Connection]) -> usize {
+    let widest = |text: &dyn Fn(&Connection) -> String| {
+        rows.iter().map(|it| width_of(&text(it))).max().unwrap_or(0)
+    };
+    let cells = match column {
+        Column::Name => widest(&title).max(16),
+        Column::State => widest(&|it| column.text(it)).max(12),
+        Column::BytesIn | Column::BytesOut | Column::Waiting => 7,
+        _ if column.is_figure() => 6,
+        _ => widest(&|it| column.text(it)),
+    };
+    cells.max(column.heading().len() + 1)
+}

@@ -1,0 +1,172 @@
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use tokio::time::Instant;
+
+use crate::overview::{Column, Selection, Snapshot, identity};
+use crate::traffic::proto::Connection;
+
+/// A snapshot is stale when the next one is so late.
+const LATE: Duration = Duration::from_secs(3);
+
+/// What the operator looks at, and what the keys do to that.
+pub(super) struct View {
+    pub(super) snapshot: Snapshot,
+    /// When the snapshot came.
+    pub(super) taken: Instant,
+    /// Why there is no newer one.
+    failure: Option<String>,
+    pub(super) selection: Selection,
+    pub(super) mode: Mode,
+    pub(super) is_paused: bool,
+    /// The identity of the connection that the cursor follows. Without one it stays in the first row.
+    chosen: Option<String>,
+    /// The first row or line that is shown. Drawing keeps it within bounds.
+    pub(super) scroll: usize,
+    /// How many were shown last.
+    pub(super) page: usize,
+}
+
+/// What fills the screen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Table,
+    /// The table, while a search is typed.
+    Search,
+    Details,
+    Nodes,
+    Help,
+}
+
+impl View {
+    pub(super) fn new(snapshot: Snapshot, selection: Selection) -> Self {
+        Self {
+            snapshot,
+            taken: Instant::now(),
+            failure: None,
+            selection,
+            mode: Mode::Table,
+            is_paused: false,
+            chosen: None,
+            scroll: 0,
+            page: 1,
+        }
+    }
+
+    /// Takes the next snapshot, or keeps the last one and notes why.
+    pub(super) fn update(&mut self, next: anyhow::Result<Snapshot>) {
+        self.failure = next.as_ref().err().map(ToString::to_string);
+        if let (Ok(snapshot), false) = (next, self.is_paused) {
+            (self.snapshot, self.taken) = (snapshot, Instant::now());
+        }
+    }
+
+    /// Why the snapshot is not current, unless it is or the operator wants it so.
+    pub(super) fn staleness(&self) -> Option<String> {
+        let is_late = !self.is_paused && self.taken.elapsed() > self.snapshot.lifetime() + LATE;
+        let waiting = || format!("waiting for {} to answer", self.snapshot.status.answered_by);
+        self.failure.clone().or_else(|| is_late.then(waiting))
+    }
+
+    /// The rows of the table.
+    pub(super) fn rows(&self) -> Vec<&Connection> {
+        self.selection.of(&self.snapshot.traffic.connections)
+    }
+
+    /// Where the chosen connection is among `rows`.
+    pub(super) fn cursor(&self, rows: &[&Connection]) -> Option<usize> {
+        let chosen = self.chosen.as_ref()?;
+        rows.iter().position(|it| identity(it) == *chosen)
+    }
+
+    /// Does what `key` says; breaks if that is to quit.
+    pub(super) fn press(&mut self, key: KeyEvent) -> ControlFlow<()> {
+        let page = self.page.cast_signed();
+        match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
+            (KeyCode::Char('c'), true) => return ControlFlow::Break(()),
+            // Some terminals send these for Backspace and Enter.
+            (KeyCode::Char('h'), true) => return self.press(KeyCode::Backspace.into()),
+            (KeyCode::Char('j'), true) => return self.press(KeyCode::Enter.into()),
+            (_, true) => {}
+            (KeyCode::Up, _) => self.go(-1),
+            (KeyCode::Down, _) => self.go(1),
+            (KeyCode::PageUp, _) => self.go(-page),
+            (KeyCode::PageDown, _) => self.go(page),
+            (code, _) if self.mode == Mode::Search => self.type_in(code),
+            (KeyCode::Char('q' | 'Q'), _) => return ControlFlow::Break(()),
+            (code, _) => self.command(code),
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn command(&mut self, code: KeyCode) {
+        match code {
+            KeyCode::Char('k') => self.go(-1),
+            KeyCode::Char('j') => self.go(1),
+            KeyCode::Home | KeyCode::Char('g') => self.go(isize::MIN),
+            KeyCode::End | KeyCode::Char('G') => self.go(isize::MAX),
+            KeyCode::Left | KeyCode::Char('<') => self.sort_further(Column::all().len() - 1),
+            KeyCode::Right | KeyCode::Char('>' | 's') => self.sort_further(1),
+            KeyCode::Char('r') => self.sort(self.selection.sort, !self.selection.reverse),
+            KeyCode::Char('t') => self.sort(Column::State, false),
+            KeyCode::Char('i') => self.sort(Column::In, false),
+            KeyCode::Char('o') => self.sort(Column::Out, false),
+            KeyCode::Char('w') => self.sort(Column::Waiting, false),
+            KeyCode::Char('e') => self.sort(Column::Errors, false),
+            KeyCode::Char(' ' | 'p') => self.is_paused = !self.is_paused,
+            KeyCode::Char('/') => self.toggle(Mode::Search),
+            KeyCode::Char('n') | KeyCode::Tab => self.toggle(Mode::Nodes),
+            KeyCode::Char('?' | 'h') | KeyCode::F(1) => self.toggle(Mode::Help),
+            KeyCode::Enter | KeyCode::Esc if self.mode != Mode::Table => self.toggle(self.mode),
+            KeyCode::Enter if !self.rows().is_empty() => {
+                self.go(0);
+                self.toggle(Mode::Details);
+            }
+            KeyCode::Esc => self.type_in(code),
+            _ => {}
+        }
+    }
+
+    fn type_in(&mut self, code: KeyCode) {
+        match code {
+            KeyCode::Char(character) => self.selection.search.push(character),
+            KeyCode::Backspace => _ = self.selection.search.pop(),
+            KeyCode::Enter => self.mode = Mode::Table,
+            KeyCode::Esc => {
+                self.selection.search.clear();
+                (self.mode, self.chosen) = (Mode::Table, None);
+            }
+            _ => {}
+        }
+    }
+
+    fn toggle(&mut self, mode: Mode) {
+        self.mode = if self.mode == mode { Mode::Table } else { mode };
+        self.scroll = 0;
+    }
+
+    /// Moves the cursor of the table, or scrolls what is shown in its place.
+    fn go(&mut self, by: isize) {
+        if let Mode::Table | Mode::Search = self.mode {
+            let rows = self.rows();
+            let to = self.cursor(&rows).unwrap_or(0).saturating_add_signed(by);
+            self.chosen = rows.get(to).or_else(|| rows.last()).map(|it| identity(it));
+        } else {
+            self.scroll = self.scroll.saturating_add_signed(by);
+        }
+    }
+
+    fn sort_further(&mut self, columns: usize) {
+        let all = Column::all();
+        self.sort(
+            all[(self.selection.sort as usize + columns) % all.len()],
+            false,
+        );
+    }
+
+    fn sort(&mut self, column: Column, reverse: bool) {
+        (self.selection.sort, self.selection.reverse) = (column, reverse);
+        (self.mode, self.chosen) = (Mode::Table, None);
+    }
+}
