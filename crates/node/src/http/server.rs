@@ -3,13 +3,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{ConnectInfo, State};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Extension, Router};
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use switchyard_listener::{Crowd, LogLimit};
@@ -102,8 +103,7 @@ impl HttpServer {
             match self.listener.accept().await {
                 Ok((stream, address)) => {
                     let visitor = visitors.admit(address.ip()).await;
-                    let pages = pages.clone().layer(Extension(ConnectInfo(address)));
-                    let serving = serve_one(stream, pages, self.patience);
+                    let serving = serve_one(stream, address, pages.clone(), self.patience);
                     tokio::spawn(async move {
                         tokio::select! {
                             // Whoever has asked is answered first.
@@ -126,8 +126,12 @@ impl HttpServer {
 }
 
 /// Answers one request.
-async fn serve_one(stream: TcpStream, pages: Router, patience: Duration) {
+async fn serve_one(stream: TcpStream, client: SocketAddr, pages: Router, patience: Duration) {
     let pages = TowerToHyperService::new(pages);
+    let pages = service_fn(move |mut request| {
+        request.extensions_mut().insert(ConnectInfo(client));
+        pages.call(request)
+    });
     let mut http = http1::Builder::new();
     let serving = http
         .keep_alive(false)
