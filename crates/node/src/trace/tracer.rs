@@ -140,9 +140,10 @@ impl Tracer {
                 tap.recording.lock().add(began, sighting);
             }
         }
-        // A thread that was not run for a while has not used that time.
+        // A thread that was not run for a while has not used that time: no search takes longer than this.
+        let longest = 100_000 * count * taps.len() + 100 * buffer.len();
         let spent = usize::try_from(began.elapsed().as_nanos()).unwrap_or(usize::MAX);
-        allowance.lock().spend(spent.min(TIME / 100));
+        allowance.lock().spend(spent.min(longest));
     }
 }
 

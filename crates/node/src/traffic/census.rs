@@ -208,7 +208,7 @@ impl Census {
     }
 
     /// What the component at `domain` is called: by its prefix, if it has one (contract R4).
-    pub(super) fn name_at(&self, domain: &str) -> String {
+    fn name_at(&self, domain: &str) -> String {
         let routes = self.registry.routes().lookup(domain).unwrap_or_default();
         routes
             .first()

@@ -11,8 +11,9 @@ use tonic::{Request, Response, Status};
 
 use super::census::Census;
 use super::cluster_trace::ClusterTrace;
+use super::disconnection::Disconnection;
 use super::node_trace::{Steps, filter, own_steps};
-use super::others::{Heard, Others, cut};
+use super::others::{Others, cut};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::traffic_server::{Traffic, TrafficServer};
 use super::proto::{
@@ -149,59 +150,6 @@ impl TrafficService {
         })
     }
 
-    /// Ends the connections of a component: this node's own, and those of the others if it answers for them.
-    async fn end_connections(
-        &self,
-        request: DisconnectRequest,
-    ) -> Result<DisconnectResponse, Status> {
-        let (domain, at) = (
-            self.reached_at(&prepared(&request.domain)?),
-            request.at.as_deref(),
-        );
-        let mut nodes = Vec::new();
-        if self.is_about(at) && self.switch.disconnect(&domain) {
-            nodes.push(self.registry.name().to_owned());
-        }
-        let node = self.registry.node_id().0;
-        let ask = |channel| {
-            let request = DisconnectRequest {
-                node,
-                ..request.clone()
-            };
-            async move { TrafficClient::new(channel).disconnect(request).await }
-        };
-        // All are asked: this node's table may be behind.
-        let Heard {
-            answers,
-            mut silent,
-        } = self.others(at).ask(ask).await;
-        nodes.extend(answers.into_iter().flat_map(|answer| answer.nodes));
-        nodes.sort();
-        let routes = self.registry.routes();
-        let holders = routes.lookup(&domain).unwrap_or_default();
-        silent.retain(|name| {
-            holders
-                .iter()
-                .filter_map(|it| routes.node(it.node))
-                .any(|it| *it.name == **name)
-        });
-        Ok(DisconnectResponse { nodes, silent })
-    }
-
-    /// `name` itself, or one of its domains if it is the prefix of a component (contract R4).
-    fn reached_at(&self, name: &Domain) -> String {
-        let below = self
-            .switch
-            .hosts()
-            .first()
-            .map(|host| format!("{name}.{host}"));
-        let is_held = |domain: &str| self.registry.routes().lookup(domain).is_some();
-        let is_prefix = |domain: &String| {
-            !is_held(name.as_str()) && self.census.name_at(domain) == name.as_str()
-        };
-        below.filter(is_prefix).unwrap_or_else(|| name.to_string())
-    }
-
     fn begin_trace(
         &self,
         request: Request<TraceRequest>,
@@ -280,9 +228,13 @@ impl Traffic for TrafficService {
         request: Request<DisconnectRequest>,
     ) -> Result<Response<DisconnectResponse>, Status> {
         self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
-        self.end_connections(request.into_inner())
-            .await
-            .map(Response::new)
+        let request = request.into_inner();
+        let disconnection =
+            Disconnection::of(&prepared(&request.domain)?, &self.switch, &self.registry);
+        Ok(Response::new(match self.scope {
+            Scope::Node => disconnection.on_this_node(),
+            Scope::Cluster => disconnection.in_cluster(request.at.as_deref()).await,
+        }))
     }
 
     async fn waiting(

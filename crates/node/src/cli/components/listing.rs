@@ -71,7 +71,7 @@ fn verdict(it: &Connection) -> String {
         ..
     } = it;
     let heading = match (&*it.kind, it.state_ms) {
-        ("domain", _) => format!("{name}: no component is connected"),
+        ("domain", _) => format!("{name}: no connection is known"),
         (_, 0) => format!("{name} on {node}, from {address}: {state}"),
         (_, since) => format!(
             "{name} on {node}, from {address}: {state} for {}",
