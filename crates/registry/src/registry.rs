@@ -376,6 +376,17 @@ impl Registry {
         self.core.channel(peer, Lane::Operator)
     }
 
+    /// The names of the other members that are not in the table: they have stopped, died or are cut off.
+    #[must_use]
+    pub fn absent_members(&self) -> Vec<String> {
+        let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+        let is_absent = |id| {
+            id != self.node_id() && self.routes().node(id).is_none() && !self.core.is_removed(id)
+        };
+        let absent = members.nodes().filter(|(id, _)| is_absent(NodeId(**id)));
+        absent.map(|(_, member)| member.name.clone()).collect()
+    }
+
     /// The index of the Raft log that this node has applied.
     #[must_use]
     pub fn revision(&self) -> u64 {

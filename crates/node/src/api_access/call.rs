@@ -2,8 +2,8 @@ use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, HeaderValue};
 use switchyard_registry::Caller;
 
-use super::ApiAccess;
 use super::rules::{BEARER, Denial};
+use super::{ApiAccess, Role};
 
 /// Who calls what.
 pub(super) struct Call {
@@ -25,6 +25,12 @@ impl Call {
     /// What comes behind the scheme.
     pub(super) fn token(&self) -> Option<&[u8]> {
         self.authorization.as_ref()?.as_bytes().get(BEARER.len()..)
+    }
+
+    /// The role of a caller whom these rules let in.
+    pub(super) fn role(&self, access: &ApiAccess) -> Role {
+        let authorization = self.authorization.as_ref().map(HeaderValue::as_bytes);
+        access.role(authorization, &self.caller).unwrap_or_default()
     }
 
     /// Whether these rules allow it.

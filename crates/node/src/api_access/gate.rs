@@ -111,7 +111,7 @@ pub(crate) fn guard(routes: Routes, gate: Arc<Gate>) -> Routes {
     router.layer(from_fn_with_state(gate, pass)).into()
 }
 
-async fn pass(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+async fn pass(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -> Response {
     let call = Call::of(&request);
     // Before the check, so that no change is missed.
     let changes = WatchStream::from_changes(gate.access.subscribe());
@@ -132,6 +132,9 @@ async fn pass(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Re
         false => None,
     };
     let unsent = Unsent::new(place, page);
+    request
+        .extensions_mut()
+        .insert(call.role(&gate.access.borrow()));
     let answer = next.run(request).await;
     answer.map(|answer| Body::new(GuardedBody::new(answer, call, changes, unsent)))
 }

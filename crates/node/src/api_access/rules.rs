@@ -55,18 +55,26 @@ impl ApiAccess {
         caller: &Caller,
         path: &str,
     ) -> Result<(), Denial> {
+        match self.role(authorization, caller)? >= Role::for_call(path) {
+            true => Ok(()),
+            false => Err(Denial::NeedsAdmin),
+        }
+    }
+
+    pub(super) fn role(
+        &self,
+        authorization: Option<&[u8]>,
+        caller: &Caller,
+    ) -> Result<Role, Denial> {
         if self.is_open() {
-            return Ok(());
+            return Ok(Role::Admin);
         }
         let by_token = match authorization {
             Some(shown) => Some(self.role_of_token(shown).ok_or(Denial::WrongToken)?),
             None => None,
         };
         let role = by_token.max(self.role_of_certificate(caller));
-        match role.ok_or(Denial::NoCredentials)? >= Role::for_call(path) {
-            true => Ok(()),
-            false => Err(Denial::NeedsAdmin),
-        }
+        role.ok_or(Denial::NoCredentials)
     }
 
     /// Takes as long for any token of a length, right or wrong.

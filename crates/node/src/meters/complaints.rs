@@ -16,8 +16,9 @@ const LINES: usize = 20;
 /// Names in the log who is slow and who floods.
 #[derive(Debug, Default)]
 pub(super) struct Complaints {
-    slow: Named,
-    floods: Named,
+    components: [Named; 2],
+    /// Strangers can be slow at will, and take no line from a component.
+    others: [Named; 2],
 }
 
 /// Who was named lately, the earliest first.
@@ -26,22 +27,43 @@ struct Named(VecDeque<(Instant, Box<str>)>);
 
 impl Complaints {
     pub(super) fn log(&mut self, now: Instant, troubled: &[Reading]) {
-        let slow = troubled.iter().filter_map(|it| Some((it, it.slow_since?)));
-        let others = slow.clone().count().saturating_sub(1);
-        for (reading, since) in slow.filter(|(it, _)| self.slow.admit(now, &it.who.name)) {
-            log_slow(reading, (now - since).as_secs(), others);
-        }
-        let floods = troubled
-            .iter()
-            .filter_map(|it| Some((it, it.floods_since?)));
-        let others = floods.clone().count().saturating_sub(1);
-        for (reading, since) in floods.filter(|(it, _)| self.floods.admit(now, &it.who.name)) {
-            log_flood(reading, (now - since).as_secs(), others);
+        for (named, is_component) in [(&mut self.components, true), (&mut self.others, false)] {
+            let those = troubled
+                .iter()
+                .filter(|it| (it.who.kind == Kind::Component) == is_component);
+            let [slow, floods] = named;
+            slow.log(
+                now,
+                those.clone().filter_map(|it| Some((it.slow_since?, it))),
+                log_slow,
+            );
+            floods.log(
+                now,
+                those.filter_map(|it| Some((it.floods_since?, it))),
+                log_flood,
+            );
         }
     }
 }
 
 impl Named {
+    /// Has `line` written for those whose turn it is, of whom each is in trouble since some time. What is new goes first.
+    fn log<'a>(
+        &mut self,
+        now: Instant,
+        troubled: impl Iterator<Item = (Instant, &'a Reading)>,
+        line: fn(&Reading, u64, usize),
+    ) {
+        let mut troubled: Vec<_> = troubled.collect();
+        troubled.sort_by_key(|(since, _)| now - *since);
+        for (since, reading) in troubled
+            .iter()
+            .filter(|(_, it)| self.admit(now, &it.who.name))
+        {
+            line(reading, (now - *since).as_secs(), troubled.len() - 1);
+        }
+    }
+
     fn admit(&mut self, now: Instant, name: &str) -> bool {
         while self.0.pop_front_if(|(at, _)| now - *at >= AGAIN).is_some() {}
         let is_due = self.0.len() < LINES && self.0.iter().all(|(_, named)| **named != *name);

@@ -1,4 +1,8 @@
 use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::metered::Reading;
 use super::panel::Meters;
@@ -8,6 +12,10 @@ use crate::metrics::Metrics;
 /// So many components have a value of their own in each metric: those with the largest.
 const LARGEST: usize = 20;
 
+/// The connections are read once in this time, however often anybody asks (contract G3).
+const FRESH: Duration = Duration::from_secs(1);
+
+type Values = Vec<(String, f64)>;
 type Read = fn(&Reading) -> f64;
 
 const BY_COMPONENT: [(&str, &str, Read); 7] = [
@@ -59,26 +67,36 @@ impl Meters {
             "Traces that are looking at the stanzas of this node",
             move || tracer.len() as u64,
         );
-        for (name, help, read) in BY_COMPONENT {
-            let meters = Arc::clone(self);
-            metrics.gauges(name, help, "domain", move || meters.largest(read));
+        let last = Arc::new(Mutex::new(None::<(Instant, _)>));
+        for (index, (name, help, _)) in BY_COMPONENT.into_iter().enumerate() {
+            let (meters, last) = (Arc::clone(self), Arc::clone(&last));
+            metrics.gauges(name, help, "domain", move || {
+                let mut last = last.lock();
+                last.take_if(|(at, _)| at.elapsed() >= FRESH);
+                last.get_or_insert_with(|| (Instant::now(), meters.by_component()))
+                    .1[index]
+                    .clone()
+            });
         }
     }
 
-    fn largest(&self, read: Read) -> Vec<(String, f64)> {
-        let components = self
-            .readings()
-            .into_iter()
-            .filter(|it| it.who.kind == Kind::Component);
-        let mut values: Vec<_> = components.map(|it| (read(&it), it.who)).collect();
-        values.sort_by(|one, other| other.0.total_cmp(&one.0));
-        let mut largest: Vec<(String, f64)> = Vec::new();
-        for (value, who) in values.into_iter().take(LARGEST) {
-            // A connection that ends may have the name of its successor.
-            if value > 0.0 && largest.iter().all(|(name, _)| **name != *who.name) {
-                largest.push((who.name.to_string(), value));
-            }
-        }
-        largest
+    fn by_component(&self) -> [Values; BY_COMPONENT.len()] {
+        let mut components = self.readings();
+        components.retain(|it| it.who.kind == Kind::Component);
+        BY_COMPONENT.map(|(_, _, read)| largest(&components, read))
     }
+}
+
+fn largest(components: &[Reading], read: Read) -> Values {
+    let values = components.iter().map(|it| (&*it.who.name, read(it)));
+    let mut values: Vec<_> = values.filter(|(_, value)| *value > 0.0).collect();
+    values.sort_by(|one, other| other.1.total_cmp(&one.1));
+    values.truncate(LARGEST);
+    // A connection that ends may have the name of its successor.
+    values.sort_by_key(|(name, _)| *name);
+    values.dedup_by_key(|(name, _)| *name);
+    values
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
 }

@@ -1,12 +1,12 @@
 //! Follows stanzas through this node while an operator looks (contract A5). While nobody does, a step costs one look at a
 //! flag for a whole run of stanzas.
 
-mod allowance;
 mod event;
 mod filter;
 mod recording;
+mod search_time;
 mod tracer;
 
 pub(crate) use event::{Event, Sighting, Step};
 pub(crate) use filter::{Address, Filter};
-pub(crate) use tracer::{Trace, Tracer};
+pub(crate) use tracer::{Clearance, Trace, Tracer};

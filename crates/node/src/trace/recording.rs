@@ -1,6 +1,7 @@
+use std::time::Duration;
+
 use tokio::time::Instant;
 
-use super::allowance::Allowance;
 use super::event::Sighting;
 
 /// Bytes that a trace records in a second, and keeps for a reader who does not come.
@@ -14,19 +15,24 @@ pub(super) struct Recording {
     sightings: Vec<Sighting>,
     kept: usize,
     omitted: u64,
-    allowance: Allowance<MOST>,
+    /// What was recorded in the second that lasts `until` then.
+    recorded: usize,
+    until: Option<Instant>,
 }
 
 impl Recording {
     /// Keeps what `sighting` makes, or counts it if there is no room.
     pub(super) fn add(&mut self, now: Instant, sighting: impl FnOnce() -> Sighting) {
-        if self.kept >= MOST || !self.allowance.is_left(now) {
+        if self.until.is_none_or(|until| now >= until) {
+            (self.recorded, self.until) = (0, Some(now + Duration::from_secs(1)));
+        }
+        if self.kept.max(self.recorded) >= MOST {
             return self.omit(1);
         }
         let sighting = sighting();
         let cost = sighting.cost().max(LEAST);
         self.kept += cost;
-        self.allowance.spend(cost);
+        self.recorded += cost;
         self.sightings.push(sighting);
     }
 

@@ -1,33 +1,43 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use switchyard_listener::{Delivery, Stanza};
 use tokio::time::Instant;
 
-use super::allowance::Allowance;
 use super::event::{Event, Sighting};
 use super::filter::Filter;
 use super::recording::Recording;
+use super::search_time::SearchTime;
 use crate::stanzas::stanzas_in;
 
-/// Traces with payloads, and as many without: readers of the API end none of an administrator's.
+/// Traces of administrators, and as many of readers.
 const MOST: usize = 8;
-/// Nanoseconds in each second for which stanzas are searched (contract G3)...
-const TIME: usize = 200_000_000;
-/// ...of which runs of more than so many may use half. Floods come in long runs, and so hide nobody else.
-const SHORT: usize = 16;
 
 /// The traces of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
     is_on: AtomicBool,
+    /// That of readers and that of administrators, from whom readers take neither places nor time.
+    pools: RwLock<[Pool; 2]>,
+}
+
+/// Whose trace it is, and what it shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Clearance {
+    Reader,
+    Administrator,
+    /// An administrator who has asked for payloads.
+    Payloads,
+}
+
+#[derive(Debug, Default)]
+struct Pool {
     /// The oldest first.
-    taps: RwLock<Vec<Arc<Tap>>>,
-    /// For short runs, and for long ones.
-    time: [Mutex<Allowance<{ TIME / 2 }>>; 2],
+    taps: Vec<Arc<Tap>>,
+    time: Mutex<SearchTime>,
 }
 
 #[derive(Debug)]
@@ -49,14 +59,13 @@ pub(crate) struct Attempt<'a>(Option<(&'a Tracer, Bytes, u32, SystemTime)>);
 
 impl Tracer {
     /// Begins a trace, and ends the oldest if there are too many: a forgotten one keeps nobody from looking.
-    pub(crate) fn begin(self: &Arc<Self>, filter: Filter, with_payload: bool) -> Trace {
-        let mut taps = self.taps.write();
-        let is_alike = |tap: &Arc<Tap>| tap.with_payload == with_payload;
-        if taps.iter().filter(|tap| is_alike(tap)).count() >= MOST
-            && let Some(oldest) = taps.iter().position(is_alike)
-        {
-            taps.remove(oldest);
+    pub(crate) fn begin(self: &Arc<Self>, filter: Filter, clearance: Clearance) -> Trace {
+        let mut pools = self.pools.write();
+        let taps = &mut pools[usize::from(clearance != Clearance::Reader)].taps;
+        if taps.len() >= MOST {
+            taps.remove(0);
         }
+        let with_payload = clearance == Clearance::Payloads;
         let tap = Arc::new(Tap {
             filter,
             with_payload,
@@ -72,7 +81,7 @@ impl Tracer {
 
     /// How many traces there are.
     pub(crate) fn len(&self) -> usize {
-        self.taps.read().len()
+        self.pools.read().iter().map(|pool| pool.taps.len()).sum()
     }
 
     #[inline]
@@ -84,13 +93,7 @@ impl Tracer {
     #[inline]
     pub(crate) fn note(&self, run: &[u8], count: u32, event: impl Fn() -> Event) {
         if self.is_on() && count > 0 {
-            self.search(
-                SystemTime::now(),
-                run,
-                count as usize,
-                || stanzas_in(run),
-                &event,
-            );
+            self.search(SystemTime::now(), Run::Whole(run, count), &event);
         }
     }
 
@@ -98,7 +101,7 @@ impl Tracer {
     #[inline]
     pub(crate) fn note_framed(&self, buffer: &[u8], stanzas: &[Stanza], event: impl Fn() -> Event) {
         if self.is_on() {
-            self.search(SystemTime::now(), buffer, stanzas.len(), || stanzas, &event);
+            self.search(SystemTime::now(), Run::Framed(buffer, stanzas), &event);
         }
     }
 
@@ -116,24 +119,50 @@ impl Tracer {
     }
 
     #[cold]
-    fn search<S: AsRef<[Stanza]>>(
-        &self,
-        time: SystemTime,
-        buffer: &[u8],
-        count: usize,
-        frame: impl FnOnce() -> S,
-        event: &dyn Fn() -> Event,
-    ) {
-        let (taps, began) = (self.taps.read(), Instant::now());
-        let allowance = &self.time[usize::from(count > SHORT)];
-        if !allowance.lock().is_left(began) {
-            return taps
-                .iter()
-                .for_each(|tap| tap.recording.lock().omit(count as u64));
+    fn search(&self, time: SystemTime, run: Run<'_>, event: &dyn Fn() -> Event) {
+        for pool in self
+            .pools
+            .read()
+            .iter()
+            .filter(|pool| !pool.taps.is_empty())
+        {
+            pool.search(time, run, event);
         }
-        let (stanzas, mut said) = (frame(), None);
-        for tap in &*taps {
-            for stanza in tap.filter.select(buffer, stanzas.as_ref()) {
+    }
+}
+
+/// Stanzas that are to be searched.
+#[derive(Clone, Copy)]
+enum Run<'a> {
+    /// So many, side by side.
+    Whole(&'a [u8], u32),
+    /// These, which lie in a buffer.
+    Framed(&'a [u8], &'a [Stanza]),
+}
+
+impl Pool {
+    fn search(&self, time: SystemTime, run: Run<'_>, event: &dyn Fn() -> Event) {
+        let began = Instant::now();
+        let (front, count) = match run {
+            Run::Whole(run, count) => (run, count.into()),
+            Run::Framed(buffer, stanzas @ [first, ..]) => {
+                (first.span.of(buffer), stanzas.len() as u64)
+            }
+            Run::Framed(_, []) => return,
+        };
+        let Some(payer) = self.time.lock().payer(began, front) else {
+            return self
+                .taps
+                .iter()
+                .for_each(|tap| tap.recording.lock().omit(count));
+        };
+        let (buffer, stanzas) = match run {
+            Run::Whole(run, _) => (run, &stanzas_in(run)[..]),
+            Run::Framed(buffer, stanzas) => (buffer, stanzas),
+        };
+        let mut said = None;
+        for tap in &self.taps {
+            for stanza in tap.filter.select(buffer, stanzas) {
                 let event = said.get_or_insert_with(event);
                 let sighting =
                     || Sighting::new(time, event.clone(), buffer, stanza, tap.with_payload);
@@ -141,9 +170,9 @@ impl Tracer {
             }
         }
         // A thread that was not run for a while has not used that time: no search takes longer than this.
-        let longest = 100_000 * count * taps.len() + 100 * buffer.len();
-        let spent = usize::try_from(began.elapsed().as_nanos()).unwrap_or(usize::MAX);
-        allowance.lock().spend(spent.min(longest));
+        let longest =
+            Duration::from_micros(100 * count * self.taps.len() as u64 + front.len() as u64 / 10);
+        self.time.lock().spend(payer, began.elapsed().min(longest));
     }
 }
 
@@ -152,7 +181,7 @@ impl Attempt<'_> {
     #[inline]
     pub(crate) fn note(self, event: impl Fn() -> Event) {
         if let Some((tracer, run, count, time)) = self.0 {
-            tracer.search(time, &run, count as usize, || stanzas_in(&run), &event);
+            tracer.search(time, Run::Whole(&run, count), &event);
         }
     }
 }
@@ -166,16 +195,18 @@ impl Trace {
 
 impl Drop for Trace {
     fn drop(&mut self) {
-        let mut taps = self.tracer.taps.write();
-        taps.retain(|tap| Arc::as_ptr(tap) != self.tap.as_ptr());
-        self.tracer.is_on.store(!taps.is_empty(), Ordering::Relaxed);
+        let mut pools = self.tracer.pools.write();
+        for pool in &mut *pools {
+            pool.taps
+                .retain(|tap| Arc::as_ptr(tap) != self.tap.as_ptr());
+        }
+        let is_on = pools.iter().any(|pool| !pool.taps.is_empty());
+        self.tracer.is_on.store(is_on, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::trace::Step;
 
@@ -184,7 +215,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn contract_g3_a_trace_is_bounded_whether_it_is_read_or_not() {
         let tracer = Arc::new(Tracer::default());
-        let [read, unread] = [(); 2].map(|()| tracer.begin(Filter::default(), false));
+        let [read, unread] = [(); 2].map(|()| tracer.begin(Filter::default(), Clearance::Reader));
         let sizes = |trace: &Trace| trace.take().map(|(seen, omitted)| (seen.len(), omitted));
         let flood = || {
             tracer.note(&STANZA.repeat(1500), 1500, || {
@@ -204,8 +235,8 @@ mod tests {
     #[test]
     fn contract_a5_the_oldest_of_a_kind_makes_room_and_the_last_turns_off_the_light() {
         let tracer = Arc::new(Tracer::default());
-        let administrator = tracer.begin(Filter::default(), true);
-        let readers = [(); MOST + 1].map(|()| tracer.begin(Filter::default(), false));
+        let administrator = tracer.begin(Filter::default(), Clearance::Payloads);
+        let readers = [(); MOST + 1].map(|()| tracer.begin(Filter::default(), Clearance::Reader));
         tracer.note(STANZA, 1, || Event::new(Step::Received, ""));
         assert!(readers[0].take().is_none());
         assert_eq!(readers[1].take().unwrap().0[0].payload, "");

@@ -4,7 +4,7 @@ use std::time::Duration;
 use switchyard_listener::Domain;
 use switchyard_registry::Registry;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
@@ -20,6 +20,8 @@ use crate::uplink::Connections;
 /// Connections in an answer, unless the question says otherwise, and at most.
 const USUAL: usize = 1000;
 const MOST: usize = 10_000;
+/// Of these, domains without a connection: who writes to ever new ones hides no connection.
+const DOMAINS: usize = 50;
 /// Bytes that so many can have.
 pub(crate) const LONGEST_ANSWER: usize = 32 * 1024 * 1024;
 /// From one round to the next, and for each row of it: however many ask, the nodes are left in peace for most of the time
@@ -33,14 +35,14 @@ pub(super) struct Census {
     federation: Arc<Federation>,
     uplinks: Arc<Connections>,
     registry: Registry,
-    last: Mutex<Round>,
+    last: Arc<Mutex<Round>>,
 }
 
 /// One question to all nodes.
 struct Round {
     began: Instant,
     name: Option<String>,
-    /// `None`: its caller has not waited for the end.
+    /// `None`: it has failed.
     answer: Option<Arc<ConnectionsResponse>>,
     pause: Duration,
 }
@@ -63,7 +65,7 @@ impl Census {
             federation,
             uplinks,
             registry,
-            last,
+            last: Arc::new(last),
         })
     }
 
@@ -86,10 +88,15 @@ impl Census {
         let is_meant = |row: &&Connection| {
             is_called(row, name.as_deref()) && request.at.as_ref().is_none_or(|at| *at == row.node)
         };
-        let mut meant = all.connections.iter().filter(is_meant);
+        let meant = all.connections.iter().filter(is_meant);
+        let mut domains = 0..DOMAINS;
+        let shown = meant
+            .clone()
+            .filter(|row| row.kind != rows::DOMAIN || domains.next().is_some());
+        let connections: Vec<_> = shown.take(limit).cloned().collect();
         Ok(ConnectionsResponse {
-            connections: meant.by_ref().take(limit).cloned().collect(),
-            omitted: all.omitted + meant.count() as u64,
+            omitted: all.omitted + (meant.count() - connections.len()) as u64,
+            connections,
             silent: all.silent.clone(),
             nodes: all.nodes.clone(),
             revision: all.revision,
@@ -102,7 +109,7 @@ impl Census {
         name: Option<String>,
     ) -> Result<Arc<ConnectionsResponse>, Status> {
         let asked = Instant::now();
-        let mut last = self.last.lock().await;
+        let mut last = Arc::clone(&self.last).lock_owned().await;
         if let Some(answer) = last
             .answer
             .as_ref()
@@ -110,11 +117,16 @@ impl Census {
         {
             return Ok(Arc::clone(answer));
         }
-        sleep_until(last.began + last.pause).await;
-        (last.began, last.name, last.answer) = (Instant::now(), name.clone(), None);
-        let answer = Arc::new(self.ask_all(name).await?);
-        last.pause = PAUSE + PAUSE_PER_ROW.mul_f64(answer.connections.len() as f64);
-        Ok(Arc::clone(last.answer.insert(answer)))
+        let census = Arc::clone(self);
+        // Others wait for it, whether this caller does or not.
+        let round = tokio::spawn(async move {
+            sleep_until(last.began + last.pause).await;
+            (last.began, last.name, last.answer) = (Instant::now(), name.clone(), None);
+            let answer = Arc::new(census.ask_all(name).await?);
+            last.pause = PAUSE + PAUSE_PER_ROW.mul_f64(answer.connections.len() as f64);
+            Ok(Arc::clone(last.answer.insert(answer)))
+        });
+        round.await.map_err(stopping)?
     }
 
     async fn ask_all(
@@ -138,6 +150,9 @@ impl Census {
             silent: heard.silent,
             ..own?
         };
+        all.silent.extend(self.registry.absent_members());
+        all.silent.sort();
+        all.silent.dedup();
         for answer in heard.answers {
             all.connections.extend(answer.connections);
             all.nodes.extend(answer.nodes);
@@ -167,9 +182,7 @@ impl Census {
                 revision: census.registry.revision(),
             }
         });
-        counting
-            .await
-            .map_err(|_| Status::unavailable("this node is shutting down"))
+        counting.await.map_err(stopping)
     }
 
     fn own_rows(&self) -> Vec<Connection> {
@@ -231,6 +244,10 @@ impl Census {
             waiting_bytes: totals.waiting_bytes + self.switch.waiting().bytes as u64,
         }
     }
+}
+
+fn stopping(_: JoinError) -> Status {
+    Status::unavailable("this node is shutting down")
 }
 
 fn is_called(row: &Connection, name: Option<&str>) -> bool {

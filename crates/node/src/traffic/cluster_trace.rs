@@ -46,6 +46,10 @@ impl ClusterTrace {
         let (caller, steps) = mpsc::channel(1);
         let mut collator = Collator::default();
         collator.expect(registry.name());
+        registry
+            .absent_members()
+            .iter()
+            .for_each(|node| collator.expect(node));
         let trace = Self {
             request: TraceRequest {
                 node: registry.node_id().0,

@@ -15,7 +15,7 @@ use crate::uplink::{self, UplinkStatus};
 use crate::waiting::Waiting;
 
 /// The kind of a row that stands for no connection.
-const DOMAIN: &str = "domain";
+pub(super) const DOMAIN: &str = "domain";
 
 /// `Connection.state`, in the order in which an operator should look: causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]

@@ -22,8 +22,10 @@ use super::proto::{
     WaitingRequest, WaitingResponse,
 };
 use super::remotes::{described, of_uplink, remote, through_uplink};
+use crate::api_access::Role;
 use crate::federation::Federation;
 use crate::router::Switch;
+use crate::trace::Clearance;
 use crate::units::millis;
 use crate::uplink::{self, Connections, UplinkStatus};
 
@@ -156,13 +158,22 @@ impl TrafficService {
         with_payload: bool,
     ) -> Result<Response<Steps>, Status> {
         let caller = Caller::of(request.extensions());
-        let request = request.into_inner();
+        let role = request.extensions().get::<Role>().copied();
+        let mut request = request.into_inner();
         self.check_peer(&caller, request.node)?;
+        if self.scope == Scope::Cluster {
+            request.administrator = role == Some(Role::Admin);
+        }
+        let clearance = match (with_payload, request.administrator) {
+            (true, _) => Clearance::Payloads,
+            (false, true) => Clearance::Administrator,
+            (false, false) => Clearance::Reader,
+        };
         let trace = self
             .switch
             .meters()
             .tracer()
-            .begin(filter(&request)?, with_payload);
+            .begin(filter(&request)?, clearance);
         let own = own_steps(trace, self.registry.name().to_owned());
         if self.scope == Scope::Node {
             let gate = self.registry.peer_gate();

@@ -142,7 +142,7 @@ impl Outbox {
         }
     }
 
-    /// The outbox of a component that is connected to the listener with this configuration.
+    /// The outbox of a component, or a server, that is connected to the listener with this configuration.
     #[must_use]
     pub fn of_listener(listener: Arc<LiveConfig>, account: Arc<OutboxAccount>) -> Self {
         let limits = listener.load().outbox;

@@ -139,8 +139,11 @@ impl<F: ServerRouter> Connection<F> {
     /// Holds streams over `transport` until they are over, or TLS begins.
     async fn talk(&self, transport: Transport, in_tls: bool, stay: &mut Stay) -> Option<Secured> {
         let certificates = transport.peer_certificates();
-        let limits = self.config.outbox;
-        let outbox = Arc::new(Outbox::within(limits, Arc::clone(&self.port.outboxes)));
+        let listener = Arc::clone(&self.port.config);
+        let outbox = Arc::new(Outbox::of_listener(
+            listener,
+            Arc::clone(&self.port.outboxes),
+        ));
         outbox
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());

@@ -62,6 +62,8 @@ async fn not_there(client: &ApiClient, args: &DisconnectArgs) -> anyhow::Result<
             "{domain} is not connected to {node}, but to {}",
             elsewhere.join(", ")
         ),
-        _ => format!("{domain} is not connected: \"switchyard components\" lists who is"),
+        _ => format!(
+            "{domain} is not connected to a node that answers: \"switchyard components\" lists who is"
+        ),
     })
 }

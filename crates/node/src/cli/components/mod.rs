@@ -16,7 +16,9 @@ use super::exit::Failure;
 use super::output::{print, print_json};
 use super::runtime::block_on;
 use super::table::Table;
-use crate::traffic::proto::{Connection, ConnectionsRequest, Queue, WaitingResponse};
+use crate::traffic::proto::{
+    Connection, ConnectionsRequest, ConnectionsResponse, Queue, WaitingResponse,
+};
 
 /// Lists the registered components of the cluster, or disconnects one.
 pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
@@ -24,7 +26,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
         return disconnect::run(args);
     }
     let target = api_target::resolve(&args.api)?;
-    let (listing, waiting, traffic) = block_on(async {
+    let (listing, mut waiting, mut traffic) = block_on(async {
         let client = ApiClient::connect(target).await?;
         let listing = client.list(request(args)).await?;
         if let Some(node) = &args.node
@@ -48,15 +50,19 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
         let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no figures: {error}"));
         Ok((listing, waiting?, traffic.unwrap_or_default()))
     })?;
-    let mut connections = traffic.connections;
-    connections.retain(|it| matches!(&*it.kind, "component" | "domain"));
+    traffic
+        .connections
+        .retain(|it| matches!(&*it.kind, "component" | "domain"));
+    traffic.silent.retain(|node| {
+        args.node.as_ref().is_none_or(|it| it == node) && !waiting.silent.contains(node)
+    });
+    waiting.silent.append(&mut traffic.silent);
     if args.api.json {
         return Ok(print_json(&ComponentsJson::new(
-            &listing,
-            &waiting,
-            &connections,
+            &listing, &waiting, &traffic,
         ))?);
     }
+    let connections = traffic.connections;
     let table = match listing.components.is_empty() {
         true => describe_none(args, listing.revision),
         false => listing::table(&listing, &connections),
@@ -95,19 +101,21 @@ struct ComponentsJson<'a> {
     revision: u64,
     components: &'a [Component],
     waiting: &'a [Queue],
-    /// Nodes that did not say what waits there.
+    /// Nodes that did not say what waits there, or how their components are doing.
     silent: &'a [String],
     /// How many smaller queues there are beside those in `waiting`.
     waiting_omitted: u64,
     /// How each component is doing, and domains without one for which stanzas wait or were bounced.
     connections: &'a [Connection],
+    /// How many connections of any kind there are beside those that were told.
+    connections_omitted: u64,
 }
 
 impl<'a> ComponentsJson<'a> {
     fn new(
         listing: &'a Listing,
         waiting: &'a WaitingResponse,
-        connections: &'a [Connection],
+        traffic: &'a ConnectionsResponse,
     ) -> Self {
         Self {
             revision: listing.revision,
@@ -115,7 +123,8 @@ impl<'a> ComponentsJson<'a> {
             waiting: &waiting.queues,
             silent: &waiting.silent,
             waiting_omitted: waiting.omitted,
-            connections,
+            connections: &traffic.connections,
+            connections_omitted: traffic.omitted,
         }
     }
 }
@@ -211,11 +220,16 @@ mod tests {
     #[test]
     fn json_has_the_promised_fields() {
         let listing = listing();
-        let json = serde_json::to_string(&ComponentsJson::new(&listing, &waiting(), &[])).unwrap();
+        let json = serde_json::to_string(&ComponentsJson::new(
+            &listing,
+            &waiting(),
+            &ConnectionsResponse::default(),
+        ))
+        .unwrap();
         let expected = "{\"revision\":42,\"components\":[{\"domain\":\"a.example\",\
                         \"node\":\"node1\",\"incarnation\":7,\"is_subdomain\":true,\
                         \"hidden\":false,\"connection\":3,\"node_id\":11,\"exclusive\":true}],\"waiting\":[{\"domain\":\"b.example\",\"node\":\"node2\",\
-                        \"stanzas\":3,\"bytes\":600,\"waiting_ms\":1250}],\"silent\":[\"node3\"],\"waiting_omitted\":2,\"connections\":[]}";
+                        \"stanzas\":3,\"bytes\":600,\"waiting_ms\":1250}],\"silent\":[\"node3\"],\"waiting_omitted\":2,\"connections\":[],\"connections_omitted\":0}";
         assert_eq!(json, expected);
     }
 

@@ -72,7 +72,7 @@ impl Viewer<'_> {
             id: id.clone(),
             both: *both,
             seconds,
-            node: 0,
+            ..TraceRequest::default()
         };
         let mut messages = ApiClient::connect(target)
             .await?
@@ -108,7 +108,9 @@ impl Viewer<'_> {
             self.nodes = Some(nodes);
         }
         if self.omitted == 0 && message.omitted > 0 {
-            eprintln!("too many stanzas, some are left out: narrow it with --from, --to or --id");
+            eprintln!(
+                "steps may be left out: too many fit (see --from, --to, --id), or a sender floods"
+            );
         }
         self.omitted += message.omitted;
         self.steps += message.steps.len();

@@ -169,7 +169,6 @@ fn read_plain_options(section: &mut Section<'_>, config: &mut ListenerConfig) {
     section.assign("conflict_behaviour", &mut config.conflict, one_of);
     section.assign("conflict_scope", &mut config.conflict_scope, one_of);
     section.assign("hold", &mut config.hold, millis(0..=MAX_HOLD));
-    section.assign("flood_rate", &mut config.flood_rate, positive_or_infinity);
     section.assign("s2s", &mut config.s2s, boolean);
     config.domains = read_domains(section);
     read_port_options(section, config);
@@ -193,6 +192,7 @@ pub(in crate::config) fn read_port_options(section: &mut Section<'_>, config: &m
     section.assign("keepalive", &mut config.keepalive, timeout);
     let write_timeout = millis(1..=MAX_WRITE_TIMEOUT);
     section.assign("write_timeout", &mut config.write_timeout, write_timeout);
+    section.assign("flood_rate", &mut config.flood_rate, positive_or_infinity);
     section.assign("backlog", &mut config.backlog, backlog);
     section.assign("max_connections", &mut config.max_connections, count);
     section.assign("reuse_port", &mut config.reuse_port, boolean);

@@ -73,6 +73,7 @@ impl ServerListener {
             ("state_timeout", new.state_timeout == was.state_timeout),
             ("keepalive", new.keepalive == was.keepalive),
             ("write_timeout", new.write_timeout == was.write_timeout),
+            ("flood_rate", new.flood_rate == was.flood_rate),
             ("backlog", new.backlog == was.backlog),
             (
                 "max_connections",
