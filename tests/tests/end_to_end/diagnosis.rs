@@ -9,11 +9,17 @@ use switchyard_tests::{Cluster, Node, PATIENCE, SERVED_HOST, Trace, eventually, 
 
 /// What `node` says of `domain`, once that has all fields of `expected`.
 fn row(node: &Node, domain: &str, expected: &Value) -> Result<Value> {
-    eventually(&format!("{domain} with {expected}"), PATIENCE, || {
-        let row = node.query(&["components", "--domain", domain])?["connections"][0].clone();
-        let mut fields = expected.as_object().context("no fields")?.iter();
-        ensure!(fields.all(|(key, value)| row[key] == *value), "{row}");
-        Ok(row)
+    connection(node, &["components", "--domain", domain], expected)
+}
+
+/// A connection that `command` lists, once there is one with all fields of `expected`.
+pub(crate) fn connection(node: &Node, command: &[&str], expected: &Value) -> Result<Value> {
+    let fields = expected.as_object().context("no fields")?;
+    eventually(&format!("{command:?} with {expected}"), PATIENCE, || {
+        let listed = node.query(command)?;
+        let mut rows = listed["connections"].as_array().into_iter().flatten();
+        let row = rows.find(|row| fields.iter().all(|(key, value)| row[key] == *value));
+        row.cloned().with_context(|| listed.to_string())
     })
 }
 
@@ -55,6 +61,10 @@ fn contract_a5_each_connection_has_its_own_counts_and_each_bounce_two_names() ->
         a.send("<message from='forged.example' to='b.example'/><message from='a.example' to='a.example'/>")?;
         row(&cluster[1], "a.example", &json!({"stanzas_in": 12, "stanzas_out": 5, "refused": {"unknown_domain": 3, "invalid": 1}}))?;
         row(&cluster[1], "typo.example", &json!({"kind": "domain", "bounced": {"unknown_domain": 3}}))?;
+        for (node, peer, out) in [("node1", "node2", 7), ("node2", "node1", 0)] {
+            let link = json!({"kind": "link", "node": node, "name": peer, "stanzas_out": out, "stanzas_in": 7 - out});
+            connection(&cluster[0], &["top"], &link)?;
+        }
         metric(&cluster[0], "delivery_duration_seconds_count 8\n")?;
         metric(&cluster[1], "delivery_duration_seconds_count 0\n")
     })

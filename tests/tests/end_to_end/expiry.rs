@@ -29,7 +29,7 @@ fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed
         has_metric(node, "api.tls.cacertfile", "subject=\"ca\"")?;
 
         let address = format!("https://{}", node.config().api);
-cli::run(["components", "--api", &address, "--cacert", &ca, "--cert", &old, "--key", &old])?;
+        cli::run(["components", "--api", &address, "--cacert", &ca, "--cert", &old, "--key", &old])?;
         node.wait_for_log(&format!("The certificate of a client has expired {named}"))?;
 
         authority.issue("old", &["old.example"])?;

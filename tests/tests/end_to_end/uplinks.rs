@@ -56,6 +56,9 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
             }
             gateway.close()?;
         }
+        // Contract A5.
+        let uplink = serde_json::json!({"kind": "uplink", "own": GATEWAY, "stanzas_in": 3, "stanzas_out": 300});
+        crate::diagnosis::connection(&cluster[0], &["top"], &uplink)?;
         // Several instances share the users (contract R2), and each has a way back.
         let holder = holder(cluster)?;
         let others = [1, 2].map(|behind| (holder + behind) % 3);

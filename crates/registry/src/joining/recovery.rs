@@ -1,13 +1,14 @@
 //! A new cluster from one node of a cluster whose majority is lost for good, and the end of the other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use futures::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
@@ -52,6 +53,11 @@ pub enum RecoveryError {
         "the majority is not lost: with {0} enough voters are up; start this node again, and see \"switchyard cluster status\""
     )]
     HasMajority(String),
+    /// Something runs at the address of a member, and fails at TLS.
+    #[error(
+        "{0} may not be lost: it runs, and there is no TLS with it ({1}); mend that, or stop it"
+    )]
+    NoTls(String, String),
     /// Another node was faster.
     #[error("{}", superseded_by(.0))]
     Superseded(String),
@@ -124,6 +130,11 @@ impl Recovery {
     }
 
     async fn check_others(&mut self) -> Result<(), RecoveryError> {
+        try_join_all(
+            self.others()
+                .map(|(id, member)| self.check_tls(*id, member)),
+        )
+        .await?;
         let answers = join_all(self.others().map(|(id, member)| self.ask(*id, member))).await;
         let names = self.others().map(|(_, member)| member.name.clone());
         self.answers = names.zip(answers).collect();
@@ -144,12 +155,26 @@ impl Recovery {
         Err(RecoveryError::HasMajority(names.join(", ")))
     }
 
-    async fn ask(&self, id: u64, member: &Member) -> Answer {
+    /// Certificates that were made together expire together, and that looks like the loss of a majority.
+    async fn check_tls(&self, id: u64, member: &Member) -> Result<(), RecoveryError> {
+        match timeout(ASK, self.config.dialer.dial(&self.peer(id, member))).await {
+            Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
+                Err(RecoveryError::NoTls(member.name.clone(), error.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn peer(&self, id: u64, member: &Member) -> PeerAddress {
         let row = self.survivor.state.table.node(NodeId(id));
-        let peer = PeerAddress {
+        PeerAddress {
             address: row.map_or_else(|| member.address.clone(), |row| row.address.to_string()),
             name: Some(member.name.clone()),
-        };
+        }
+    }
+
+    async fn ask(&self, id: u64, member: &Member) -> Answer {
+        let peer = self.peer(id, member);
         let channels = Channels::new(Arc::clone(&self.config.dialer));
         let mut client =
             MembershipClient::new(channels.once(peer).map_err(|error| error.to_string())?);
@@ -168,8 +193,8 @@ impl Recovery {
 }
 
 /// Ends this node if a fellow member has become the first of a new cluster: nodes that were believed lost would be a
-/// second cluster beside it. It asks at its start and while it has no quorum, so that a recovery by mistake ends no
-/// cluster that works.
+/// second cluster beside it. It asks at its start and while it has no quorum, so after a recovery by mistake a cluster
+/// that works goes on until its nodes restart.
 pub(crate) async fn end_if_superseded(core: Core) {
     loop {
         let members = Arc::clone(&core.raft.metrics().borrow().membership_config);

@@ -3,7 +3,10 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 use switchyard_tests::{Authority, Cluster, Component, Node};
+
+use crate::diagnosis::connection;
 
 /// How one side is configured, with `PORT`, `OTHER` and so on to be filled in.
 #[derive(Debug, Clone, Copy)]
@@ -110,7 +113,13 @@ fn contract_f3_f4_f5(manners: [Manner; 2]) -> Result<()> {
                 first[0].connect("x.a.test")?,
                 second[0].connect("x.b.test")?,
             );
-            exchange(&mut a, &mut b)
+            exchange(&mut a, &mut b)?;
+            // Contract A5.
+            for (kind, count) in [("s2s-in", "stanzas_in"), ("s2s-out", "stanzas_out")] {
+                let stream = json!({"kind": kind, "name": "x.b.test", "tls": "1.3", count: 150});
+                connection(&first[0], &["top"], &stream)?;
+            }
+            Ok(())
         })
     })
 }

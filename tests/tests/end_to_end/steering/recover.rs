@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Node, cli};
+use switchyard_tests::{Authority, Cluster, Node, cli};
 
 use super::status::wait_for_status;
 use crate::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
@@ -38,6 +38,20 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
         recover(&cluster[1], &["--yes"], 1, "node2 is running")?;
         cluster[1].kill();
         recover(&cluster[1], &["--yes"], 1, "the majority is not lost")?;
+        // Certificates make the others seem lost.
+        let strange = Authority::new(cluster.dir(), "strange")?;
+        let file = fs::read_to_string(cluster[1].config_file())?;
+        let plain = file.replace(&cluster_tls(&certificates, "node2"), "");
+        for (year, words) in [(2021, "may only seem lost"), (2125, "may not be lost")] {
+            let own = strange.issue_until("own", &["node2"], year)?;
+            edit(&cluster[1], |_| {
+                format!(
+                    "{plain}\n[cluster.tls]\ncertfile = {own:?}\ncacertfile = \"strange.pem\"\n"
+                )
+            })?;
+            recover(&cluster[1], &["--yes"], 1, words)?;
+        }
+        edit(&cluster[1], |_| file)?;
         cluster[0].kill();
         cluster[2].kill();
         recover(&cluster[1], &[], 1, "node3: Connection refused")?;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, bail, ensure};
 use switchyard_registry::Recovery;
@@ -11,11 +12,14 @@ use crate::cli::args::RecoverArgs;
 use crate::cli::exit::Failure;
 use crate::cli::output::{paragraph, print};
 use crate::cli::runtime::block_on;
+use crate::expiry::CertificateFile;
 use crate::{config, serve};
 
 /// Makes the node of a configuration file the first of a new cluster.
 pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
-    let settings = serve::registry_settings(&config::load(&args.config)?.config);
+    let config = config::load(&args.config)?.config;
+    check_certificates(&config.certificates)?;
+    let settings = serve::registry_settings(&config);
     check_user(&settings.data_dir, &args.config)?;
     let node = &settings.node;
     Ok(block_on(async {
@@ -37,6 +41,20 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     })?)
 }
 
+/// To a node whose certificate has expired, all others look lost.
+fn check_certificates(files: &[CertificateFile]) -> anyhow::Result<()> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    for it in files.iter().filter(|it| it.key.starts_with("cluster.")) {
+        ensure!(
+            it.days_left(now).is_some(),
+            "{} ({}) has expired, so the other nodes may only seem lost: renew it, and start this node again",
+            it.key,
+            it.file.display()
+        );
+    }
+    Ok(())
+}
+
 /// The node could not read what another user writes there.
 fn check_user(data_dir: &Path, config: &Path) -> anyhow::Result<()> {
     let owner = match fs::metadata(data_dir.join("identity")) {
@@ -51,7 +69,7 @@ fn check_user(data_dir: &Path, config: &Path) -> anyhow::Result<()> {
     });
     bail!(
         "{} belongs to another user, who could not read what this one writes: \
-         sudo -u {} switchyard cluster recover --config {}",
+         sudo -E -u {} switchyard cluster recover --config {}",
         data_dir.display(),
         name.unwrap_or_else(|| format!("'#{owner}'")),
         config.display()
