@@ -223,17 +223,19 @@ impl Writer {
 
     async fn write_some(&mut self, batch: &mut WriteBatch) -> Result<(), WriteError> {
         let socket = &mut self.socket;
-        let writing = poll_fn(|cx| {
-            let written = poll_write_valid(cx, socket, batch);
-            if written.is_pending() {
+        // Most writes are taken at once, and need no timer.
+        let mut patience = pin!(async { sleep(self.write_timeout).await });
+        let writing = poll_fn(|cx| match poll_write_valid(cx, socket, batch) {
+            Poll::Pending => {
                 self.outbox.note_stalled(batch);
+                patience
+                    .as_mut()
+                    .poll(cx)
+                    .map(|()| Err(WriteError::TimedOut))
             }
-            written
+            written => written,
         });
-        let written = match timeout(self.write_timeout, writing).await {
-            Ok(written) => written?,
-            Err(_) => return Err(WriteError::TimedOut),
-        };
+        let written = writing.await?;
         if let Some(observer) = self.outbox.meter().observer() {
             observer.written(&mut batch.completed_by(written).map(|it| (&*it.bytes, it.count)));
             Delivery::note_delivered(batch.completed_by(written));

@@ -74,7 +74,7 @@ impl Session {
     async fn route_run(&mut self, batch: StanzaBatch<'_>, stanzas: &[Stanza]) -> usize {
         let to = destination(batch.bytes, stanzas);
         let place = self.place(to).await;
-        let run = Run::at_front(batch.bytes, stanzas, Alike::for_place(&place));
+        let run = Run::at_front(batch.bytes, stanzas, to, Alike::for_place(&place));
         let place = match place {
             // What came from a server goes to no other (contract F3).
             Ok(Place::Remote(_)) if self.sender.is_outside => {
@@ -294,17 +294,18 @@ impl RouteSession for Session {
 }
 
 impl<'a> Run<'a> {
-    /// The longest run at the front of `stanzas`: one raw destination domain, no gap between them,
-    /// and senders that are `alike`.
-    fn at_front(bytes: &'a [u8], stanzas: &'a [Stanza], alike: Alike) -> Self {
-        let to = destination(bytes, stanzas);
+    /// The longest run at the front of `stanzas`: all for `to`, the raw domain of the first, no gap between
+    /// them, and senders that are `alike`.
+    fn at_front(bytes: &'a [u8], stanzas: &'a [Stanza], to: &'a [u8], alike: Alike) -> Self {
+        let address = |stanza: &Stanza| stanza.to.map(|to| to.of(bytes));
         let from = stanzas
             .first()
             .map_or(&[][..], |first| alike.part(bytes, first));
         let continues = |pair: &&'a [Stanza]| match pair {
             [before, stanza] => {
                 stanza.span.start == before.span.end
-                    && destination(bytes, std::slice::from_ref(stanza)) == to
+                    && (address(stanza) == address(before)
+                        || destination(bytes, std::slice::from_ref(stanza)) == to)
                     && (alike == Alike::Anyhow || alike.part(bytes, stanza) == from)
             }
             _ => false,
