@@ -161,16 +161,14 @@ fn contract_r6_without_quorum_local_routing_goes_on_and_new_names_are_refused() 
         cluster[2].kill();
         // Nobody can tell whether there is such a domain, and nobody else waits for that.
         a.send_message("unknown.example", "whoever")?;
-        let start = Instant::now();
         for i in 0..100 {
+            let start = Instant::now();
             a.send_message("b.example", &format!("{i}"))?;
             b.receive_message(&format!("{i}"))?;
+            // Waiting for the registry would take seconds. The sum of all would measure the machine.
+            let taken = start.elapsed();
+            ensure!(taken < Duration::from_secs(1), "{taken:?}");
         }
-        ensure!(
-            start.elapsed() < Duration::from_secs(1),
-            "{:?}",
-            start.elapsed()
-        );
         a.receive_error("whoever", "remote-server-timeout", "wait")?;
         let address = cluster[0].listener(Listener::Disconnect);
         let mut refused = Component::open(address, "new.example", "")?.send_digest(SECRET)?;
