@@ -94,12 +94,36 @@ fn contract_a5_a_slow_component_is_named_everywhere_and_can_be_disconnected() ->
         let shown = cluster[1].switchyard(&["components"])?.stdout;
         let address = hung["address"].as_str().unwrap_or_default();
         ensure!(shown.contains(&format!("hung.example on node2, from {address}: slow for")), "{shown}");
+        ensure!(shown.contains("MiB of it from sender.example"), "{shown}");
         ensure!(shown.lines().all(|line| line.len() <= 80), "{shown}");
 
         cluster[1].query(&["components", "disconnect", "hung.example"])?;
         let error = sender.receive()?;
         ensure!(error.attribute("type") == "error", "{error:?}");
         row(&cluster[0], "hung.example", &json!({"kind": "domain", "waiting_stanzas": 0})).map(drop)
+    })
+}
+
+#[test]
+fn contract_a5_s11_of_a_component_that_was_given_up_it_is_said_where_and_why() -> Result<()> {
+    cluster_with("write_timeout = 2000", "")?.run(|cluster| {
+        let _hung = cluster[1].connect("hung.example")?;
+        let padding = "x".repeat(32 * 1024);
+        let message =
+            format!("<message from='a.example' to='hung.example'><body>{padding}</body></message>");
+        let mut sender = cluster[0].connect("a.example")?;
+        sender.send(&message.repeat(300))?;
+        cluster[1].wait_for_log("WARN Component disconnected since it reads nothing")?;
+        let gone = row(
+            &cluster[0],
+            "hung.example",
+            &json!({"kind": "domain", "node": "node2"}),
+        )?;
+        ensure!(
+            gone["why"].to_string().contains("ago: it took no byte"),
+            "{gone}"
+        );
+        Ok(())
     })
 }
 
@@ -176,7 +200,7 @@ fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> 
         b.send_message("x@a.example", "the other way")?;
         a.send("<message from='y@a.example' to='b.example' id='another sender'/>")?;
         let secret =
-            "<message from='x@a.example/r' to='u@b.example' id='1'><body>secret</body></message>";
+            "<message from='x@a.example/r' to='u@b.example' id='1'><body>secret \u{9b}\u{1f682}</body></message>";
         a.send(secret)?;
         let way = [
             "1 node2 received",
@@ -233,6 +257,9 @@ fn contract_a5_a_trace_says_why_a_stanza_waits_and_why_it_comes_back() -> Result
             "2 node1 bounced bad-request",
             "2 node1 delivered bad-request",
         ])?;
+
+        a.send(" <message from='a.example' to='b.example' id='3'><body></message>")?;
+        trace.expect(&["3 node1 dropped not-well-formed"])?;
 
         let silent = cluster[0].switchyard(&["trace", "--id", "none", "--seconds", "1"])?;
         ensure!(

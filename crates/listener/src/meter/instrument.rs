@@ -188,6 +188,12 @@ impl Meter {
         self.endpoint.lock().clone()
     }
 
+    /// What operators call the connection, once it is observed.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        Some(self.observer()?.name())
+    }
+
     #[inline]
     pub(crate) fn observer(&self) -> Option<&dyn Observer> {
         self.observer.get().map(|observer| &**observer)

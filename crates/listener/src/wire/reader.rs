@@ -173,6 +173,9 @@ impl<P: Party> Reader<P> {
     /// whatever was read from the component is routed (contract D1).
     pub(crate) async fn run(mut self: Box<Self>, stop: CancellationToken) -> (Box<Self>, ReadEnd) {
         let end = self.read_all(&stop).await;
+        if let ReadEnd::Xml(error) = &end {
+            self.note_fatal(error);
+        }
         (self, end)
     }
 
@@ -406,6 +409,19 @@ impl<P: Party> Reader<P> {
             &self.metrics.faults_unanswered
         };
         ListenerMetrics::add(count, 1);
+    }
+
+    /// Shows the observer which stanza ends the stream, if its addresses can be read.
+    fn note_fatal(&mut self, error: &XmlError) {
+        let rest = self.buffer.as_slice();
+        if let Some(observer) = self.outbox.meter().observer()
+            && rest.starts_with(b"<")
+            && let Some((bytes, head)) = self
+                .framer
+                .without_content(rest.get(..HEADER).unwrap_or(rest))
+        {
+            observer.fatal(&bytes, &head, error.kind.condition());
+        }
     }
 
     /// Whether the stream can go on although `error` is wrong with a stanza.

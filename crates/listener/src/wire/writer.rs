@@ -83,7 +83,11 @@ impl Writer {
         let mut batch = WriteBatch::for_server(self.kept.clone(), longest);
         let outcome = self.write_all(&mut batch, &abandon).await;
         let mut is_intact = batch.is_at_boundary();
-        let is_stuck = matches!(outcome, Err(WriteError::TimedOut));
+        let is_stuck = match &outcome {
+            // The system has the same time limit (`TCP_USER_TIMEOUT`), and may be first.
+            Err(WriteError::Io(error)) => error.kind() == io::ErrorKind::TimedOut,
+            outcome => matches!(outcome, Err(WriteError::TimedOut)),
+        };
         if let Err(error) = outcome {
             tracing::debug!(%error, "Component cannot be written to");
             is_intact &=

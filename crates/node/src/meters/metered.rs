@@ -52,6 +52,8 @@ pub(crate) struct Reading {
     pub(crate) rates: Rates,
     pub(crate) backlog: Backlog,
     pub(crate) slow_since: Option<Instant>,
+    /// Bytes per second that it has taken since then.
+    pub(crate) slow_rate: Option<u64>,
     pub(crate) floods_since: Option<Instant>,
 }
 
@@ -95,6 +97,7 @@ impl Metered {
             meter: Arc::clone(&self.meter),
             rates: self.trend.window.rates(),
             slow_since: self.trend.slow.since(),
+            slow_rate: self.trend.slow_rate(),
             floods_since: self.trend.floods.since(),
         })
     }

@@ -3,10 +3,12 @@
 //!
 //! - `panel`: [`Meters`], all of a node; `metered`: one connection; `probe`: what sees its stanzas
 //! - `window`: rates; `trend`: when somebody is slow or floods, pure; `complaints`: what the log says of it
-//! - `bounces`: for whom stanzas were not delivered; `export`: what Prometheus is told
+//! - `bounces`: for whom stanzas were not delivered; `departures`: who has gone, and why
+//! - `export`: what Prometheus is told
 
 mod bounces;
 mod complaints;
+mod departures;
 mod export;
 mod metered;
 mod panel;
@@ -15,6 +17,7 @@ mod trend;
 mod window;
 
 pub(crate) use bounces::Bounced;
+pub(crate) use departures::Departure;
 pub(crate) use metered::{Measurable, Reading};
 pub(crate) use panel::Meters;
 pub(crate) use probe::Kind;

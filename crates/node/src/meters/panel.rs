@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::bounces::{Bounced, Bounces};
 use super::complaints::Complaints;
+use super::departures::Departure;
 use super::metered::{Measurable, Metered, Reading};
 use super::probe::{Kind, Probe, Sinks};
 use super::window::{Rates, Window};
@@ -95,6 +96,11 @@ impl Meters {
     /// For whom stanzas were bounced lately.
     pub(crate) fn bounces(&self) -> Vec<Bounced> {
         self.bounces.lock().list()
+    }
+
+    /// The components that have gone last.
+    pub(crate) fn departures(&self) -> Vec<Departure> {
+        self.sinks.departures.lock().list()
     }
 
     pub(crate) fn totals(&self) -> Totals {

@@ -1,8 +1,12 @@
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::{Domain, Observer, Stanza, StanzaBatch, StanzaFault};
+use parking_lot::Mutex;
+use switchyard_listener::{Domain, Observer, Stanza, StanzaBatch, StanzaFault, StreamCondition};
+use tokio::time::Instant;
 
+use super::departures::{Departure, Departures};
 use crate::metrics::{Count, DeliveryTimes};
 use crate::trace::{Event, Step, Tracer};
 
@@ -36,6 +40,7 @@ pub(super) struct Sinks {
     pub(super) tracer: Arc<Tracer>,
     pub(super) delivery_times: DeliveryTimes,
     pub(super) refused: Count,
+    pub(super) departures: Mutex<Departures>,
 }
 
 impl Probe {
@@ -45,6 +50,10 @@ impl Probe {
 }
 
 impl Observer for Probe {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
     fn received(&self, batch: StanzaBatch<'_>) {
         self.sinks
             .tracer
@@ -59,6 +68,24 @@ impl Observer for Probe {
         tracer.note_framed(buffer, stanza, || self.event(Step::Received, "from"));
         tracer.note_framed(buffer, stanza, || {
             Event::refused(fault.condition, &fault.text)
+        });
+    }
+
+    fn fatal(&self, buffer: &[u8], head: &Stanza, condition: StreamCondition) {
+        self.sinks
+            .tracer
+            .note_framed(buffer, std::slice::from_ref(head), || Event {
+                error: condition.to_string(),
+                ..self.event(Step::Dropped, "it ends the stream of")
+            });
+    }
+
+    fn ended(&self, peer: SocketAddr, why: &str) {
+        self.sinks.departures.lock().add(Departure {
+            name: self.name.clone(),
+            peer,
+            at: Instant::now(),
+            why: why.to_owned(),
         });
     }
 

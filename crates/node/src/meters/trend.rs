@@ -12,6 +12,8 @@ pub(super) struct Trend {
     pub(super) window: Window,
     /// Bytes that waited at the last sample.
     waiting: u64,
+    /// Bytes that had been written at the first sign that it is slow.
+    written_before: u64,
     pub(super) slow: Condition<2>,
     /// A burst raises the rate for as long as it is in the window, and is no flood.
     pub(super) floods: Condition<{ INTERVALS + 1 }>,
@@ -42,6 +44,7 @@ impl Trend {
         Self {
             window: Window::new(now),
             waiting: 0,
+            written_before: 0,
             slow: Condition::default(),
             floods: Condition::default(),
         }
@@ -59,10 +62,23 @@ impl Trend {
         self.window.push(now, sample.counts);
         let rates = self.window.rates();
         self.slow.see(now, is_behind || rates.full >= 0.5);
+        if self.slow.first_sign == Some(now) {
+            self.written_before = sample.counts.bytes_out;
+        }
+        // Who has flooded until there was no room left has not ceased to.
+        let is_held_back = rates.held > 0.0 && self.floods.holds;
         let sent = rates.stanzas_in.max(rates.bytes_in / STANZA);
         let is_too_fast = sample.flood_rate.is_some_and(|most| sent >= most as f64);
-        self.floods
-            .see(now, is_too_fast || (sample.is_shaped && rates.is_held()));
+        self.floods.see(
+            now,
+            is_too_fast || is_held_back || (sample.is_shaped && rates.is_held()),
+        );
+    }
+
+    /// Bytes per second since it is slow. The system takes them in steps, between which seconds may pass.
+    pub(super) fn slow_rate(&self) -> Option<u64> {
+        let seconds = self.slow.since()?.elapsed().as_secs().max(1);
+        Some((self.window.last().bytes_out - self.written_before) / seconds)
     }
 }
 
@@ -145,6 +161,11 @@ mod tests {
             verdicts(|_, it| (it.counts.held, it.is_shaped) = (it.counts.held + SECOND, is_shaped))
         };
         assert_eq!(held(true), "...FFFFFFFFF");
+        let fills_up = verdicts(|n, it| match n {
+            ..5 => it.counts.stanzas_in += 1000,
+            _ => it.counts.held += SECOND,
+        });
+        assert_eq!(fills_up, "...FFFFFFFFF");
         assert_eq!(held(false), "............");
     }
 }

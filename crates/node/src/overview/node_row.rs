@@ -34,9 +34,9 @@ impl NodeRow {
     pub(super) fn new(node: &Node, traffic: Option<&NodeTraffic>) -> Self {
         let (level, state) = match (node.alive, traffic) {
             (_, None) if is_down(node) => (Level::Problem, "down"),
-            (false, _) => (Level::Problem, "no lease"),
+            (false, _) => (Level::Problem, "waiting"),
             (true, _) if node.drained => (Level::Warning, "drained"),
-            (true, None) => (Level::Warning, "silent"),
+            (true, None) => (Level::Warning, "no figures"),
             (true, Some(_)) => (Level::Ok, "up"),
         };
         let figure = |of: fn(&NodeTraffic) -> String| traffic.map_or_else(|| "?".to_owned(), of);

@@ -214,6 +214,7 @@ impl Census {
                 .iter()
                 .map(|it| rows::of_bounces(name(&it.domain), it)),
         );
+        found.extend(meters.departures().into_iter().map(rows::of_departure));
         for row in &mut found {
             row.node = self.registry.name().to_owned();
         }

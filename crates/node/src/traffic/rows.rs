@@ -9,13 +9,15 @@ use tokio::time::Instant;
 
 use super::proto::Connection;
 use crate::federation::{self, StreamStatus};
-use crate::meters::{Bounced, Kind, Reading};
+use crate::meters::{Bounced, Departure, Kind, Reading};
 use crate::units::{bytes, count, duration, millis};
 use crate::uplink::{self, UplinkStatus};
 use crate::waiting::Waiting;
 
 /// The kind of a row that stands for no connection.
 pub(super) const DOMAIN: &str = "domain";
+/// The kind of a row that only explains another.
+const DEPARTURE: &str = "departure";
 
 /// `Connection.state`, in the order in which an operator should look: causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
@@ -88,8 +90,8 @@ pub(super) fn of_reading(reading: &Reading) -> Connection {
 /// What its own node can say of an open connection.
 fn state_of(reading: &Reading) -> (State, String) {
     let rates = &reading.rates;
-    let slow = reading.slow_since.map(|_| match rates.bytes_out as u64 {
-        0 => (State::Slow, "reads little or nothing".to_owned()),
+    let slow = reading.slow_rate.map(|rate| match rate {
+        0 => (State::Slow, "has taken nothing since".to_owned()),
         rate => (State::Slow, format!("reads {}/s", bytes(rate))),
     });
     let floods = reading.floods_since.map(|_| {
@@ -147,6 +149,11 @@ pub(super) fn of_missing_uplink(uplink: UplinkStatus) -> Option<Connection> {
 
 pub(super) fn of_queue(name: String, queue: &Waiting) -> Connection {
     Connection {
+        waiting_from: queue
+            .largest_sender
+            .iter()
+            .map(|(bytes, name)| (name.clone(), *bytes as u64))
+            .collect(),
         waiting_stanzas: queue.stanzas,
         waiting_bytes: queue.bytes as u64,
         oldest_ms: queue.oldest.map_or(0, |it| millis(it.elapsed())),
@@ -159,6 +166,18 @@ pub(super) fn of_bounces(name: String, bounced: &Bounced) -> Connection {
         bounced: by_reason(&bounced.reasons),
         bounced_rate: bounced.rate,
         ..of_domain(name)
+    }
+}
+
+pub(super) fn of_departure(departure: Departure) -> Connection {
+    Connection {
+        kind: DEPARTURE.to_owned(),
+        name: departure.name.into(),
+        address: departure.peer.to_string(),
+        state: State::Quiet.to_string(),
+        state_ms: age(Some(departure.at)),
+        why: departure.why,
+        ..Connection::default()
     }
 }
 
@@ -187,6 +206,7 @@ fn by_reason(counts: &[(&str, u64)]) -> BTreeMap<String, u64> {
 pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
     let (domains, mut rows): (Vec<_>, Vec<_>) =
         rows.into_iter().partition(|row| row.kind == DOMAIN);
+    let mut departures: Vec<_> = rows.extract_if(.., |row| row.kind == DEPARTURE).collect();
     rows.sort_by_key(|row| row.waiting_bytes);
     let is_destination = |row: &Connection| {
         row.kind == Kind::Component.as_ref() || row.kind == Kind::S2sOut.as_ref()
@@ -205,6 +225,18 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
             None => rows.push(domain),
         }
     }
+    // The latest has the last word.
+    departures.sort_by_key(|departure| Reverse(departure.state_ms));
+    for gone in departures {
+        let row = places
+            .get(&gone.name)
+            .and_then(|place| rows.get_mut(*place));
+        if let Some(row) = row.filter(|row| row.kind == DOMAIN) {
+            let ago = duration(Duration::from_millis(gone.state_ms));
+            row.why = format!("left {} {ago} ago: {}", gone.node, gone.why);
+            (row.node, row.address) = (gone.node, gone.address);
+        }
+    }
     rows.iter_mut().for_each(conclude);
     sort(&mut rows);
     rows
@@ -215,6 +247,9 @@ fn add(row: &mut Connection, domain: Connection) {
     row.waiting_bytes += domain.waiting_bytes;
     row.oldest_ms = row.oldest_ms.max(domain.oldest_ms);
     row.bounced_rate += domain.bounced_rate;
+    for (sender, bytes) in domain.waiting_from {
+        *row.waiting_from.entry(sender).or_default() += bytes;
+    }
     for (reason, count) in domain.bounced {
         *row.bounced.entry(reason).or_default() += count;
     }
@@ -237,6 +272,8 @@ fn conclude(row: &mut Connection) {
             "{} wait, the oldest for {oldest}",
             bytes(row.waiting_bytes)
         ));
+        let largest = row.waiting_from.iter().max_by_key(|(_, size)| **size);
+        words.extend(largest.map(|(sender, size)| format!("{} of it from {sender}", bytes(*size))));
     }
     if row.bounced_rate > 0.0 || row.slow || row.kind == DOMAIN {
         words.extend(failures(&row.bounced, "for it bounced"));

@@ -238,14 +238,18 @@ impl Traffic for TrafficService {
         &self,
         request: Request<DisconnectRequest>,
     ) -> Result<Response<DisconnectResponse>, Status> {
-        self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
-        let request = request.into_inner();
-        let disconnection =
-            Disconnection::of(&prepared(&request.domain)?, &self.switch, &self.registry);
-        Ok(Response::new(match self.scope {
-            Scope::Node => disconnection.on_this_node(),
-            Scope::Cluster => disconnection.in_cluster(request.at.as_deref()).await,
-        }))
+        let caller = Caller::of(request.extensions());
+        let DisconnectRequest { domain, node, at } = request.into_inner();
+        self.check_peer(&caller, node)?;
+        let domain = prepared(&domain)?;
+        let disconnection = Disconnection::of(&domain, &self.switch, &self.registry);
+        if self.scope == Scope::Node {
+            return Ok(Response::new(disconnection.on_this_node()));
+        }
+        let address = caller.address.map(tracing::field::display);
+        let certificate = caller.names.map(|names| names.join(", "));
+        tracing::info!(address, certificate, %domain, at, "An administrator disconnects a component");
+        Ok(Response::new(disconnection.in_cluster(at.as_deref()).await))
     }
 
     async fn waiting(

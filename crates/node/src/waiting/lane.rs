@@ -15,6 +15,8 @@ pub(super) struct Lane {
     /// The last run, as long as more can be appended. Its bytes are in `open`.
     last: Option<Delivery>,
     open: Vec<u8>,
+    /// Of all its runs, as its queue counts them.
+    pub(super) bytes: usize,
 }
 
 /// By which of its connection's runs a delivery begins; replies, which are of no connection, have none.
@@ -91,6 +93,18 @@ impl Lane {
     /// When that came to this node which was sent first.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
         Some(self.runs.front().or(self.last.as_ref())?.since)
+    }
+
+    /// What operators call its connection.
+    pub(super) fn sender(&self) -> Option<&str> {
+        self.runs
+            .front()
+            .or(self.last.as_ref())?
+            .origin
+            .as_ref()?
+            .sender
+            .meter
+            .name()
     }
 
     pub(super) fn is_empty(&self) -> bool {

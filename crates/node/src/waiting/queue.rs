@@ -54,6 +54,7 @@ impl Queue {
         if lane.is_empty() {
             self.turns.push_back(sender);
         }
+        lane.bytes += delivery.bytes.len();
         put(lane, delivery);
     }
 
@@ -62,6 +63,7 @@ impl Queue {
         let sender = self.turns.pop_front()?;
         let lane = self.lanes.get_mut(&sender)?;
         let next = lane.pop();
+        lane.bytes -= next.as_ref().map_or(0, |next| next.bytes.len());
         match lane.is_empty() {
             true => drop(self.lanes.remove(&sender)),
             false => self.turns.push_back(sender),
@@ -83,6 +85,12 @@ impl Queue {
             .values()
             .filter_map(Lane::oldest)
             .reduce(Timestamp::earlier)
+    }
+
+    /// The most bytes that one connection has in it, and its name.
+    pub(super) fn largest_sender(&self) -> Option<(usize, String)> {
+        let lane = self.lanes.values().max_by_key(|lane| lane.bytes)?;
+        Some((lane.bytes, lane.sender()?.to_owned()))
     }
 
     /// How many take turns.

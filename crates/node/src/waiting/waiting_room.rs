@@ -58,6 +58,8 @@ pub(crate) struct Waiting {
     pub(crate) since: Instant,
     /// When the oldest of them came to this node.
     pub(crate) oldest: Option<Timestamp>,
+    /// The most bytes of them that one connection has sent, and its name.
+    pub(crate) largest_sender: Option<(usize, String)>,
 }
 
 #[derive(Debug, Default)]
@@ -275,9 +277,11 @@ impl WaitingRoom {
                 bytes: 0,
                 since: queue.since,
                 oldest: None,
+                largest_sender: None,
             });
             waiting.stanzas += queue.stanzas;
             waiting.bytes += queue.bytes;
+            waiting.largest_sender = waiting.largest_sender.take().max(queue.largest_sender());
             waiting.since = waiting.since.min(queue.since);
             waiting.oldest = waiting
                 .oldest

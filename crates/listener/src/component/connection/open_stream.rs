@@ -1,5 +1,6 @@
 //! A stream that is open: from the handshake to its end (contract D, S10, S12).
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
         // Stanzas that are being routed when the connection ends are routed to their end. Unless
         // the outbox is closed already, it stays open for the answers to them.
-        let (ended, writing) = if ended.is_none() && outbox.close_reason().is_some() {
+        let (ended, (writing, is_stuck)) = if ended.is_none() && outbox.close_reason().is_some() {
             self.unregister(component).await;
             tokio::join!(reading, self.leave(&outbox, reason, writer, &abandon))
         } else {
@@ -83,17 +84,11 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 }
                 _ => true,
             };
+        let is_stuck = is_stuck
+            || matches!(&read_end, ReadEnd::Lost(error) if error.kind() == ErrorKind::TimedOut);
         let lost = read_end.lost();
         let farewell = self.farewell(read_end, &outbox);
-        shared.port.metrics.count_farewell(&farewell);
-        let why = farewell.error.as_ref().map(StreamError::to_string).or(lost);
-        let why = why.as_deref().unwrap_or("closed by the component");
-        let is_wanted = outbox.close_reason() == Some(CloseReason::Disconnected);
-        let kind = match farewell.is_fault() && !is_wanted {
-            true => EventKind::StreamFailed,
-            false => EventKind::Disconnected,
-        };
-        self.log(kind, Some(&component.domain), why);
+        self.note_end(component, &outbox, &farewell, lost, is_stuck);
         if has_more {
             if let Some(writing) = writing {
                 closing::say(writing, &farewell).await;
@@ -101,6 +96,35 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             FairShare::new(Box::pin(reader.run_for(closing::DRAIN_TIMEOUT))).await;
         } else {
             closing::part(reader.socket, writing, &farewell).await;
+        }
+    }
+
+    /// Tells operators why the stream has ended.
+    fn note_end(
+        &self,
+        component: &Component,
+        outbox: &Outbox,
+        farewell: &Farewell,
+        lost: Option<String>,
+        is_stuck: bool,
+    ) {
+        self.shared.port.metrics.count_farewell(farewell);
+        let said = farewell.error.as_ref().map(StreamError::to_string).or(lost);
+        let said = said.as_deref().unwrap_or("closed by the component");
+        let (kind, why) = match outbox.close_reason() {
+            Some(CloseReason::Disconnected) => (EventKind::Disconnected, said),
+            _ if farewell.is_fault() => (EventKind::StreamFailed, said),
+            _ if is_stuck => (EventKind::Stuck, "it took no byte within write_timeout"),
+            _ => (EventKind::Disconnected, said),
+        };
+        self.log(kind, Some(&component.domain), why);
+        if let Some(observer) = outbox.meter().observer() {
+            // The text of a fault may quote a stanza, and is for the log alone.
+            let fault = farewell
+                .error
+                .as_ref()
+                .filter(|_| kind == EventKind::StreamFailed);
+            observer.ended(self.peer, fault.map_or(why, |error| error.condition.into()));
         }
     }
 
@@ -163,14 +187,14 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 
     /// Lets the writer write what is queued, for a bounded time, and gives back what is left. Gives
-    /// the socket if the stream can still be ended properly.
+    /// the socket if the stream can still be ended properly, and whether the component has taken nothing for too long.
     async fn leave(
         &self,
         outbox: &Arc<Outbox>,
         reason: CloseReason,
         mut writer: JoinHandle<Finished>,
         abandon: &CancellationToken,
-    ) -> Option<WriteHalf> {
+    ) -> (Option<WriteHalf>, bool) {
         outbox.close(reason);
         // What it does not take at once is for its successor, which waits for it.
         let patience = match outbox.close_reason() {
@@ -191,12 +215,15 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             Err(error) => {
                 tracing::error!(%error, "Writer failed");
                 self.give_back(outbox, outbox.finish()).await;
-                return None;
+                return (None, false);
             }
         };
         finished.unwritten.extend(outbox.finish());
         self.give_back(outbox, finished.unwritten).await;
-        finished.is_intact.then_some(finished.socket)
+        (
+            finished.is_intact.then_some(finished.socket),
+            finished.is_stuck,
+        )
     }
 
     fn farewell(&mut self, read_end: ReadEnd, outbox: &Outbox) -> Farewell {

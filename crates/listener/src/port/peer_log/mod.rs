@@ -30,6 +30,8 @@ pub(crate) enum EventKind {
     Disconnected,
     /// The stream of a registered component was ended for an error of the component's.
     StreamFailed,
+    /// A registered component took nothing for too long, and was given up.
+    Stuck,
     /// A secret was wrong.
     HandshakeFailed,
     /// The header of the PROXY protocol is missing or malformed.
@@ -73,6 +75,7 @@ impl EventKind {
             Self::Connected => "Component connected",
             Self::Disconnected => "Component disconnected",
             Self::StreamFailed => "Component disconnected for an error in its stream",
+            Self::Stuck => "Component disconnected since it reads nothing",
             Self::HandshakeFailed => "Handshake failed",
             Self::ProxyRefused => "PROXY protocol header refused",
             Self::StreamRefused => "Stream refused",

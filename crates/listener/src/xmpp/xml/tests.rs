@@ -381,3 +381,17 @@ fn contract_x3_a_stanza_in_a_thousand_pieces_costs_the_same_as_in_one() {
         assert!(cost(stanza.as_bytes(), usize::MAX >> 1) <= 1.0);
     }
 }
+
+#[test]
+fn the_head_of_a_stanza_is_found_or_not_however_it_is_damaged() {
+    let whole =
+        "<p:message xmlns:p='jabber:client' from='a&amp;é' to=\"b\" id='1'><body/>".as_bytes();
+    let head = |bytes: &[u8]| Framer::for_stanzas(Limits::default()).without_content(bytes);
+    assert!(head(whole).is_some_and(|(bytes, head)| head.to.unwrap().of(&bytes) == b"b"));
+    for at in 1..whole.len() {
+        for byte in *b"<>/&:='\" ?!\0\xff" {
+            let damaged = [&whole[..at], &[byte], &whole[at + 1..]].concat();
+            (at..=whole.len()).for_each(|end| drop(head(&damaged[..end])));
+        }
+    }
+}

@@ -90,7 +90,10 @@ fn heading(step: &TraceStep) -> String {
         .into_iter()
         .filter(|(_, value)| !value.is_empty());
     given.fold(step.stanza.clone(), |line, (name, value)| {
-        format!("{line} {name}={value}")
+        match value.contains([' ', '"']) {
+            true => format!("{line} {name}={value:?}"),
+            false => format!("{line} {name}={value}"),
+        }
     })
 }
 

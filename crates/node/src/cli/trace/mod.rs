@@ -118,9 +118,21 @@ impl Viewer<'_> {
             true => message
                 .steps
                 .iter()
-                .map(|step| Ok(serde_json::to_string(step)? + "\n"))
+                .map(|step| Ok(in_ascii(&serde_json::to_string(step)?) + "\n"))
                 .collect(),
             false => Ok(self.journeys.tell(&message.steps)),
         }
     }
+}
+
+/// JSON lets characters pass that command a terminal.
+fn in_ascii(json: &str) -> String {
+    let mut ascii = String::new();
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte @ ..0x7f) => ascii.push(byte.into()),
+            _ => ascii += &format!("\\u{unit:04x}"),
+        }
+    }
+    ascii
 }
