@@ -66,6 +66,8 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
             cluster[others[0]].connect(GATEWAY)?,
             cluster[others[1]].connect(GATEWAY)?,
         ];
+        // Until its table has both, the node with the uplink gives all users to the first.
+        cluster[holder].query(&["components", "--linearizable"])?;
         for number in 0..32 {
             let user = format!("{number}@host.test");
             host.send_message(&user, GATEWAY, &number.to_string())?;
