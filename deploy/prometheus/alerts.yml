@@ -1,4 +1,4 @@
-# Alert rules for Switchyard: docs/metrics.md. Each cluster is one job, with "switchyard" in its name.
+# Alert rules for Switchyard: docs/reference/metrics.md. Each cluster is one job, with "switchyard" in its name.
 groups:
   - name: switchyard
     rules:

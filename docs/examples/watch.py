@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows the component table from node to node, and prints each change once. docs/api.md explains the rules.
+"""Follows the component table from node to node, and prints each change once. docs/guides/api.md explains the rules.
 
     pip install grpcio grpcio-tools
     docs/examples/watch.py 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383

@@ -1,4 +1,4 @@
-//! What the fuzz targets (docs/testing.md) and the corpus tests need from the inside of this crate.
+//! What the fuzz targets (docs/internals/testing.md) and the corpus tests need from the inside of this crate.
 //! It is no part of any interface: nothing else may use it, and it changes without notice.
 
 use std::net::SocketAddr;

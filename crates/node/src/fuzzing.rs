@@ -1,4 +1,4 @@
-//! What the fuzz target `configuration` (docs/testing.md) needs from the inside of this crate. It is
+//! What the fuzz target `configuration` (docs/internals/testing.md) needs from the inside of this crate. It is
 //! no part of any interface: nothing else may use it, and it changes without notice.
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Follows the component table from node to node, and prints each change once. `docs/api.md` explains the rules.
+//! Follows the component table from node to node, and prints each change once. `docs/guides/api.md` explains the rules.
 //!
 //! ```sh
 //! cargo run -p switchyard-registry --example watch -- 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383

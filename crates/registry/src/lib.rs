@@ -4,7 +4,7 @@
 //! How a name is prepared it does not know either: to it a domain is a string, [`DomainKey`].
 //!
 //! [`Registry`] is the handle that the program holds. Below it are these folders, and each imports only
-//! those behind it in the list; `docs/registry.md` tells how they work together.
+//! those behind it in the list; `docs/internals/registry.md` tells how they work together.
 //!
 //! - `service`: what is asked over gRPC; `service/peer`: what peers ask, and who of them is heard.
 //! - `registrations`: why is my component not in the table?

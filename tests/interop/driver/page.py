@@ -3,7 +3,10 @@
 import pathlib
 import re
 
-PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs/reach-users.md"
+DOCS = pathlib.Path(__file__).resolve().parents[3] / "docs"
+PAGE = DOCS / "guides/federation.md"
+UPLINKS = DOCS / "guides/uplinks.md"
+QUICKSTART = DOCS / "start/quickstart.md"
 
 
 def sample(heading, language="toml", page=PAGE):

@@ -18,7 +18,7 @@ const OF_CONFIGURATION: [&str; 2] = ["node/src/cli/serve.rs", "node/src/serve/re
 #[test]
 fn every_warning_and_every_error_in_the_log_is_explained() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page = fs::read_to_string(root.join("docs/operations.md"))?;
+    let page = fs::read_to_string(root.join("docs/reference/logs.md"))?;
     let mut messages = 0;
     for file in sources(&root.join("crates"), &["src"])? {
         let source = fs::read_to_string(&file)?;
@@ -28,7 +28,7 @@ fn every_warning_and_every_error_in_the_log_is_explained() -> Result<()> {
                 let file = file.display();
                 ensure!(
                     page.contains(words),
-                    "{file}: docs/operations.md, \"What the log says\", lacks \"{words}\": what it \
+                    "{file}: docs/reference/logs.md lacks \"{words}\": what it \
                      means and what to do"
                 );
             }
@@ -41,7 +41,7 @@ fn every_warning_and_every_error_in_the_log_is_explained() -> Result<()> {
 #[test]
 fn tests_that_a_page_names_exist() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page = fs::read_to_string(root.join("docs/testing.md"))?;
+    let page = fs::read_to_string(root.join("docs/internals/testing.md"))?;
     let mut tests = String::new();
     let files = sources(&root.join("crates"), &["src", "tests"])?.into_iter();
     for file in files.chain(sources(&root, &["tests"])?) {

@@ -353,9 +353,9 @@ fn contract_g1_a_removed_node_with_a_certificate_comes_back_when_an_operator_add
     })
 }
 
-/// The commands of `docs/operations.md` that revoke the certificate of `node3`.
+/// The commands of `docs/operations/tls.md` that revoke the certificate of `node3`.
 fn commands_to_revoke() -> Result<&'static str> {
-    let document = include_str!("../../../docs/operations.md");
+    let document = include_str!("../../../docs/operations/tls.md");
     let mut blocks = document.split("```sh\n").skip(1);
     let block = blocks.find(|block| block.contains("openssl ca"));
     let (commands, _) = block

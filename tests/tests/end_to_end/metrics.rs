@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, http};
 
-const REFERENCE: &str = "docs/metrics.md";
+const REFERENCE: &str = "docs/reference/metrics.md";
 const NAMING: [&str; 4] = [
     REFERENCE,
     "deploy/grafana/switchyard.json",

@@ -18,7 +18,7 @@ const MAX_DNS_LEN: usize = 253;
 ///
 /// Case and width are folded, one trailing dot is gone. An internationalised label is in Unicode (a
 /// U-label) if all programs read it so, wherever it stands; else in ASCII (`xn--`). A name that some
-/// programs take for another one is none (contract G2, `docs/names.md`).
+/// programs take for another one is none (contract G2, `docs/reference/limits.md`).
 ///
 /// Cloning costs a reference count.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

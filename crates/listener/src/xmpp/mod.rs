@@ -1,6 +1,6 @@
 //! What XMPP says, without I/O: XML, addresses, stanzas and their errors.
 //!
-//! - `domain`, `jid`: addresses and their preparation (RFC 7622, `docs/names.md`);
+//! - `domain`, `jid`: addresses and their preparation (RFC 7622, `docs/reference/limits.md`);
 //!   `stringprep_profiles`: how older programs read them
 //! - `xml`: the framer, which finds the stanzas of a stream
 //! - `sender_rule`: what a component may send, and in whose name; `stanza_batch`: several stanzas at once

@@ -3,7 +3,7 @@
 //!
 //! These programs know the characters of Unicode 3.2, and differ among themselves about what came
 //! later. Whatever they do not all read alike is an error here: an address must mean the same to
-//! everybody (contract G2). `docs/names.md` says which programs these are.
+//! everybody (contract G2). `docs/reference/limits.md` says which programs these are.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,5 @@
 //! What is accepted as an address means the same to programs that keep to RFC 3920 (contract X4, G2;
-//! `docs/names.md`). Asked are the library of slixmpp and tokio-xmpp, and Python's tables of Unicode
+//! `docs/reference/limits.md`). Asked are the library of slixmpp and tokio-xmpp, and Python's tables of Unicode
 //! 3.2.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]

@@ -15,7 +15,7 @@ fn contract_g2_the_jdk_reads_what_is_forwarded_as_it_was_meant() {
     for case in corpus("elements") {
         check_forwarding(HEADER, &case.bytes, &mut |document| jdk.seen(document));
     }
-    // The bounds of docs/xml-limits.md are the JDK's own: what has one more of something, it refuses.
+    // The bounds of docs/reference/limits.md are the JDK's own: what has one more of something, it refuses.
     let name = "n".repeat(1001);
     let attributes: String = (0..201).map(|i| format!(" a{i}=''")).collect();
     for (what, stanza) in [

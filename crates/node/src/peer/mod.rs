@@ -1,5 +1,5 @@
 //! Links between nodes: stanzas for components of other nodes, each exactly once and in order for
-//! as long as both nodes live (contract D1, D2). `docs/links.md` has the whole picture.
+//! as long as both nodes live (contract D1, D2). `docs/internals/links.md` has the whole picture.
 //!
 //! Sending: [`Peers`] keeps a [`Link`] to every peer; its state machine decides what happens to
 //! the parcels in its window, a driver task keeps it connected. Receiving: [`receiving::LinkService`] serves

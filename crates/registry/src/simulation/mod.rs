@@ -1,5 +1,5 @@
 //! A cluster in which one seed fixes everything: what the components do, when messages arrive,
-//! which links fail, which nodes lose their power, what is left on their disks. `docs/testing.md`
+//! which links fail, which nodes lose their power, what is left on their disks. `docs/internals/testing.md`
 //! tells what is simulated, what must hold, and how to run one seed again.
 //!
 //! The registries are the real ones, each on a runtime of its own with a clock of its own, over

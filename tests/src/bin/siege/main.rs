@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Ends with 1 after a round in which a stanza had no outcome, two, or the wrong order, and leaves the logs
-//! of the nodes in the directory that it names (docs/testing.md).
+//! of the nodes in the directory that it names (docs/internals/testing.md).
 
 mod accounts;
 mod args;

@@ -1,5 +1,5 @@
 //! Clusters whose nodes are killed, stopped and cut off at random, while components come and go
-//! (contract D1, R2, R3, R5, R7). docs/testing.md says how to run more of it.
+//! (contract D1, R2, R3, R5, R7). docs/internals/testing.md says how to run more of it.
 
 mod faults;
 mod ledger;

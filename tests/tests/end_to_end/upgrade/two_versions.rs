@@ -78,7 +78,7 @@ fn contract_a3_the_data_of_the_previous_version_is_recovered_for_nodes_of_both()
     })
 }
 
-/// Gives a node another program as `docs/operations.md` says, while its gateway is written to and the other nodes
+/// Gives a node another program as `docs/operations/upgrades.md` says, while its gateway is written to and the other nodes
 /// talk. Returns how many stanzas that were.
 fn replace(cluster: &mut Cluster, node: usize, binary: &Path) -> Result<u64> {
     let (home, refuge) = ((node + 1) % 3, (node + 2) % 3);

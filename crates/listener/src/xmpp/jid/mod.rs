@@ -184,7 +184,7 @@ pub fn split(raw: &[u8]) -> JidParts<'_> {
 ///
 /// # Errors
 ///
-/// When it is none, or not the same one for all programs (contract G2, `docs/names.md`).
+/// When it is none, or not the same one for all programs (contract G2, `docs/reference/limits.md`).
 pub fn prepared_local(local: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_prepared_local(local) {
         return Ok(Cow::Borrowed(local));
@@ -221,7 +221,7 @@ fn local_in_full(local: &str) -> Result<Cow<'_, str>, JidError> {
 }
 
 /// Prepares a resourcepart: what is the same one by RFC 7622 §3.4, or for programs that prepare it
-/// as RFC 3920 said, gives the same (`docs/names.md`).
+/// as RFC 3920 said, gives the same (`docs/reference/limits.md`).
 ///
 /// # Errors
 ///

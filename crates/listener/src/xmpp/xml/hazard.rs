@@ -1,6 +1,6 @@
 /// Why a well-formed stanza goes no further: some reader in common use would take it for another
 /// one, or end its stream over it (contract G2), or it would grow too much on the way (contract G3).
-/// `docs/xml-limits.md` says which readers.
+/// `docs/reference/limits.md` says which readers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hazard {
     /// Its elements are nested so deeply that it could not be sent back within others.

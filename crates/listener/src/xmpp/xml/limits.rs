@@ -9,7 +9,7 @@ pub struct Limits {
     /// Elements open at once within a first-level element, itself included.
     ///
     /// The JDK's parsers end their stream over more than 100, that of the stream included (contract G2,
-    /// `docs/xml-limits.md`).
+    /// `docs/reference/limits.md`).
     pub max_depth: u32,
     /// Attributes of one element, namespace declarations included.
     pub max_attributes: u32,

@@ -17,7 +17,7 @@ pub(super) struct Name {
 }
 
 /// Longest name in bytes, prefix included. The JDK's parsers end their stream over a part of more than
-/// 1000 UTF-16 units, others over longer ones (contract G2, `docs/xml-limits.md`).
+/// 1000 UTF-16 units, others over longer ones (contract G2, `docs/reference/limits.md`).
 pub(super) const MAX_NAME: usize = 1000;
 
 pub(super) const FROM: u64 = key(b"from");

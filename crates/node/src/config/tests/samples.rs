@@ -25,12 +25,19 @@ fn every_sample_and_every_documented_file_is_valid() {
     }
     for page in [
         "README.md",
-        "docs/configuration.md",
-        "docs/operations.md",
-        "docs/reach-users.md",
+        "docs/start/quickstart.md",
+        "docs/guides/cluster.md",
+        "docs/guides/federation.md",
+        "docs/guides/high-availability.md",
+        "docs/guides/mongooseim.md",
+        "docs/guides/uplinks.md",
+        "docs/operations/membership.md",
+        "docs/operations/slow-components.md",
+        "docs/operations/tls.md",
+        "docs/reference/configuration.md",
     ] {
         let page = root.join(page);
-        for block in toml_blocks(&std::fs::read_to_string(&page).unwrap_or_default()) {
+        for block in toml_blocks(&std::fs::read_to_string(&page).unwrap()) {
             check(&page, &block);
         }
     }
