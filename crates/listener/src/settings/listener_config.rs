@@ -48,6 +48,9 @@ pub struct ListenerConfig {
     pub max_rate: Option<NonZeroU64>,
     /// Whether `from` of a stanza must be at the component's domain (contract V3). Default: true.
     pub check_from: bool,
+    /// Whether stanzas are rejected for irregularities that are otherwise tolerated. A change applies to new
+    /// connections. Default: false.
+    pub strict: bool,
     /// Whether its components are left out of what users see (contract H2). Default: false.
     pub hidden_components: bool,
     /// What happens when a name is taken (contract S8). Default: the newcomer is refused.
@@ -110,6 +113,7 @@ impl ListenerConfig {
             access: Arc::default(),
             max_rate: None,
             check_from: true,
+            strict: false,
             hidden_components: false,
             conflict: ConflictBehaviour::Disconnect,
             conflict_scope: ConflictScope::Node,

@@ -11,7 +11,8 @@ use switchyard_listener::{Domain, Secret};
 
 use super::listen::read_secret;
 use super::reading::{
-    FromFiles, HostPort, Parsed, Section, Value, domain, host_port, integer, one_of, string,
+    FromFiles, HostPort, Parsed, Section, Value, boolean, domain, host_port, integer, one_of,
+    string,
 };
 use super::s2s::read_tls;
 
@@ -28,6 +29,8 @@ pub(crate) struct Uplink {
     pub(crate) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     /// The longest stanza that the server takes, in bytes (contract U3).
     pub(crate) max_stanza_size: usize,
+    /// Whether the server requires `from` to be at the uplink's domain.
+    pub(crate) check_from: bool,
 }
 
 /// What Prosody takes from its own users; of components it takes more.
@@ -89,6 +92,7 @@ impl Uplink {
         let max_stanza_size = section
             .optional("max_stanza_size", integer(10_000..=u64::from(u32::MAX)))
             .unwrap_or(MAX_STANZA_SIZE);
+        let check_from = section.optional("check_from", boolean).unwrap_or(true);
         let has_tls = section.value("tls").is_some();
         let tls = server
             .as_ref()
@@ -102,9 +106,10 @@ impl Uplink {
                 false => None,
             },
             max_stanza_size: usize::try_from(max_stanza_size).unwrap_or(usize::MAX),
+            check_from,
         };
         (&uplink.server, uplink.secret.expose(), has_tls).hash(inputs);
-        max_stanza_size.hash(inputs);
+        (max_stanza_size, check_from).hash(inputs);
         Some(uplink)
     }
 }

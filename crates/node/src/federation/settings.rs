@@ -31,6 +31,8 @@ pub(crate) struct Settings {
     pub(crate) stream_timeout: Duration,
     /// The longest pause after failures.
     pub(crate) max_retry_delay: Duration,
+    /// Largest stanza sent to a remote server, in bytes. `None`: the limit that the server announces, or a default.
+    pub(crate) max_stanza_size: Option<usize>,
     pub(crate) dns_timeout: Duration,
     pub(crate) dns_retries: usize,
     /// When TLS begins, where DNS does not say.

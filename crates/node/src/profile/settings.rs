@@ -86,7 +86,7 @@ fn disco(disco: &Disco) -> [Setting; 3] {
     ]
 }
 
-fn s2s(s2s: &Settings) -> [Setting; 7] {
+fn s2s(s2s: &Settings) -> [Setting; 8] {
     let policy = |allows| if allows { "allow" } else { "deny" };
     let hosts = s2s.policy.hosts.iter();
     let hosts = hosts.map(|(host, allows)| format!("{host}={}", policy(*allows)));
@@ -103,6 +103,7 @@ fn s2s(s2s: &Settings) -> [Setting; 7] {
         // The way to a server may be another from each node.
         Setting::shown("s2s.outgoing.address", set(s2s.addresses.keys())),
         Setting::shown("s2s.outgoing.port", s2s.port),
+        Setting::shown("s2s.outgoing.max_stanza_size", list(s2s.max_stanza_size)),
         Setting::shown("s2s.outgoing.tls.mode", tls_mode(s2s.mode)),
         Setting::shown("s2s.outgoing.tls.verify_mode", verify_mode),
     ]
@@ -119,6 +120,7 @@ fn uplinks<'a>(uplinks: impl Iterator<Item = &'a Uplink>) -> Vec<Setting> {
                 Setting::hidden(&key("password"), uplink.secret.expose()),
                 Setting::shown(&key("tls"), list(uplink.tls.as_ref().map(|_| "tls"))),
                 Setting::shown(&key("max_stanza_size"), uplink.max_stanza_size),
+                Setting::shown(&key("check_from"), uplink.check_from),
             ]);
             names.push(name);
         }

@@ -95,6 +95,7 @@ impl ComponentListener {
             access,
             max_rate,
             check_from,
+            strict,
             hidden_components,
             conflict,
             conflict_scope,
@@ -132,6 +133,7 @@ impl ComponentListener {
             ("access", *access == was.access),
             ("shaper", *max_rate == was.max_rate),
             ("check_from", *check_from == was.check_from),
+            ("strict", *strict == was.strict),
             (
                 "hidden_components",
                 *hidden_components == was.hidden_components,
@@ -165,6 +167,7 @@ fn read_plain_options(section: &mut Section<'_>, config: &mut ListenerConfig) {
         boolean,
     );
     section.assign("check_from", &mut config.check_from, boolean);
+    section.assign("strict", &mut config.strict, boolean);
     section.assign("hidden_components", &mut config.hidden_components, boolean);
     section.assign("conflict_behaviour", &mut config.conflict, one_of);
     section.assign("conflict_scope", &mut config.conflict_scope, one_of);

@@ -46,6 +46,7 @@ pub(super) fn read<'a>(
         state_timeout: Duration::from_secs(5),
         stream_timeout: Duration::from_secs(600),
         max_retry_delay: Duration::from_secs(300),
+        max_stanza_size: None,
         dns_timeout: Duration::from_secs(10),
         dns_retries: 2,
         mode: TlsMode::StartTlsRequired,
@@ -71,6 +72,7 @@ pub(super) fn read<'a>(
         settings.max_retry_delay,
     );
     (times, settings.dns_timeout, settings.dns_retries).hash(inputs);
+    settings.max_stanza_size.hash(inputs);
     let mut addresses: Vec<_> = settings.addresses.iter().collect();
     addresses.sort_by_key(|(domain, _)| *domain);
     addresses.hash(inputs);
@@ -127,9 +129,15 @@ fn read_options(mut section: Section<'_>, settings: &mut Settings) {
             );
         }
     }
-    section.optional("max_stanza_size", whole_or_infinity);
+    settings.max_stanza_size = section.optional("max_stanza_size", |value| {
+        // MongooseIM uses 0 for "no limit".
+        let bytes = whole_or_infinity(value)?.filter(|bytes| *bytes > 0);
+        Ok(bytes
+            .and_then(|bytes| bytes.try_into().ok())
+            .unwrap_or(usize::MAX))
+    });
     section.optional("shaper", string);
-    let without_meaning = ["max_stanza_size", "shaper"];
+    let without_meaning = ["shaper"];
     section.skip(
         &without_meaning,
         "servers that are dialled send no stanzas here: it has no meaning",
