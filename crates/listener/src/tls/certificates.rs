@@ -1,6 +1,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
@@ -45,15 +46,15 @@ impl Certificates {
         self.0.first()
     }
 
-    /// The one that is for `domain`, a prepared domainpart.
+    /// The one that is for `domain`, a prepared domainpart. Of several, the first that is valid now.
     #[must_use]
     pub fn for_domain(&self, domain: &str) -> Option<&Identity> {
         let name = server_name(domain)?;
-        self.0.iter().find(|identity| {
+        prefer_valid(self.0.iter().filter(|identity| {
             let own = identity.certified_key().cert.first();
             let own = own.and_then(|own| webpki::EndEntityCert::try_from(own).ok());
             own.is_some_and(|own| own.verify_is_valid_for_subject_name(&name).is_ok())
-        })
+        }))
     }
 
     /// Chooses for a client that has `asked` for a domain before TLS.
@@ -63,6 +64,20 @@ impl Certificates {
             asked,
         })
     }
+}
+
+/// The first identity whose whole chain is valid now, else the first whose own certificate is, else the first.
+fn prefer_valid<'a>(identities: impl Iterator<Item = &'a Identity>) -> Option<&'a Identity> {
+    let now = UnixTime::now();
+    let (mut partly_valid, mut invalid) = (None, None);
+    for identity in identities {
+        match identity.validity_at(now) {
+            (_, true) => return Some(identity),
+            (true, false) => partly_valid.get_or_insert(identity),
+            (false, false) => invalid.get_or_insert(identity),
+        };
+    }
+    partly_valid.or(invalid)
 }
 
 impl fmt::Debug for Certificates {
@@ -77,7 +92,7 @@ impl ResolvesServerCert for Choice {
         let fitting = names
             .filter_map(|name| self.certificates.for_domain(name))
             .next();
-        let identity = fitting.or_else(|| self.certificates.first())?;
+        let identity = fitting.or_else(|| prefer_valid(self.certificates.0.iter()))?;
         Some(Arc::clone(identity.certified_key()))
     }
 }

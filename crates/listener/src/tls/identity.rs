@@ -1,7 +1,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::certificate::Certificate;
@@ -87,6 +87,12 @@ impl CertificateChain {
         }
     }
 
+    /// The DNS names of the first certificate.
+    #[must_use]
+    pub fn dns_names(&self) -> Vec<String> {
+        self.0.first().map_or_else(Vec::new, dns_names)
+    }
+
     /// Whose each of them is, and when it is valid.
     pub fn validities(&self) -> impl Iterator<Item = (String, Validity)> {
         self.0.iter().filter_map(|certificate| {
@@ -141,6 +147,15 @@ impl Identity {
     #[must_use]
     pub fn dns_names(&self) -> Vec<String> {
         self.0.cert.first().map_or_else(Vec::new, dns_names)
+    }
+
+    /// Whether its own certificate is in its validity period, and whether the whole chain is.
+    pub(super) fn validity_at(&self, now: UnixTime) -> (bool, bool) {
+        let chain = self.0.cert.iter();
+        let mut valid =
+            chain.map(|it| Certificate::parse(it).is_some_and(|it| it.validity.includes(now)));
+        let own = valid.next().unwrap_or(false);
+        (own, own && valid.all(|is_valid| is_valid))
     }
 
     /// What an operator should be told about the key: that a handshake costs this side much more

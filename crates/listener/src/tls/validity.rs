@@ -38,8 +38,15 @@ impl Validity {
         self.not_after
     }
 
+    /// Its length, in seconds.
+    #[must_use]
+    pub const fn lifetime(self) -> u64 {
+        self.not_after.saturating_sub(self.not_before)
+    }
+
     /// Whether it includes `now`.
-    pub(super) fn includes(self, now: UnixTime) -> bool {
+    #[must_use]
+    pub fn includes(self, now: UnixTime) -> bool {
         (self.not_before..=self.not_after).contains(&now.as_secs())
     }
 }

@@ -33,6 +33,7 @@ impl Changes {
             uplinks,
             disco,
             certificates: _,
+            snapshot: _,
         } = new;
         let mut changes = Self::default();
         changes.add_general(&old.general, general);

@@ -4,7 +4,7 @@ use std::time::Duration;
 use switchyard_listener::{DomainPatterns, ListenerConfig};
 use switchyard_registry::{DomainKey, Name};
 
-use super::reading::FromFiles;
+use super::reading::{FromFiles, Snapshot};
 use super::{
     Api, Cluster, ComponentListener, Disco, General, Http, Log, Node, Registry, ServerListener,
     Uplink,
@@ -44,6 +44,8 @@ pub(crate) struct Config {
     pub(crate) disco: Disco,
     /// The certificates that all of these sections name.
     pub(crate) certificates: Vec<CertificateFile>,
+    /// The text and the files that it was made from.
+    pub(crate) snapshot: Arc<Snapshot>,
 }
 
 impl Config {
@@ -114,6 +116,7 @@ impl Config {
             uplinks: _,
             disco: _,
             certificates,
+            snapshot: _,
         } = self;
         let General {
             hosts,

@@ -6,7 +6,9 @@ use switchyard_listener::tls::Certificates;
 use toml::de::DeTable;
 
 use super::listen::{AccessRules, Acl, Shapers};
-use super::reading::{Environment, Problems, Section, Value, Variables, quote_variables};
+use super::reading::{
+    Environment, FileChange, Problems, Section, Snapshot, Value, Variables, quote_variables,
+};
 use super::sockets::Sockets;
 use super::{
     Api, Changes, Cluster, ComponentListener, Config, ConfigError, Disco, General, Http, Log, Node,
@@ -57,6 +59,18 @@ pub(crate) fn reload(file: &Path, running: &Config) -> Result<(Loaded, Changes),
     Ok((loaded, changes))
 }
 
+/// `running` with `changes` to its TLS files. Neither `file` nor any secret file is read again.
+pub(crate) fn renew(
+    file: &Path,
+    running: &Config,
+    changes: &[FileChange],
+) -> Result<Config, ConfigError> {
+    let (snapshot, hosts) = (running.snapshot.with(changes), &running.general.hosts);
+    let mut loaded = parse_snapshot(file, snapshot, Some(hosts), &|name| std::env::var_os(name))?;
+    loaded.config.keep_what_needs_a_restart(running);
+    Ok(loaded.config)
+}
+
 /// Rules about hosted domains are about those that are `served`, whatever the file says by now.
 fn load_for(file: &Path, served: Option<&[Domain]>) -> Result<Loaded, LoadError> {
     let unreadable = |error| LoadError::Unreadable {
@@ -81,7 +95,17 @@ pub(super) fn parse_with(
     served: Option<&[Domain]>,
     environment: Environment<'_>,
 ) -> Result<Loaded, ConfigError> {
-    let problems = Problems::new(file, text);
+    parse_snapshot(file, Snapshot::new(text), served, environment)
+}
+
+fn parse_snapshot(
+    file: &Path,
+    snapshot: Snapshot,
+    served: Option<&[Domain]>,
+    environment: Environment<'_>,
+) -> Result<Loaded, ConfigError> {
+    let text = &*snapshot.text();
+    let problems = Problems::new(file, snapshot);
     let toml = quote_variables(text);
     let (table, syntax_errors) = DeTable::parse_recoverable(&toml);
     let variables = Variables::new(table.get_ref(), text, environment);
@@ -226,6 +250,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
         uplinks,
         disco,
         certificates: problems.certificates(),
+        snapshot: problems.snapshot().clone().into(),
     })
 }
 

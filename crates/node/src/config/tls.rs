@@ -3,7 +3,6 @@ use std::hash::{DefaultHasher, Hash};
 
 use strum::{Display, EnumString, VariantNames};
 use switchyard_listener::Secret;
-use switchyard_listener::tls::rustls::pki_types::UnixTime;
 use switchyard_listener::tls::{
     CertificateChain, CertificateError, CipherSuites, ClientVerification, Identity, ListenerTls,
     PrivateKey, RevocationLists, ServerTls, TlsMode, TlsVersion, TrustAnchors,
@@ -11,7 +10,6 @@ use switchyard_listener::tls::{
 use toml::de::DeValue;
 
 use super::reading::{FileOfKey, FromFiles, Parsed, Section, Value, boolean, one_of, string};
-use crate::expiry::NOTICE;
 
 /// `[listen.component.tls]` (contract L).
 #[derive(Clone)]
@@ -164,7 +162,7 @@ pub(super) fn identity_of(
         .accept(section, chain)
         .filter(|chain| is_accepted(section, certificates, chain, accept_version_1));
     if let Some(chain) = &chain {
-        note_expiry(section, certificates, chain);
+        certificates.note_expiry(section, chain);
     }
     let private = key.accept(section, PrivateKey::from_pem(&key.contents, password));
     let identity = key.accept(section, Identity::new(chain?, private?))?;
@@ -172,22 +170,6 @@ pub(super) fn identity_of(
         key.warn(section, &concern);
     }
     Some(identity)
-}
-
-/// Notes which of the `certificates` in `file` expires first, and warns if that is soon.
-fn note_expiry(section: &Section<'_>, file: &FileOfKey, certificates: &CertificateChain) {
-    let mut all: Vec<_> = certificates.validities().collect();
-    all.sort_by_key(|(_, validity)| validity.not_after());
-    for (subject, validity) in &all {
-        match validity.concern(UnixTime::now(), NOTICE) {
-            Some(concern) if all.len() > 1 => file.warn(section, &format!("{subject}: {concern}")),
-            Some(concern) => file.warn(section, &concern),
-            None => {}
-        }
-    }
-    if let Some((subject, validity)) = all.into_iter().next() {
-        file.expires(section, subject, validity.not_after());
-    }
 }
 
 /// Warns of, or refuses, a certificate that rustls itself would not verify.
@@ -255,7 +237,7 @@ pub(super) fn read_authorities(
         && let Ok(authorities) = CertificateChain::from_pem(&file.contents)
         && authorities.validities().count() <= MOST_OWN_AUTHORITIES
     {
-        note_expiry(section, file, &authorities);
+        file.note_expiry(section, &authorities);
     }
     let anchors =
         file.and_then(|file| file.accept(section, TrustAnchors::from_pem(&file.contents)));

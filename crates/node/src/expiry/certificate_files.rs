@@ -27,9 +27,12 @@ impl CertificateFiles {
         self.0.send_replace(files);
     }
 
-    /// All of them.
+    /// Those to export as metrics. A superseded certificate is left out before it would raise an alert.
     pub(crate) fn list(&self) -> Vec<CertificateFile> {
-        self.0.borrow().clone()
+        let now = UnixTime::now().as_secs();
+        let mut files = self.0.borrow().clone();
+        files.retain(|file| !(file.is_superseded && file.is_ending(now)));
+        files
     }
 
     /// Logs those that expire soon, or have expired.

@@ -2,7 +2,9 @@
 
 mod certificate_file;
 mod certificate_files;
+mod findings;
 mod reminders;
 
-pub(crate) use certificate_file::{CertificateFile, NOTICE};
+pub(crate) use certificate_file::{CertificateFile, notice};
 pub(crate) use certificate_files::CertificateFiles;
+pub(crate) use findings::findings;

@@ -1,9 +1,9 @@
 use std::collections::HashMap;
 
-use super::certificate_file::{CertificateFile, DAY, NOTICE};
+use super::certificate_file::{CertificateFile, notice};
 
-/// So many days before a certificate expires, the log says so.
-const DAYS_AHEAD: [u64; 3] = [1, 7, NOTICE.as_secs() / DAY];
+/// The log warns when so many thirtieths of the notice period are left: days, for a long-lived certificate.
+const STEPS: [u64; 3] = [1, 7, 30];
 /// That one has expired is repeated after so many seconds: whoever looks for the cause of a fault reads the log's end.
 const REPEAT: u64 = 600;
 
@@ -16,7 +16,7 @@ pub(super) struct Reminders {
 /// A stretch of time in which a certificate is spoken of once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Within { days: u64 },
+    Within { step: u64 },
     Expired { repeats: u64 },
 }
 
@@ -43,27 +43,36 @@ impl Reminders {
 }
 
 fn stage(file: &CertificateFile, now: u64) -> Option<Stage> {
-    let Some(left) = file.days_left(now) else {
+    if !file.needs_renewal(now) {
+        return None;
+    }
+    let Some(left) = file.not_after.checked_sub(now) else {
         let repeats = (now - file.not_after) / REPEAT;
         return Some(Stage::Expired { repeats });
     };
-    let days = DAYS_AHEAD.into_iter().find(|days| left <= *days)?;
-    Some(Stage::Within { days })
+    let notice = notice(file.lifetime).as_secs();
+    let step = STEPS.into_iter().find(|step| left <= notice * step / 30)?;
+    Some(Stage::Within { step })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::expiry::certificate_file::DAY;
+
+    #[test]
+    fn contract_a6_a_six_day_certificate_is_logged_in_its_last_36_hours() {
+        let (files, mut reminders) = ([CertificateFile::lasting(6)], Reminders::default());
+        let times = (0..6 * DAY).step_by(60);
+        let logged = times.filter(|&now| !reminders.due(&files, now).is_empty());
+        let minutes_left: Vec<_> = logged.map(|now| (6 * DAY - now) / 60).collect();
+        assert_eq!(minutes_left, [36 * 60, 504, 72]);
+    }
 
     #[test]
     fn contract_a6_a_certificate_is_spoken_of_30_7_and_1_days_ahead_and_while_it_is_expired() {
-        let end = 40 * DAY;
-        let files = [CertificateFile {
-            key: "api.tls.certfile".to_owned(),
-            file: "api.pem".into(),
-            subject: "api.example".to_owned(),
-            not_after: end,
-        }];
+        let end = 130 * DAY;
+        let files = [CertificateFile::lasting(130)];
         let mut reminders = Reminders::default();
         let times = (0..end + 1500).step_by(60);
         let said: Vec<_> = times

@@ -13,6 +13,7 @@ mod peer_server;
 mod ports;
 mod reload;
 mod reload_counters;
+mod renewal;
 mod security;
 mod service_manager;
 mod service_state;

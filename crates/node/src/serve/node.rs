@@ -16,6 +16,7 @@ use super::descriptors::Budget;
 use super::ports::Ports;
 use super::reload::Reloader;
 use super::reload_counters::ReloadCounters;
+use super::renewal::Watcher;
 use super::security::Security;
 use super::service_state::ServiceState;
 use super::{api_server, links, node_metrics, peer_server, settings};
@@ -116,6 +117,8 @@ impl Node {
             logging,
             security: security.clone(),
             counters: Arc::default(),
+            watcher: Watcher::default(),
+            pending: Some(Vec::new()),
         };
         let mut node = Self {
             state: ServiceState::new(registry.clone()),

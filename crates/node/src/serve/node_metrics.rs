@@ -113,18 +113,28 @@ pub(super) fn readiness(metrics: &mut Metrics, state: ServiceState) {
 
 /// When the certificates expire (contract A6).
 pub(super) fn certificates(metrics: &mut Metrics, certificates: &CertificateFiles) {
-    let certificates = certificates.clone();
-    let sample = |it: CertificateFile| {
-        let file = it.file.display().to_string();
-        (
-            vec![("key", it.key), ("file", file), ("subject", it.subject)],
-            it.not_after,
-        )
+    let mut export = |name, help, read: fn(&CertificateFile) -> u64| {
+        let certificates = certificates.clone();
+        let sample = move |it: CertificateFile| {
+            let (file, value) = (it.file.display().to_string(), read(&it));
+            (
+                vec![("key", it.key), ("file", file), ("subject", it.subject)],
+                value,
+            )
+        };
+        metrics.labelled_gauges(name, help, move || {
+            certificates.list().into_iter().map(sample).collect()
+        });
     };
-    metrics.labelled_gauges(
+    export(
         "certificate_expiry_timestamp_seconds",
         "Unix time at which a certificate that this node uses expires",
-        move || certificates.list().into_iter().map(sample).collect(),
+        |it| it.not_after,
+    );
+    export(
+        "certificate_lifetime_seconds",
+        "Length of the validity period of a certificate that this node uses",
+        |it| it.lifetime,
     );
 }
 

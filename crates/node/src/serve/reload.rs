@@ -1,5 +1,5 @@
 //! SIGHUP: the configuration file is read again, and what can change while a node runs does
-//! (contract A4).
+//! (contract A4). Changed TLS files are applied without a signal.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,8 +12,9 @@ use tokio::task::spawn_blocking;
 use super::component_ports::ComponentPorts;
 use super::ports::purpose;
 use super::reload_counters::ReloadCounters;
+use super::renewal::{Renewal, Watcher};
 use super::security::Security;
-use crate::config::{self, Changes, Config};
+use crate::config::{self, Changes, Config, FileChange};
 use crate::federation::Federation;
 use crate::logging::Logging;
 use crate::profile::NodeProfile;
@@ -34,6 +35,9 @@ pub(super) struct Reloader {
     pub(super) logging: Logging,
     pub(super) security: Security,
     pub(super) counters: Arc<ReloadCounters>,
+    pub(super) watcher: Watcher,
+    /// Changed keys that need a restart; `None`: the last reload was refused.
+    pub(super) pending: Option<Vec<String>>,
 }
 
 // === impl Reloader ===
@@ -53,8 +57,8 @@ impl Reloader {
                 for line in format!("{error:#}").lines() {
                     tracing::error!("{line}");
                 }
-                let profile = NodeProfile::not_reloaded(&self.running);
-                self.registry.set_profile(Arc::new(profile));
+                self.pending = None;
+                self.publish_profile();
                 let file = self.file.display();
                 tracing::error!(%file, "Configuration not reloaded: kept the old configuration");
                 self.counters.note_refusal();
@@ -74,11 +78,66 @@ impl Reloader {
         let new = loaded.config;
         let added = self.bind_added(&new)?;
         self.apply(&new, added).await;
-        let profile = NodeProfile::new(&new, &changes.pending);
-        self.registry.set_profile(Arc::new(profile));
         self.running = new;
+        self.pending = Some(changes.pending.iter().map(ToString::to_string).collect());
+        self.publish_profile();
+        self.set_rejected(Vec::new());
         self.report(&changes);
         Ok(())
+    }
+
+    /// Waits for changed TLS files, to be passed to [`Self::renew`]. Cancel-safe.
+    pub(super) async fn certificates_changed(&mut self) -> Vec<FileChange> {
+        self.watcher.changed(&self.running.snapshot).await
+    }
+
+    /// Uses the changed files for new connections, as far as they are valid.
+    pub(super) async fn renew(&mut self, changes: Vec<FileChange>) {
+        let (file, running) = (self.file.clone(), self.running.clone());
+        let Ok(renewal) = spawn_blocking(move || Renewal::new(&file, running, &changes)).await
+        else {
+            return;
+        };
+        if !renewal.applied.is_empty() {
+            // First, so that `apply` finds the uplinks unchanged and leaves them connected.
+            self.uplinks
+                .renew(&self.running.uplinks, &renewal.config.uplinks);
+            self.apply(&renewal.config, Vec::new()).await;
+            self.running = renewal.config;
+            self.publish_profile();
+        }
+        for change in &renewal.applied {
+            tracing::info!(files = change.to_string(), "TLS files reloaded");
+        }
+        for (_, reason) in &renewal.rejected {
+            tracing::warn!(
+                reason,
+                "Changed TLS files cannot be loaded: the previous ones stay in use"
+            );
+        }
+        self.set_rejected(
+            renewal
+                .rejected
+                .into_iter()
+                .map(|(change, _)| change)
+                .collect(),
+        );
+    }
+
+    fn set_rejected(&mut self, changes: Vec<FileChange>) {
+        self.counters.set_rejected_certificates(changes.len());
+        self.watcher.set_rejected(changes);
+    }
+
+    fn publish_profile(&self) {
+        let profile = match &self.pending {
+            Some(keys) => {
+                let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+                NodeProfile::new(&self.running, &keys)
+            }
+            None => NodeProfile::not_reloaded(&self.running),
+        };
+        self.registry.set_profile(Arc::new(profile));
     }
 
     /// Binds every new address before anything changes.

@@ -19,6 +19,7 @@ pub(super) struct ReloadCounters {
     is_successful: Gauge,
     /// Unix time, in seconds, at which the present configuration was read.
     last_success: Gauge<u64, AtomicU64>,
+    rejected_certificates: Gauge<u64, AtomicU64>,
 }
 
 impl Default for ReloadCounters {
@@ -27,6 +28,7 @@ impl Default for ReloadCounters {
             reloads: Family::default(),
             is_successful: Gauge::default(),
             last_success: Gauge::default(),
+            rejected_certificates: Gauge::default(),
         };
         // A counter that begins at 1 has not grown, for Prometheus.
         for outcome in [APPLIED, REFUSED] {
@@ -50,8 +52,20 @@ impl ReloadCounters {
         self.reloads.get_or_create(&REFUSED).inc();
     }
 
+    /// So many groups of changed TLS files cannot be used.
+    pub(super) fn set_rejected_certificates(&self, count: usize) {
+        self.rejected_certificates.set(count as u64);
+    }
+
     /// Has `metrics` show them.
     pub(super) fn add_to(&self, metrics: &mut Metrics) {
+        let help =
+            "Sets of changed TLS files that cannot be loaded; their previous contents stay in use";
+        metrics.register(
+            "certificate_changes_rejected",
+            help,
+            self.rejected_certificates.clone(),
+        );
         let help = "Times that the configuration was read again";
         metrics.register("config_reloads", help, self.reloads.clone());
         let help = "0 if the last reload was refused: the node runs with an older configuration than its file";

@@ -63,15 +63,18 @@ impl StopSignals {
 }
 
 impl ReloadSignal {
-    /// Has `reloader` reload at every signal; signals that come meanwhile count as one.
+    /// Has `reloader` reload at every signal; signals that come meanwhile count as one. Between signals it
+    /// picks up changed certificates.
     pub(super) async fn drive(
         &mut self,
         reloader: &mut Reloader,
         manager: &ServiceManager,
     ) -> Infallible {
         loop {
-            self.0.recv().await;
-            manager.reloading(reloader.reload()).await;
+            tokio::select! {
+                _ = self.0.recv() => manager.reloading(reloader.reload()).await,
+                changes = reloader.certificates_changed() => reloader.renew(changes).await,
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use switchyard_registry::Registry;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::driver::Driver;
+use super::driver::{ClientTls, Driver};
 use super::status::{Progress, UplinkStatus};
 use crate::config;
 use crate::config::FromFiles;
@@ -26,6 +26,7 @@ pub(crate) struct Connections {
 struct Driven {
     /// What the configuration says.
     settings: FromFiles<config::Uplink>,
+    tls: ClientTls,
     uplink: Arc<Uplink>,
     progress: Arc<Progress>,
     stop: CancellationToken,
@@ -57,7 +58,12 @@ impl Connections {
             let is_it = |it: &Driven| it.is(settings, domain, spelling);
             let same = former.iter().position(is_it);
             driven.push(match same {
-                Some(same) => former.swap_remove(same),
+                Some(same) => {
+                    let mut same = former.swap_remove(same);
+                    // The system trust store may have changed.
+                    same.renew(settings);
+                    same
+                }
                 None => self.drive(settings, domain, spelling),
             });
         }
@@ -65,6 +71,23 @@ impl Connections {
             gone.stop.cancel();
         }
         self.route_by(&driven);
+    }
+
+    /// Replaces each of `old` by its counterpart in `new`, which differs only in its TLS files. Open connections stay.
+    pub(crate) fn renew(
+        &self,
+        old: &[FromFiles<config::Uplink>],
+        new: &[FromFiles<config::Uplink>],
+    ) {
+        for driven in self.driven.lock().iter_mut() {
+            let is_own = |old: &FromFiles<config::Uplink>| {
+                let mut domains = old.value.domains.iter();
+                domains.any(|(domain, spelling)| driven.is(old, domain, spelling))
+            };
+            if let Some((_, new)) = old.iter().zip(new).find(|(old, _)| is_own(old)) {
+                driven.renew(new);
+            }
+        }
     }
 
     fn route_by(&self, driven: &[Driven]) {
@@ -83,6 +106,7 @@ impl Connections {
         let uplink = Uplink::new(domain.clone(), spelling.to_owned(), server, most);
         let driven = Driven {
             settings: settings.clone(),
+            tls: Arc::new(Mutex::new(settings.value.tls.clone())),
             uplink: Arc::new(uplink),
             progress: Arc::default(),
             stop: self.stop.lock().child_token(),
@@ -92,6 +116,7 @@ impl Connections {
             registry: self.registry.clone(),
             metrics: Arc::clone(&self.metrics),
             settings: settings.value.clone(),
+            tls: Arc::clone(&driven.tls),
             uplink: Arc::clone(&driven.uplink),
             progress: Arc::clone(&driven.progress),
             stop: driven.stop.clone(),
@@ -130,6 +155,11 @@ impl Connections {
 }
 
 impl Driven {
+    fn renew(&mut self, settings: &FromFiles<config::Uplink>) {
+        self.tls.lock().clone_from(&settings.value.tls);
+        self.settings = settings.clone();
+    }
+
     fn is(&self, settings: &FromFiles<config::Uplink>, domain: &Domain, spelling: &str) -> bool {
         self.settings == *settings
             && self.uplink.domain == *domain

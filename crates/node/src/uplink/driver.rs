@@ -1,6 +1,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use switchyard_listener::tls::rustls::ClientConfig;
+use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::{
     DialError, HostDial, HostStream, Joining, ListenerMetrics, Outbox, OutboxLimits,
 };
@@ -24,12 +27,16 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// Nodes that are free to take a connection do not all ask at once: each of them gets some.
 const HESITATION: Duration = Duration::from_millis(200);
 
+/// The TLS settings for the next connection, replaced when certificates are renewed.
+pub(super) type ClientTls = Arc<Mutex<Option<(Arc<ClientConfig>, ServerName<'static>)>>>;
+
 /// Sees to one connection: has it, or waits until no other node has it.
 pub(super) struct Driver {
     pub(super) switch: Switch,
     pub(super) registry: Registry,
     pub(super) metrics: Arc<ListenerMetrics>,
     pub(super) settings: config::Uplink,
+    pub(super) tls: ClientTls,
     pub(super) uplink: Arc<Uplink>,
     pub(super) progress: Arc<Progress>,
     pub(super) stop: CancellationToken,
@@ -200,7 +207,7 @@ impl Driver {
                 domain: self.uplink.spelling.clone(),
                 secret: self.settings.secret.clone(),
             },
-            tls: self.settings.tls.clone(),
+            tls: self.tls.lock().clone(),
             deadline,
         };
         HostStream::open(socket, dial).await

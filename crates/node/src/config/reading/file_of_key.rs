@@ -1,16 +1,15 @@
 use std::fmt::Display;
-use std::fs::File;
 use std::hash::{Hash, Hasher};
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use glob::Pattern;
+use switchyard_listener::tls::CertificateChain;
+use switchyard_listener::tls::rustls::pki_types::UnixTime;
 
 use super::section::Section;
+use super::tls_files::FileContents;
 use super::value::{Value, text};
-
-/// More is none of the files that a configuration names, in bytes.
-const MAX_LEN: u64 = 64 * 1024 * 1024;
+use crate::expiry::{CertificateFile, notice};
 
 /// A file that the value of a key names. Its contents are never quoted: they may be a secret.
 pub(crate) struct FileOfKey {
@@ -19,6 +18,8 @@ pub(crate) struct FileOfKey {
     at: usize,
     path: PathBuf,
     pub(crate) contents: Vec<u8>,
+    /// See [`CertificateFile::is_superseded`].
+    pub(crate) is_superseded: bool,
 }
 
 // === impl FileOfKey ===
@@ -48,14 +49,13 @@ impl FileOfKey {
             .collect()
     }
 
-    /// Reads the files that the shell patterns in the array `key` are about and `is_wanted` accepts. `None` if one of
-    /// them cannot be read, or a pattern is about none.
-    pub(crate) fn read_like(
+    /// Reads the certificate chains that match the shell patterns in the array `key`, each with its key file if it has
+    /// one. `None` if a file cannot be read, or a pattern matches nothing.
+    pub(crate) fn read_pairs(
         section: &mut Section<'_>,
         key: &'static str,
         inputs: &mut impl Hasher,
-        is_wanted: impl Fn(&Path) -> bool,
-    ) -> Option<Vec<Self>> {
+    ) -> Option<Vec<(Self, Option<Self>)>> {
         let patterns = section.list(key, |pattern: Value<'_>| text(pattern))?;
         let mut files = Vec::new();
         for (at, pattern) in patterns {
@@ -64,40 +64,20 @@ impl FileOfKey {
                 true => pattern,
                 false => format!("{base}/{pattern}"),
             };
-            let found = match glob::glob(&pattern) {
-                Ok(found) => found.filter_map(Result::ok).collect::<Vec<_>>(),
-                Err(error) => {
-                    section.error(
-                        at,
-                        key,
-                        &format!("{pattern} is no pattern of files: {error}"),
-                    );
-                    return None;
-                }
-            };
-            if found.is_empty() {
-                section.error(at, key, &format!("there is no file like {pattern}"));
-                return None;
-            }
-            for path in found.into_iter().filter(|path| is_wanted(path)) {
-                files.push(Self::open_path(section, key, at, path, inputs)?);
+            let found = section.problems().snapshot().matches(&pattern);
+            let found = found.map_err(|error| section.error(at, key, &error)).ok()?;
+            for (chain, mut pair) in found {
+                let mut open =
+                    |(path, contents)| Self::new(section, key, at, path, contents, inputs);
+                let chain = open(pair.files.remove_entry(&chain)?)?;
+                let private_key = match pair.files.pop_first() {
+                    Some(file) => Some(open(file)?),
+                    None => None,
+                };
+                files.push((chain, private_key));
             }
         }
         Some(files)
-    }
-
-    /// Another file, to which this one belongs.
-    pub(crate) fn beside(
-        &self,
-        section: &Section<'_>,
-        path: PathBuf,
-        inputs: &mut impl Hasher,
-    ) -> Option<Self> {
-        Self::open_path(section, self.key, self.at, path, inputs)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
     }
 
     /// The value of `outcome`, which was made of the contents, or notes its error.
@@ -116,9 +96,35 @@ impl FileOfKey {
         section.warn_at_key(self.key, &message);
     }
 
-    /// Notes when the certificate of `subject`, which is in it, expires.
-    pub(crate) fn expires(&self, section: &Section<'_>, subject: String, not_after: u64) {
-        section.expires(self.key, &self.path, subject, not_after);
+    /// Records which of the file's `certificates` expires first, and warns about each that expires soon.
+    pub(crate) fn note_expiry(&self, section: &Section<'_>, certificates: &CertificateChain) {
+        let mut all: Vec<_> = certificates.validities().collect();
+        all.sort_by_key(|(_, validity)| validity.not_after());
+        for (subject, validity) in &all {
+            match validity.concern(UnixTime::now(), notice(validity.lifetime())) {
+                Some(_) if self.is_superseded => {
+                    let message =
+                        "a newer certificate covers the same names: this file can be removed";
+                    self.warn(section, message);
+                    break;
+                }
+                Some(concern) if all.len() > 1 => {
+                    self.warn(section, &format!("{subject}: {concern}"))
+                }
+                Some(concern) => self.warn(section, &concern),
+                None => {}
+            }
+        }
+        if let Some((subject, validity)) = all.into_iter().next() {
+            section.problems().expires(CertificateFile {
+                key: section.path_of(self.key),
+                file: std::path::absolute(&self.path).unwrap_or_else(|_| self.path.clone()),
+                subject,
+                not_after: validity.not_after(),
+                lifetime: validity.lifetime(),
+                is_superseded: self.is_superseded,
+            });
+        }
     }
 
     fn open(
@@ -129,14 +135,16 @@ impl FileOfKey {
         inputs: &mut impl Hasher,
     ) -> Option<Self> {
         let path = section.directory().join(name);
-        Self::open_path(section, key, at, path, inputs)
+        let contents = section.problems().snapshot().file(section.place(), &path);
+        Self::new(section, key, at, path, contents, inputs)
     }
 
-    fn open_path(
+    fn new(
         section: &Section<'_>,
         key: &'static str,
         at: usize,
         path: PathBuf,
+        contents: FileContents,
         inputs: &mut impl Hasher,
     ) -> Option<Self> {
         let mut file = Self {
@@ -144,11 +152,12 @@ impl FileOfKey {
             at,
             path,
             contents: Vec::new(),
+            is_superseded: false,
         };
-        match read(&file.path) {
+        match contents {
             Ok(contents) => {
                 (key, &contents).hash(inputs);
-                file.contents = contents;
+                file.contents = contents.to_vec();
                 Some(file)
             }
             Err(error) => {
@@ -162,18 +171,4 @@ impl FileOfKey {
         let message = format!("{}: {error}", self.path.display());
         section.error(self.at, self.key, &message);
     }
-}
-
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    // Before it is opened: to open a pipe would wait for its other end.
-    let metadata = std::fs::metadata(path)?;
-    if !metadata.is_file() {
-        return Err(io::Error::other("it is not a file"));
-    }
-    if metadata.len() > MAX_LEN {
-        return Err(io::Error::other("it is too large"));
-    }
-    let mut contents = Vec::new();
-    File::open(path)?.take(MAX_LEN).read_to_end(&mut contents)?;
-    Ok(contents)
 }

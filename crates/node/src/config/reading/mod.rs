@@ -6,7 +6,9 @@ mod host_port;
 mod problem;
 mod secret_file;
 mod section;
+mod snapshot;
 mod suggestion;
+mod tls_files;
 mod value;
 mod variables;
 
@@ -17,6 +19,7 @@ pub(crate) use problem::ConfigError;
 pub(super) use problem::Problems;
 pub(super) use secret_file::secret_file;
 pub(crate) use section::{Section, refuse_plaintext};
+pub(crate) use snapshot::{FileChange, Snapshot};
 pub(super) use suggestion::{nearest, suggestion};
 pub(super) use value::{
     Parsed, Value, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,

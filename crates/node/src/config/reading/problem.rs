@@ -1,8 +1,9 @@
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::snapshot::Snapshot;
 use crate::expiry::CertificateFile;
 
 /// Something to say about one place of a configuration file.
@@ -24,6 +25,7 @@ pub(crate) struct Problems {
     warnings: RefCell<Vec<Problem>>,
     /// Each of them will be wrong one day.
     certificates: RefCell<BTreeSet<CertificateFile>>,
+    snapshot: RefCell<Snapshot>,
 }
 
 /// A configuration that cannot be used, with every reason.
@@ -38,11 +40,12 @@ pub(crate) struct ConfigError {
 // === impl Problems ===
 
 impl Problems {
-    /// Nothing wrong yet with `file`, whose text is `text`.
-    pub(crate) fn new(file: &Path, text: &str) -> Self {
+    /// Nothing wrong yet with `file`, whose text is in `snapshot`.
+    pub(crate) fn new(file: &Path, snapshot: Snapshot) -> Self {
         Self {
             file: file.to_owned(),
-            line_ends: line_ends(text),
+            line_ends: line_ends(&snapshot.text()),
+            snapshot: RefCell::new(snapshot),
             errors: RefCell::default(),
             warnings: RefCell::default(),
             certificates: RefCell::default(),
@@ -63,6 +66,11 @@ impl Problems {
     pub(crate) fn warning(&self, offset: Option<usize>, message: impl Into<String>) {
         let problem = self.problem(offset, message);
         self.warnings.borrow_mut().push(problem);
+    }
+
+    /// Every file that the configuration names is read through this.
+    pub(crate) fn snapshot(&self) -> RefMut<'_, Snapshot> {
+        self.snapshot.borrow_mut()
     }
 
     /// Notes when a certificate expires.

@@ -32,12 +32,19 @@ enum SecretFileError {
 /// The secret in the file that `value` names, which belongs to `key`. Warns if others than its owner and group can
 /// read or write the file.
 pub(crate) fn secret_file(key: &str, section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
+    if let Some(secret) = section.problems().snapshot().secret(value.at()) {
+        return Ok(secret);
+    }
     let path = section.directory().join(string(value)?);
     let (secret, mode) = read(&path).or_else(|error| value.complain(error))?;
     if mode & 0o006 != 0 {
         let message = "everybody on this machine can read or change the file: chmod o-rw";
         section.warn(value.at(), key, message);
     }
+    section
+        .problems()
+        .snapshot()
+        .keep_secret(value.at(), &secret);
     Ok(secret)
 }
 

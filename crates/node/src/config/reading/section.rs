@@ -8,7 +8,6 @@ use super::problem::Problems;
 use super::suggestion::suggestion;
 use super::value::{Parsed, Value};
 use super::variables::Variables;
-use crate::expiry::CertificateFile;
 
 /// A table of a configuration file that is being read. Every key must be asked for, one way or
 /// another, before [`Self::finish`]: what is left is unknown.
@@ -242,14 +241,13 @@ impl<'a> Section<'a> {
         self.problems.warning(self.place_of(key), message);
     }
 
-    /// Notes when the certificate of `subject` expires, which is in the `file` that `key` names.
-    pub(super) fn expires(&self, key: &str, file: &Path, subject: String, not_after: u64) {
-        self.problems.expires(CertificateFile {
-            key: self.path_of(key),
-            file: std::path::absolute(file).unwrap_or_else(|_| file.to_owned()),
-            subject,
-            not_after,
-        });
+    pub(crate) const fn problems(&self) -> &'a Problems {
+        self.problems
+    }
+
+    /// Byte offset of its header.
+    pub(super) const fn place(&self) -> Option<usize> {
+        self.at
     }
 
     /// What is said about the value of `key`.
@@ -297,7 +295,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    fn path_of(&self, key: &str) -> String {
+    pub(super) fn path_of(&self, key: &str) -> String {
         if self.path.is_empty() {
             return key.to_owned();
         }

@@ -256,8 +256,8 @@ pub(super) fn system_proof(
     key: &'static str,
     revoked: &RevocationLists,
 ) -> Option<ServerProof> {
-    let found = rustls_native_certs::load_native_certs();
-    let anchors = TrustAnchors::from_system(found.certs);
+    let found = section.problems().snapshot().system_roots();
+    let anchors = TrustAnchors::from_system(found);
     if anchors.is_empty() {
         let message = "the system has no certificates of authorities (Debian: apt-get install ca-certificates): no \
                        certificate proves anything; name some in cacertfile";
