@@ -28,6 +28,8 @@ pub enum Manner {
     Deaf,
     /// As it should, and it tells the test what keys it gets.
     Curious,
+    /// It takes 11 s to verify a dialback key, as ejabberd does when one address of the sender is down.
+    SlowToVerify,
     /// It believes nobody.
     Distrustful,
     /// It proves itself, and then reads no stanza.
@@ -285,6 +287,9 @@ fn try_to_serve(
         let [from, to] = ["from", "to"].map(|name| element.attribute(name).to_owned());
         match &*element.name {
             "result" => {
+                if manner == Manner::SlowToVerify {
+                    thread::sleep(Duration::from_secs(11));
+                }
                 let verdict = if manner == Manner::Distrustful {
                     "invalid"
                 } else {

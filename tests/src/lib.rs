@@ -37,6 +37,7 @@ mod skipped;
 mod small_disk;
 mod socket_owner;
 mod stream_reader;
+pub mod tls;
 mod trace;
 mod traffic;
 

@@ -28,6 +28,7 @@ mod partitions;
 mod query;
 mod reconnect;
 mod reload;
+mod renewal;
 mod restarts;
 mod routing;
 mod steering;

@@ -6,14 +6,19 @@ use tokio_rustls::rustls::client::danger::{
 };
 use tokio_rustls::rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
 };
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{
+    CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
+    SignatureScheme,
 };
 
+use super::certificate::Certificate;
 use super::client_verifier::is_valid_self_signed;
 use super::{
     CipherSuites, Identity, ServerProof, ServerTlsError, TlsVersion, check_chain_length, provider,
@@ -91,7 +96,10 @@ macro_rules! sees_the_key {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signature, &algorithms())
+            match raw_key(certificate) {
+                Some(key) => verify_tls12_with_raw_key(message, &key, signature),
+                None => verify_tls12_signature(message, certificate, signature, &algorithms()),
+            }
         }
 
         fn verify_tls13_signature(
@@ -100,7 +108,12 @@ macro_rules! sees_the_key {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, certificate, signature, &algorithms())
+            match raw_key(certificate) {
+                Some(key) => {
+                    verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms())
+                }
+                None => verify_tls13_signature(message, certificate, signature, &algorithms()),
+            }
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -163,6 +176,33 @@ impl ClientCertVerifier for Dialling {
     }
 
     sees_the_key!();
+}
+
+/// The key of a certificate that webpki cannot parse, such as one of X.509 version 1. Such a certificate proves no domain,
+/// but it can encrypt a stream that dialback authenticates.
+fn raw_key<'a>(certificate: &'a CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'a>> {
+    webpki::EndEntityCert::try_from(certificate).err()?;
+    Some(Certificate::parse(certificate)?.public_key.into())
+}
+
+/// rustls has this for TLS 1.3 only. In TLS 1.2 a scheme does not name the curve, so it maps to several algorithms.
+fn verify_tls12_with_raw_key(
+    message: &[u8],
+    key: &SubjectPublicKeyInfoDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key =
+        webpki::RawPublicKeyEntity::try_from(key).map_err(|_| CertificateError::BadEncoding)?;
+    let schemes = algorithms().mapping.iter();
+    schemes
+        .filter(|(scheme, _)| *scheme == signed.scheme)
+        .flat_map(|(_, algorithms)| *algorithms)
+        .any(|algorithm| {
+            key.verify_signature(*algorithm, message, signed.signature())
+                .is_ok()
+        })
+        .then(HandshakeSignatureValid::assertion)
+        .ok_or_else(|| CertificateError::BadSignature.into())
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {

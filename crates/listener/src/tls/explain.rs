@@ -1,4 +1,4 @@
-use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
 /// Why a TLS handshake fails, in words, with what to do; "it" is the other side.
 #[must_use]
@@ -17,6 +17,9 @@ pub fn explain(error: &Error) -> String {
             "the list in crl_files that its certificate needs cannot be verified".to_owned()
         }
         Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon) => {
+            "the peer offers no supported key exchange group (X25519, P-256 or P-384)".to_owned()
+        }
         Error::PeerIncompatible(_) => {
             "it speaks no version or cipher of TLS that is spoken here".to_owned()
         }
@@ -110,8 +113,13 @@ fn explain_alert(alert: AlertDescription) -> String {
         | AlertDescription::AccessDenied => {
             "it refuses the certificate shown to it, whose name is another than it expects perhaps"
         }
-        AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => {
-            "it speaks no version or cipher of TLS that is spoken here"
+        AlertDescription::ProtocolVersion => {
+            "the peer supports none of the TLS versions enabled here"
+        }
+        // The alert does not say which, and comes before the certificate.
+        AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity => {
+            "the peer found no common cipher suite, curve or signature algorithm; a likely cause is a \
+             certificate or key exchange on P-521 or Ed448, which are not supported here"
         }
         other => return format!("it ended the TLS handshake: {other:?}"),
     };

@@ -16,6 +16,7 @@ mod dial;
 mod explain;
 mod identity;
 mod listener_tls;
+mod p384;
 mod pem;
 mod private_key;
 mod provider;

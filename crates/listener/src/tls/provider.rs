@@ -3,6 +3,8 @@ use std::sync::{Arc, LazyLock};
 use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, X25519};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
+use super::p384::FallbackP384;
+
 /// The cryptography behind every connection that speaks TLS, and behind every certificate that is checked.
 #[must_use]
 pub fn provider() -> &'static Arc<CryptoProvider> {
@@ -14,9 +16,7 @@ pub fn provider() -> &'static Arc<CryptoProvider> {
 #[expect(deprecated)]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider {
-        // Every implementation of TLS has one of them. rustls would rather agree on P-384, for which *ring* takes two
-        // milliseconds on each side: fifty times as long, and strangers may ask for it.
-        kx_groups: vec![X25519, SECP256R1],
+        kx_groups: vec![X25519, SECP256R1, &FallbackP384],
         ..ring::default_provider()
     })
 });

@@ -4,7 +4,7 @@ use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{CertificateError, Error};
+use tokio_rustls::rustls::{CertificateError, Error, OtherError};
 
 use super::certificate::Certificate;
 use super::client_verifier::is_for_want_of_an_issuer;
@@ -19,6 +19,12 @@ pub struct ServerProof {
     /// Those that are fine although nobody has issued them.
     listed: Option<TrustAnchors>,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the trust store of this node is empty: it has no CA certificates to verify the peer's certificate with"
+)]
+struct EmptyTrustStore;
 
 // === impl ServerProof ===
 
@@ -50,6 +56,12 @@ impl ServerProof {
         }
     }
 
+    /// Whether it trusts no CA at all.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.verifier.is_none()
+    }
+
     /// Checks `chain`, the server's own first, for `domain`.
     ///
     /// # Errors
@@ -70,7 +82,7 @@ impl ServerProof {
         let verifier = self
             .verifier
             .as_ref()
-            .ok_or(CertificateError::UnknownIssuer)?;
+            .ok_or_else(|| CertificateError::Other(OtherError(Arc::new(EmptyTrustStore))))?;
         // The name is looked at last.
         let any =
             ServerName::try_from("any.invalid").map_err(|_| CertificateError::NotValidForName)?;

@@ -54,6 +54,11 @@ impl Conversation {
         }
     }
 
+    /// Replaces the time limits for what follows.
+    pub(crate) const fn set_patience(&mut self, patience: Patience) {
+        self.patience = patience;
+    }
+
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), DialError> {
         let writing = &mut self.transport.writing;
         let written = timeout_at(self.patience.deadline, async {

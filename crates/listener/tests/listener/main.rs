@@ -7,6 +7,7 @@ mod client;
 mod delivery;
 mod ending;
 mod fixture;
+mod handshakes;
 mod negotiation;
 mod pki;
 mod reload;

@@ -1,13 +1,16 @@
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::StreamExt;
 use switchyard_listener::tls::Wanted;
-use switchyard_listener::{CloseReason, Domain, Established, Pace, dial};
+use switchyard_listener::{CloseReason, Domain, Established, Pace};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout};
 
 use super::common::{Common, PATIENCE, too_slow};
 use super::dialler::{Dialler, Reached, WRITE_TIMEOUT};
 use super::failure::{Failure, FailureKind};
+use super::names;
 use super::settings::Settings;
 use super::targets::Target;
 
@@ -31,52 +34,64 @@ pub(crate) struct Step {
 
 /// The step that looks from there to here.
 const BACK: &str = "return";
+/// Lets a step that runs into the deadline report its own failure.
+const REPORTING: Duration = Duration::from_secs(1);
+const INSTALL_ROOTS: &str = "fix this node: install CA certificates (Debian: apt-get install ca-certificates), or name a CA \
+                             bundle in s2s.outgoing.tls.cacertfile or SSL_CERT_FILE";
 
 impl Step {
     /// Who has to mend what, if it has failed on the way from `own` to `remote`.
     pub(crate) fn remedy(&self, own: &Domain, remote: &Domain) -> Option<String> {
         let failure = self.outcome.as_ref().err()?;
+        if let Some(remedy) = failure.remedy {
+            return Some(remedy.to_owned());
+        }
         Some(match failure.kind {
             _ if self.name == BACK => format!(
-                "yours to mend: users of {remote} cannot write to {own}, nor answer it, before DNS has a record \
-                 _xmpp-server._tcp.{own} that leads to a [[listen.s2s]] of this cluster"
+                "fix your DNS: {remote} cannot send or reply to {own} until an SRV record _xmpp-server._tcp.{own} \
+                 points to a [[listen.s2s]] port of this cluster"
             ),
             FailureKind::Forbidden if self.name == "policy" => {
-                "yours to mend: the section [s2s] of the configuration says who may be written to"
+                "fix your configuration: the [s2s] section decides which remote domains are allowed"
                     .to_owned()
             }
             FailureKind::Forbidden => format!(
-                "if that is where the server of {remote} is, name it in s2s.outgoing.address; else the DNS of {remote} is \
-                 wrong, or hostile"
+                "if the server of {remote} is at that address, add it to s2s.outgoing.address; otherwise the DNS records \
+                 of {remote} are wrong"
             ),
             FailureKind::Unknown => format!(
                 "check the spelling; if it is right, the operator of {remote} has to publish an SRV record \
-                 _xmpp-server._tcp.{remote}, or you name the server in s2s.outgoing.address"
+                 _xmpp-server._tcp.{remote}, or you can add the server to s2s.outgoing.address"
             ),
             FailureKind::Dns => format!(
-                "does the resolver in /etc/resolv.conf of this node answer about other names? If so, the DNS of {remote} \
-                 is at fault"
+                "check that the resolver in /etc/resolv.conf of this node resolves other names; if it does, the DNS \
+                 servers of {remote} are failing"
             ),
             FailureKind::Unreachable => format!(
-                "a firewall here may keep this node from connecting; else the operator of {remote} has to start the server \
-                 or open its port"
+                "check that your firewall allows the connection; if it does, the operator of {remote} has to start the \
+                 server or open its port"
             ),
             FailureKind::Tls => format!(
-                "the operator of {remote} has to mend the certificate or TLS; if it is from an authority of your own, name \
-                 that in s2s.outgoing.tls.cacertfile"
+                "the operator of {remote} has to fix the certificate or the TLS settings; if a private CA issued the \
+                 certificate, add that CA to s2s.outgoing.tls.cacertfile"
             ),
             FailureKind::Refused => format!(
-                "{remote} has to be shown that this is {own}: by a certificate for {own} in s2s.certfiles, from an \
-                 authority that it trusts, or by DNS that leads from {own} to a [[listen.s2s]] of this cluster; if both are \
-                 right, its operator denies {own}"
+                "{remote} needs proof of {own}: a certificate for {own} in s2s.certfiles from a CA that it trusts, or DNS \
+                 records for {own} that point to a [[listen.s2s]] port of this cluster; if both are right, its operator \
+                 blocks {own}"
+            ),
+            FailureKind::Timeout if self.name == "authentication" => format!(
+                "for dialback, {remote} connects to the addresses in the DNS records of {own}: remove those that are \
+                 unreachable; if all are reachable, the operator of {remote} has to check the server"
             ),
             FailureKind::Timeout | FailureKind::Unconfirmed | FailureKind::TooLong => {
                 format!(
-                    "try again; if it stays so, the operator of {remote} has to look at the server"
+                    "try again; if it keeps failing, the operator of {remote} has to check the server"
                 )
             }
             FailureKind::Busy => {
-                "try again in a minute: this node dials too many servers at once".to_owned()
+                "try again in a minute: this node is connecting to too many servers at once"
+                    .to_owned()
             }
         })
     }
@@ -86,7 +101,7 @@ impl Checkup {
     /// Until somebody is no longer interested, or it takes longer than a stanza would wait.
     pub(super) async fn run_in_time(self) {
         let tested = tokio::select! {
-            tested = timeout(PATIENCE, self.run()) => tested,
+            tested = timeout(PATIENCE + REPORTING, self.run()) => tested,
             () = self.steps.closed() => return,
         };
         if tested.is_err() {
@@ -114,17 +129,17 @@ impl Checkup {
             remote: &self.remote,
             deadline: Instant::now() + PATIENCE,
         };
-        let targets = match dialler.targets().await {
-            Ok(targets) => targets,
+        let found = match dialler.targets().await {
+            Ok(found) => found,
             Err(failure) => return self.fail("DNS", failure).await,
         };
-        self.tell("DNS", described(&targets)).await;
-        let mut last = (
-            "DNS",
-            Failure::new(FailureKind::Unknown, "it has no server"),
-        );
-        for target in &targets {
-            match self.try_target(&dialler, target).await {
+        if !found.targets.is_empty() {
+            self.tell("DNS", described(&found.targets)).await;
+        }
+        let mut last = ("DNS", names::not_offered());
+        let mut targets = dialler.candidates(&found);
+        while let Some(target) = targets.next().await {
+            match self.try_target(&dialler, &target).await {
                 Ok(()) => return self.look_back(&dialler).await,
                 Err(failed) => last = failed,
             }
@@ -142,8 +157,9 @@ impl Checkup {
             ..*dialler
         };
         match own.targets().await {
-            Ok(targets) => {
-                self.tell(BACK, format!("DNS leads to {}", described(&targets)))
+            Ok(found) if found.targets.is_empty() => self.fail(BACK, names::not_offered()).await,
+            Ok(found) => {
+                self.tell(BACK, format!("DNS leads to {}", described(&found.targets)))
                     .await
             }
             Err(failure) => self.fail(BACK, failure).await,
@@ -172,14 +188,23 @@ impl Checkup {
         self.tell("connection", format!("{peer} accepts")).await;
         let spoken = dialler.spoken(mode, &dialler.settings.tls.wanted);
         let spoken = spoken.map_err(|failure| ("TLS", at(failure)))?;
-        let dialled = dial(socket, &spoken, self.common.keys.secret()).await;
+        let dialled = spoken
+            .open(socket, self.common.keys.secret(), dialler.deadline)
+            .await;
         let established = dialled.map_err(|error| {
-            let failure = Failure::from(error);
+            let mut failure = at(Failure::from(error));
+            if let Wanted::Proof(proof) | Wanted::ProofOrSelfSigned(proof) =
+                &dialler.settings.tls.wanted
+                && proof.is_empty()
+                && failure.kind == FailureKind::Tls
+            {
+                failure.remedy = Some(INSTALL_ROOTS);
+            }
             let step = match failure.kind {
                 FailureKind::Tls => "TLS",
                 _ => "authentication",
             };
-            (step, at(failure))
+            (step, failure)
         })?;
         self.tell("TLS", self.secured(dialler.settings, &established))
             .await;

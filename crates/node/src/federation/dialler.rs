@@ -1,26 +1,29 @@
-use std::net::{IpAddr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, BoxStream, FuturesUnordered};
 use switchyard_listener::tls::{TlsMode, Wanted, server_name};
-use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verdict, ask, dial};
+use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verdict, ask};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::failure::{Failure, FailureKind};
-use super::names::Names;
+use super::names::{self, Found, Names, RESOLUTION};
 use super::settings::Settings;
 use super::targets::Target;
 
 /// How much later the next address of a server is tried while the one before has not answered (RFC 8305 §5).
 const NEXT: Duration = Duration::from_millis(250);
+/// How long the lookup of the other IP version may still take after a server has refused or ignored a connection.
+const LATE_ADDRESSES: Duration = Duration::from_secs(2);
 /// Of one server so many addresses are tried at most, and so many servers of one domain: whoever has a domain says how many
 /// there are, and each takes a socket.
 const ADDRESSES: usize = 4;
 const SERVERS: usize = 8;
-/// A negotiation may take as long as so many slow answers.
+/// A negotiation may take as long as so many slow answers, not counting the wait for the dialback verdict.
 const ANSWERS: u32 = 2;
 /// A server that takes nothing for so long is given up.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,18 +56,6 @@ enum Done {
     Answered(Verdict),
 }
 
-/// How long DNS may take, however often it is asked: who waits is to hear that it was DNS.
-const RESOLUTION: Duration = Duration::from_secs(15);
-
-async fn in_time<T>(asking: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let silent = |_| {
-        let detail =
-            "no answer from DNS: is the resolver in /etc/resolv.conf of this node running?";
-        Err(Failure::new(FailureKind::Dns, detail))
-    };
-    timeout(RESOLUTION, asking).await.unwrap_or_else(silent)
-}
-
 impl Dialler<'_> {
     /// Opens a stream on which stanzas may be written.
     pub(super) async fn open(&self, secret: &DialbackSecret) -> Result<Established, Failure> {
@@ -86,7 +77,9 @@ impl Dialler<'_> {
     /// Tries one server after the other, until one serves.
     async fn run(&self, errand: &Errand<'_>) -> Result<Done, Failure> {
         let mut last = None;
-        for target in self.targets().await?.into_iter().take(SERVERS) {
+        let found = self.targets().await?;
+        let mut targets = self.candidates(&found);
+        while let Some(target) = targets.next().await {
             let failure = match self.try_target(&target, errand).await {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
@@ -94,7 +87,7 @@ impl Dialler<'_> {
             let detail = format!("{}, port {}: {failure}", target.host, target.port);
             last = Some(Failure::new(failure.kind, detail));
         }
-        Err(last.unwrap_or_else(|| Failure::new(FailureKind::Unknown, "it has no server")))
+        Err(last.unwrap_or_else(names::not_offered))
     }
 
     async fn try_target(&self, target: &Target, errand: &Errand<'_>) -> Result<Done, Failure> {
@@ -103,7 +96,9 @@ impl Dialler<'_> {
             Errand::Write(secret) => {
                 let spoken = self.spoken(mode, &self.settings.tls.wanted)?;
                 Done::Open(Box::new(
-                    dial(socket, &spoken, DialbackSecret::clone(secret)).await?,
+                    spoken
+                        .open(socket, DialbackSecret::clone(secret), self.deadline)
+                        .await?,
                 ))
             }
             Errand::Ask(claim) => {
@@ -114,57 +109,108 @@ impl Dialler<'_> {
     }
 
     /// Where the server may be, in the order in which to try.
-    pub(super) async fn targets(&self) -> Result<Vec<Target>, Failure> {
+    pub(super) async fn targets(&self) -> Result<Found, Failure> {
         if let Some(address) = self.settings.addresses.get(self.remote) {
-            return Ok(vec![Target {
+            return Ok(Found::only(Target {
                 host: address.ip.to_string(),
                 port: address.port,
                 is_direct: address.is_direct || self.settings.mode == TlsMode::Tls,
-            }]);
+            }));
         }
-        in_time(self.names.targets(self.remote, self.settings)).await
+        self.names.targets(self.remote, self.settings).await
+    }
+
+    /// The targets in `found`, then those from SRV answers that were too slow for it.
+    pub(super) fn candidates<'b>(&'b self, found: &'b Found) -> BoxStream<'b, Target> {
+        let late = async move {
+            let mut late = Vec::new();
+            if found.is_partial
+                && let Ok(Ok(all)) = timeout_at(
+                    self.deadline,
+                    self.names.all_targets(self.remote, self.settings),
+                )
+                .await
+            {
+                late = all.targets;
+                late.retain(|target| !found.targets.contains(target));
+            }
+            stream::iter(late)
+        };
+        let early = stream::iter(found.targets.clone());
+        early
+            .chain(stream::once(late).flatten())
+            .take(SERVERS)
+            .boxed()
     }
 
     /// Connects to the first address that answers.
     pub(super) async fn reach(&self, target: &Target) -> Result<Reached, Failure> {
-        let found = in_time(self.names.addresses(&target.host, self.settings)).await?;
+        let socket = self.connect(target).await?;
+        let mode = match (target.is_direct, self.settings.mode) {
+            (true, _) => TlsMode::Tls,
+            // The port that was found begins without.
+            (false, TlsMode::Tls) => TlsMode::StartTlsRequired,
+            (false, mode) => mode,
+        };
+        Ok(Reached { socket, mode })
+    }
+
+    /// Tries addresses as their DNS answers arrive, so that an unanswered query for one IP version delays nothing.
+    async fn connect(&self, target: &Target) -> Result<TcpStream, Failure> {
         let is_given = self.settings.addresses.contains_key(self.remote);
-        let may_reach = |address: &IpAddr| is_given || self.settings.reach.admits(*address);
-        let addresses = found.into_iter().filter(may_reach).take(ADDRESSES);
-        let addresses: Vec<_> = addresses.collect();
-        if addresses.is_empty() {
-            let detail = "it is on this machine or its link, which outgoing.address alone may name";
-            return Err(Failure::new(FailureKind::Forbidden, detail));
-        }
-        let most = self.settings.connection_timeout;
-        let attempts = addresses
-            .into_iter()
-            .zip(0..)
-            .map(|(ip, before)| async move {
-                sleep(NEXT * before).await;
-                timeout(most, TcpStream::connect(SocketAddr::new(ip, target.port))).await
-            });
-        let mut attempts: FuturesUnordered<_> = attempts.collect();
-        let mut failure = Failure::new(FailureKind::Timeout, "no connection in time");
-        while let Some(attempt) = attempts.next().await {
-            match attempt {
-                Ok(Ok(socket)) => {
-                    let mode = match (target.is_direct, self.settings.mode) {
-                        (true, _) => TlsMode::Tls,
-                        // The port that was found begins without.
-                        (false, TlsMode::Tls) => TlsMode::StartTlsRequired,
-                        (false, mode) => mode,
+        let mut lookups = self.names.addresses(&target.host, self.settings);
+        let (mut is_resolving, mut dns_deadline) = (true, Instant::now() + RESOLUTION);
+        let mut attempts = FuturesUnordered::new();
+        let (mut started, mut next_start) = (0, Instant::now());
+        // Reported in this order of preference.
+        let (mut refused, mut timed_out, mut forbidden, mut unresolved) = (None, None, None, None);
+        loop {
+            tokio::select! {
+                found = timeout_at(dns_deadline, lookups.next()), if is_resolving => match found {
+                    Ok(Some(Ok(addresses))) => for ip in addresses {
+                        if !is_given && !self.settings.reach.admits(ip) {
+                            let detail = "DNS gives a loopback, link-local or multicast address, which only \
+                                          s2s.outgoing.address may name";
+                            forbidden = Some(Failure::new(FailureKind::Forbidden, detail));
+                        } else if started < ADDRESSES {
+                            let start = next_start.max(Instant::now());
+                            attempts.push(self.attempt(SocketAddr::new(ip, target.port), start));
+                            (started, next_start) = (started + 1, start + NEXT);
+                        }
+                    },
+                    Ok(Some(Err(failure))) => unresolved = Some(failure),
+                    Ok(None) => is_resolving = false,
+                    Err(_) => (is_resolving, unresolved) = (false, Some(names::timed_out())),
+                },
+                Some(attempt) = attempts.next() => {
+                    let error = match attempt {
+                        Ok(socket) => return Ok(socket),
+                        Err(error) => error,
                     };
-                    return Ok(Reached { socket, mode });
+                    // Other errors suggest that this node lacks the IP version, and needs the other answer.
+                    if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::TimedOut) {
+                        dns_deadline = dns_deadline.min(Instant::now() + LATE_ADDRESSES);
+                    }
+                    if error.kind() == ErrorKind::TimedOut {
+                        timed_out = Some(Failure::new(FailureKind::Timeout, "the connection attempt timed out"));
+                    } else {
+                        refused = Some(Failure::new(FailureKind::Unreachable, format!("no connection: {error}")));
+                    }
                 }
-                Ok(Err(error)) => {
-                    let detail = format!("no connection: {error}");
-                    failure = Failure::new(FailureKind::Unreachable, detail);
-                }
-                Err(_) => {}
+                else => break,
             }
         }
-        Err(failure)
+        let failure = refused.or(timed_out).or(forbidden).or(unresolved);
+        Err(failure.unwrap_or_else(|| names::no_address(&target.host)))
+    }
+
+    async fn attempt(&self, address: SocketAddr, start: Instant) -> std::io::Result<TcpStream> {
+        sleep_until(start).await;
+        timeout(
+            self.settings.connection_timeout,
+            TcpStream::connect(address),
+        )
+        .await?
     }
 
     /// How a server that has accepted is spoken to.

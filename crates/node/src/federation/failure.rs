@@ -32,6 +32,8 @@ pub(crate) enum FailureKind {
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
     pub(crate) detail: String,
+    /// Replaces the usual advice for `kind` in `s2s test`.
+    pub(super) remedy: Option<&'static str>,
 }
 
 impl Failure {
@@ -39,6 +41,7 @@ impl Failure {
         Self {
             kind,
             detail: detail.into(),
+            remedy: None,
         }
     }
 }

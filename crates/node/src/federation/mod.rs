@@ -21,6 +21,9 @@ mod status;
 mod streams;
 mod targets;
 
+#[cfg(test)]
+mod dns_tests;
+
 pub(crate) use checkup::Step;
 pub(crate) use driver::Answering;
 pub(crate) use failure::FailureKind;

@@ -1,24 +1,45 @@
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, Stream, StreamExt};
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::LookupIpStrategy;
 use hickory_resolver::net::NetError;
 use hickory_resolver::proto::rr::{RData, RecordType};
 use switchyard_listener::Domain;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
+use tokio::time::{sleep, timeout};
 
 use super::failure::{Failure, FailureKind};
 use super::settings::Settings;
 use super::targets::{Record, Target, in_order};
 
+/// Time limit of a lookup, retries included. It is below the delivery timeout, so that the error names DNS.
+pub(super) const RESOLUTION: Duration = Duration::from_secs(15);
+/// How long an unanswered `_xmpp-server` query delays the fallback to the domain's own address.
+const FALLBACK_DELAY: Duration = Duration::from_millis(1500);
+/// How long outstanding SRV queries may take once there is a target to try.
+const SRV_GRACE: Duration = Duration::from_millis(400);
+/// Head start of the preferred IP version (RFC 8305 §3).
+const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
+
 /// Asks DNS where the server of a domain is, as the system does (`/etc/resolv.conf`).
 #[derive(Default)]
 pub(super) struct Names(ArcSwapOption<TokioResolver>);
 
+/// Where the server of a domain may be.
+pub(super) struct Found {
+    /// In the order in which to try.
+    pub(super) targets: Vec<Target>,
+    /// An SRV query was still unanswered: [`Names::all_targets`] may find more.
+    pub(super) is_partial: bool,
+}
+
 /// What DNS says about a service of a domain.
+#[derive(Clone)]
 enum Service {
     /// Here it is.
     At(Vec<Record>),
@@ -30,13 +51,45 @@ enum Service {
     Failed(NetError),
 }
 
+impl Found {
+    pub(super) fn only(target: Target) -> Self {
+        Self {
+            targets: vec![target],
+            is_partial: false,
+        }
+    }
+}
+
 impl Names {
-    /// Where the server of `domain` may be, in the order in which to try.
+    #[cfg(test)]
+    pub(super) fn with_resolver(resolver: TokioResolver) -> Self {
+        Self(ArcSwapOption::from_pointee(resolver))
+    }
+
+    /// Returns shortly after there is a target to try: some DNS servers never answer a query that they have no record for.
     pub(super) async fn targets(
         &self,
         domain: &Domain,
         settings: &Settings,
-    ) -> Result<Vec<Target>, Failure> {
+    ) -> Result<Found, Failure> {
+        self.search(domain, settings, SRV_GRACE).await
+    }
+
+    /// The same, but waits as long for the SRV answers as the configuration allows one query.
+    pub(super) async fn all_targets(
+        &self,
+        domain: &Domain,
+        settings: &Settings,
+    ) -> Result<Found, Failure> {
+        self.search(domain, settings, settings.dns_timeout).await
+    }
+
+    async fn search(
+        &self,
+        domain: &Domain,
+        settings: &Settings,
+        grace: Duration,
+    ) -> Result<Found, Failure> {
         let itself = |host: String| Target {
             host,
             port: settings.port,
@@ -45,28 +98,60 @@ impl Names {
         let name = match server_name(domain.as_str()) {
             Some(ServerName::DnsName(name)) => name.as_ref().to_owned(),
             Some(ServerName::IpAddress(address)) => {
-                return Ok(vec![itself(IpAddr::from(address).to_string())]);
+                return Ok(Found::only(itself(IpAddr::from(address).to_string())));
             }
-            _ => return Err(unknown("it is no name that DNS could have")),
+            _ => return Err(unknown("the domain is not a valid DNS name")),
         };
-        let (direct, usual) = tokio::join!(
-            self.service(&name, "_xmpps-server", true, settings),
-            self.service(&name, "_xmpp-server", false, settings),
-        );
-        let records = match (direct, usual) {
-            (Service::At(direct), Service::At(usual)) => [direct, usual].concat(),
-            (Service::At(some), _) | (_, Service::At(some)) => some,
-            (_, Service::NotOffered) => {
-                return Err(unknown("its DNS says that it has no server for others"));
-            }
-            (_, Service::Failed(error)) => return Err(dns(&name, &error)),
-            (_, Service::Unsaid) => {
-                // It is no server unless it has an address.
-                self.addresses(&name, settings).await?;
-                return Ok(vec![itself(name)]);
-            }
+        let direct = self
+            .service(&name, "_xmpps-server", true, settings)
+            .shared();
+        let usual = self
+            .service(&name, "_xmpp-server", false, settings)
+            .shared();
+        let has_address = async {
+            let _answered = timeout(FALLBACK_DELAY, usual.clone()).await;
+            self.has_address(&name, settings).await
         };
-        Ok(in_order(records, |most| fastrand::u32(..=most)))
+        let has_address = timeout(RESOLUTION, has_address)
+            .map(|found| found.unwrap_or_else(|_| Err(timed_out())))
+            .shared();
+        let has_target = async {
+            tokio::select! {
+                biased;
+                Service::At(_) = direct.clone() => {}
+                Service::At(_) = usual.clone() => {}
+                Ok(()) = has_address.clone() => {}
+                else => return,
+            }
+            sleep(grace).await;
+        };
+        tokio::select! {
+            biased;
+            _ = futures::future::join(direct.clone(), usual.clone()) => {}
+            _ = timeout(RESOLUTION, has_target) => {}
+        }
+        let answers = (direct.peek().cloned(), usual.peek().cloned());
+        let is_partial = answers.0.is_none() || answers.1.is_none();
+        let ordered = |records| in_order(records, |most| fastrand::u32(..=most));
+        let targets = match answers {
+            (Some(Service::At(direct)), Some(Service::At(usual))) => {
+                ordered([direct, usual].concat())
+            }
+            (Some(Service::At(some)), _) | (_, Some(Service::At(some))) => ordered(some),
+            (None, Some(Service::NotOffered)) => Vec::new(),
+            (_, Some(Service::NotOffered)) => return Err(not_offered()),
+            // RFC 6120 §3.2.1, step 9. Without an SRV answer, a missing address does not prove that there is no server.
+            (_, usual) => match (has_address.await, usual) {
+                (Ok(()), _) => vec![itself(name.clone())],
+                (Err(_), None) => return Err(timed_out()),
+                (Err(_), Some(Service::Failed(error))) => return Err(dns(&name, &error)),
+                (Err(failure), _) => return Err(failure),
+            },
+        };
+        Ok(Found {
+            targets,
+            is_partial,
+        })
     }
 
     async fn service(
@@ -110,34 +195,63 @@ impl Names {
         }
     }
 
-    /// The addresses of a target, in the order in which to try.
-    pub(super) async fn addresses(
+    /// The addresses of `host`: one item for each IP version, as soon as its answer arrives.
+    pub(super) fn addresses(
         &self,
         host: &str,
         settings: &Settings,
-    ) -> Result<Vec<IpAddr>, Failure> {
+    ) -> impl Stream<Item = Result<Vec<IpAddr>, Failure>> + Unpin {
         if let Ok(address) = host.parse() {
-            return Ok(vec![address]);
+            return futures::stream::iter([Ok(vec![address])]).left_stream();
         }
+        let lookups = FuturesUnordered::new();
+        for (&version, rank) in settings.ip_versions.iter().zip(0..) {
+            let kind = if version == 4 {
+                RecordType::A
+            } else {
+                RecordType::AAAA
+            };
+            lookups.push(async move {
+                tokio::join!(
+                    self.lookup(host, kind, settings),
+                    sleep(RESOLUTION_DELAY * rank)
+                )
+                .0
+            });
+        }
+        lookups.right_stream()
+    }
+
+    async fn has_address(&self, host: &str, settings: &Settings) -> Result<(), Failure> {
+        let mut failure = no_address(host);
+        let mut lookups = self.addresses(host, settings);
+        while let Some(found) = lookups.next().await {
+            match found {
+                Ok(addresses) if addresses.is_empty() => {}
+                Ok(_) => return Ok(()),
+                Err(failed) => failure = failed,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn lookup(
+        &self,
+        host: &str,
+        kind: RecordType,
+        settings: &Settings,
+    ) -> Result<Vec<IpAddr>, Failure> {
         let resolver = self.resolver(settings).map_err(|error| dns(host, &error))?;
         let query = format!("{}.", host.trim_end_matches('.'));
-        let found = match resolver.lookup_ip(query).await {
-            Ok(found) => found,
-            Err(error) if error.is_no_records_found() => {
-                return Err(unknown(&format!("DNS has no address for {host}")));
-            }
-            Err(error) => return Err(dns(host, &error)),
-        };
-        let rank = |address: &IpAddr| {
-            let version = if address.is_ipv4() { 4 } else { 6 };
-            settings.ip_versions.iter().position(|it| *it == version)
-        };
-        let mut addresses: Vec<_> = found
-            .iter()
-            .filter(|address| rank(address).is_some())
-            .collect();
-        addresses.sort_by_key(rank);
-        Ok(addresses)
+        match resolver.lookup(query, kind).await {
+            Ok(found) => Ok(found
+                .answers()
+                .iter()
+                .filter_map(|record| record.data.ip_addr())
+                .collect()),
+            Err(error) if error.is_no_records_found() => Ok(Vec::new()),
+            Err(error) => Err(dns(host, &error)),
+        }
     }
 
     /// Begins anew: its settings may have changed.
@@ -153,11 +267,23 @@ impl Names {
         let options = builder.options_mut();
         options.timeout = settings.dns_timeout;
         options.attempts = settings.dns_retries;
-        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
         let resolver = Arc::new(builder.build()?);
         self.0.store(Some(Arc::clone(&resolver)));
         Ok(resolver)
     }
+}
+
+pub(super) fn timed_out() -> Failure {
+    let detail = "DNS lookup timed out: check the resolver in /etc/resolv.conf of this node";
+    Failure::new(FailureKind::Dns, detail)
+}
+
+pub(super) fn no_address(host: &str) -> Failure {
+    unknown(&format!("DNS has no address for {host}"))
+}
+
+pub(super) fn not_offered() -> Failure {
+    unknown("the domain's SRV record says that it does not federate")
 }
 
 fn unknown(detail: &str) -> Failure {
@@ -167,6 +293,6 @@ fn unknown(detail: &str) -> Failure {
 fn dns(name: &str, error: &NetError) -> Failure {
     Failure::new(
         FailureKind::Dns,
-        format!("DNS does not answer about {name}: {error}"),
+        format!("DNS lookup of {name} failed: {error}"),
     )
 }

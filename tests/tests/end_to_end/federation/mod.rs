@@ -5,3 +5,4 @@ mod fixture;
 mod incoming;
 mod outgoing;
 mod two_clusters;
+mod unusual_peers;

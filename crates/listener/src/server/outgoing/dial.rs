@@ -33,7 +33,7 @@ pub struct Dial {
     pub name: ServerName<'static>,
     /// Whether `tls` shows a certificate that is for `own`.
     pub has_certificate: bool,
-    /// How long each answer may take.
+    /// How long each answer may take, except the dialback verdict.
     pub state_timeout: Duration,
     /// The connection is given up when nothing was taken from it for so long.
     pub write_timeout: Duration,
@@ -51,17 +51,7 @@ pub async fn dial(
     dial: &Dial,
     secret: DialbackSecret,
 ) -> Result<Established, DialError> {
-    let (conversation, step) = converse(socket, dial, Purpose::Write(secret)).await?;
-    match step {
-        Step::Open(offers, proof) => Ok(Established {
-            proof,
-            transport: conversation.transport,
-            framer: conversation.framer,
-            buffer: conversation.buffer,
-            offers,
-        }),
-        _ => Err(DialError::Lost("it answers what was not asked".to_owned())),
-    }
+    dial.open(socket, secret, dial.deadline).await
 }
 
 /// Asks the server at `socket` whether the key of `claim` is its own.
@@ -70,7 +60,8 @@ pub async fn dial(
 ///
 /// When it does not say.
 pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict, DialError> {
-    let (mut conversation, step) = converse(socket, dial, Purpose::Ask(claim)).await?;
+    let (mut conversation, step) =
+        converse(socket, dial, Purpose::Ask(claim), dial.deadline).await?;
     // Whether it hears that makes no difference.
     let _unheard = conversation.write(crate::server::words::END).await;
     match step {
@@ -83,6 +74,7 @@ async fn converse(
     socket: TcpStream,
     dial: &Dial,
     purpose: Purpose,
+    verdict_deadline: Instant,
 ) -> Result<(Conversation, Step), DialError> {
     if let Err(error) = sockets::set_options(&socket, dial.write_timeout) {
         tracing::debug!(%error, "Socket options not set");
@@ -106,6 +98,12 @@ async fn converse(
         loop {
             match step {
                 Step::Wait => {
+                    if stream.awaits_verdict() {
+                        conversation.set_patience(Patience {
+                            answer: verdict_deadline.saturating_duration_since(Instant::now()),
+                            deadline: verdict_deadline,
+                        });
+                    }
                     let element = conversation.element().await;
                     let element = element.map_err(|error| stream.explain(error))?;
                     step = stream.hear(&element)?;
@@ -149,6 +147,32 @@ fn limits() -> Limits {
 }
 
 impl Dial {
+    /// As [`dial`], but waits for the dialback verdict until `verdict_deadline`. The remote server has to connect back
+    /// first, and ejabberd spends 10 s on each of our addresses that is down.
+    ///
+    /// # Errors
+    ///
+    /// As [`dial`].
+    pub async fn open(
+        &self,
+        socket: TcpStream,
+        secret: DialbackSecret,
+        verdict_deadline: Instant,
+    ) -> Result<Established, DialError> {
+        let (conversation, step) =
+            converse(socket, self, Purpose::Write(secret), verdict_deadline).await?;
+        match step {
+            Step::Open(offers, proof) => Ok(Established {
+                proof,
+                transport: conversation.transport,
+                framer: conversation.framer,
+                buffer: conversation.buffer,
+                offers,
+            }),
+            _ => Err(DialError::Lost("it answers what was not asked".to_owned())),
+        }
+    }
+
     const fn patience(&self) -> Patience {
         Patience {
             answer: self.state_timeout,

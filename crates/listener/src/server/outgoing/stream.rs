@@ -156,6 +156,11 @@ impl Outgoing {
         }
     }
 
+    /// Whether the server is verifying our dialback key.
+    pub(super) fn awaits_verdict(&self) -> bool {
+        self.awaited == Awaited::Verdict && matches!(self.purpose, Purpose::Write(_))
+    }
+
     /// What it means that the server says nothing more.
     pub(super) fn explain(&self, error: DialError) -> DialError {
         match self.awaited {

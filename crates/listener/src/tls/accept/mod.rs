@@ -13,6 +13,7 @@ use tokio_rustls::rustls::{ProtocolVersion, ServerConfig, ServerConnection};
 use tokio_rustls::server::TlsStream;
 
 use self::turns::{Phase, Random};
+use super::p384;
 use crate::guard::SourceNetwork;
 
 /// Bytes that are read at once.
@@ -56,7 +57,7 @@ async fn shake_hands<IO>(
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let session = ServerConnection::new(Arc::clone(config)).map_err(io::Error::other)?;
+    let session = ServerConnection::new(p384::as_last_choice(config)).map_err(io::Error::other)?;
     let mut session = Box::new(session);
     let mut input = BytesMut::with_capacity(INPUT);
     read(io, &mut input).await?;

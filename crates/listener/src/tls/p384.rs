@@ -1,0 +1,62 @@
+//! Key exchange on P-384, only for peers that support nothing faster.
+//!
+//! *ring* takes about fifty times as long for P-384 as for X25519. A rustls server ignores the order of its groups and
+//! picks P-384 whenever the client lists it, as nearly all do, and the groups of a finished `ServerConfig` cannot be
+//! changed. But rustls shows the `ClientHello` to the certificate resolver and then, in the same call, asks each group
+//! whether it is usable. A thread-local flag carries the decision from the one to the other.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use tokio_rustls::rustls::crypto::ring::kx_group::SECP384R1;
+use tokio_rustls::rustls::crypto::{ActiveKeyExchange, SupportedKxGroup};
+use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
+use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::{Error, NamedGroup, ProtocolVersion, ServerConfig};
+
+thread_local! {
+    /// Set only on the threads that process incoming handshakes, so outgoing connections always offer P-384.
+    static HAS_FASTER_GROUP: Cell<bool> = const { Cell::new(false) };
+}
+
+/// P-384, unless the client being served offers a faster group.
+#[derive(Debug)]
+pub(super) struct FallbackP384;
+
+/// Notes the client's groups, then lets the inner resolver choose the certificate.
+#[derive(Debug)]
+struct NoteGroups(Arc<dyn ResolvesServerCert>);
+
+/// `config`, for a session that is processed on the handshake threads.
+pub(super) fn as_last_choice(config: &ServerConfig) -> Arc<ServerConfig> {
+    let mut config = config.clone();
+    config.cert_resolver = Arc::new(NoteGroups(config.cert_resolver));
+    Arc::new(config)
+}
+
+impl ResolvesServerCert for NoteGroups {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let mut groups = hello.named_groups().unwrap_or_default().iter();
+        HAS_FASTER_GROUP
+            .set(groups.any(|group| matches!(group, NamedGroup::X25519 | NamedGroup::secp256r1)));
+        self.0.resolve(hello)
+    }
+
+    fn only_raw_public_keys(&self) -> bool {
+        self.0.only_raw_public_keys()
+    }
+}
+
+impl SupportedKxGroup for FallbackP384 {
+    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
+        SECP384R1.start()
+    }
+
+    fn name(&self) -> NamedGroup {
+        SECP384R1.name()
+    }
+
+    fn usable_for_version(&self, _: ProtocolVersion) -> bool {
+        !HAS_FASTER_GROUP.get()
+    }
+}
