@@ -39,6 +39,54 @@ fn contract_l1_an_unknown_key_is_refused_with_its_place_and_the_nearest_key() ->
 }
 
 #[test]
+fn contract_l1_check_config_reports_exposed_ports_and_warnings_beside_errors() -> Result<()> {
+    let cluster = Cluster::prepare(1)?;
+    let file = cluster[0].config_file();
+    fs::write(
+        file,
+        "http.listen = '[::]:1'\nlisten.component = [{port = 2, password = 'x'}]",
+    )?;
+    let output = check(file)?;
+    let exposed = output
+        .stdout
+        .lines()
+        .filter(|line| line.contains("open to other machines"));
+    let exposed: Vec<_> = exposed
+        .filter_map(|line| line.split_whitespace().nth(1))
+        .collect();
+    ensure!(exposed == ["[::]:1", "0.0.0.0:2"], "{output:?}");
+    for (more, code) in [("", 0), ("[apj]", CONFIGURATION)] {
+        fs::write(file, format!("[[listen.c2s]]\nport = 1\n{more}"))?;
+        let output = check(file)?;
+        ensure!(
+            output.code == code && output.stderr.contains("no component can connect"),
+            "{output:?}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_a3_health_accepts_names_urls_and_lists() -> Result<()> {
+    Cluster::start(1)?.run(|cluster| {
+        let NodeConfig { http, spare, .. } = cluster[0].config();
+        for address in [
+            format!("localhost:{}", http.port()),
+            format!("http://{http}/"),
+            format!("{spare},{http}"),
+        ] {
+            let output = cli::run(["health", "--http", &address])?;
+            ensure!(
+                output.code == 0 && output.stdout == "ready\n",
+                "{address}: {output:?}"
+            );
+        }
+        ensure!(cli::run(["health", "--http", &format!("{spare},{spare}")])?.code == FAILED);
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_l1_a_configuration_that_cannot_be_read_is_refused() -> Result<()> {
     let cluster = Cluster::prepare(1)?;
     let missing = cluster.dir().join("missing.toml");

@@ -13,6 +13,7 @@ mod printable;
 mod refusal_delays;
 mod secret;
 mod source_network;
+pub(crate) mod text_file;
 
 pub use crowd::{Crowd, Guest, Source};
 pub(crate) use fair_share::{FairShare, is_turn_over};

@@ -12,6 +12,29 @@ impl Secret {
         Self(secret.into())
     }
 
+    /// The secret in a file that holds one line. A byte order mark, line endings and blank lines are dropped. Spaces
+    /// on the line are part of the secret.
+    ///
+    /// # Errors
+    ///
+    /// Says what is wrong with the file, without quoting it.
+    pub fn from_file_contents(contents: &[u8]) -> Result<Self, &'static str> {
+        let text = super::text_file::decode(contents);
+        let text = std::str::from_utf8(&text).map_err(|_| "the file is not UTF-8")?;
+        let mut lines: Vec<_> = text
+            .split(['\r', '\n'])
+            .filter(|line| !line.is_empty())
+            .collect();
+        if lines.len() > 1 {
+            lines.retain(|line| !line.trim().is_empty());
+        }
+        match lines[..] {
+            [] => Err("the file is empty"),
+            [line] => Ok(Self::new(line)),
+            _ => Err("the file has more than one line: it must contain only the secret"),
+        }
+    }
+
     /// The secret itself, for the digest alone.
     #[must_use]
     pub fn expose(&self) -> &str {

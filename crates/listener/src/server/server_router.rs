@@ -27,6 +27,11 @@ pub trait ServerRouter: Send + Sync + 'static {
     /// Whether the server of `domain` may connect. Never for what is ours.
     fn admits(&self, domain: &Domain) -> bool;
 
+    /// Whether an admitted `remote` domain may authenticate towards the domain `local`. Default: true.
+    fn admits_pair(&self, _local: &Domain, _remote: &Domain) -> bool {
+        true
+    }
+
     /// A server has proven its first domain. It is connected for as long as there are others who hold `visit`.
     fn welcome(&self, visit: &Arc<Visit>);
 

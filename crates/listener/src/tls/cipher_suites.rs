@@ -60,7 +60,7 @@ pub struct CipherSuites(Vec<SupportedCipherSuite>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CipherError {
     /// No suite of that name is there.
-    #[error("there is no cipher suite \"{0}\" here; name some of {all}", all = names())]
+    #[error("unknown cipher suite or keyword \"{0}\"; supported suites: {all}", all = names())]
     Unknown(String),
     /// OpenSSL's language of sets: what it means changes with the version of OpenSSL.
     #[error(
@@ -70,7 +70,7 @@ pub enum CipherError {
     )]
     Expression(String),
     /// The list names none.
-    #[error("no cipher suite is named; name some of {all}", all = names())]
+    #[error("the list selects no supported cipher suite; supported suites: {all}", all = names())]
     Empty,
 }
 
@@ -105,6 +105,50 @@ impl CipherSuites {
         Ok(Self(suites))
     }
 
+    /// Evaluates an OpenSSL cipher list such as `HIGH:!aNULL:!AES128` against the supported suites. Also returns the
+    /// entries that select only suites which rustls lacks.
+    ///
+    /// # Errors
+    ///
+    /// When an entry is misspelt, or the list selects no supported suite.
+    pub fn evaluate(list: &str) -> Result<(Self, Vec<&str>), CipherError> {
+        let (mut selected, mut banned, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
+        for entry in list
+            .split([':', ',', ' '])
+            .filter(|entry| !entry.is_empty())
+        {
+            // Every supported suite and key size meets these levels.
+            if matches!(
+                entry,
+                "@STRENGTH" | "@SECLEVEL=0" | "@SECLEVEL=1" | "@SECLEVEL=2"
+            ) {
+                continue;
+            }
+            let mut suites = select(entry.strip_prefix(['!', '-', '+']).unwrap_or(entry))?;
+            match entry.chars().next() {
+                Some('!') => banned.extend(suites),
+                Some('-') => selected.retain(|suite| !suites.contains(suite)),
+                Some('+') => selected.sort_by_key(|suite| suites.contains(suite)),
+                _ if suites.is_empty() => unsupported.push(entry),
+                _ => {
+                    suites.retain(|suite| !selected.contains(suite));
+                    selected.extend(suites);
+                }
+            }
+        }
+        selected.retain(|suite| !banned.contains(suite));
+        if selected.is_empty() {
+            return Err(CipherError::Empty);
+        }
+        Ok((Self(selected), unsupported))
+    }
+
+    /// Whether `other` contains all of these suites.
+    #[must_use]
+    pub fn is_subset_of(&self, other: &Self) -> bool {
+        self.0.iter().all(|suite| other.0.contains(suite))
+    }
+
     /// Whether any of them belongs to `version`, in which each works with one kind of key, or with
     /// every kind in TLS 1.3.
     #[must_use]
@@ -124,6 +168,56 @@ impl CipherSuites {
     pub(super) fn into_suites(self) -> Vec<SupportedCipherSuite> {
         self.0
     }
+}
+
+/// The supported suites that one suite name, or keywords joined by `+`, select.
+fn select(entry: &str) -> Result<Vec<SupportedCipherSuite>, CipherError> {
+    if let Ok(suite) = find(entry) {
+        return Ok(vec![suite]);
+    }
+    if is_unsupported_suite(entry) {
+        return Ok(Vec::new());
+    }
+    let mut suites = SUITES.to_vec();
+    for keyword in entry.split('+') {
+        let parts: &[&str] = match keyword {
+            "ALL" | "DEFAULT" | "HIGH" | "ECDH" | "ECDHE" | "EECDH" | "kECDHE" | "kEECDH" => {
+                continue;
+            }
+            "TLSv1.2" => &["ECDHE-"],
+            "TLSv1.3" => &["TLS_"],
+            "AES" | "AESGCM" | "FIPS" => &["AES"],
+            "AES128" => &["AES128", "AES_128"],
+            "AES256" => &["AES256", "AES_256"],
+            "CHACHA20" => &["CHACHA20"],
+            "ECDSA" | "aECDSA" => &["-ECDSA-"],
+            "aRSA" => &["-RSA-"],
+            _ if has_word(UNSUPPORTED_KEYWORDS, keyword) => &[],
+            _ => return Err(CipherError::Unknown(entry.to_owned())),
+        };
+        suites.retain(|(name, ..)| parts.iter().any(|part| name.contains(part)));
+    }
+    Ok(suites.into_iter().map(|(.., suite)| suite).collect())
+}
+
+/// OpenSSL keywords that match no supported suite. `RSA` means RSA key exchange, and `SHA256` a separate MAC.
+const UNSUPPORTED_KEYWORDS: &str = "3DES ADH AECDH AESCCM AESCCM8 ARIA ARIA128 ARIA256 ARIAGCM CAMELLIA CAMELLIA128 \
+    CAMELLIA256 CBC COMPLEMENTOFALL COMPLEMENTOFDEFAULT DES DH DHE DSS EDH EXP EXPORT EXPORT40 EXPORT56 IDEA KRB5 LOW \
+    MD5 MEDIUM NULL PSK RC2 RC4 RSA SEED SHA SHA1 SHA256 SHA384 SRP SSLv2 SSLv3 TLSv1 TLSv1.0 TLSv1.1 aDH aDSS aECDH \
+    aNULL aPSK eNULL kDH kDHE kECDH kEDH kPSK kRSA kSRP";
+
+/// With the keywords above, the words that suite names consist of.
+const NAME_PARTS: &str =
+    "8 128 256 AES AES128 AES256 CBC3 CCM CCM8 CHACHA20 ECDH ECDHE ECDSA EDE GCM POLY1305 TLS WITH";
+
+/// Whether `name` looks like a real suite, as opposed to a misspelling of a supported one.
+fn is_unsupported_suite(name: &str) -> bool {
+    let is_known = |part| has_word(NAME_PARTS, part) || has_word(UNSUPPORTED_KEYWORDS, part);
+    name.contains(['-', '_']) && name.split(['-', '_']).all(is_known)
+}
+
+fn has_word(words: &str, word: &str) -> bool {
+    words.split(' ').any(|known| known == word)
 }
 
 fn find(name: &str) -> Result<SupportedCipherSuite, CipherError> {

@@ -1,12 +1,14 @@
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 
+use crate::guard::text_file;
+
 /// Every section of the kind `T` in `text`, PEM; sections of other kinds are skipped.
 ///
 /// # Errors
 ///
 /// Says in words what is wrong with the PEM.
 pub(super) fn sections<T: PemObject>(text: &[u8]) -> Result<Vec<T>, String> {
-    let sections: Result<Vec<T>, pem::Error> = T::pem_slice_iter(text).collect();
+    let sections: Result<Vec<T>, pem::Error> = T::pem_slice_iter(&normalize(text)).collect();
     sections.map_err(|error| match error {
         pem::Error::MissingSectionEnd { .. } => "a PEM section has no END line".to_owned(),
         pem::Error::IllegalSectionStart { .. } => "a PEM section has a malformed BEGIN line".into(),
@@ -15,9 +17,26 @@ pub(super) fn sections<T: PemObject>(text: &[u8]) -> Result<Vec<T>, String> {
     })
 }
 
+/// Puts each BEGIN and END marker at the start of its own line. The parser silently skips a section otherwise.
+pub(super) fn normalize(contents: &[u8]) -> Vec<u8> {
+    let text = text_file::ascii(contents);
+    let lines = text.split(['\r', '\n']).flat_map(split_after_end_marker);
+    let lines = lines.filter(|line| !line.is_empty());
+    lines.flat_map(|line| line.bytes().chain(*b"\n")).collect()
+}
+
+fn split_after_end_marker(line: &str) -> [&str; 2] {
+    let line = line.trim();
+    let marker = line
+        .strip_prefix("-----END ")
+        .and_then(|rest| rest.split_once("-----"));
+    let rest = marker.map_or("", |(_, rest)| rest);
+    [line.strip_suffix(rest).unwrap_or(line), rest.trim()]
+}
+
 /// Whether `text` has a PEM section of any kind.
 pub(super) fn is_pem(text: &[u8]) -> bool {
-    contains(text, b"-----BEGIN ")
+    contains(&normalize(text), b"-----BEGIN ")
 }
 
 /// Whether `needle` is somewhere in `text`.

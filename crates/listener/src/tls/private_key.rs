@@ -55,6 +55,7 @@ impl PrivateKey {
     /// See [`KeyError`]. Whether it is a key of a supported kind is found by
     /// [`Identity::new`](super::Identity::new).
     pub fn from_pem(text: &[u8], password: Option<&Secret>) -> Result<Self, KeyError> {
+        let text = &pem::normalize(text);
         if pem::contains(text, b"Proc-Type: 4,ENCRYPTED") {
             return Err(KeyError::LegacyEncryption);
         }

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::api_access::BEARER;
-use crate::config::{HostPort, HostPortError};
+use crate::config::HostPort;
 use crate::traffic::LONGEST_ANSWER;
 use crate::traffic::proto::traffic_client::TrafficClient;
 use crate::traffic::proto::{
@@ -432,6 +433,15 @@ impl ApiTarget {
     }
 }
 
+impl From<SocketAddr> for ApiAddress {
+    fn from(address: SocketAddr) -> Self {
+        Self {
+            host: address.into(),
+            is_tls: false,
+        }
+    }
+}
+
 impl fmt::Display for ApiAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.is_tls { "https" } else { "http" };
@@ -462,17 +472,22 @@ impl Interceptor for Bearer {
     }
 }
 
-/// Reads `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
+/// Parses `[http://|https://]HOST[:PORT][/]`.
 ///
 /// # Errors
 ///
-/// When it is something else.
-pub(crate) fn parse_address(text: &str) -> Result<ApiAddress, HostPortError> {
-    let text = text.trim();
+/// Describes the accepted forms.
+pub(crate) fn parse_address(text: &str, default_port: u16) -> Result<ApiAddress, String> {
+    let text = text.trim().to_ascii_lowercase();
     let (is_tls, address) = match text.strip_prefix("https://") {
         Some(address) => (true, address),
-        None => (false, text.strip_prefix("http://").unwrap_or(text)),
+        None => (false, text.strip_prefix("http://").unwrap_or(&text)),
     };
-    let host = address.strip_suffix('/').unwrap_or(address).parse()?;
+    let host =
+        HostPort::with_default_port(address.trim_end_matches('/'), default_port).map_err(|_| {
+            format!(
+                "expected HOST, HOST:PORT or a URL without a path, such as localhost:{default_port}"
+            )
+        })?;
     Ok(ApiAddress { host, is_tls })
 }

@@ -100,15 +100,15 @@ fn identity(args: &ApiArgs) -> anyhow::Result<Option<Identity>> {
 fn token(args: &ApiArgs) -> anyhow::Result<Option<Secret>> {
     let text = match &args.token_file {
         Some(file) => {
-            let text = String::from_utf8(read(file)?);
-            text.map_err(|_| anyhow!("{}: it is not UTF-8", file.display()))?
+            let token = Secret::from_file_contents(&read(file)?);
+            token.map_err(|error| anyhow!("{}: {error}", file.display()))?
         }
         None => match std::env::var(TOKEN) {
-            Ok(text) => text,
+            Ok(text) => Secret::new(&text),
             Err(_) => return Ok(None),
         },
     };
-    let text = text.trim_end();
+    let text = text.expose().trim_start_matches('\u{feff}').trim();
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         bail!("the token is empty, or has characters that no token has");
     }

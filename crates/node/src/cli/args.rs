@@ -1,4 +1,3 @@
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
@@ -6,7 +5,7 @@ use switchyard_listener::Domain;
 use switchyard_listener::jid::JidError;
 
 use super::api_client::{ApiAddress, parse_address};
-use crate::config::{DEFAULT_HTTP_LISTEN, HostPort, is_name};
+use crate::config::{DEFAULT_API_LISTEN, DEFAULT_HTTP_LISTEN, HostPort, is_name};
 use crate::overview::Column;
 use crate::trace::Address;
 
@@ -152,7 +151,7 @@ fn parse_node_name(text: &str) -> Result<String, String> {
 pub(crate) struct ApiArgs {
     /// The API of any node of the cluster, HOST:PORT or https://HOST:PORT; several, as A,B,C, are tried one after the
     /// other [default: 127.0.0.1:7381]
-    #[arg(long, value_name = "ADDR", env = "SWITCHYARD_API", value_parser = parse_address, value_delimiter = ',')]
+    #[arg(long, value_name = "ADDR", env = "SWITCHYARD_API", value_parser = parse_api, value_delimiter = ',')]
     pub(crate) api: Vec<ApiAddress>,
     /// With https: who issued the node's certificate, PEM
     #[arg(long, value_name = "FILE", env = "SWITCHYARD_CACERT")]
@@ -286,9 +285,17 @@ pub(crate) struct HealthArgs {
     /// The node's configuration file, whose `http` section says where to ask
     #[arg(long, value_name = "FILE", conflicts_with = "http")]
     pub(crate) config: Option<PathBuf>,
-    /// Where to ask
-    #[arg(long, value_name = "ADDR", default_value_t = DEFAULT_HTTP_LISTEN)]
-    pub(crate) http: SocketAddr,
+    /// HTTP address of the node: HOST, HOST:PORT or a URL. With a list (A,B,C), one ready node is enough
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7391", value_parser = parse_http, value_delimiter = ',')]
+    pub(crate) http: Vec<ApiAddress>,
+}
+
+fn parse_api(text: &str) -> Result<ApiAddress, String> {
+    parse_address(text, DEFAULT_API_LISTEN.port())
+}
+
+fn parse_http(text: &str) -> Result<ApiAddress, String> {
+    parse_address(text.trim_end_matches("/readyz"), DEFAULT_HTTP_LISTEN.port())
 }
 
 /// One command of `s2s`.
@@ -338,4 +345,32 @@ pub(crate) struct ServeArgs {
     /// End when standard input ends, that is when the process that holds its other end does
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{parse_api, parse_http};
+
+    #[test]
+    fn an_address_without_a_port_has_the_default_port_of_its_service() {
+        for (given, url) in [
+            ("localhost", "http://localhost"),
+            (" HTTPS://Node1/", "https://node1"),
+            ("127.0.0.1", "http://127.0.0.1"),
+            ("::1", "http://[::1]"),
+            ("[::1]", "http://[::1]"),
+        ] {
+            assert_eq!(parse_api(given).unwrap().to_string(), format!("{url}:7381"));
+            assert_eq!(
+                parse_http(given).unwrap().to_string(),
+                format!("{url}:7391")
+            );
+        }
+        for invalid in ["", "7381", "node1:", "node1:0", "ftp://node1"] {
+            assert!(
+                parse_api(invalid).unwrap_err().ends_with(":7381"),
+                "{invalid}"
+            );
+        }
+    }
 }

@@ -1,17 +1,25 @@
 use std::fmt::{self, Display};
 use std::path::Path;
 
+use switchyard_listener::tls::TlsMode;
+
 use super::args::CheckConfigArgs;
 use super::exit::Failure;
-use super::listener_summary::ListenerSummary;
+use super::listener_summary::{ListenerSummary, ServerSummary};
 use super::output::print;
 use super::writable::why_not_writable;
-use crate::config::{self, Config, Entry};
+use crate::config::{self, Config, Entry, LoadError};
 
 /// Checks a configuration file and shows what would be served.
 pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), Failure> {
-    let loaded = config::load(&args.config)?;
-    for warning in &loaded.warnings {
+    let loaded = config::load(&args.config).inspect_err(|error| {
+        if let LoadError::Invalid(error) = error
+            && !error.warnings.is_empty()
+        {
+            eprintln!("Warnings:\n{}\n\nErrors:", error.warnings.join("\n"));
+        }
+    })?;
+    for warning in loaded.warnings.iter().chain(&loaded.notes) {
         eprintln!("{warning}");
     }
     let file = &args.config;
@@ -70,14 +78,65 @@ impl Display for Summary<'_> {
                 format_args!("{}", ListenerSummary(listener)),
             )?;
         }
+        if self.config.listeners.is_empty() {
+            line(
+                f,
+                "components",
+                "none can connect: there is no [[listen.component]]",
+            )?;
+        }
         for uplink in &self.config.uplinks {
             line(f, "uplink", &uplink.value)?;
         }
-        self.federation(f)
+        self.federation(f)?;
+        self.exposed_ports(f)
     }
 }
 
 impl Summary<'_> {
+    /// Lists each port that is not bound to loopback.
+    fn exposed_ports(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Config {
+            api, cluster, http, ..
+        } = self.config;
+        let mut ports = vec![("api", api.listen, api.tls.is_some())];
+        ports.extend(
+            cluster
+                .iter()
+                .map(|it| ("cluster", it.listen, it.tls.is_some())),
+        );
+        ports.extend(http.iter().map(|it| ("http", it.listen, false)));
+        ports.extend(self.config.ports().map(|it| {
+            let section = if it.servers.is_some() {
+                "listen.s2s"
+            } else {
+                "listen.component"
+            };
+            (
+                section,
+                it.address,
+                it.tls
+                    .as_ref()
+                    .is_some_and(|tls| tls.mode != TlsMode::StartTls),
+            )
+        }));
+        for (section, address, requires_tls) in ports {
+            if !address.ip().to_canonical().is_loopback() {
+                let security = if requires_tls {
+                    "requires TLS"
+                } else {
+                    "accepts plain text"
+                };
+                line(
+                    f,
+                    "exposed",
+                    format_args!("{address} ({section}) is open to other machines and {security}"),
+                )?;
+            }
+        }
+        Ok(())
+    }
+
     fn federation(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(settings) = self.config.federation() else {
             let none = match self.config.uplinks.is_empty() {
@@ -87,10 +146,14 @@ impl Summary<'_> {
             return line(f, "servers", none);
         };
         for listener in &self.config.servers {
-            line(f, "servers", listener)?;
+            line(f, "servers", ServerSummary(listener))?;
         }
         if self.config.servers.is_empty() {
-            line(f, "servers", "none can connect: there is no [[listen.s2s]]")?;
+            line(
+                f,
+                "servers",
+                "none can connect: there is no [[listen.s2s]] with a certificate",
+            )?;
         }
         line(f, "s2s", settings)
     }

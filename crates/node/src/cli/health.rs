@@ -1,8 +1,6 @@
-use std::net::SocketAddr;
-
 use anyhow::{Context, bail};
 
-use super::api_client::{ApiClient, ApiTarget};
+use super::api_client::{ApiAddress, ApiClient, ApiTarget};
 use super::api_target::reachable;
 use super::args::HealthArgs;
 use super::exit::Failure;
@@ -14,11 +12,11 @@ use crate::config::{self, Api};
 /// Asks a node whether it is ready; for health checks of containers.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), Failure> {
     let Some(file) = &args.config else {
-        return Ok(block_on(ask(args.http))?);
+        return Ok(block_on(ask_any(&args.http))?);
     };
     let config = config::load(file)?.config;
     Ok(match config.http {
-        Some(http) => block_on(ask(reachable(http.listen))),
+        Some(http) => block_on(ask(&reachable(http.listen).into())),
         None => block_on(ask_api(&config.api)),
     }?)
 }
@@ -38,12 +36,27 @@ async fn ask_api(api: &Api) -> anyhow::Result<()> {
     }
 }
 
-async fn ask(address: SocketAddr) -> anyhow::Result<()> {
-    let response = http_client::get(address, "/readyz")
+/// Succeeds at the first node that is ready.
+async fn ask_any(addresses: &[ApiAddress]) -> anyhow::Result<()> {
+    if let [address] = addresses {
+        return ask(address).await;
+    }
+    let mut reasons = String::new();
+    for address in addresses {
+        match ask(address).await {
+            Ok(()) => return Ok(()),
+            Err(error) => reasons.push_str(&format!("\n  {address}: {}", error.root_cause())),
+        }
+    }
+    bail!("no node in --http is ready:{reasons}")
+}
+
+async fn ask(address: &ApiAddress) -> anyhow::Result<()> {
+    let response = http_client::get(address.clone(), "/readyz")
         .await
         .with_context(|| {
             format!(
-                "cannot ask http://{address}/readyz (is a node with [http] running there? \
+                "cannot ask {address}/readyz (is a node with [http] running there? \
                  --config FILE finds any other)"
             )
         })?;
@@ -51,7 +64,7 @@ async fn ask(address: SocketAddr) -> anyhow::Result<()> {
     match response.status {
         200 => print("ready\n")?,
         503 => bail!("not ready: {body}"),
-        status => bail!("http://{address}/readyz answers with status {status}"),
+        status => bail!("{address}/readyz answers with status {status}"),
     }
     Ok(())
 }

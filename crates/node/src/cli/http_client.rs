@@ -1,12 +1,18 @@
-//! Just enough of an HTTP client to ask a node on this machine for a page.
+//! Just enough of an HTTP client to ask a node for a page.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use switchyard_listener::tls::{TrustAnchors, provider, server_name};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+
+use super::api_client::ApiAddress;
+use crate::config::HostPort;
 
 /// How long a page may take.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -28,19 +34,49 @@ pub(crate) struct Response {
 /// # Errors
 ///
 /// When there is no answer in time, or none that is HTTP.
-pub(crate) async fn get(address: SocketAddr, path: &str) -> io::Result<Response> {
-    let answer = timeout(PATIENCE, exchange(address, path));
+pub(crate) async fn get(address: impl Into<ApiAddress>, path: &str) -> io::Result<Response> {
+    let answer = timeout(PATIENCE, fetch(address.into(), path));
     let answer = answer.await.map_err(|_| ErrorKind::TimedOut)??;
     parse(&answer).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the answer is not HTTP"))
 }
 
-async fn exchange(address: SocketAddr, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
+async fn fetch(ApiAddress { host, is_tls }: ApiAddress, path: &str) -> io::Result<String> {
+    let stream = TcpStream::connect(host.to_string()).await?;
+    if !is_tls {
+        return exchange(stream, &host, path).await;
+    }
+    // A node serves plain HTTP, so this is a TLS proxy in front of it.
+    let anchors = TrustAnchors::from_system(rustls_native_certs::load_native_certs().certs);
+    let client = ClientConfig::builder_with_provider(Arc::clone(provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .with_root_certificates(Arc::clone(anchors.roots()))
+        .with_no_client_auth();
+    let name = server_name(&host.host()).ok_or(ErrorKind::InvalidInput)?;
+    let stream = TlsConnector::from(Arc::new(client))
+        .connect(name, stream)
+        .await;
+    let stream = stream.map_err(|error| {
+        io::Error::other(format!(
+            "TLS handshake failed: {error}; without a TLS proxy, use http://"
+        ))
+    })?;
+    exchange(stream, &host, path).await
+}
+
+async fn exchange(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    address: &HostPort,
+    path: &str,
+) -> io::Result<String> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.take(MAX_ANSWER).read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut answer = Vec::new();
+    match stream.take(MAX_ANSWER).read_to_end(&mut answer).await {
+        // Many TLS servers close without a close_notify alert.
+        Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(error),
+        _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
+    }
 }
 
 fn parse(answer: &str) -> Option<Response> {

@@ -1,8 +1,8 @@
 use std::fmt::{self, Display};
-use std::time::Duration;
 
-use crate::config::ComponentListener;
-use switchyard_listener::{ConflictScope, ListenerConfig};
+use switchyard_listener::{ListenerConfig, Secrets};
+
+use crate::config::{COMPONENT_KEYS, ComponentListener, Keys, SERVER_KEYS, ServerListener};
 
 /// What a listener does, a line for each matter: the first has its address. No secrets.
 pub(super) struct ListenerSummary<'a>(pub(super) &'a ComponentListener);
@@ -17,66 +17,38 @@ impl Display for ListenerSummary<'_> {
         }
         line(f, "secrets", &self.0.secrets)?;
         line(f, "access", &self.0.access_shown)?;
-        match config.max_rate {
-            Some(rate) => {
-                let name = &self.0.shaper_name;
-                line(f, "shaper", format_args!("{name}, {rate} bytes a second"))?;
-            }
-            None => line(f, "shaper", "none")?,
-        }
-        let conflict = config.conflict;
-        let scope = match config.conflict_scope {
-            ConflictScope::Node => "on each node",
-            ConflictScope::Cluster => "in the cluster",
-        };
-        line(
-            f,
-            "on conflict",
-            format_args!("{conflict}, a name is there once {scope}"),
-        )?;
-        line(f, "state_timeout", millis(config.state_timeout))?;
-        line(f, "keepalive", millis(config.keepalive))?;
-        line(f, "write_timeout", millis(config.write_timeout))?;
-        line(f, "hold", millis(config.hold))?;
-        line(f, "max_connections", limit(config.max_connections, ""))?;
-        let size = Some(config.max_stanza_size).filter(|size| *size != u32::MAX);
-        line(f, "max_stanza_size", limit(size, " bytes"))?;
-        match self.peculiarities() {
-            said if said.is_empty() => Ok(()),
-            said => line(f, "besides", said.join(", ")),
-        }
+        options(f, &COMPONENT_KEYS, config, &self.0.shaper_name)
     }
 }
 
-impl ListenerSummary<'_> {
-    /// Switches that are not as they are by default.
-    fn peculiarities(&self) -> Vec<&'static str> {
-        let config = &self.0.config;
-        let switches = [
-            (!config.check_from, "components may send from any address"),
-            (config.hidden_components, "components are hidden"),
-            (config.disconnect_revoked, "a secret taken away disconnects"),
-            (config.proxy_protocol, "behind a proxy"),
-            (config.reuse_port, "others may share the port"),
-            (!config.s2s, "apart from other servers"),
-            (config.domains.is_some(), "only names of the key domains"),
-        ];
-        let on = switches.into_iter().filter(|(is_on, _)| *is_on);
-        on.map(|(_, said)| said).collect()
+/// The same for an s2s listener.
+pub(super) struct ServerSummary<'a>(pub(super) &'a ServerListener);
+
+impl Display for ServerSummary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)?;
+        options(f, &SERVER_KEYS, &self.0.config, &self.0.shaper_name)
     }
+}
+
+fn options(
+    f: &mut fmt::Formatter<'_>,
+    keys: &Keys<ListenerConfig>,
+    config: &ListenerConfig,
+    shaper: &str,
+) -> fmt::Result {
+    match config.max_rate {
+        Some(rate) => line(f, "shaper", format_args!("{shaper}, {rate} bytes a second"))?,
+        None => line(f, "shaper", "none")?,
+    }
+    let default = ListenerConfig::new(config.address, Secrets::default());
+    keys.summary(config, &default)
+        .into_iter()
+        .try_for_each(|(name, value)| line(f, name, value))
 }
 
 fn line(f: &mut fmt::Formatter<'_>, name: &str, value: impl Display) -> fmt::Result {
-    write!(f, "\n    {name:<16} {value}")
-}
-
-fn millis(timeout: Duration) -> String {
-    let timeout = Some(timeout).filter(|timeout| *timeout != ListenerConfig::NO_TIMEOUT);
-    limit(timeout.map(|timeout| timeout.as_millis()), " ms")
-}
-
-fn limit(limit: Option<impl Display>, unit: &str) -> String {
-    limit.map_or_else(|| "infinity".to_owned(), |limit| format!("{limit}{unit}"))
+    write!(f, "\n    {name:<19} {value}")
 }
 
 #[cfg(test)]
@@ -100,16 +72,17 @@ mod tests {
     #[test]
     fn contract_l_an_operator_sees_what_holds_and_no_secret() {
         let by_default = "127.0.0.1:8888, plain text\n    \
-                          secrets          secret from password\n    \
-                          access           all\n    \
-                          shaper           none\n    \
-                          on conflict      disconnect, a name is there once on each node\n    \
-                          state_timeout    5000 ms\n    \
-                          keepalive        30000 ms\n    \
-                          write_timeout    30000 ms\n    \
-                          hold             5000 ms\n    \
-                          max_connections  infinity\n    \
-                          max_stanza_size  1048576 bytes";
+            secrets             secret from password\n    \
+            access              all\n    \
+            shaper              none\n    \
+            conflict_behaviour  disconnect\n    \
+            conflict_scope      node\n    \
+            hold                5000 ms\n    \
+            state_timeout       5000 ms\n    \
+            keepalive           30000 ms\n    \
+            write_timeout       30000 ms\n    \
+            max_connections     infinity\n    \
+            max_stanza_size     1048576 bytes";
         assert_eq!(shown(""), by_default);
         let keys = ", access = \"helpdesk\", shaper = \"fast\", state_timeout = \"infinity\", \
                     keepalive = \"infinity\", write_timeout = 1000, hold = 0, max_connections = 10, max_stanza_size = \"infinity\", \
@@ -117,19 +90,22 @@ mod tests {
                     passwords = {a = \"hunter3\"}, check_from = false, hidden_components = true, \
                     disconnect_revoked = true, proxy_protocol = true, reuse_port = true";
         let given = "127.0.0.1:8888, plain text\n    \
-                     secrets          secret from password, 1 name with their own\n    \
-                     access           helpdesk (staff allow, anybody else deny)\n    \
-                     shaper           fast, 50000 bytes a second\n    \
-                     on conflict      kick_old, a name is there once in the cluster\n    \
-                     state_timeout    infinity\n    \
-                     keepalive        infinity\n    \
-                     write_timeout    1000 ms\n    \
-                     hold             0 ms\n    \
-                     max_connections  10\n    \
-                     max_stanza_size  infinity\n    \
-                     besides          components may send from any address, components are \
-                     hidden, a secret taken away disconnects, behind a proxy, others may share \
-                     the port";
+            secrets             secret from password, 1 name with their own\n    \
+            access              helpdesk (staff allow, anybody else deny)\n    \
+            shaper              fast, 50000 bytes a second\n    \
+            disconnect_revoked  true\n    \
+            check_from          false\n    \
+            hidden_components   true\n    \
+            conflict_behaviour  kick_old\n    \
+            conflict_scope      cluster\n    \
+            hold                0 ms\n    \
+            state_timeout       infinity\n    \
+            keepalive           infinity\n    \
+            write_timeout       1000 ms\n    \
+            max_connections     10\n    \
+            max_stanza_size     infinity\n    \
+            reuse_port          true\n    \
+            proxy_protocol      true";
         assert_eq!(shown(keys), given);
     }
 }

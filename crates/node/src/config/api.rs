@@ -95,7 +95,12 @@ fn read_token(mut section: Section<'_>) -> Option<(Secret, Role)> {
 
 fn token(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
     let secret = secret_file("token_file", section, value)?;
-    let token = secret.expose();
+    let token = secret.expose().trim();
+    if token != secret.expose() {
+        let message =
+            "whitespace around the token is ignored, because an HTTP header cannot carry it";
+        section.warn(value.at(), "token_file", message);
+    }
     if token.len() < SHORTEST_TOKEN {
         let message = "the token has fewer than 16 characters: make one with openssl rand -hex 32";
         return value.complain(message);
@@ -104,5 +109,5 @@ fn token(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
         return value
             .complain("a token is of ASCII letters, digits and punctuation, without spaces");
     }
-    Ok(secret)
+    Ok(Secret::new(token))
 }

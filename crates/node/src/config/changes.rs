@@ -1,7 +1,10 @@
-use std::net::SocketAddr;
+use switchyard_listener::ListenerConfig;
 
 use super::reading::FromFiles;
-use super::{Api, Cluster, ComponentListener, Config, General, Node, ServerListener, Uplink};
+use super::{
+    Api, COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, General, Keys, Node,
+    OUTGOING_KEYS, SERVER_KEYS, ServerListener, Uplink,
+};
 use crate::tls::PeerTls;
 
 /// What differs between the configuration that a node runs with and a new one: names of keys,
@@ -11,7 +14,7 @@ pub(crate) struct Changes {
     /// What can change while a node runs.
     pub(crate) live: Vec<String>,
     /// What needs a restart.
-    pub(crate) pending: Vec<&'static str>,
+    pub(crate) pending: Vec<String>,
 }
 
 impl Changes {
@@ -52,7 +55,7 @@ impl Changes {
             ("waiting", *waiting == old.waiting),
         ] {
             if !is_same {
-                changes.pending.push(key);
+                changes.pending.push(key.to_owned());
             }
         }
         if let (Some(old), Some(new)) = (tls(&old.cluster), tls(cluster))
@@ -61,11 +64,29 @@ impl Changes {
             changes.live.push("cluster.tls".to_owned());
         }
         changes.add_api(&old.api, api);
-        changes.add_listeners(&old.listeners, listeners);
-        if *s2s != old.s2s {
+        changes.add_listeners(
+            "listen.component",
+            &COMPONENT_KEYS,
+            [&old.listeners, listeners],
+            |it| &it.config,
+            ComponentListener::changes_since,
+        );
+        let keys_differ = old.s2s.iter().zip(s2s).any(|(old, new)| {
+            old.value.policy != new.value.policy
+                || !OUTGOING_KEYS
+                    .live_changes(&old.value, &new.value)
+                    .is_empty()
+        });
+        if keys_differ || *s2s != old.s2s {
             changes.live.push("s2s".to_owned());
         }
-        changes.add_servers(&old.servers, servers);
+        changes.add_listeners(
+            "listen.s2s",
+            &SERVER_KEYS,
+            [&old.servers, servers],
+            |it| &it.config,
+            ServerListener::changes_since,
+        );
         let domains = |uplinks: &[FromFiles<Uplink>]| -> Vec<_> {
             let uplinks = uplinks.iter();
             uplinks.map(|uplink| uplink.value.domains.clone()).collect()
@@ -80,24 +101,11 @@ impl Changes {
     }
 
     fn add_general(&mut self, old: &General, new: &General) {
-        let General {
-            hosts,
-            loglevel,
-            routing_modules,
-            route_subdomains,
-        } = new;
-        if *loglevel != old.loglevel {
-            self.live.push("general.loglevel".to_owned());
-        }
-        if *hosts != old.hosts {
-            self.pending.push("general.hosts");
-        }
-        if *routing_modules != old.routing_modules {
-            self.pending.push("general.routing_modules");
-        }
-        if *route_subdomains != old.route_subdomains {
-            self.pending.push("general.route_subdomains");
-        }
+        let live = GENERAL_KEYS.live_changes(old, new);
+        self.live
+            .extend(live.iter().map(|key| format!("general.{key}")));
+        self.pending
+            .extend(GENERAL_KEYS.pending_changes("general", old, new));
     }
 
     fn add_api(&mut self, old: &Api, new: &Api) {
@@ -115,71 +123,44 @@ impl Changes {
     fn add_node(&mut self, old: &Node, new: &Node) {
         let Node { name, data_dir } = new;
         if *name != old.name {
-            self.pending.push("node.name");
+            self.pending.push("node.name".to_owned());
         }
         if *data_dir != old.data_dir {
-            self.pending.push("node.data_dir");
+            self.pending.push("node.data_dir".to_owned());
         }
     }
 
-    fn add_listeners(&mut self, old: &[ComponentListener], new: &[ComponentListener]) {
+    /// Listeners are matched by address.
+    fn add_listeners<L>(
+        &mut self,
+        section: &str,
+        keys: &Keys<ListenerConfig>,
+        [old, new]: [&Vec<L>; 2],
+        config: fn(&L) -> &ListenerConfig,
+        changes_since: fn(&L, &L) -> Vec<&'static str>,
+    ) {
         for listener in new {
-            let what = match old
-                .iter()
-                .find(|old| old.config.address == listener.config.address)
-            {
+            let address = config(listener).address;
+            let what = match old.iter().find(|old| config(old).address == address) {
                 None => "added".to_owned(),
                 Some(old) => {
-                    // A socket says whether it shares its port before it is bound.
-                    if listener.config.reuse_port != old.config.reuse_port {
-                        self.pending.push("listen.component.reuse_port");
-                    }
-                    listener.changes_since(old).join(", ")
+                    self.pending.extend(keys.pending_changes(
+                        section,
+                        config(old),
+                        config(listener),
+                    ));
+                    changes_since(listener, old).join(", ")
                 }
             };
             if !what.is_empty() {
-                self.add_listener(listener, &what);
+                self.live.push(format!("{section} {address} ({what})"));
             }
         }
-        for listener in old {
-            if !new
-                .iter()
-                .any(|new| new.config.address == listener.config.address)
-            {
-                self.add_listener(listener, "removed");
+        for address in old.iter().map(|old| config(old).address) {
+            if new.iter().all(|new| config(new).address != address) {
+                self.live.push(format!("{section} {address} (removed)"));
             }
         }
-    }
-
-    fn add_servers(&mut self, old: &[ServerListener], new: &[ServerListener]) {
-        let at = |listeners: &[ServerListener], address| {
-            let mut listeners = listeners.iter();
-            listeners.any(|listener| listener.config.address == address)
-        };
-        let mut add = |address: SocketAddr, what: &str| {
-            self.live.push(format!("listen.s2s {address} ({what})"));
-        };
-        for listener in new {
-            let address = listener.config.address;
-            match old.iter().find(|old| old.config.address == address) {
-                None => add(address, "added"),
-                Some(old) => match listener.changes_since(old).join(", ") {
-                    what if what.is_empty() => {}
-                    what => add(address, &what),
-                },
-            }
-        }
-        for listener in old {
-            if !at(new, listener.config.address) {
-                add(listener.config.address, "removed");
-            }
-        }
-    }
-
-    fn add_listener(&mut self, listener: &ComponentListener, what: &str) {
-        let address = listener.config.address;
-        self.live
-            .push(format!("listen.component {address} ({what})"));
     }
 }
 

@@ -6,8 +6,8 @@ use switchyard_registry::{DomainKey, Name};
 
 use super::reading::{FromFiles, Snapshot};
 use super::{
-    Api, Cluster, ComponentListener, Disco, General, Http, Log, Node, Registry, ServerListener,
-    Uplink,
+    Api, COMPONENT_KEYS, Cluster, ComponentListener, Disco, GENERAL_KEYS, General, Http, Log, Node,
+    Registry, ServerListener, Uplink,
 };
 use crate::expiry::CertificateFile;
 use crate::federation::{Reach, Settings};
@@ -118,15 +118,7 @@ impl Config {
             certificates,
             snapshot: _,
         } = self;
-        let General {
-            hosts,
-            loglevel: _,
-            routing_modules,
-            route_subdomains,
-        } = general;
-        hosts.clone_from(&running.general.hosts);
-        routing_modules.clone_from(&running.general.routing_modules);
-        *route_subdomains = running.general.route_subdomains;
+        GENERAL_KEYS.keep_running(general, &running.general);
         node.clone_from(&running.node);
         let mut keep_certificates = |section: &str| {
             let is_kept = |file: &CertificateFile| file.key.starts_with(section);
@@ -160,7 +152,8 @@ impl Config {
         for config in components.chain(servers.iter_mut().map(|listener| &mut listener.config)) {
             let mut others = running.ports();
             if let Some(running) = others.find(|running| running.address == config.address) {
-                config.reuse_port = running.reuse_port;
+                // These include the keys of s2s listeners.
+                COMPONENT_KEYS.keep_running(config, running);
             }
         }
     }

@@ -57,7 +57,8 @@ fn server_infos(section: &mut Section<'_>) -> Vec<ServerInfo> {
 
 fn server_info(mut section: Section<'_>) -> Option<ServerInfo> {
     let name = section.required("name", text);
-    let modules = section.optional("modules", modules);
+    let key = section.renamed("module", "modules");
+    let modules = section.optional(key, modules);
     section.require("urls");
     let urls = section.list("urls", text).unwrap_or_default();
     section.finish();

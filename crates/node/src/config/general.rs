@@ -1,7 +1,7 @@
 use strum::{EnumString, VariantNames};
 use switchyard_listener::Domain;
 
-use super::reading::{Section, domain, one_of};
+use super::reading::{Key, Keys, Section, domain, key, list, misspelling_of, one_of, set, string};
 use super::{LogLevel, RoutingModule};
 
 /// `[general]`: what the router serves and how it routes.
@@ -17,13 +17,39 @@ pub(crate) struct General {
     pub(crate) route_subdomains: bool,
 }
 
+type Target = General;
+
+/// The keys of `[general]`.
+pub(crate) const GENERAL_KEYS: Keys<Target> = Keys(&[&[
+    Key::<Target>::new(
+        "hosts",
+        |section, key, it| it.hosts = section.set(key, domain).unwrap_or_default(),
+        |it| set(&it.hosts),
+    )
+    .cluster_wide()
+    .needs_restart(|it, running| it.hosts.clone_from(&running.hosts)),
+    key!("loglevel", loglevel, one_of, |level| format!("{level:?}")),
+    Key::new("routing_modules", read_chain, |it| {
+        list(&it.routing_modules)
+    })
+    .cluster_wide()
+    .needs_restart(|it, running| it.routing_modules.clone_from(&running.routing_modules)),
+    key!(
+        "route_subdomains",
+        route_subdomains,
+        |value| one_of::<RouteSubdomains>(value).map(|_| true),
+        |is_on: bool| list(is_on.then_some("s2s"))
+    )
+    .cluster_wide()
+    .needs_restart(|it, running| it.route_subdomains = running.route_subdomains),
+]]);
+
 /// Keys that MongooseIM has, or had in its 4, 5 and 6 lines.
 const SKIPPED: &[&str] = &[
     "all_metrics_are_global",
     "component_backend",
     "cowboy_server_name",
     "default_server_domain",
-    "domain_certfile",
     "hide_service_name",
     "hidden_service_names",
     "host_types",
@@ -60,19 +86,10 @@ impl Default for General {
 
 impl General {
     pub(crate) fn read(mut section: Section<'_>) -> Self {
-        let default = Self::default();
-        let general = Self {
-            hosts: section.set("hosts", domain).unwrap_or_default(),
-            loglevel: section
-                .optional("loglevel", one_of)
-                .unwrap_or(default.loglevel),
-            routing_modules: section
-                .set("routing_modules", one_of)
-                .unwrap_or(default.routing_modules),
-            route_subdomains: section
-                .optional("route_subdomains", one_of::<RouteSubdomains>)
-                .is_some(),
-        };
+        let mut general = Self::default();
+        GENERAL_KEYS.read(&mut section, &mut general);
+        // Read with `[s2s]`.
+        section.value("domain_certfile");
         general.warn_about_chain(&section);
         section.skip(SKIPPED, "MongooseIM's; it has no meaning here");
         section.finish();
@@ -85,6 +102,33 @@ impl General {
             let message = "without mongoose_router_external or mongoose_router_external_localnode \
                            no stanza reaches a component";
             section.warn_at_key("routing_modules", message);
+        }
+    }
+}
+
+/// Reads the routing chain. A name that resembles no known module is the operator's own Erlang module.
+fn read_chain(section: &mut Section<'_>, key: &'static str, general: &mut General) {
+    let modules = section.set(key, |value| {
+        let name = string(value)?;
+        match misspelling_of(name, 3, RoutingModule::VARIANTS.iter().copied()) {
+            Some(_) => one_of(value).map(Ok),
+            None => Ok(Err(name)),
+        }
+    });
+    let Some(modules) = modules else {
+        return;
+    };
+    general.routing_modules.clear();
+    for module in modules {
+        match module {
+            Ok(module) => general.routing_modules.push(module),
+            Err(name) => {
+                let message = format!(
+                    "the custom module {name} is skipped: Switchyard cannot run Erlang code. If it filters stanzas, \
+                     replace it with an access rule"
+                );
+                section.warn_at_key(key, &message);
+            }
         }
     }
 }

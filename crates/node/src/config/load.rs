@@ -1,11 +1,10 @@
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use switchyard_listener::Domain;
-use switchyard_listener::tls::Certificates;
 use toml::de::DeTable;
 
-use super::listen::{AccessRules, Acl, Shapers};
+use super::listen::{AccessRules, Acl, Shapers, read_address};
+use super::mongooseim::SKIPPED;
 use super::reading::{
     Environment, FileChange, Problems, Section, Snapshot, Value, Variables, quote_variables,
 };
@@ -22,6 +21,8 @@ pub(crate) struct Loaded {
     pub(crate) config: Config,
     /// `FILE:LINE: message`, in the order of lines.
     pub(crate) warnings: Vec<String>,
+    /// Information that only `check-config` prints, in the same form.
+    pub(crate) notes: Vec<String>,
 }
 
 /// Why there is no configuration.
@@ -39,8 +40,6 @@ pub(crate) enum LoadError {
     #[error(transparent)]
     Invalid(#[from] ConfigError),
 }
-
-const SKIPPED: &str = "it is MongooseIM's, and a component router has no use for it";
 
 /// Reads and validates `file`.
 ///
@@ -77,7 +76,7 @@ fn load_for(file: &Path, served: Option<&[Domain]>) -> Result<Loaded, LoadError>
         file: file.to_owned(),
         error,
     };
-    let text = std::fs::read_to_string(file).map_err(unreadable)?;
+    let text = std::fs::read(file).and_then(decode).map_err(unreadable)?;
     Ok(parse_with(file, &text, served, &|name| {
         std::env::var_os(name)
     })?)
@@ -106,70 +105,22 @@ fn parse_snapshot(
 ) -> Result<Loaded, ConfigError> {
     let text = &*snapshot.text();
     let problems = Problems::new(file, snapshot);
-    let toml = quote_variables(text);
-    let (table, syntax_errors) = DeTable::parse_recoverable(&toml);
-    let variables = Variables::new(table.get_ref(), text, environment);
-    for error in &syntax_errors {
-        match error.span() {
-            Some(span) => problems.error(Some(span.start), syntax_error(error, text, span)),
-            // Such as tables within tables without end.
-            None => problems.error(
-                None,
-                format!("the TOML cannot be read: {}", error.message()),
-            ),
-        }
-    }
-    // After a syntax error anything may be missing: to complain about that would mislead.
-    let config = match syntax_errors.is_empty() {
-        true => read(
+    let config = check_syntax(&quote_variables(text), &problems).and_then(|toml| {
+        let (table, _) = DeTable::parse_recoverable(&toml);
+        let variables = Variables::new(table.get_ref(), text, environment);
+        read(
             Section::root(table.get_ref(), &variables, &problems),
             &problems,
             served,
-        ),
-        false => None,
-    };
+        )
+    });
+    let notes = problems.notes();
     let warnings = problems.finish()?;
     Ok(Loaded {
         config: config.expect("a part that cannot be read has reported why"),
         warnings,
+        notes,
     })
-}
-
-/// What the parser has to say, with the key where it leaves out which. It does not quote values, which
-/// may be secrets.
-fn syntax_error(error: &toml::de::Error, text: &str, span: Range<usize>) -> String {
-    let message = error.message();
-    // What it took the value for, by the first letter perhaps.
-    let guesses = [
-        "string values must be quoted",
-        "invalid boolean",
-        "invalid float",
-    ];
-    if guesses.iter().any(|guess| message.starts_with(guess))
-        && let Some(before) = text.get(..span.start)
-        && let Some((key, behind)) = before.lines().last().and_then(|line| line.split_once('='))
-    {
-        let key = key.trim();
-        if text[span.start..]
-            .lines()
-            .next()
-            .is_none_or(|rest| rest.trim().is_empty())
-        {
-            return format!("{key} has no value");
-        }
-        if !behind.trim().is_empty() {
-            return format!(
-                "a value in {key} is neither a number nor true or false: text needs quotes"
-            );
-        }
-        return format!(
-            "the value of {key} is neither a number nor true or false: text needs quotes, {key} = \"...\""
-        );
-    }
-    match (message, text.get(span)) {
-        ("duplicate key", Some(key)) => format!("{message} {key}"),
-        _ => message.to_owned(),
-    }
 }
 
 fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -> Option<Config> {
@@ -181,15 +132,21 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     let node = Node::read(&mut root, may_lack_name);
     let name = root.section("node").and_then(|mut node| node.value("name"));
     let is_shared = name.is_some_and(Value::has_variables);
-    let cluster = root.section("cluster").map(|section| {
-        let at = section.place_of("listen");
-        let cluster = Cluster::read(
+    let cluster = root.section("cluster").map(|mut section| {
+        if let Some(listen) = section.optional("listen", socket_address) {
+            sockets.add(
+                listen,
+                false,
+                "[cluster]",
+                section.place_of("listen"),
+                problems,
+            );
+        }
+        Cluster::read(
             section,
             node.as_ref().map(|node| node.name.as_str()),
             is_shared,
-        )?;
-        sockets.add(cluster.listen, false, "[cluster]", at, problems);
-        Some(cluster)
+        )
     });
     let registry = root.section("registry").map(Registry::read);
     let api_at = root.place_of("api");
@@ -206,29 +163,29 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     let hosts = served.unwrap_or(hosts);
     let acl = Acl::read(root.section("acl"), hosts);
     let rules = AccessRules::read(root.section("access"), &acl, problems);
-    let shapers = Shapers::read(root.section("shaper"));
-    let s2s = read_s2s(&mut root, problems);
-    if let (Some(general), Some(Some(_))) = (&general, &s2s)
+    let shapers = Shapers::read(root.section("shaper"), &rules);
+    let mut s2s = s2s::read(&mut root);
+    if let (Some(general), Some(_)) = (&general, &s2s.settings)
         && !general.routing_modules.contains(&RoutingModule::S2s)
     {
         let message = "general.routing_modules leaves out \"ejabberd_s2s\": components cannot write to other servers, \
                        nor answer them";
         problems.warning(root.place_of("general"), message);
     }
-    let certificates = s2s.as_ref().map(|s2s| {
-        let s2s = s2s.as_ref();
-        s2s.map_or_else(Certificates::default, |s2s| s2s.certificates.clone())
-    });
     let parts = Parts {
         rules: &rules,
         shapers: &shapers,
-        certificates,
+        s2s: &s2s,
     };
     let (listeners, servers) = read_listeners(&mut root, &parts, &mut sockets, problems);
     let own = listeners.iter().map(|listener| listener.config.address);
     let uplinks = Uplink::read_all(&mut root, hosts, &own.collect::<Vec<_>>());
     acl.warn_of_what_is_left_out(problems);
-    let disco = read_modules(&mut root);
+    let mut disco = mongooseim::disco_module(&mut root)
+        .map(Disco::read)
+        .unwrap_or_default();
+    let federation = s2s.settings.as_mut().map(|settings| &mut settings.value);
+    mongooseim::read_host_configs(&mut root, hosts, &servers, federation, &mut disco);
     root.skip(mongooseim::SECTIONS, SKIPPED);
     root.finish();
     let cluster = match cluster {
@@ -245,7 +202,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
         http,
         waiting: waiting.unwrap_or_default(),
         listeners,
-        s2s: s2s?.map(|s2s| s2s.settings),
+        s2s: s2s.settings,
         servers,
         uplinks,
         disco,
@@ -254,29 +211,11 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     })
 }
 
-/// `[s2s]`, as it is by default if there is a port for servers alone; `None`: it is wrong, and that has been reported.
-fn read_s2s(root: &mut Section<'_>, problems: &Problems) -> Option<Option<s2s::Read>> {
-    if root.has("s2s") {
-        return root.section("s2s").and_then(s2s::read).map(Some);
-    }
-    let mut listen = root.section("listen");
-    match listen.as_mut().is_some_and(|listen| listen.has("s2s")) {
-        true => s2s::read(Section::root(
-            &DeTable::new(),
-            &Variables::default(),
-            problems,
-        ))
-        .map(Some),
-        false => Some(None),
-    }
-}
-
 /// What the sections of listeners refer to.
 struct Parts<'a> {
     rules: &'a AccessRules<'a>,
     shapers: &'a Shapers<'a>,
-    /// `s2s.certfiles`; `None`: they are wrong.
-    certificates: Option<Certificates>,
+    s2s: &'a s2s::Read,
 }
 
 /// `[listen]`. A listener that is wrong has been reported and is left out.
@@ -286,59 +225,55 @@ fn read_listeners(
     sockets: &mut Sockets,
     problems: &Problems,
 ) -> (Vec<ComponentListener>, Vec<ServerListener>) {
-    let Some(mut listen) = root.section("listen") else {
+    let mut listen = root.section_or_empty("listen");
+    let mut components = listen.sections("component");
+    listen.has_former("service", "listen.component");
+    components.extend(listen.sections("service"));
+    if components.is_empty() {
         root.warn_at_key(
             "listen",
             "there is no [[listen.component]]: no component can connect",
         );
-        return Default::default();
-    };
-    let (mut listeners, mut servers) = (Vec::new(), Vec::new());
-    for section in listen.sections("component") {
-        let at = section.place_of("port");
-        if let Some(listener) = ComponentListener::read(section, parts.rules, parts.shapers) {
-            let name = "[[listen.component]]";
-            let config = &listener.config;
-            sockets.add(config.address, config.reuse_port, name, at, problems);
-            listeners.push(listener);
-        }
     }
-    for section in listen.sections("s2s") {
-        let at = section.place_of("port");
-        let listener = ServerListener::read(section, parts.shapers, parts.certificates.as_ref());
-        if let Some(listener) = listener {
-            let config = &listener.config;
-            sockets.add(
-                config.address,
-                config.reuse_port,
-                "[[listen.s2s]]",
-                at,
-                problems,
-            );
-            servers.push(listener);
-        }
+    // Addresses are checked for conflicts even if the rest of a listener is invalid.
+    let mut reserve = |section: &mut Section<'_>, name| {
+        let address = read_address(section)?;
+        let reuse_port = section.optional("reuse_port", boolean).unwrap_or(false);
+        sockets.add(
+            address,
+            reuse_port,
+            name,
+            section.place_of("port"),
+            problems,
+        );
+        Some(address)
+    };
+    let Parts {
+        rules,
+        shapers,
+        s2s,
+    } = parts;
+    let (mut listeners, mut servers) = (Vec::new(), Vec::new());
+    for mut section in components {
+        let address = reserve(&mut section, "[[listen.component]]");
+        listeners.extend(ComponentListener::read(section, address, rules, shapers));
+    }
+    for mut section in listen.sections("s2s") {
+        let address = reserve(&mut section, "[[listen.s2s]]");
+        servers.extend(ServerListener::read(
+            section,
+            address,
+            shapers,
+            s2s.certificates.as_ref(),
+            &s2s.legacy,
+        ));
     }
     // As MongooseIM on Linux, `[::]` takes IPv4 as well, unless that belongs to something else.
     let components = listeners.iter_mut().map(|listener| &mut listener.config);
     for config in components.chain(servers.iter_mut().map(|listener| &mut listener.config)) {
         config.ipv6_only = sockets.has_ipv4_on(config.address.port());
     }
-    listen.refuse_with(
-        "service",
-        "was the name before MongooseIM 6.4: write [[listen.component]]",
-    );
     listen.skip(mongooseim::LISTENERS, SKIPPED);
     listen.finish();
     (listeners, servers)
-}
-
-/// `[modules]`.
-fn read_modules(root: &mut Section<'_>) -> Disco {
-    let Some(mut modules) = root.section("modules") else {
-        return Disco::default();
-    };
-    let disco = modules.section("mod_disco").map(Disco::read);
-    modules.skip(mongooseim::MODULES, SKIPPED);
-    modules.finish();
-    disco.unwrap_or_default()
 }

@@ -1,10 +1,19 @@
-//! What a configuration written for MongooseIM may hold that a component router has no use for
-//! (contract L1).
+//! The sections of a MongooseIM file that mostly concern users and databases (contract L1). Restrictions in them that
+//! affect components or federation are applied, and the rest is skipped with a warning.
+
+use switchyard_listener::Domain;
+
+use super::reading::{Section, boolean, misspelling_of, string};
+use super::s2s::Global;
+use super::{Disco, ServerListener};
+use crate::federation::Settings;
+
+/// Why they are skipped.
+pub(super) const SKIPPED: &str = "Switchyard does not use this MongooseIM setting";
 
 /// Sections.
-pub(crate) const SECTIONS: &[&str] = &[
+pub(super) const SECTIONS: &[&str] = &[
     "auth",
-    "host_config",
     "instrumentation",
     "internal_databases",
     "outgoing_pools",
@@ -12,66 +21,115 @@ pub(crate) const SECTIONS: &[&str] = &[
 ];
 
 /// Kinds of listeners, `[[listen.KIND]]`.
-pub(crate) const LISTENERS: &[&str] = &["c2s", "http"];
+pub(super) const LISTENERS: &[&str] = &["c2s", "http"];
 
-/// Extension modules other than `mod_disco`, those that earlier versions had included.
-pub(crate) const MODULES: &[&str] = &[
-    "mod_adhoc",
-    "mod_amp",
-    "mod_auth_token",
-    "mod_aws_sns",
-    "mod_bind2",
-    "mod_blocking",
-    "mod_blocklist",
-    "mod_bosh",
-    "mod_broadcast",
-    "mod_cache_users",
-    "mod_caps",
-    "mod_carboncopy",
-    "mod_commands",
-    "mod_csi",
-    "mod_domain_isolation",
-    "mod_event_pusher",
-    "mod_extdisco",
-    "mod_external_filter",
-    "mod_fast_auth_token",
-    "mod_global_distrib",
-    "mod_http_notification",
-    "mod_http_upload",
-    "mod_inbox",
-    "mod_inbox_commands",
-    "mod_invites",
-    "mod_jingle_sip",
-    "mod_keystore",
-    "mod_last",
-    "mod_mam",
-    "mod_mam_meta",
-    "mod_muc",
-    "mod_muc_commands",
-    "mod_muc_light",
-    "mod_muc_light_commands",
-    "mod_muc_log",
-    "mod_offline",
-    "mod_offline_chatmarkers",
-    "mod_offline_stub",
-    "mod_ping",
-    "mod_presence",
-    "mod_privacy",
-    "mod_private",
-    "mod_pubsub",
-    "mod_pubsub_old",
-    "mod_push_service_mongoosepush",
-    "mod_register",
-    "mod_revproxy",
-    "mod_roster",
-    "mod_sasl2",
-    "mod_shared_roster_ldap",
-    "mod_sic",
-    "mod_smart_markers",
-    "mod_stanzaid",
-    "mod_stream_management",
-    "mod_time",
-    "mod_vcard",
-    "mod_version",
-    "mod_websockets",
-];
+/// Modules that an operator could expect to protect components.
+const FILTERS: [&str; 2] = ["mod_domain_isolation", "mod_external_filter"];
+
+const SHOW_HIDDEN: &str = "users_can_see_hidden_services";
+
+/// Returns `modules.mod_disco` of `parent`, and skips all other modules.
+pub(super) fn disco_module<'a>(parent: &mut Section<'a>) -> Option<Section<'a>> {
+    let mut modules = parent.section("modules")?;
+    let disco = modules.section("mod_disco");
+    for name in modules.keys() {
+        if FILTERS.contains(&name) {
+            let why = "it filters the stanzas of MongooseIM's users and does not restrict components: \
+                       use listen.component.access for that";
+            modules.skip(&[name], why);
+        } else if misspelling_of(name, 1, ["mod_disco", "disco"]).is_none() && name != SHOW_HIDDEN {
+            modules.skip(&[name], "Switchyard does not run MongooseIM modules");
+        }
+    }
+    modules.finish();
+    disco
+}
+
+/// Applies `[[host_config]]` to the federation policy and to service discovery.
+pub(super) fn read_host_configs(
+    root: &mut Section<'_>,
+    hosts: &[Domain],
+    listeners: &[ServerListener],
+    federation: Option<&mut Settings>,
+    disco: &mut Disco,
+) {
+    let mut global = Global {
+        section: root.section_or_empty("s2s"),
+        settings: federation.as_deref(),
+        listeners,
+    };
+    let mut policy = global
+        .settings
+        .map(|it| it.policy.clone())
+        .unwrap_or_default();
+    for mut section in root.sections("host_config") {
+        // MongooseIM treats the two keys as synonyms.
+        let key = if section.value("host_type").is_some() {
+            "host_type"
+        } else {
+            "host"
+        };
+        section.value("host");
+        if let Some(own) = section.section("s2s").map(|s2s| global.read_host(s2s))
+            && let Some(name) = section.required(key, string)
+        {
+            let host = Domain::prepare(name).ok();
+            let is_listed = host.as_ref().is_some_and(|host| hosts.contains(host));
+            let is_duplicate = match host {
+                Some(host) if is_listed || (key == "host" && name.contains('.')) => {
+                    if !is_listed {
+                        section.warn_at_key(
+                            key,
+                            &format!("{host} is not in general.hosts: check the spelling"),
+                        );
+                    }
+                    policy.by_host.insert(host, Some(own)).is_some()
+                }
+                _ => {
+                    let message = "the domains of a host type are unknown, so its host_config.s2s restrictions apply \
+                                   to every local domain outside general.hosts";
+                    section.warn_at_key(key, message);
+                    policy.by_host_type.insert(name.to_owned(), own).is_some()
+                }
+            };
+            if is_duplicate {
+                section.error_at_key("s2s", "is set twice for this host: merge the two sections");
+            }
+        }
+        read_host_disco(&mut section, disco);
+        section.skip(
+            &["acl", "access", "shaper"],
+            "listeners use only the top-level section, as in MongooseIM",
+        );
+        section.skip(&["general"], SKIPPED);
+        section.skip(SECTIONS, SKIPPED);
+        section.finish();
+    }
+    if let Some(settings) = federation
+        && policy.is_per_host()
+    {
+        for host in hosts {
+            policy.by_host.entry(host.clone()).or_default();
+        }
+        settings.policy = policy;
+    }
+}
+
+fn read_host_disco(host: &mut Section<'_>, disco: &mut Disco) {
+    let Some(mut section) = disco_module(host) else {
+        return;
+    };
+    if section.optional(SHOW_HIDDEN, boolean) == Some(false) && disco.users_can_see_hidden_services
+    {
+        disco.users_can_see_hidden_services = false;
+        section.warn_at_key(
+            SHOW_HIDDEN,
+            "cannot differ per host, so hidden components are hidden on all hosts",
+        );
+    }
+    section.skip(
+        &["extra_domains", "server_info", "iqdisc"],
+        "[modules.mod_disco] applies to all hosts",
+    );
+    section.finish();
+}

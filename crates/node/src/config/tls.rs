@@ -1,15 +1,17 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
 
-use strum::{Display, EnumString, VariantNames};
+use strum::{EnumString, VariantNames};
 use switchyard_listener::Secret;
 use switchyard_listener::tls::{
-    CertificateChain, CertificateError, CipherSuites, ClientVerification, Identity, ListenerTls,
-    PrivateKey, RevocationLists, ServerTls, TlsMode, TlsVersion, TrustAnchors,
+    CertificateChain, CertificateError, ClientVerification, Identity, ListenerTls, PrivateKey,
+    RevocationLists, ServerTls, TlsMode, TlsVersion, TrustAnchors,
 };
-use toml::de::DeValue;
 
-use super::reading::{FileOfKey, FromFiles, Parsed, Section, Value, boolean, one_of, string};
+use super::reading::{FileOfKey, FromFiles, Section, boolean, check_secret, one_of, string};
+use super::tls_options::{
+    VerifyMode, read_ciphers, read_verify_mode, read_versions, warn_of_server_options,
+};
 
 /// `[listen.component.tls]` (contract L).
 #[derive(Clone)]
@@ -18,19 +20,6 @@ pub(crate) struct ComponentTls {
     pub(crate) tls: ListenerTls,
     versions: Vec<TlsVersion>,
     verify: VerifyMode,
-}
-
-/// `verify_mode`: what is wanted of a client's certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
-#[strum(serialize_all = "snake_case")]
-pub(super) enum VerifyMode {
-    /// One that an authority of `cacertfile` has issued.
-    #[default]
-    Peer,
-    /// That, or one that is self-signed.
-    SelfsignedPeer,
-    /// None.
-    None,
 }
 
 /// Whether an own certificate of X.509 version 1 will do, which OpenSSL takes and rustls does not.
@@ -65,18 +54,13 @@ impl ComponentTls {
         let mode = section.optional("mode", one_of);
         let mode = mode.unwrap_or_default();
         let identity = read_identity(section, AcceptVersion1::WithWarning, inputs);
-        let verify = section.optional("verify_mode", one_of);
-        let verify = match section.has("verify_mode") {
-            // After a mistake nothing more is said about what the mode would need.
-            true => verify.unwrap_or(VerifyMode::None),
-            false => VerifyMode::default(),
-        };
+        let verify = read_verify_mode(section).unwrap_or_default();
         let clients = read_clients(section, verify, inputs);
-        let ciphers = section.optional("ciphers", ciphers);
+        let ciphers = read_ciphers(section);
         let versions = read_versions(section, ciphers.as_ref());
         let tickets = section.optional("session_tickets", one_of::<SessionTickets>);
         let keep_secrets = section.optional("keep_secrets", boolean).unwrap_or(false);
-        say_what_is_different(section, keep_secrets);
+        warn_of_server_options(section, keep_secrets);
         let server = ServerTls {
             identity: identity?,
             clients: clients?,
@@ -135,7 +119,8 @@ pub(super) fn read_identity(
     let password = section.optional("password", string);
     let password = password.filter(|password| !password.is_empty());
     let password = password.map(Secret::new);
-    if let Some(password) = &password {
+    if let (Some(password), Some(value)) = (&password, section.value("password")) {
+        check_secret("password", section, value, password.expose());
         password.expose().hash(inputs);
     }
     let certificates = certificates?;
@@ -255,91 +240,4 @@ pub(super) fn read_revoked(
         file.accept(section, revoked.add(&file.contents));
     }
     revoked
-}
-
-/// `versions`, and whether `ciphers` serve them.
-pub(super) fn read_versions(
-    section: &mut Section<'_>,
-    ciphers: Option<&CipherSuites>,
-) -> Option<Vec<TlsVersion>> {
-    let is_served = |version: &TlsVersion| ciphers.is_none_or(|ciphers| ciphers.serve(*version));
-    if section.value("versions").is_none() {
-        let (served, left): (Vec<_>, _) = TlsVersion::ALL.iter().copied().partition(is_served);
-        for version in left {
-            let message = format!("no suite of {version} is named: {version} is not spoken");
-            section.warn_at_key("ciphers", &message);
-        }
-        return Some(served);
-    }
-    let versions = section.set("versions", version)?;
-    let given = section.value("versions").map(Value::get);
-    if versions.is_empty() && given.is_some_and(|given| !is_empty_array(given)) {
-        // None of them is right, which has been reported.
-        return None;
-    }
-    if versions.is_empty() {
-        section.error_at_key("versions", "must not be empty");
-        return None;
-    }
-    if let Some(version) = versions.iter().find(|version| !is_served(version)) {
-        let message = format!("no suite of {version} is named, which versions ask for");
-        section.error_at_key("ciphers", &message);
-        return None;
-    }
-    Some(versions)
-}
-
-/// Options that mean something else here than with MongooseIM, or nothing.
-pub(super) fn say_what_is_different(section: &mut Section<'_>, keep_secrets: bool) {
-    if section.optional("early_data", boolean) == Some(true) {
-        let message = "it has no effect: data that comes before the negotiation is complete can be \
-                       replayed by anybody, and is not accepted here";
-        section.warn_at_key("early_data", message);
-    }
-    if keep_secrets {
-        let message = "the secrets of every session are written to the file that the environment \
-                       variable SSLKEYLOGFILE names, if it names one: for debugging alone";
-        section.warn_at_key("keep_secrets", message);
-    }
-    section.skip(&["module"], "there is one implementation of TLS here");
-    let refused = [
-        (
-            "dhfile",
-            "finite-field Diffie-Hellman is not supported: keys are always agreed on elliptic \
-             curves. Remove the key",
-        ),
-        (
-            "protocol_options",
-            "is of an earlier version of the syntax: name the versions of TLS in versions",
-        ),
-        (
-            "verify_peer",
-            "is called verify_mode in this version of the syntax",
-        ),
-    ];
-    for (key, message) in refused {
-        if section.value(key).is_some() {
-            section.error_at_key(key, message);
-        }
-    }
-}
-
-fn is_empty_array(value: &DeValue<'_>) -> bool {
-    matches!(value, DeValue::Array(elements) if elements.is_empty())
-}
-
-fn version(value: Value<'_>) -> Parsed<TlsVersion> {
-    match string(value)? {
-        old @ ("sslv2" | "sslv3" | "tlsv1" | "tlsv1.0" | "tlsv1.1") => {
-            value.complain(format_args!(
-                "\"{old}\" is not supported, being insecure (RFC 8996); there are \"tlsv1.2\" and \
-             \"tlsv1.3\""
-            ))
-        }
-        _ => one_of(value),
-    }
-}
-
-pub(super) fn ciphers(value: Value<'_>) -> Parsed<CipherSuites> {
-    CipherSuites::parse(string(value)?).or_else(|error| value.complain(error))
 }

@@ -14,7 +14,7 @@ use super::reading::{
     FromFiles, HostPort, Parsed, Section, Value, boolean, domain, host_port, integer, one_of,
     string,
 };
-use super::s2s::read_tls;
+use super::s2s::{LegacyTls, read_tls};
 
 /// `[[uplink]]` (contract U1): a server that takes the cluster for its component. Two that are the same but for `domains`
 /// are equal, so that a reload leaves those alone that stay.
@@ -94,9 +94,7 @@ impl Uplink {
             .unwrap_or(MAX_STANZA_SIZE);
         let check_from = section.optional("check_from", boolean).unwrap_or(true);
         let has_tls = section.value("tls").is_some();
-        let tls = server
-            .as_ref()
-            .and_then(|server| read_client(section, server, inputs));
+        let tls = read_client(section, server.as_ref(), inputs);
         let uplink = Self {
             server: server?,
             domains: domains?,
@@ -128,7 +126,7 @@ fn spelled(value: Value<'_>) -> Parsed<(Domain, String)> {
 /// `[uplink.tls]`
 fn read_client<'a>(
     parent: &mut Section<'a>,
-    server: &HostPort,
+    server: Option<&HostPort>,
     inputs: &mut DefaultHasher,
 ) -> Option<(Arc<ClientConfig>, ServerName<'static>)> {
     let mut section = parent.section("tls")?;
@@ -138,8 +136,8 @@ fn read_client<'a>(
             "XEP-0114 knows no STARTTLS: TLS of an uplink begins at once, which is \"tls\"";
         section.error_at_key("mode", message);
     }
-    let tls = read_tls(section, inputs)?;
-    let host = server.host();
+    let tls = read_tls(parent, &LegacyTls::default(), inputs)?;
+    let host = server?.host();
     let unnamed = || format!("{host} is no name that a certificate could have");
     let name = parent.accept_at_key("server", server_name(&host).ok_or_else(unnamed));
     let client = parent.accept_at_key("tls", tls.dial.client(&host, tls.own.as_ref()));

@@ -1,18 +1,92 @@
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::fmt;
 
 use switchyard_listener::Domain;
 
-/// With which domains servers may talk, in either direction (`s2s.default_policy`, `s2s.host_policy`).
-#[derive(Debug, Clone, Default)]
+/// Which local domains may federate with which remote domains, in both directions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Policy {
-    /// Whether those are denied that are not named.
+    /// `default_policy = "deny"`
     pub(crate) denies: bool,
-    /// Whether these are allowed.
-    pub(crate) hosts: HashMap<Domain, bool>,
+    /// `host_policy`: whether each of these remote domains is allowed.
+    pub(crate) hosts: BTreeMap<Domain, bool>,
+    /// `host_config.s2s`: replaces the two fields above for a local host and its subdomains. `None`: the host uses them.
+    pub(crate) by_host: BTreeMap<Domain, Option<Self>>,
+    /// `host_config.s2s` of host types. Their domains are unknown, so they restrict all domains outside `by_host`.
+    pub(crate) by_host_type: BTreeMap<String, Self>,
 }
 
 impl Policy {
+    /// Whether some local domain may federate with `remote`.
     pub(crate) fn admits(&self, remote: &Domain) -> bool {
+        self.allows(remote)
+            || self
+                .by_host
+                .values()
+                .flatten()
+                .any(|host| host.allows(remote))
+    }
+
+    /// Whether `local` may federate with `remote`.
+    pub(crate) fn admits_pair(&self, local: &Domain, remote: &Domain) -> bool {
+        let parents = self.by_host.iter().filter(|(host, _)| {
+            let prefix = local.as_str().strip_suffix(host.as_str());
+            prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+        });
+        match parents.max_by_key(|(host, _)| host.as_str().len()) {
+            Some((_, policy)) => policy.as_ref().unwrap_or(self).allows(remote),
+            None => {
+                self.allows(remote)
+                    && self
+                        .by_host_type
+                        .values()
+                        .all(|policy| policy.allows(remote))
+            }
+        }
+    }
+
+    /// Whether the result depends on the local domain.
+    pub(crate) fn is_per_host(&self) -> bool {
+        !self.by_host.is_empty() || !self.by_host_type.is_empty()
+    }
+
+    /// The hosts and host types that have their own policy.
+    pub(crate) fn overrides(&self) -> impl Iterator<Item = (&str, &Self)> {
+        let hosts = self
+            .by_host
+            .iter()
+            .filter_map(|(host, policy)| Some((host.as_str(), policy.as_ref()?)));
+        hosts.chain(
+            self.by_host_type
+                .iter()
+                .map(|(name, policy)| (name.as_str(), policy)),
+        )
+    }
+
+    fn allows(&self, remote: &Domain) -> bool {
         self.hosts.get(remote).copied().unwrap_or(!self.denies)
+    }
+}
+
+/// As `check-config` prints it.
+impl fmt::Display for Policy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, policy) in self.overrides() {
+            write!(f, "{name} (host_config.s2s): {policy}; ")?;
+        }
+        if self.is_per_host() {
+            f.write_str("other hosts: ")?;
+        }
+        let exceptions = self
+            .hosts
+            .iter()
+            .filter(|(_, allows)| **allows == self.denies);
+        let exceptions: Vec<_> = exceptions.map(|(host, _)| host.as_str()).collect();
+        match (self.denies, &*exceptions.join(", ")) {
+            (false, "") => f.write_str("federation allowed"),
+            (true, "") => f.write_str("federation denied"),
+            (false, denied) => write!(f, "federation allowed except with {denied}"),
+            (true, allowed) => write!(f, "federation allowed only with {allowed}"),
+        }
     }
 }

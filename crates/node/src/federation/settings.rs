@@ -53,11 +53,7 @@ pub(crate) struct Address {
 /// In words, for operators.
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let policy = match (self.policy.denies, self.policy.hosts.len()) {
-            (false, 0) => "with all domains".to_owned(),
-            (false, named) => format!("with all domains, {named} named apart"),
-            (true, named) => format!("with none but the {named} domains that are named"),
-        };
+        let policy = &self.policy;
         let tls = match self.mode {
             TlsMode::StartTls => "TLS where it is offered",
             TlsMode::StartTlsRequired | TlsMode::Tls => "TLS required",

@@ -92,6 +92,22 @@ impl Federation {
             .is_some_and(|settings| settings.policy.admits(remote))
     }
 
+    /// Whether the configuration lets `local` federate with `remote`.
+    pub(crate) fn admits_pair(&self, local: &Domain, remote: &Domain) -> bool {
+        let settings = self.common.settings.load();
+        settings
+            .as_ref()
+            .is_some_and(|settings| settings.policy.admits_pair(local, remote))
+    }
+
+    /// Whether some local hosts have their own policy.
+    pub(crate) fn has_policy_per_host(&self) -> bool {
+        let settings = self.common.settings.load();
+        settings
+            .as_ref()
+            .is_some_and(|settings| settings.policy.is_per_host())
+    }
+
     /// Whether a node of this cluster has made the key of `claim`.
     pub(crate) fn has_made(&self, claim: &Claim) -> bool {
         self.common.keys.have_made(claim)

@@ -3,15 +3,14 @@
 //!
 //! Nodes of other versions compare these texts: a key keeps its form, or gets another name.
 
-use std::collections::BTreeSet;
-use std::fmt::Display;
-
-use switchyard_listener::tls::{TlsMode, Wanted};
-use switchyard_listener::{DialbackSecret, ListenerConfig, Secret, SecretSet};
+use switchyard_listener::DialbackSecret;
 use switchyard_registry::{OnNoQuorum, Setting};
 
-use crate::config::{Cluster, ComponentListener, Config, Disco, Entry, General, Uplink};
-use crate::federation::Settings;
+use crate::config::{
+    COMPONENT_KEYS, Cluster, Config, Disco, Entry, GENERAL_KEYS, OUTGOING_KEYS, SERVER_KEYS,
+    Uplink, list, set,
+};
+use crate::federation::{Policy, Settings};
 
 /// All of them.
 pub(super) fn of(config: &Config) -> Vec<Setting> {
@@ -28,29 +27,22 @@ pub(super) fn of(config: &Config) -> Vec<Setting> {
         Setting::shown("registry.on_no_quorum", on_no_quorum),
         Setting::shown("s2s", federates),
     ];
-    settings.extend(general(&config.general));
+    settings.extend(GENERAL_KEYS.settings("general.", &config.general));
     settings.extend(config.cluster.iter().flat_map(cluster));
     settings.extend(disco(&config.disco));
     settings.extend(config.s2s.iter().flat_map(|it| s2s(&it.value)));
     settings.extend(uplinks(config.uplinks.iter().map(|it| &it.value)));
     for (position, listener) in (1..).zip(&config.listeners) {
-        let (keys, port) = (components(listener), listener.config.address.port());
+        let keys = COMPONENT_KEYS.settings("", &listener.config).into_iter();
+        let port = listener.config.address.port();
         settings.extend(keys.map(|key| key.of_listener("listen.component", position, port)));
     }
     for (position, listener) in (1..).zip(&config.servers) {
-        let (keys, port) = (any_port(&listener.config), listener.config.address.port());
+        let keys = SERVER_KEYS.settings("", &listener.config).into_iter();
+        let port = listener.config.address.port();
         settings.extend(keys.map(|key| key.of_listener("listen.s2s", position, port)));
     }
     settings
-}
-
-fn general(general: &General) -> [Setting; 3] {
-    let subdomains = general.route_subdomains.then_some("s2s");
-    [
-        Setting::shown("general.hosts", set(&general.hosts)),
-        Setting::shown("general.routing_modules", list(&general.routing_modules)),
-        Setting::shown("general.route_subdomains", list(subdomains)),
-    ]
 }
 
 fn cluster(cluster: &Cluster) -> Vec<Setting> {
@@ -86,27 +78,27 @@ fn disco(disco: &Disco) -> [Setting; 3] {
     ]
 }
 
-fn s2s(s2s: &Settings) -> [Setting; 8] {
-    let policy = |allows| if allows { "allow" } else { "deny" };
-    let hosts = s2s.policy.hosts.iter();
-    let hosts = hosts.map(|(host, allows)| format!("{host}={}", policy(*allows)));
-    let shared = s2s.shared.as_ref().map_or("", DialbackSecret::expose);
-    let verify_mode = match s2s.tls.wanted {
-        Wanted::Proof(_) => "peer",
-        Wanted::ProofOrSelfSigned(_) => "selfsigned_peer",
-        Wanted::Any => "none",
+fn s2s(s2s: &Settings) -> Vec<Setting> {
+    let access = |allows: bool| if allows { "allow" } else { "deny" };
+    let hosts = |policy: &Policy| {
+        set(policy
+            .hosts
+            .iter()
+            .map(|(host, allows)| format!("{host}={}", access(*allows))))
     };
-    [
-        Setting::shown("s2s.default_policy", policy(!s2s.policy.denies)),
-        Setting::shown("s2s.host_policy", set(hosts)),
+    let overrides = s2s
+        .policy
+        .overrides()
+        .map(|(name, it)| format!("{name}={} ({})", access(!it.denies), hosts(it)));
+    let shared = s2s.shared.as_ref().map_or("", DialbackSecret::expose);
+    let mut settings = vec![
+        Setting::shown("s2s.default_policy", access(!s2s.policy.denies)),
+        Setting::shown("s2s.host_policy", hosts(&s2s.policy)),
+        Setting::shown("host_config.s2s", set(overrides)),
         Setting::hidden("s2s.shared", shared),
-        // The way to a server may be another from each node.
-        Setting::shown("s2s.outgoing.address", set(s2s.addresses.keys())),
-        Setting::shown("s2s.outgoing.port", s2s.port),
-        Setting::shown("s2s.outgoing.max_stanza_size", list(s2s.max_stanza_size)),
-        Setting::shown("s2s.outgoing.tls.mode", tls_mode(s2s.mode)),
-        Setting::shown("s2s.outgoing.tls.verify_mode", verify_mode),
-    ]
+    ];
+    settings.extend(OUTGOING_KEYS.settings("s2s.outgoing.", s2s));
+    settings
 }
 
 fn uplinks<'a>(uplinks: impl Iterator<Item = &'a Uplink>) -> Vec<Setting> {
@@ -127,76 +119,6 @@ fn uplinks<'a>(uplinks: impl Iterator<Item = &'a Uplink>) -> Vec<Setting> {
     }
     settings.push(Setting::shown("uplink", set(names)));
     settings
-}
-
-fn components(
-    ComponentListener { config, .. }: &ComponentListener,
-) -> impl Iterator<Item = Setting> {
-    let by_name = config.secrets.by_name().iter();
-    let by_name = by_name.map(|(name, set)| format!("{name}={}", secrets(set)));
-    let domains = config.domains.as_ref().map(|it| set(it.texts()));
-    let own = [
-        Setting::hidden("password", &list(config.secrets.shared().map(secrets))),
-        Setting::hidden("passwords", &list(by_name)),
-        // What the rule and its classes say, whatever they are called.
-        Setting::hidden("access", &format!("{:?}", config.access)),
-        Setting::shown("check_from", config.check_from),
-        Setting::shown("hidden_components", config.hidden_components),
-        Setting::shown("conflict_behaviour", config.conflict),
-        Setting::shown("conflict_scope", config.conflict_scope),
-        Setting::shown("hold", config.hold.as_millis()),
-        Setting::shown("s2s", config.s2s),
-        Setting::shown("domains", domains.as_deref().unwrap_or("*")),
-    ];
-    own.into_iter().chain(any_port(config))
-}
-
-fn any_port(config: &ListenerConfig) -> [Setting; 4] {
-    let rate = config.max_rate.map(|rate| format!("max_rate {rate}"));
-    let size = match config.max_stanza_size {
-        u32::MAX => "infinity".to_owned(),
-        size => size.to_string(),
-    };
-    [
-        Setting::shown("max_stanza_size", size),
-        Setting::shown("shaper", list(rate)),
-        Setting::shown("proxy_protocol", config.proxy_protocol),
-        Setting::shown(
-            "tls",
-            list(config.tls.as_ref().map(|tls| tls_mode(tls.mode))),
-        ),
-    ]
-}
-
-const fn tls_mode(mode: TlsMode) -> &'static str {
-    match mode {
-        TlsMode::Tls => "tls",
-        TlsMode::StartTls => "starttls",
-        TlsMode::StartTlsRequired => "starttls_required",
-    }
-}
-
-fn secrets(secrets: &SecretSet) -> String {
-    let secrets = secrets.secrets().map(Secret::expose);
-    set(secrets.map(|secret| format!("{}:{secret}", secret.len())))
-}
-
-/// Items whose order means nothing.
-fn set(items: impl IntoIterator<Item = impl Display>) -> String {
-    list(
-        items
-            .into_iter()
-            .map(|item| item.to_string())
-            .collect::<BTreeSet<_>>(),
-    )
-}
-
-fn list(items: impl IntoIterator<Item = impl Display>) -> String {
-    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
-    match items.is_empty() {
-        true => "none".to_owned(),
-        false => items.join(", "),
-    }
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ impl Shared {
             self.answer(delivery, Undeliverable::RemoteDenied);
             return Ok(());
         };
-        if !self.federation.admits(remote) {
+        if !self.federation.admits_pair(&own, remote) {
             self.answer(delivery, Undeliverable::RemoteDenied);
             return Ok(());
         }
@@ -188,6 +188,10 @@ impl ServerRouter for Switch {
 
     fn admits(&self, domain: &Domain) -> bool {
         self.shared.federation.admits(domain) && !self.shared.is_ours(domain)
+    }
+
+    fn admits_pair(&self, local: &Domain, remote: &Domain) -> bool {
+        self.shared.federation.admits_pair(local, remote)
     }
 
     fn welcome(&self, visit: &Arc<Visit>) {

@@ -71,8 +71,21 @@ impl Session {
     }
 
     /// Routes the run at the front of `stanzas` and returns its length.
-    async fn route_run(&mut self, batch: StanzaBatch<'_>, stanzas: &[Stanza]) -> usize {
+    async fn route_run(&mut self, batch: StanzaBatch<'_>, mut stanzas: &[Stanza]) -> usize {
         let to = destination(batch.bytes, stanzas);
+        // An s2s stream that was opened for one local domain can carry stanzas for any other.
+        if self.sender.is_outside && self.shared.federation.has_policy_per_host() {
+            let run = Run::at_front(batch.bytes, stanzas, to, Alike::Domain);
+            stanzas = run.stanzas;
+            if let (Ok(local), Ok(remote)) =
+                (jid::prepared_domain(to), jid::prepared_domain(run.from))
+                && !self.shared.federation.admits_pair(&local, &remote)
+            {
+                let delivery = self.delivery(batch, stanzas);
+                self.shared.answer(delivery, Undeliverable::RemoteDenied);
+                return stanzas.len();
+            }
+        }
         let place = self.place(to).await;
         let run = Run::at_front(batch.bytes, stanzas, to, Alike::for_place(&place));
         let place = match place {

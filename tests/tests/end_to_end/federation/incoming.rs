@@ -254,6 +254,34 @@ fn contract_f1_a_domain_that_is_denied_is_heard_no_longer() -> Result<()> {
     })
 }
 
+#[test]
+fn contract_f1_a_host_with_its_own_policy_is_denied_in_both_directions() -> Result<()> {
+    const INNER: &str = "gw.inner.test";
+    let friend = Foreign::start("friend.test", Manner::Well)?;
+    with(&[&friend], |cluster, own| {
+        let mut inner = cluster[0].connect(INNER)?;
+        let mut stream = friend.connect(port(cluster), OWN)?;
+        stream.prove()?;
+        cluster[0].reload(|text| {
+            text + "\n[[host_config]]\nhost = 'inner.test'\ns2s.default_policy = 'deny'\n"
+        })?;
+        cluster[0].wait_for_log("Configuration reloaded")?;
+        for to in [INNER, OWN] {
+            stream.send(&format!(
+                "<message from='a@friend.test' to='u@{to}'><body>1</body></message>"
+            ))?;
+        }
+        own.receive_message("1")?;
+        // The remote message would arrive before this error.
+        inner.send_message("a@friend.test", "2")?;
+        inner.receive_error("2", "not-allowed", "cancel")?;
+        own.send_message("a@friend.test", "3")?;
+        ensure!(friend.receive()?.body() == "3");
+        ForeignStream::open(port(cluster), "friend.test", INNER)?
+            .receive_stream_error("policy-violation")
+    })
+}
+
 /// Any node answers for the keys of any other, and of one that has died.
 #[test]
 fn contract_f6_the_cluster_has_one_secret() -> Result<()> {

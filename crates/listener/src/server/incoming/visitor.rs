@@ -97,6 +97,13 @@ impl<F: ServerRouter> Judge<F> {
             );
             return Err(Verdict::Error(StanzaCondition::PolicyViolation));
         }
+        if !self.federation.admits_pair(&claim.to, &claim.from) {
+            self.refuse(
+                &claim.from,
+                &format!("the s2s policy of {} denies the domain", claim.to),
+            );
+            return Err(Verdict::Error(StanzaCondition::PolicyViolation));
+        }
         if !self.federation.serves(&claim.to).await {
             return Err(Verdict::Error(StanzaCondition::ItemNotFound));
         }
@@ -178,7 +185,13 @@ impl<F: ServerRouter> Visitor<F> {
         }
         let mut is_proven = false;
         if let Some(remote) = self.stream.remote() {
-            if !self.judge.federation.admits(remote) {
+            let federation = &self.judge.federation;
+            if !federation.admits(remote)
+                || self
+                    .stream
+                    .own()
+                    .is_some_and(|own| !federation.admits_pair(own, remote))
+            {
                 let text = "Servers of this domain are not let in";
                 return Err(StreamError::new(StreamCondition::PolicyViolation, text));
             }

@@ -28,6 +28,8 @@ struct Clause {
     value_at: usize,
     /// `None`: a value that is no decision, such as a number or the name of a shaper.
     decision: Option<Decision>,
+    /// The value, if it is a string.
+    text: Option<String>,
 }
 
 // === impl AccessRules ===
@@ -78,6 +80,28 @@ impl<'a> AccessRules<'a> {
             .iter()
             .filter_map(|clause| self.clause(given, clause));
         Ok(AccessRule::new(clauses.collect()))
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.rules.keys().copied()
+    }
+
+    /// The values that the rule `name` can give, in order, and whether its last one applies to every remaining peer.
+    /// A number is given as an empty string.
+    pub(super) fn values(&self, name: &str) -> Option<(Vec<&str>, bool)> {
+        let mut values = Vec::new();
+        for clause in self.rules.get(name)? {
+            let is_catch_all = clause.acl == "all";
+            if is_catch_all || self.acl.get(&clause.acl).is_some() {
+                values.push(clause.text.as_deref().unwrap_or_default());
+            } else if clause.acl != "none" {
+                self.undefined(name, clause);
+            }
+            if is_catch_all {
+                return Some((values, true));
+            }
+        }
+        Some((values, false))
     }
 
     /// The rule called `name` in words: `helpdesk (staff allow, anybody else deny)`.
@@ -157,6 +181,7 @@ impl Clause {
     fn read(mut section: Section<'_>) -> Option<Self> {
         let acl = section.required("acl", |value| Ok((value.at(), text(value)?)));
         let value = section.required("value", |value| Ok((value.at(), decision(value)?)));
+        let text = section.value("value").and_then(|value| text(value).ok());
         section.finish();
         let ((acl_at, acl), (value_at, decision)) = (acl?, value?);
         Some(Self {
@@ -164,6 +189,7 @@ impl Clause {
             acl,
             value_at,
             decision,
+            text,
         })
     }
 }

@@ -2,13 +2,16 @@
 
 mod access;
 mod acl;
+mod keys;
 mod listener;
 mod secrets;
 mod shaper;
 
 pub(super) use access::AccessRules;
 pub(super) use acl::Acl;
+pub(crate) use keys::{COMPONENT_KEYS, SERVER_KEYS};
+pub(super) use keys::{millis_text, timeout, tls_mode};
 pub(crate) use listener::ComponentListener;
-pub(super) use listener::{ip_address, read_ip, read_port_options, skip_what_means_nothing};
-pub(crate) use secrets::{ListenerSecrets, read_secret};
+pub(super) use listener::{ip_address, read_address, skip_what_means_nothing};
+pub(crate) use secrets::{ListenerSecrets, read_inline_secret, read_secret};
 pub(super) use shaper::Shapers;

@@ -5,7 +5,7 @@ use std::fmt;
 use switchyard_listener::{Domain, Secret, SecretSet, Secrets};
 use toml::de::DeValue;
 
-use crate::config::reading::{Parsed, Section, Value, secret_file, string, text};
+use crate::config::reading::{Parsed, Section, Value, check_secret, secret_file, string, text};
 
 /// The secrets of one listener, and where they come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +48,12 @@ pub(crate) fn read_secret(section: &mut Section<'_>) -> Option<Secret> {
         section.error_at_key(another.key(), &message);
     }
     section.accept(source.key(), source.read_one(source.key(), section, value))
+}
+
+/// The secret that `key` holds in the file itself.
+pub(crate) fn read_inline_secret(section: &mut Section<'_>, key: &'static str) -> Option<Secret> {
+    let value = section.value(key)?;
+    section.accept(key, SecretSource::Literal.read_one(key, section, value))
 }
 
 // === impl ListenerSecrets ===
@@ -156,11 +162,13 @@ impl SecretSource {
         section: &Section<'_>,
         value: Value<'_>,
     ) -> Parsed<Secret> {
-        match self {
+        let secret = match self {
             Self::Environment => environment(value),
             Self::File => secret_file(key, section, value),
             Self::Literal => text(value).map(|secret| Secret::new(&secret)),
-        }
+        }?;
+        check_secret(key, section, value, secret.expose());
+        Ok(secret)
     }
 }
 

@@ -57,27 +57,31 @@ impl FileOfKey {
         inputs: &mut impl Hasher,
     ) -> Option<Vec<(Self, Option<Self>)>> {
         let patterns = section.list(key, |pattern: Value<'_>| text(pattern))?;
+        // Every file is read before the result is decided, so that all errors are reported.
         let mut files = Vec::new();
         for (at, pattern) in patterns {
-            let base = Pattern::escape(&section.directory().to_string_lossy());
+            let base = Pattern::escape(&section.directory_for(&pattern).to_string_lossy());
             let pattern = match Path::new(&pattern).is_absolute() || base.is_empty() {
                 true => pattern,
                 false => format!("{base}/{pattern}"),
             };
             let found = section.problems().snapshot().matches(&pattern);
-            let found = found.map_err(|error| section.error(at, key, &error)).ok()?;
+            let Ok(found) = found.map_err(|error| section.error(at, key, &error)) else {
+                files.push(None);
+                continue;
+            };
             for (chain, mut pair) in found {
                 let mut open =
                     |(path, contents)| Self::new(section, key, at, path, contents, inputs);
-                let chain = open(pair.files.remove_entry(&chain)?)?;
+                let chain = open(pair.files.remove_entry(&chain)?);
                 let private_key = match pair.files.pop_first() {
-                    Some(file) => Some(open(file)?),
-                    None => None,
+                    Some(file) => open(file).map(Some),
+                    None => Some(None),
                 };
-                files.push((chain, private_key));
+                files.push(chain.zip(private_key));
             }
         }
-        Some(files)
+        files.into_iter().collect()
     }
 
     /// The value of `outcome`, which was made of the contents, or notes its error.
@@ -134,7 +138,7 @@ impl FileOfKey {
         name: &str,
         inputs: &mut impl Hasher,
     ) -> Option<Self> {
-        let path = section.directory().join(name);
+        let path = section.directory_for(name).join(name);
         let contents = section.problems().snapshot().file(section.place(), &path);
         Self::new(section, key, at, path, contents, inputs)
     }

@@ -13,11 +13,6 @@ pub(crate) struct FromFiles<T> {
 }
 
 impl<T> FromFiles<T> {
-    /// Made of nothing that could change.
-    pub(crate) const fn of(value: T) -> Self {
-        Self { value, inputs: 0 }
-    }
-
     /// Has `read` read the whole of `section`, and add to the digest whatever its result depends on. `None` if
     /// anything is wrong.
     pub(crate) fn read<'a>(

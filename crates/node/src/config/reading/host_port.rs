@@ -18,7 +18,7 @@ enum Host {
 /// Why a string is not `host:port`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HostPortError {
-    #[error("expected HOST:PORT, such as \"192.0.2.1:7371\" or \"node1.example:7371\"")]
+    #[error("expected HOST:PORT, where HOST is a DNS name or an IP address")]
     Shape,
     #[error("the port must be a number from 1 to 65535")]
     Port,
@@ -27,6 +27,16 @@ pub(crate) enum HostPortError {
 // === impl HostPort ===
 
 impl HostPort {
+    /// Parses `HOST:PORT`, or `HOST` with the default `port`.
+    pub(crate) fn with_default_port(text: &str, port: u16) -> Result<Self, HostPortError> {
+        let host = text
+            .parse()
+            .ok()
+            .map(Host::Ip)
+            .or_else(|| Host::parse(text));
+        host.map_or_else(|| text.parse(), |host| Ok(Self { host, port }))
+    }
+
     /// The host, as in a certificate: without brackets or port.
     pub(crate) fn host(&self) -> String {
         match &self.host {

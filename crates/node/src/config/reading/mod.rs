@@ -3,24 +3,29 @@
 mod file_of_key;
 mod from_files;
 mod host_port;
+mod key;
 mod problem;
 mod secret_file;
 mod section;
 mod snapshot;
 mod suggestion;
+mod syntax;
 mod tls_files;
 mod value;
 mod variables;
 
 pub(super) use file_of_key::FileOfKey;
 pub(crate) use from_files::FromFiles;
-pub(crate) use host_port::{HostPort, HostPortError};
+pub(crate) use host_port::HostPort;
+pub(super) use key::key;
+pub(crate) use key::{Key, Keys, list, set};
 pub(crate) use problem::ConfigError;
 pub(super) use problem::Problems;
-pub(super) use secret_file::secret_file;
+pub(super) use secret_file::{check_secret, secret_file};
 pub(crate) use section::{Section, refuse_plaintext};
 pub(crate) use snapshot::{FileChange, Snapshot};
-pub(super) use suggestion::{nearest, suggestion};
+pub(super) use suggestion::{misspelling_of, nearest, suggestion};
+pub(super) use syntax::{check_syntax, decode};
 pub(super) use value::{
     Parsed, Value, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,
     socket_address, string, text, whole_or_infinity,

@@ -23,6 +23,10 @@ pub(crate) struct Problems {
     line_ends: Vec<usize>,
     errors: RefCell<Vec<Problem>>,
     warnings: RefCell<Vec<Problem>>,
+    /// Information that only `check-config` prints.
+    notes: RefCell<BTreeSet<Problem>>,
+    /// Keys that were dropped because of a syntax error.
+    unreadable_keys: RefCell<Vec<String>>,
     /// Each of them will be wrong one day.
     certificates: RefCell<BTreeSet<CertificateFile>>,
     snapshot: RefCell<Snapshot>,
@@ -35,6 +39,8 @@ pub(crate) struct ConfigError {
     pub(crate) file: PathBuf,
     /// At least one, in the order of lines.
     pub(crate) problems: Vec<Problem>,
+    /// The warnings about the same file, as `FILE:LINE: message`.
+    pub(crate) warnings: Vec<String>,
 }
 
 // === impl Problems ===
@@ -48,6 +54,8 @@ impl Problems {
             snapshot: RefCell::new(snapshot),
             errors: RefCell::default(),
             warnings: RefCell::default(),
+            notes: RefCell::default(),
+            unreadable_keys: RefCell::default(),
             certificates: RefCell::default(),
         }
     }
@@ -59,7 +67,45 @@ impl Problems {
 
     /// Notes an error at byte `offset`.
     pub(crate) fn error(&self, offset: Option<usize>, message: impl Into<String>) {
-        self.errors.borrow_mut().push(self.problem(offset, message));
+        let problem = self.problem(offset, message);
+        if !self.follows_from_syntax_error(&problem.message) {
+            self.errors.borrow_mut().push(problem);
+        }
+    }
+
+    /// Records that the line of `key` was dropped, so that the key is not also reported as missing.
+    pub(super) fn unreadable_key(&self, key: &str) {
+        let name = key.rsplit('.').next().unwrap_or(key);
+        self.unreadable_keys.borrow_mut().push(name.to_owned());
+    }
+
+    fn follows_from_syntax_error(&self, message: &str) -> bool {
+        let has_word = |word: &str| {
+            let mut words = message.split(|c: char| !c.is_alphanumeric() && c != '_');
+            words.any(|each| each == word)
+        };
+        has_word("missing")
+            && self
+                .unreadable_keys
+                .borrow()
+                .iter()
+                .any(|key| has_word(key))
+    }
+
+    /// Adds information for `check-config` at byte `offset`.
+    pub(super) fn note(&self, offset: usize, message: String) {
+        self.notes
+            .borrow_mut()
+            .insert(self.problem(Some(offset), message));
+    }
+
+    /// That information, as `FILE:LINE: message`.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        self.notes
+            .borrow()
+            .iter()
+            .map(|note| located(&self.file, note))
+            .collect()
     }
 
     /// Notes a warning at byte `offset`.
@@ -91,17 +137,22 @@ impl Problems {
     /// The warnings, or the errors if there are any.
     pub(crate) fn finish(self) -> Result<Vec<String>, ConfigError> {
         let mut problems = self.errors.into_inner();
+        let mut warnings = self.warnings.into_inner();
+        warnings.sort();
+        warnings.dedup();
+        let warnings = warnings
+            .iter()
+            .map(|warning| located(&self.file, warning))
+            .collect();
         if problems.is_empty() {
-            let mut warnings = self.warnings.into_inner();
-            warnings.sort();
-            let say = |problem| located(&self.file, &problem);
-            return Ok(warnings.into_iter().map(say).collect());
+            return Ok(warnings);
         }
         problems.sort();
         problems.dedup();
         Err(ConfigError {
             file: self.file,
             problems,
+            warnings,
         })
     }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use switchyard_listener::Secret;
 
 use super::section::Section;
+use super::syntax::invisible;
 use super::value::{Parsed, Value, string};
 
 /// Longest secret that is read from a file, in bytes.
@@ -15,12 +16,8 @@ const MAX_LEN: usize = 4096;
 /// be a secret by mistake, the other is one.
 #[derive(Debug, thiserror::Error)]
 enum SecretFileError {
-    #[error("the file is empty")]
-    Empty,
-    #[error("the file holds more than one line: it must hold the secret alone")]
-    Lines,
-    #[error("the file is not UTF-8")]
-    NotUtf8,
+    #[error("{0}")]
+    Contents(&'static str),
     #[error("it is not a file")]
     NotAFile,
     #[error("the file is longer than {MAX_LEN} bytes: it must hold the secret alone")]
@@ -35,7 +32,8 @@ pub(crate) fn secret_file(key: &str, section: &Section<'_>, value: Value<'_>) ->
     if let Some(secret) = section.problems().snapshot().secret(value.at()) {
         return Ok(secret);
     }
-    let path = section.directory().join(string(value)?);
+    let name = string(value)?;
+    let path = section.directory_for(name).join(name);
     let (secret, mode) = read(&path).or_else(|error| value.complain(error))?;
     if mode & 0o006 != 0 {
         let message = "everybody on this machine can read or change the file: chmod o-rw";
@@ -61,41 +59,45 @@ fn read(path: &Path) -> Result<(Secret, u32), SecretFileError> {
     if text.len() > MAX_LEN {
         return Err(SecretFileError::TooLong);
     }
-    let text = std::str::from_utf8(&text).map_err(|_| SecretFileError::NotUtf8)?;
-    Ok((Secret::new(line(text)?), metadata.permissions().mode()))
+    let secret = Secret::from_file_contents(&text).map_err(SecretFileError::Contents)?;
+    Ok((secret, metadata.permissions().mode()))
 }
 
-/// The one line of `text`.
-fn line(text: &str) -> Result<&str, SecretFileError> {
-    let line = text.strip_suffix('\n').unwrap_or(text);
-    let line = line.strip_suffix('\r').unwrap_or(line);
-    match line {
-        "" => Err(SecretFileError::Empty),
-        line if line.contains(['\n', '\r']) => Err(SecretFileError::Lines),
-        line => Ok(line),
+/// Reports why `secret` may not be what the operator intended, without printing it. `value` is the secret as written,
+/// or the name of its file or variable.
+pub(crate) fn check_secret(key: &str, section: &Section<'_>, value: Value<'_>, secret: &str) {
+    let warn = |message: &str| section.warn(value.at(), key, message);
+    if secret.trim() != secret {
+        warn(
+            "the secret starts or ends with whitespace, which is kept: remove it unless it is intended",
+        );
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_file_holds_one_line_and_its_end_is_not_of_the_secret() {
-        for text in ["s e c", "s e c\n", "s e c\r\n"] {
-            assert_eq!(line(text).unwrap(), "s e c");
-        }
-        for text in ["", "\n", "\r\n"] {
-            assert!(
-                matches!(line(text), Err(SecretFileError::Empty)),
-                "{text:?}"
-            );
-        }
-        for text in ["one\ntwo", "one\n\n", "\none"] {
-            assert!(
-                matches!(line(text), Err(SecretFileError::Lines)),
-                "{text:?}"
-            );
-        }
+    if let Some(name) = secret.chars().find_map(invisible) {
+        warn(&format!(
+            "the secret contains {name}, which is kept: remove it unless it is intended"
+        ));
+    }
+    let Some(substitution) = value.substitution().filter(|it| it.text == secret) else {
+        return;
+    };
+    if substitution.is_whole {
+        section.note(
+            value.at(),
+            key,
+            "environment variable substitution changed this secret",
+        );
+    } else if !substitution.names.is_empty() {
+        warn(
+            "environment variable substitution changed part of this secret; for a literal ${, write $${",
+        );
+    } else if substitution.has_escape {
+        warn("substitution changed this secret: $${ is read as ${");
+    }
+    if substitution.has_literal {
+        section.note(
+            value.at(),
+            key,
+            "the secret has a ${ that starts no variable reference; it is used literally",
+        );
     }
 }

@@ -1,5 +1,6 @@
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -150,6 +151,50 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// The table `key`, or an empty one in which every key has its default.
+    pub(crate) fn section_or_empty(&mut self, key: &'a str) -> Self {
+        static EMPTY: LazyLock<DeTable<'static>> = LazyLock::new(DeTable::new);
+        let empty: &'static DeTable<'static> = &EMPTY;
+        self.section(key).unwrap_or_else(|| Self {
+            path: self.path_of(key),
+            table: empty,
+            known: Vec::new(),
+            ..*self
+        })
+    }
+
+    /// Whether the former key `old` is set. If so, warns that `current` replaces it.
+    pub(crate) fn has_former(&mut self, old: &'a str, current: &str) -> bool {
+        let is_set = self.value(old).is_some();
+        if is_set {
+            self.warn_at_key(
+                old,
+                &format!("former MongooseIM name, still accepted: the current name is {current}"),
+            );
+        }
+        is_set
+    }
+
+    /// The name under which a renamed key is set. Setting both names is an error.
+    pub(crate) fn renamed(&mut self, old: &'a str, current: &'a str) -> &'a str {
+        let has_current = self.value(current).is_some();
+        if !self.has_former(old, current) {
+            return current;
+        }
+        if has_current {
+            self.error_at_key(
+                old,
+                &format!("{current} is also set: keep only one of them"),
+            );
+        }
+        old
+    }
+
+    /// Adds information for `check-config` about a part, at byte `at`, of the value of `key`.
+    pub(super) fn note(&self, at: usize, key: &str, message: &str) {
+        self.problems.note(at, self.about(key, &message));
+    }
+
     /// The tables of the array `key`.
     pub(crate) fn sections(&mut self, key: &'a str) -> Vec<Self> {
         let Some(value) = self.value(key) else {
@@ -190,8 +235,27 @@ impl<'a> Section<'a> {
         self.problems.directory()
     }
 
+    /// The directory in which the relative path or pattern `name` starts: that of the configuration file or, if it
+    /// exists only there, the root of a MongooseIM installation (`etc/` beside `priv/`).
+    pub(crate) fn directory_for(&self, name: &str) -> PathBuf {
+        let exists_in = |directory: &Path| {
+            let pattern =
+                Path::new(&glob::Pattern::escape(&directory.to_string_lossy())).join(name);
+            directory.join(name).exists()
+                || glob::glob(&pattern.to_string_lossy())
+                    .is_ok_and(|mut found| found.next().is_some())
+        };
+        let beside = self.directory();
+        let root = beside.join("..");
+        let is_etc = std::path::absolute(beside.join(".")).is_ok_and(|path| path.ends_with("etc"));
+        if (is_etc || root.join("priv").is_dir()) && !exists_in(beside) && exists_in(&root) {
+            return root;
+        }
+        beside.to_owned()
+    }
+
     /// Skips the tables and values of `keys` that are there, and says why.
-    pub(crate) fn skip(&mut self, keys: &[&'static str], why: &str) {
+    pub(crate) fn skip(&mut self, keys: &[&'a str], why: &str) {
         for key in keys {
             if self.value(key).is_some() {
                 let message = format!("\"{}\" is skipped: {why}", self.path_of(key));

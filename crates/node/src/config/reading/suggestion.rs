@@ -10,6 +10,23 @@ pub(crate) fn nearest<'a>(given: &str, names: impl Iterator<Item = &'a str>) -> 
         .map(|(_, name)| name)
 }
 
+/// The name that is at most `edits` typing mistakes away from `given`. Stricter than [`nearest`], which also matches
+/// unrelated names with a common prefix or suffix.
+pub(crate) fn misspelling_of<'a>(
+    given: &str,
+    edits: usize,
+    names: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let given = given.to_lowercase();
+    let rated = names
+        .into_iter()
+        .map(|name| (strsim::osa_distance(&given, &name.to_lowercase()), name));
+    rated
+        .min()
+        .filter(|(distance, _)| *distance <= edits)
+        .map(|(_, name)| name)
+}
+
 /// What `given` may have been meant to be: `did you mean "password"?`, or all there is if nothing
 /// is near.
 pub(crate) fn suggestion<'a>(given: &str, names: impl Iterator<Item = &'a str>) -> String {

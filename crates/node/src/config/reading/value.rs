@@ -9,6 +9,7 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 use super::suggestion::suggestion;
+use super::syntax::invisible;
 use super::variables::{Expanded, Variables};
 use crate::config::HostPort;
 
@@ -48,6 +49,11 @@ impl<'a> Value<'a> {
         self.variables.at(self.at()).is_some()
     }
 
+    /// The result of variable substitution, if it contains `${`.
+    pub(super) fn substitution(self) -> Option<&'a Expanded> {
+        self.variables.at(self.at())?.as_ref().ok()
+    }
+
     /// Byte offset of its first character.
     pub(crate) fn at(self) -> usize {
         self.written.span().start
@@ -60,13 +66,18 @@ impl<'a> Value<'a> {
 
     /// Refuses the value.
     pub(crate) fn complain<T>(self, message: impl fmt::Display) -> Parsed<T> {
-        let message = match self.variables.at(self.at()) {
+        let mut message = match self.variables.at(self.at()) {
             Some(Ok(Expanded { names, .. })) if !names.is_empty() => format!(
                 "{message} (with the environment variable {})",
                 names.join(" and ")
             ),
             _ => message.to_string(),
         };
+        if let DeValue::String(text) = self.get()
+            && let Some(name) = text.chars().find_map(invisible)
+        {
+            message = format!("{message}; the value contains {name}");
+        }
         Err(Complaint {
             at: self.at(),
             message,

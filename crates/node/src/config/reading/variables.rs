@@ -29,6 +29,12 @@ pub(super) struct Expanded {
     pub(super) text: String,
     /// The variables, as messages name them.
     pub(super) names: Vec<String>,
+    /// The value is one variable and nothing else.
+    pub(super) is_whole: bool,
+    /// `$${` was replaced with `${`.
+    pub(super) has_escape: bool,
+    /// A `${` that starts no variable reference was kept.
+    pub(super) has_literal: bool,
 }
 
 /// Why the variables of a value cannot be put in.
@@ -61,8 +67,13 @@ impl Variables {
                     let unquoted = text.get(value.span()).filter(|text| text.starts_with('$'));
                     let written = unquoted.unwrap_or(string);
                     if written.contains("${") {
-                        expanded
-                            .insert(value.span().start, expand(written, is_secret, environment));
+                        let result = match expand(written, is_secret, environment) {
+                            Ok(value) if value.has_literal && unquoted.is_some() => {
+                                Err(VariableError::Malformed)
+                            }
+                            result => result,
+                        };
+                        expanded.insert(value.span().start, result);
                     }
                 }
                 _ => {}
@@ -127,15 +138,28 @@ fn expand(
         expanded.text.push_str(before);
         if before.ends_with('$') {
             expanded.text.push('{');
+            expanded.has_escape = true;
             rest = behind;
             continue;
         }
-        let (inside, behind) = behind.split_once('}').ok_or(VariableError::Malformed)?;
-        let (name, default) = name_and_default(inside).ok_or(VariableError::Malformed)?;
+        let reference = behind
+            .split_once('}')
+            .and_then(|(inside, after)| Some((inside, name_and_default(inside)?, after)));
+        let Some((inside, (name, default), behind)) = reference else {
+            expanded.text.push_str("${");
+            expanded.has_literal = true;
+            rest = behind;
+            continue;
+        };
+        if inside.contains("${") {
+            return Err(VariableError::Malformed);
+        }
+        expanded.is_whole = written.len() == inside.len() + "${}".len();
         // What looks like a variable within a password may be a part of the password (contract L4).
-        let shown = match is_secret && written.len() > inside.len() + "${}".len() {
-            true => "within this secret".to_owned(),
-            false => name.to_owned(),
+        let shown = if is_secret && !expanded.is_whole {
+            "within this secret".to_owned()
+        } else {
+            name.to_owned()
         };
         let value = environment(name).filter(|value| !value.is_empty() || default.is_none());
         let Some(value) = value.or_else(|| default.map(OsString::from)) else {
@@ -158,5 +182,5 @@ fn name_and_default(inside: &str) -> Option<(&str, Option<&str>)> {
     let (name, default) = parts.map_or((inside, None), |(name, default)| (name, Some(default)));
     let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-    (is_name && !inside.contains("${")).then_some((name, default))
+    is_name.then_some((name, default))
 }

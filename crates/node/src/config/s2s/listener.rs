@@ -7,18 +7,20 @@ use switchyard_listener::tls::{
 };
 use switchyard_listener::{ListenerConfig, Secrets, ServerRules};
 
+use super::legacy::{LegacyTls, Security};
 use super::outgoing::read_proof;
-use crate::config::listen::{Shapers, read_ip, read_port_options, skip_what_means_nothing};
-use crate::config::reading::{FromFiles, Section, boolean, one_of, port, string};
-use crate::config::tls::{
-    AcceptVersion1, VerifyMode, ciphers, read_identity, read_versions, say_what_is_different,
-};
+use crate::config::listen::{SERVER_KEYS, Shapers, skip_what_means_nothing};
+use crate::config::reading::{FromFiles, Section, boolean};
+use crate::config::tls::{AcceptVersion1, read_identity};
+use crate::config::tls_options::{VerifyMode, read_ciphers, read_versions, warn_of_server_options};
 
 /// `[[listen.s2s]]`: a port for servers of elsewhere.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerListener {
     /// What the listener crate needs to serve it, save for the hosts of the router.
     pub(crate) config: ListenerConfig,
+    /// The shaper that gives `max_rate`, for `check-config`.
+    pub(crate) shaper_name: String,
     tls: FromFiles<ServerPort>,
 }
 
@@ -30,60 +32,66 @@ struct ServerPort {
 }
 
 impl ServerListener {
-    /// `certificates` are those of `s2s.certfiles`; `None`: they are wrong, and that has been reported.
-    pub(crate) fn read(
+    /// `certificates` are those of `[s2s]`, or `None` if they are invalid. Returns `None` if the listener is invalid or has
+    /// no certificate.
+    pub(in crate::config) fn read(
         mut section: Section<'_>,
+        address: Option<SocketAddr>,
         shapers: &Shapers<'_>,
         certificates: Option<&Certificates>,
+        legacy: &LegacyTls,
     ) -> Option<Self> {
-        let port = section.required("port", port);
-        let ip = read_ip(&mut section);
         let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let mut config = ListenerConfig::new(nowhere, Secrets::default());
-        config.max_rate = section
-            .optional("shaper", |name| {
-                string(name)?;
-                shapers.max_rate(name)
-            })
-            .flatten();
-        read_port_options(&mut section, &mut config);
-        let tls = match section.section("tls") {
-            Some(tls) => FromFiles::read(tls, |tls, inputs| read_tls(tls, certificates, inputs)),
-            None if section.has("tls") => None,
-            None => by_default(&section, certificates),
-        };
+        let (max_rate, shaper_name) = shapers.of_listener(&mut section);
+        config.max_rate = max_rate;
+        SERVER_KEYS.read(&mut section, &mut config);
+        let mut tls = section.section_or_empty("tls");
+        let security = legacy.read_security(&mut tls, section.has("tls"));
+        if let Some(address) = address
+            && !tls.has("certfile")
+            && certificates.is_some_and(|certificates| certificates.first().is_none())
+        {
+            let message = format!(
+                "no server can use port {}: the listener has no certificate, so the port stays closed. Set \
+                 listen.s2s.tls.certfile or s2s.certfiles",
+                address.port()
+            );
+            section.warn_at_key("port", &message);
+        }
+        let tls = FromFiles::read(tls, |tls, inputs| {
+            read_tls(tls, security, certificates, inputs)
+        });
         skip_what_means_nothing(&mut section);
         section.finish();
         let tls = tls?;
-        config.address = SocketAddr::new(ip?, port?);
+        config.address = address?;
         config.tls = Some(tls.value.tls.clone());
         config.servers = Some(tls.value.rules.clone());
-        Some(Self { config, tls })
+        Some(Self {
+            config,
+            shaper_name,
+            tls,
+        })
     }
 
     /// The keys whose values, or what they refer to, differ from `old`.
     pub(crate) fn changes_since(&self, old: &Self) -> Vec<&'static str> {
-        let (new, was) = (&self.config, &old.config);
-        let keys = [
-            ("shaper", new.max_rate == was.max_rate),
-            (
-                "max_stanza_size",
-                new.max_stanza_size == was.max_stanza_size,
-            ),
-            ("state_timeout", new.state_timeout == was.state_timeout),
-            ("keepalive", new.keepalive == was.keepalive),
-            ("write_timeout", new.write_timeout == was.write_timeout),
-            ("flood_rate", new.flood_rate == was.flood_rate),
-            ("backlog", new.backlog == was.backlog),
-            (
-                "max_connections",
-                new.max_connections == was.max_connections,
-            ),
-            ("proxy_protocol", new.proxy_protocol == was.proxy_protocol),
-            ("tls", self.tls == old.tls),
-        ];
-        let changed = keys.into_iter().filter(|(_, is_same)| !is_same);
-        changed.map(|(key, _)| key).collect()
+        let mut changes = SERVER_KEYS.live_changes(&old.config, &self.config);
+        changes.extend((self.tls != old.tls).then_some("tls"));
+        changes
+    }
+
+    pub(super) const fn security(&self) -> Security {
+        let ServerPort { tls, rules } = &self.tls.value;
+        Security {
+            mode: tls.mode,
+            verify: if rules.dialback {
+                VerifyMode::None
+            } else {
+                VerifyMode::Peer
+            },
+        }
     }
 }
 
@@ -103,53 +111,33 @@ impl fmt::Display for ServerListener {
     }
 }
 
-/// Without a table, TLS is required, and only certificates prove anything.
-fn by_default(
-    section: &Section<'_>,
-    certificates: Option<&Certificates>,
-) -> Option<FromFiles<ServerPort>> {
-    let certificates = certificates?;
-    let Some(identity) = certificates.first() else {
-        let message =
-            "needs a certificate: name it in [listen.s2s.tls] certfile, or in [s2s] certfiles";
-        section.error_here(message);
-        return None;
-    };
-    let mode = TlsMode::StartTlsRequired;
-    let (versions, ciphers) = (TlsVersion::ALL.to_vec(), CipherSuites::default());
-    let tls = build(section, mode, identity.clone(), versions, ciphers)?;
-    let rules = ServerRules {
-        proof: super::outgoing::system_proof(section, "port", &Default::default())?,
-        dialback: false,
-        certificates: certificates.clone(),
-    };
-    Some(FromFiles::of(ServerPort { tls, rules }))
-}
-
 fn read_tls(
     section: &mut Section<'_>,
+    Security { mode, verify }: Security,
     certificates: Option<&Certificates>,
     inputs: &mut DefaultHasher,
 ) -> Option<ServerPort> {
-    let mode: TlsMode = section
-        .optional("mode", one_of)
-        .unwrap_or(TlsMode::StartTls);
-    let has_none = certificates.is_some_and(|certificates| certificates.first().is_none());
-    let own = match section.has("certfile") || has_none {
-        true => Some(read_identity(section, AcceptVersion1::Never, inputs)),
-        false => None,
+    let own = if section.value("certfile").is_some() {
+        Some(read_identity(section, AcceptVersion1::Never, inputs))
+    } else {
+        section.skip(
+            &["keyfile", "password"],
+            "it has no effect without certfile",
+        );
+        None
     };
-    let verify: VerifyMode = section.optional("verify_mode", one_of).unwrap_or_default();
     let dialback = section.optional("dialback", boolean).unwrap_or(false);
     let proof = read_proof(section, inputs);
-    let suites = section.optional("ciphers", ciphers);
+    let suites = read_ciphers(section);
     let versions = read_versions(section, suites.as_ref());
     let keep_secrets = section.optional("keep_secrets", boolean).unwrap_or(false);
-    say_what_is_different(section, keep_secrets);
+    warn_of_server_options(section, keep_secrets);
     section.optional("disconnect_on_failure", boolean);
-    section.value("session_tickets");
-    let message = "what a server has to show, verify_mode and dialback say";
-    section.skip(&["disconnect_on_failure", "session_tickets"], message);
+    section.skip(
+        &["disconnect_on_failure"],
+        "verify_mode and dialback decide which servers are accepted",
+    );
+    section.skip(&["session_tickets"], "s2s sessions are never resumed");
     (mode as u8, verify as u8, dialback).hash(inputs);
     format!("{:?}", (&versions, &suites)).hash(inputs);
     let own = match own {

@@ -1,106 +1,66 @@
-//! `[s2s]` and `[[listen.s2s]]`: servers of elsewhere (contract F).
+//! `[s2s]` and `[[listen.s2s]]`: federation (contract F).
 //!
-//! - `certfiles`: what proves our domains; `outgoing`: how others are dialled; `listener`: where they connect
+//! - `certfiles`: local certificates; `outgoing`, `listener`: the two directions; `policy`: allowed remote domains
+//! - `legacy`: keys of MongooseIM before 6.4; `per_host`: `[host_config.s2s]`
 
 mod certfiles;
+mod legacy;
 mod listener;
 mod outgoing;
+mod per_host;
+mod policy;
 
-use std::hash::{DefaultHasher, Hash};
+use std::hash::Hash;
 
-use strum::{EnumString, VariantNames};
 use switchyard_listener::tls::Certificates;
-use switchyard_listener::{DialbackSecret, Domain};
+use switchyard_listener::{DialbackSecret, Secret};
 
+pub(super) use self::legacy::LegacyTls;
 pub(crate) use self::listener::ServerListener;
+pub(crate) use self::outgoing::OUTGOING_KEYS;
 pub(super) use self::outgoing::read_tls;
-use super::reading::{FromFiles, Section, domain, one_of, text};
-use crate::federation::{Policy, Reach, Settings};
+pub(super) use self::per_host::Global;
+use super::listen::read_inline_secret;
+use super::reading::{FromFiles, Section};
+use crate::federation::{Policy, Settings};
 
-/// What `[s2s]` says, whether it is there or not.
-#[derive(Debug, Clone)]
+/// The contents of `[s2s]`.
+#[derive(Debug, Default)]
 pub(super) struct Read {
-    pub(super) settings: FromFiles<Settings>,
-    /// `s2s.certfiles`
-    pub(super) certificates: Certificates,
+    /// `None`: federation is off, or an error was reported.
+    pub(super) settings: Option<FromFiles<Settings>>,
+    /// The certificates for both directions; `None` as above.
+    pub(super) certificates: Option<Certificates>,
+    pub(super) legacy: LegacyTls,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumString, VariantNames)]
-#[strum(serialize_all = "lowercase")]
-enum Access {
-    Allow,
-    Deny,
-}
-
-/// Keys that MongooseIM had before version 6.4, and what became of them.
-const OF_EARLIER_VERSIONS: [(&str, &str); 6] = [
-    ("address", "is called outgoing.address since MongooseIM 6.4"),
-    (
-        "certfile",
-        "is called outgoing.tls.certfile since MongooseIM 6.4; certfiles serves both directions",
-    ),
-    (
-        "ciphers",
-        "is called outgoing.tls.ciphers since MongooseIM 6.4",
-    ),
-    ("dns", "is called outgoing.dns since MongooseIM 6.4"),
-    (
-        "max_retry_delay",
-        "is called outgoing.max_retry_delay since MongooseIM 6.4",
-    ),
-    (
-        "use_starttls",
-        "is called outgoing.tls.mode since MongooseIM 6.4, and tls.mode in [[listen.s2s]]",
-    ),
-];
-
-/// Reads `[s2s]`; `None` if anything is wrong with it.
-pub(super) fn read(section: Section<'_>) -> Option<Read> {
-    let mut certificates = None;
-    let settings = FromFiles::read(section, |section, inputs| {
-        let (settings, own) = read_keys(section, inputs)?;
-        certificates = Some(own);
-        Some(settings)
+/// Reads `[s2s]`. A `[[listen.s2s]]` without it enables federation with the defaults.
+pub(super) fn read(root: &mut Section<'_>) -> Read {
+    let mut read = Read::default();
+    let mut general = root.section_or_empty("general");
+    if root.value("s2s").is_none() && !root.section_or_empty("listen").has("s2s") {
+        general.skip(&["domain_certfile"], "federation is off");
+        return read;
+    }
+    read.settings = FromFiles::read(root.section_or_empty("s2s"), |section, inputs| {
+        let policy = policy::read(section, &Policy::default());
+        let shared = read_inline_secret(section, "shared");
+        shared.as_ref().map(Secret::expose).hash(inputs);
+        read.legacy = LegacyTls::read(section);
+        let former = legacy::read_certificates(section, &mut general, inputs);
+        read.certificates =
+            certfiles::read(section, inputs)
+                .zip(former)
+                .map(|(current, former)| {
+                    former
+                        .into_iter()
+                        .rfold(current, |all, identity| all.with(Some(identity)))
+                });
+        Some(Settings {
+            policy,
+            shared: shared.map(|shared| DialbackSecret::new(shared.expose().as_bytes())),
+            ..outgoing::read(section, read.certificates.as_ref(), &read.legacy, inputs)?
+        })
     });
-    Some(Read {
-        settings: settings?,
-        certificates: certificates?,
-    })
-}
-
-fn read_keys<'a>(
-    section: &mut Section<'a>,
-    inputs: &mut DefaultHasher,
-) -> Option<(Settings, Certificates)> {
-    let default = section.optional("default_policy", one_of::<Access>);
-    let mut policy = Policy {
-        denies: default == Some(Access::Deny),
-        ..Policy::default()
-    };
-    for mut host in section.sections("host_policy") {
-        let name: Option<Domain> = host.required("host", domain);
-        let access = host.required("policy", one_of::<Access>);
-        host.finish();
-        if let (Some(name), Some(access)) = (name, access) {
-            policy.hosts.insert(name, access == Access::Allow);
-        }
-    }
-    let shared = section.optional("shared", text);
-    shared.hash(inputs);
-    let certificates = certfiles::read(section, inputs);
-    for (old, advice) in OF_EARLIER_VERSIONS {
-        section.refuse_with(old, advice);
-    }
-    let mut named: Vec<_> = policy.hosts.iter().collect();
-    named.sort();
-    format!("{:?}", (policy.denies, named)).hash(inputs);
-    let outgoing = outgoing::read(section, certificates.as_ref(), inputs);
-    let (certificates, outgoing) = (certificates?, outgoing?);
-    let settings = Settings {
-        policy,
-        shared: shared.map(|shared| DialbackSecret::new(shared.as_bytes())),
-        reach: Reach::default(),
-        ..outgoing
-    };
-    Some((settings, certificates))
+    read
 }

@@ -2,39 +2,61 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash};
 use std::time::Duration;
 
-use switchyard_listener::Domain;
 use switchyard_listener::tls::{
     Certificates, CipherSuites, DialTls, Identity, RevocationLists, ServerProof, TlsMode,
-    TlsVersion, TrustAnchors, Wanted,
+    TrustAnchors, Wanted,
 };
 
-use crate::config::listen::ip_address;
+use super::legacy::{LegacyTls, Security};
+use crate::config::listen::{ip_address, millis_text, timeout, tls_mode};
 use crate::config::reading::{
-    Section, boolean, domain, integer, one_of, port, positive_or_infinity, string, text,
-    whole_or_infinity,
+    Key, Keys, Parsed, Section, Value, boolean, domain, integer, key, list, port, set, string,
+    text, whole_or_infinity,
 };
-use crate::config::tls::{
-    AcceptVersion1, VerifyMode, ciphers, read_authorities, read_identity, read_versions,
-};
+use crate::config::tls::{AcceptVersion1, read_authorities, read_identity};
+use crate::config::tls_options::{VerifyMode, read_ciphers, read_versions, skip_library_options};
 use crate::federation::{Address, Policy, Reach, Settings};
 
-/// A year: as good as never.
-const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
+type Target = Settings;
 
-/// Reads `[s2s.outgoing]`. What is not there is as by default.
-pub(super) fn read<'a>(
-    parent: &mut Section<'a>,
+/// The keys of `[s2s.outgoing]`.
+pub(crate) const OUTGOING_KEYS: Keys<Target> = Keys(&[KEYS, MOVED_KEYS]);
+
+const KEYS: &[Key<Target>] = &[
+    key!("port", port, port).cluster_wide(),
+    Key::new("ip_versions", read_ip_versions, |it| list(&it.ip_versions)),
+    key!(
+        "connection_timeout",
+        connection_timeout,
+        timeout,
+        millis_text
+    ),
+    key!("state_timeout", state_timeout, timeout, millis_text),
+    key!("stream_timeout", stream_timeout, timeout, millis_text),
+    key!("max_stanza_size", max_stanza_size, stanza_size, list).cluster_wide(),
+    Key::resolved("tls.mode", |it: &Target| tls_mode(it.mode).to_owned()).cluster_wide(),
+    Key::resolved("tls.verify_mode", |it| security(it).verify.to_string()).cluster_wide(),
+];
+
+/// Keys that were directly in `[s2s]` before MongooseIM 6.4.
+const MOVED_KEYS: &[Key<Target>] = &[
+    key!("max_retry_delay", max_retry_delay, seconds, millis_text),
+    Key::new("dns", read_dns, |it| {
+        format!("{:?}, {}", it.dns_timeout, it.dns_retries)
+    }),
+    // Nodes compare only the domains: each may reach a server at a different address.
+    Key::new("address", read_addresses, |it| set(it.addresses.keys())).cluster_wide(),
+];
+
+/// Reads `[s2s.outgoing]`. Missing keys have their defaults.
+pub(super) fn read(
+    parent: &mut Section<'_>,
     certificates: Option<&Certificates>,
+    legacy: &LegacyTls,
     inputs: &mut DefaultHasher,
 ) -> Option<Settings> {
-    let mut section = parent.section("outgoing");
-    let tls = section.as_mut().and_then(|section| section.section("tls"));
-    let has_tls = section.as_ref().is_some_and(|section| section.has("tls"));
-    let tls = match (tls, has_tls) {
-        (Some(tls), _) => read_tls(tls, inputs),
-        (None, true) => None,
-        (None, false) => by_default(parent),
-    };
+    let mut section = parent.section_or_empty("outgoing");
+    let tls = read_tls(&mut section, legacy, inputs);
     let mut settings = Settings {
         policy: Policy::default(),
         shared: None,
@@ -57,22 +79,24 @@ pub(super) fn read<'a>(
         },
         reach: Reach::default(),
     };
-    if let Some(section) = section {
-        read_options(section, &mut settings);
+    OUTGOING_KEYS.read(&mut section, &mut settings);
+    let moved = Keys(&[MOVED_KEYS]);
+    for key in moved.names() {
+        let current = format!("s2s.outgoing.{key}");
+        if parent.has_former(key, &current) && section.has(key) {
+            parent.error_at_key(
+                key,
+                &format!("{current} is also set: keep only one of them"),
+            );
+        }
     }
-    let said = (
-        &settings.port,
-        &settings.ip_versions,
-        settings.connection_timeout,
+    moved.read(parent, &mut settings);
+    section.optional("shaper", string);
+    section.skip(
+        &["shaper"],
+        "it limits reading, and outgoing streams receive no stanzas",
     );
-    format!("{said:?}").hash(inputs);
-    let times = (
-        settings.state_timeout,
-        settings.stream_timeout,
-        settings.max_retry_delay,
-    );
-    (times, settings.dns_timeout, settings.dns_retries).hash(inputs);
-    settings.max_stanza_size.hash(inputs);
+    section.finish();
     let mut addresses: Vec<_> = settings.addresses.iter().collect();
     addresses.sort_by_key(|(domain, _)| *domain);
     addresses.hash(inputs);
@@ -83,42 +107,44 @@ pub(super) fn read<'a>(
     Some(settings)
 }
 
-fn read_options(mut section: Section<'_>, settings: &mut Settings) {
-    let seconds = |value| integer(1..=86_400)(value).map(Duration::from_secs);
-    let millis = |value| {
-        let millis = positive_or_infinity(value)?;
-        Ok(millis.map_or(NEVER, Duration::from_millis))
-    };
-    section.assign("port", &mut settings.port, port);
-    if let Some(versions) = section.set("ip_versions", integer(4..=6)) {
-        match versions.is_empty() || versions.contains(&5) {
-            true => section.error_at_key("ip_versions", "expected 4, 6 or both"),
-            false => settings.ip_versions = versions,
+fn seconds(value: Value<'_>) -> Parsed<Duration> {
+    integer(1..=86_400)(value).map(Duration::from_secs)
+}
+
+fn stanza_size(value: Value<'_>) -> Parsed<Option<usize>> {
+    // MongooseIM uses 0 for "no limit".
+    let bytes = whole_or_infinity(value)?.filter(|bytes| *bytes > 0);
+    Ok(bytes
+        .and_then(|bytes| bytes.try_into().ok())
+        .or(Some(usize::MAX)))
+}
+
+fn read_ip_versions(section: &mut Section<'_>, key: &'static str, settings: &mut Settings) {
+    if let Some(versions) = section.set(key, integer(4..=6)) {
+        if versions.is_empty() || versions.contains(&5) {
+            section.error_at_key(key, "expected 4, 6 or both");
         }
+        settings.ip_versions = versions;
     }
-    section.assign(
-        "connection_timeout",
-        &mut settings.connection_timeout,
-        millis,
-    );
-    section.assign("state_timeout", &mut settings.state_timeout, millis);
-    section.assign("stream_timeout", &mut settings.stream_timeout, millis);
-    section.assign("max_retry_delay", &mut settings.max_retry_delay, seconds);
-    if let Some(mut dns) = section.section("dns") {
-        dns.assign("timeout", &mut settings.dns_timeout, seconds);
-        if let Some(retries) = dns.optional("retries", integer(0..=100)) {
-            settings.dns_retries = usize::try_from(retries).unwrap_or_default();
-        }
-        dns.finish();
+}
+
+fn read_dns(section: &mut Section<'_>, key: &'static str, settings: &mut Settings) {
+    let mut dns = section.section_or_empty(key);
+    dns.assign("timeout", &mut settings.dns_timeout, seconds);
+    if let Some(retries) = dns.optional("retries", integer(0..=100)) {
+        settings.dns_retries = usize::try_from(retries).unwrap_or_default();
     }
-    for mut address in section.sections("address") {
-        let host: Option<Domain> = address.required("host", domain);
-        let ip = address.required("ip_address", ip_address);
-        let at = address.optional("port", port).unwrap_or(settings.port);
-        let is_direct = address.optional("tls", boolean).unwrap_or(false);
-        address.finish();
+    dns.finish();
+}
+
+fn read_addresses(section: &mut Section<'_>, key: &'static str, settings: &mut Settings) {
+    for mut entry in section.sections(key) {
+        let host = entry.required("host", domain);
+        let ip = entry.required("ip_address", ip_address);
+        let port = entry.optional("port", port).unwrap_or(settings.port);
+        let is_direct = entry.optional("tls", boolean).unwrap_or(false);
+        entry.finish();
         if let (Some(host), Some(ip)) = (host, ip) {
-            let port = at;
             settings.addresses.insert(
                 host,
                 Address {
@@ -129,20 +155,19 @@ fn read_options(mut section: Section<'_>, settings: &mut Settings) {
             );
         }
     }
-    settings.max_stanza_size = section.optional("max_stanza_size", |value| {
-        // MongooseIM uses 0 for "no limit".
-        let bytes = whole_or_infinity(value)?.filter(|bytes| *bytes > 0);
-        Ok(bytes
-            .and_then(|bytes| bytes.try_into().ok())
-            .unwrap_or(usize::MAX))
-    });
-    section.optional("shaper", string);
-    let without_meaning = ["shaper"];
-    section.skip(
-        &without_meaning,
-        "servers that are dialled send no stanzas here: it has no meaning",
-    );
-    section.finish();
+}
+
+/// The TLS requirements of outgoing connections.
+pub(super) const fn security(settings: &Settings) -> Security {
+    let verify = match settings.tls.wanted {
+        Wanted::Proof(_) => VerifyMode::Peer,
+        Wanted::ProofOrSelfSigned(_) => VerifyMode::SelfsignedPeer,
+        Wanted::Any => VerifyMode::None,
+    };
+    Security {
+        mode: settings.mode,
+        verify,
+    }
 }
 
 /// `[s2s.outgoing.tls]`
@@ -153,31 +178,18 @@ pub(in crate::config) struct Tls {
     pub(in crate::config) own: Option<Identity>,
 }
 
-fn by_default(section: &Section<'_>) -> Option<Tls> {
-    Some(Tls {
-        mode: TlsMode::StartTlsRequired,
-        dial: DialTls {
-            wanted: Wanted::Proof(system_proof(
-                section,
-                "outgoing",
-                &RevocationLists::default(),
-            )?),
-            versions: TlsVersion::ALL.to_vec(),
-            ciphers: CipherSuites::default(),
-        },
-        own: None,
-    })
-}
-
+/// Reads the `tls` table of `parent`, for outgoing connections.
 pub(in crate::config) fn read_tls(
-    mut section: Section<'_>,
+    parent: &mut Section<'_>,
+    legacy: &LegacyTls,
     inputs: &mut DefaultHasher,
 ) -> Option<Tls> {
-    let mode = section
-        .optional("mode", one_of)
-        .unwrap_or(TlsMode::StartTls);
-    let verify = section.optional("verify_mode", one_of).unwrap_or_default();
-    let own = match section.has("certfile") {
+    let mut section = parent.section_or_empty("tls");
+    let Security { mode, verify } = legacy.read_security(&mut section, parent.has("tls"));
+    if legacy.ciphers.is_some() && section.has("ciphers") {
+        section.error_at_key("ciphers", "s2s.ciphers is also set: keep only one of them");
+    }
+    let own = match section.value("certfile").is_some() {
         true => Some(read_identity(&mut section, AcceptVersion1::Never, inputs)),
         false => {
             section.skip(
@@ -195,7 +207,7 @@ pub(in crate::config) fn read_tls(
         }
         _ => Some(read_proof(&mut section, inputs)),
     };
-    let suites = section.optional("ciphers", ciphers);
+    let suites = read_ciphers(&mut section).or_else(|| legacy.ciphers.clone());
     let versions = read_versions(&mut section, suites.as_ref());
     (mode as u8, verify as u8).hash(inputs);
     format!("{:?}", (&versions, &suites)).hash(inputs);
@@ -207,16 +219,19 @@ pub(in crate::config) fn read_tls(
         name.optional("protocol", text);
         name.finish();
     }
-    let without_meaning = [
-        "disconnect_on_failure",
-        "keep_secrets",
-        "server_name_indication",
-        "module",
-    ];
     section.skip(
-        &without_meaning,
-        "it has no meaning here: servers are always asked for by their domain",
+        &["disconnect_on_failure"],
+        "verify_mode decides which certificates are accepted",
     );
+    section.skip(
+        &["keep_secrets"],
+        "session keys of outgoing connections are never logged",
+    );
+    section.skip(
+        &["server_name_indication"],
+        "SNI always carries the remote name",
+    );
+    skip_library_options(&mut section);
     section.finish();
     let wanted = match (verify, proof) {
         (VerifyMode::Peer, Some(proof)) => Wanted::Proof(proof?),
@@ -242,7 +257,7 @@ pub(super) fn read_proof(
     section: &mut Section<'_>,
     inputs: &mut DefaultHasher,
 ) -> Option<ServerProof> {
-    if section.has("cacertfile") {
+    if section.value("cacertfile").is_some() {
         let (anchors, revoked) = read_authorities(section, inputs)?;
         let proof = ServerProof::new(anchors, &revoked);
         return section.accept_at_key("cacertfile", proof);

@@ -162,7 +162,7 @@ fn contract_l1_mistakes_in_rules_are_named_with_their_place() {
         (
             "shaper = \"fats\"",
             "shaper.fast.max_rate = 1",
-            "3: \"listen.component.shaper\": [shaper] has no such shaper: did you mean \"fast\"?",
+            "3: \"listen.component.shaper\": no such shaper or access rule: did you mean \"fast\"?",
         ),
         (
             component,

@@ -42,11 +42,6 @@ fn contract_l1_mistakes_are_named_with_their_place() {
             "[http]\nzzz = 1\n",
             "17: unknown key \"http.zzz\": possible here: listen, page, page_hosts, tls",
         ),
-        (
-            "[[listen.component]]\nport = 8889",
-            "[[listen.service]]\nport = 8889",
-            "26: \"listen.service\": was the name before MongooseIM 6.4: write [[listen.component]]",
-        ),
         // types and ranges
         (
             "state_timeout = 250",
@@ -225,13 +220,6 @@ fn contract_l1_mistakes_are_named_with_their_place() {
              [[listen.component]]\nport = 8889\nreuse_port = true",
             "31: [[listen.component]] listens on 0.0.0.0:8889, and so does [[listen.component]] on \
              0.0.0.0:8889 (line 27)",
-        ),
-        (
-            "port = 8888",
-            "shaper_rule = \"fast\"\nmax_fsm_queue = 100\nport = 8888",
-            "19: \"listen.component.shaper_rule\": is called shaper since MongooseIM 6.4\n\
-             node1.toml:20: \"listen.component.max_fsm_queue\": is gone since MongooseIM 6.4: what \
-             waits for a component is bounded anyway",
         ),
         (
             "port = 8888",

@@ -1,5 +1,7 @@
 mod access;
+mod files;
 mod mistakes;
+mod mongooseim;
 mod s2s;
 mod samples;
 mod secrets;
@@ -72,7 +74,9 @@ fn errors(text: &str) -> String {
 
 #[test]
 fn every_key_has_its_effect() {
-    let Loaded { config, warnings } = load(NODE1);
+    let Loaded {
+        config, warnings, ..
+    } = load(NODE1);
     assert_eq!(warnings, [""; 0]);
     assert_eq!(config.general.hosts[0].as_str(), "example.org");
     assert_eq!(config.general.loglevel, LogLevel::Notice);
@@ -112,7 +116,9 @@ fn every_key_has_its_effect() {
 
 #[test]
 fn what_is_left_out_has_a_default() {
-    let Loaded { config, warnings } = load("[node]\nname = \"solo\"");
+    let Loaded {
+        config, warnings, ..
+    } = load("[node]\nname = \"solo\"");
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     let Config { general, node, .. } = config;
     assert_eq!(general.routing_modules, RoutingModule::DEFAULT_CHAIN);
@@ -129,7 +135,9 @@ fn contract_l1_a_node_on_its_own_has_a_name_in_a_cluster_it_needs_one() {
     assert!(errors("").contains("\"node.name\": missing"));
     for text in ["", "[node]\ndata_dir = \"/srv\""] {
         let listen = "[[listen.component]]\nport = 1\npassword = \"x\"\n";
-        let Loaded { config, warnings } = load(&format!("{listen}{text}"));
+        let Loaded {
+            config, warnings, ..
+        } = load(&format!("{listen}{text}"));
         assert_eq!(config.node.name, "node1");
         let said = "\"node.name\"";
         let said = warnings
@@ -236,7 +244,7 @@ fn contract_s11_keepalive_and_write_timeout_reach_the_listener() {
     assert_eq!(config.write_timeout, Duration::from_secs(10));
     let never = quiet.config.keepalive;
     assert!(never > Duration::from_secs(86_400), "{never:?}");
-    let both = ["ip_address", "keepalive", "write_timeout"];
+    let both = ["keepalive", "write_timeout"];
     assert_eq!(quick.changes_since(quiet), both);
 }
 
@@ -314,7 +322,9 @@ fn contract_a2_plaintext_off_loopback_needs_the_operators_word() {
 #[test]
 fn contract_l1_a_file_of_mongooseim_works_with_a_warning_for_what_has_no_use() {
     let text = include_str!("../../../testdata/mongooseim.toml");
-    let Loaded { config, warnings } = load(text);
+    let Loaded {
+        config, warnings, ..
+    } = load(text);
     let skipped: Vec<&str> = warnings
         .iter()
         .filter_map(|warning| warning.split('"').nth(1))

@@ -47,16 +47,8 @@ fn contract_f1_mistakes_are_named_with_their_place() {
             "4: \"s2s.default_policy\": no such value: did you mean \"allow\"?",
         ),
         (
-            "[s2s]\nuse_starttls = \"required\"",
-            "4: \"s2s.use_starttls\": is called outgoing.tls.mode since MongooseIM 6.4, and tls.mode in [[listen.s2s]]",
-        ),
-        (
             "[s2s.outgoing]\nadress = []",
             "4: unknown key \"s2s.outgoing.adress\": did you mean \"address\"?",
-        ),
-        (
-            "[[listen.s2s]]\nport = 5269",
-            "3: needs a certificate: name it in [listen.s2s.tls] certfile, or in [s2s] certfiles",
         ),
     ] {
         let Err(error) = parse(&file(), &format!("{NODE}{text}")) else {

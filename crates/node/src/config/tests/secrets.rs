@@ -14,7 +14,9 @@ const START: &str = "[node]\nname = \"n\"\n[[listen.component]]\nport = 1\n";
 
 /// The secrets of a listener that has `keys`, its warnings, and how they are described.
 fn read(keys: &str) -> (Secrets, Vec<String>, String) {
-    let Loaded { config, warnings } = super::load(&format!("{START}{keys}"));
+    let Loaded {
+        config, warnings, ..
+    } = super::load(&format!("{START}{keys}"));
     let secrets = &config.listeners[0].secrets;
     (secrets.secrets(), warnings, secrets.to_string())
 }
@@ -138,7 +140,7 @@ fn contract_l4_mistakes_about_secrets_name_the_line_and_no_secret() {
         ),
         (
             &format!("password_file = \"{lines}\""),
-            "5: \"listen.component.password_file\": the file holds more than one line: it must hold the secret alone",
+            "5: \"listen.component.password_file\": the file has more than one line: it must hold the secret alone",
         ),
         (
             "password = \"hunter2\"\npassword_env = \"PATH\"",

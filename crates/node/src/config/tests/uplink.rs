@@ -38,7 +38,7 @@ fn contract_u1_mistakes_are_named_with_their_place() {
         ),
         (
             "[[uplink]]\nserver = \"nowhere\"\ndomains = []\npassword = \"x\"",
-            "6: \"uplink.server\": expected HOST:PORT, such as \"192.0.2.1:7371\" or \"node1.example:7371\"\n\
+            "6: \"uplink.server\": expected HOST:PORT, where HOST is a DNS name or an IP address\n\
              n.toml:7: \"uplink.domains\": names no domain",
         ),
         (

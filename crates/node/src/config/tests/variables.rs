@@ -56,6 +56,10 @@ fn contract_l1_other_dollars_stay_and_what_a_variable_holds_is_never_toml() {
     for (written, meant) in [
         ("\"${V}\"", hostile),
         ("${V}", hostile),
+        ("'a${b'", "a${b"),
+        ("'${}'", "${}"),
+        ("'${V-x}${1}'", "${V-x}${1}"),
+        ("'${ ${UNSET:-x}'", "${ x"),
         ("'pa$$w$V{o}rd$'", "pa$$w$V{o}rd$"),
         ("'$$ $${V} $${'", "$$ ${V} ${"),
         ("'ü${UNSET:-a:-b}${UNSET:-}}'", "üa:-b}"),
@@ -82,9 +86,7 @@ fn contract_l4_a_mistake_names_line_key_and_variable_and_no_value() {
             "'${V}'",
             "must not be empty (with the environment variable V)",
         ),
-        ("'${hunter'", "a variable is written"),
-        ("'${}'", "a variable is written"),
-        ("'${V-hunter}'", "a variable is written"),
+        ("${V-hunter}", "a variable is written"),
         ("'${V:-${hunter}}'", "a variable is written"),
     ] {
         let error = with_password(written, "").unwrap_err();
@@ -119,4 +121,38 @@ fn one_file_serves_the_founders_and_those_that_join_them() {
     let entry = |n| load(text, &[("N", n)]).unwrap().cluster.unwrap().entry;
     assert!(matches!(entry("1"), Entry::Members(_)));
     assert!(matches!(entry("2"), Entry::Seeds(_)));
+}
+
+#[test]
+fn contract_l4_a_secret_changed_by_substitution_is_reported_but_not_printed() {
+    for (written, reports) in [
+        ("${hunter}", 1),
+        ("a${hunter}", 1),
+        ("a$${hunter", 1),
+        ("a${b:-hunter}", 1),
+        ("a${hunter", 0),
+        ("a$hunter", 0),
+    ] {
+        for keys in [
+            "password = 'S'",
+            "passwords.a = ['x', 'S']",
+            "password = 'x'\n[s2s]\nshared = 'S'",
+        ] {
+            let text = format!(
+                "[[listen.component]]\nport = 1\n{}",
+                keys.replace('S', written)
+            );
+            let loaded = parse_with(Path::new("n.toml"), &text, None, &|_| {
+                Some("hunter2".into())
+            })
+            .unwrap();
+            let output = [loaded.warnings, loaded.notes].concat().join("\n");
+            assert_eq!(
+                output.matches("substitution changed").count(),
+                reports,
+                "{text}\n{output}"
+            );
+            assert!(!output.contains("hunter"), "{output}");
+        }
+    }
 }

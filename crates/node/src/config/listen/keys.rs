@@ -1,0 +1,171 @@
+//! The keys of `[[listen.component]]` and `[[listen.s2s]]`.
+
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use switchyard_listener::tls::TlsMode;
+use switchyard_listener::{DomainPatterns, ListenerConfig, Secret, SecretSet};
+
+use crate::config::reading::{
+    Key, Keys, Parsed, Section, Value, boolean, integer, key, list, one_of, positive_or_infinity,
+    set, string, whole_or_infinity,
+};
+
+type Target = ListenerConfig;
+
+pub(crate) const COMPONENT_KEYS: Keys<Target> = Keys(&[COMPONENT_ONLY, COMMON]);
+pub(crate) const SERVER_KEYS: Keys<Target> = Keys(&[COMMON]);
+
+const COMPONENT_ONLY: &[Key<Target>] = &[
+    Key::resolved("password", |it: &Target| {
+        list(it.secrets.shared().map(secrets_text))
+    })
+    .external()
+    .cluster_wide_secret(),
+    Key::resolved("passwords", passwords_text)
+        .external()
+        .cluster_wide_secret(),
+    Key::resolved("access", |it: &Target| format!("{:?}", it.access)).cluster_wide_secret(),
+    key!("disconnect_revoked", disconnect_revoked, boolean),
+    key!("check_from", check_from, boolean).cluster_wide(),
+    key!("strict", strict, boolean),
+    key!("hidden_components", hidden_components, boolean).cluster_wide(),
+    key!("conflict_behaviour", conflict, one_of)
+        .cluster_wide()
+        .always_shown(""),
+    key!("conflict_scope", conflict_scope, one_of)
+        .cluster_wide()
+        .always_shown(""),
+    key!("hold", hold, millis(0..=MAX_HOLD), millis_text)
+        .cluster_wide()
+        .always_shown(" ms"),
+    key!("s2s", s2s, boolean).cluster_wide(),
+    Key::new("domains", read_domains, domains_text).cluster_wide(),
+];
+
+const COMMON: &[Key<Target>] = &[
+    Key::resolved("shaper", |it: &Target| {
+        list(it.max_rate.map(|rate| format!("max_rate {rate}")))
+    })
+    .cluster_wide(),
+    Key::resolved("tls", |it: &Target| {
+        list(it.tls.as_ref().map(|tls| tls_mode(tls.mode)))
+    })
+    .external()
+    .cluster_wide(),
+    key!("state_timeout", state_timeout, state_timeout, millis_text).always_shown(" ms"),
+    key!("keepalive", keepalive, timeout, millis_text).always_shown(" ms"),
+    key!(
+        "write_timeout",
+        write_timeout,
+        millis(1..=MAX_WRITE_TIMEOUT),
+        millis_text
+    )
+    .always_shown(" ms"),
+    key!("max_connections", max_connections, count, limit_text).always_shown(""),
+    key!("max_stanza_size", max_stanza_size, size, size_text)
+        .cluster_wide()
+        .always_shown(" bytes"),
+    key!("flood_rate", flood_rate, positive_or_infinity, limit_text),
+    key!("backlog", backlog, backlog),
+    // SO_REUSEPORT is set before the socket is bound.
+    key!("reuse_port", reuse_port, boolean)
+        .needs_restart(|it, running| it.reuse_port = running.reuse_port),
+    key!("proxy_protocol", proxy_protocol, boolean).cluster_wide(),
+];
+
+/// The most that `write_timeout` may be, in milliseconds: a day. What waits for a component that
+/// takes no byte is answered no sooner.
+const MAX_WRITE_TIMEOUT: u64 = 24 * 3600 * 1000;
+
+/// The most that `hold` may be, in milliseconds: ten minutes. A user who has to wait for longer has gone.
+const MAX_HOLD: u64 = 600 * 1000;
+
+fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut Target) {
+    let Some(given) = section.list(key, string) else {
+        return;
+    };
+    let mut patterns = DomainPatterns::default();
+    for (at, pattern) in given {
+        if let Err(error) = patterns.add(pattern) {
+            section.error(at, key, &error.to_string());
+        }
+    }
+    config.domains = Some(patterns);
+}
+
+/// A size from 4 GiB up is as good as infinite.
+fn size(value: Value<'_>) -> Parsed<u32> {
+    let size = positive_or_infinity(value)?;
+    Ok(size
+        .and_then(|size| u32::try_from(size).ok())
+        .unwrap_or(u32::MAX))
+}
+
+fn count(value: Value<'_>) -> Parsed<Option<usize>> {
+    let count = positive_or_infinity(value)?;
+    Ok(count.map(|count| usize::try_from(count).unwrap_or(usize::MAX)))
+}
+
+fn millis(range: RangeInclusive<u64>) -> impl Fn(Value<'_>) -> Parsed<Duration> {
+    move |value| integer(range.clone())(value).map(Duration::from_millis)
+}
+
+pub(crate) fn timeout(value: Value<'_>) -> Parsed<Duration> {
+    let millis = positive_or_infinity(value)?;
+    Ok(millis.map_or(ListenerConfig::NO_TIMEOUT, Duration::from_millis))
+}
+
+fn state_timeout(value: Value<'_>) -> Parsed<Duration> {
+    if whole_or_infinity(value) == Ok(Some(0)) {
+        return value.complain(
+            "within 0 milliseconds nobody could connect: give a positive number, or \"infinity\"",
+        );
+    }
+    timeout(value)
+}
+
+/// As with MongooseIM, the system makes what it can of any number: 0 is the least that it does, and
+/// `net.core.somaxconn` the most.
+fn backlog(value: Value<'_>) -> Parsed<u32> {
+    let backlog = integer(0..=u64::MAX)(value)?;
+    Ok(u32::try_from(backlog).unwrap_or(u32::MAX))
+}
+
+fn domains_text(config: &Target) -> String {
+    config
+        .domains
+        .as_ref()
+        .map_or_else(|| "*".to_owned(), |it| set(it.texts()))
+}
+
+fn passwords_text(config: &Target) -> String {
+    let entries = config.secrets.by_name().iter();
+    list(entries.map(|(name, secrets)| format!("{name}={}", secrets_text(secrets))))
+}
+
+fn secrets_text(secrets: &SecretSet) -> String {
+    let secrets = secrets.secrets().map(Secret::expose);
+    set(secrets.map(|secret| format!("{}:{secret}", secret.len())))
+}
+
+pub(crate) fn millis_text(time: Duration) -> String {
+    limit_text((time != ListenerConfig::NO_TIMEOUT).then_some(time.as_millis()))
+}
+
+fn size_text(size: u32) -> String {
+    limit_text((size != u32::MAX).then_some(size))
+}
+
+fn limit_text(limit: Option<impl Display>) -> String {
+    limit.map_or_else(|| "infinity".to_owned(), |limit| limit.to_string())
+}
+
+pub(crate) const fn tls_mode(mode: TlsMode) -> &'static str {
+    match mode {
+        TlsMode::Tls => "tls",
+        TlsMode::StartTls => "starttls",
+        TlsMode::StartTlsRequired => "starttls_required",
+    }
+}

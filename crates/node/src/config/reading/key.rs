@@ -1,0 +1,212 @@
+//! One declaration per key drives parsing, reload, comparison between nodes and `check-config`.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use switchyard_registry::Setting;
+
+use super::section::Section;
+
+/// A configuration key whose value is stored in a `T`. By default a reload applies it, nodes may differ in it, and
+/// `check-config` prints it if it is not the default.
+pub(crate) struct Key<T> {
+    name: &'static str,
+    read: fn(&mut Section<'_>, &'static str, &mut T),
+    /// The canonical text of the value. Released nodes compare it for cluster-wide keys, so its form must not change.
+    text: fn(&T) -> String,
+    reload: Reload<T>,
+    setting: Option<fn(&str, &str) -> Setting>,
+    summary: Summary,
+    unit: &'static str,
+}
+
+enum Reload<T> {
+    Live,
+    /// The function copies the running value into a reloaded configuration.
+    Restart(fn(&mut T, &T)),
+    /// The section detects changes, because they depend on files or the environment.
+    External,
+}
+
+enum Summary {
+    Always,
+    UnlessDefault,
+    Never,
+}
+
+/// The keys of one section, in groups that sections can share.
+pub(crate) struct Keys<T: 'static>(pub(crate) &'static [&'static [Key<T>]]);
+
+/// Declares a key stored in one field: name, field, parser and, if not `Display`, the function that formats it.
+/// The calling module names the struct `Target`.
+macro_rules! key {
+    ($name:literal, $field:ident, $parse:expr) => {
+        key!($name, $field, $parse, |value| format!("{value}"))
+    };
+    ($name:literal, $field:ident, $parse:expr, $text:expr) => {
+        Key::<Target>::new(
+            $name,
+            |section, name, target| section.assign(name, &mut target.$field, $parse),
+            |target| $text(target.$field),
+        )
+    };
+}
+pub(crate) use key;
+
+impl<T> Key<T> {
+    pub(crate) const fn new(
+        name: &'static str,
+        read: fn(&mut Section<'_>, &'static str, &mut T),
+        text: fn(&T) -> String,
+    ) -> Self {
+        Self {
+            name,
+            read,
+            text,
+            reload: Reload::Live,
+            setting: None,
+            summary: Summary::UnlessDefault,
+            unit: "",
+        }
+    }
+
+    /// A key that refers to other sections or to files. Its section resolves and prints it.
+    pub(crate) const fn resolved(name: &'static str, text: fn(&T) -> String) -> Self {
+        Self {
+            summary: Summary::Never,
+            ..Self::new(name, |_, _, _| {}, text)
+        }
+    }
+
+    /// All nodes must have the same value.
+    pub(crate) const fn cluster_wide(self) -> Self {
+        Self {
+            setting: Some(|key, text| Setting::shown(key, text)),
+            ..self
+        }
+    }
+
+    /// All nodes must have the same value, which is compared by digest and never printed.
+    pub(crate) const fn cluster_wide_secret(self) -> Self {
+        Self {
+            setting: Some(Setting::hidden),
+            summary: Summary::Never,
+            ..self
+        }
+    }
+
+    /// A change needs a restart. `keep` copies the running value.
+    pub(crate) const fn needs_restart(self, keep: fn(&mut T, &T)) -> Self {
+        Self {
+            reload: Reload::Restart(keep),
+            ..self
+        }
+    }
+
+    /// The value comes from files or the environment, so the section detects changes.
+    pub(crate) const fn external(self) -> Self {
+        Self {
+            reload: Reload::External,
+            ..self
+        }
+    }
+
+    /// `check-config` prints the default value too. `unit` follows a number.
+    pub(crate) const fn always_shown(self, unit: &'static str) -> Self {
+        Self {
+            summary: Summary::Always,
+            unit,
+            ..self
+        }
+    }
+
+    fn differs(&self, one: &T, other: &T) -> bool {
+        (self.text)(one) != (self.text)(other)
+    }
+}
+
+impl<T> Keys<T> {
+    fn iter(&self) -> impl Iterator<Item = &'static Key<T>> {
+        self.0.iter().copied().flatten()
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.iter().map(|key| key.name)
+    }
+
+    /// Parses the keys that `section` sets. The others keep their values.
+    pub(crate) fn read(&self, section: &mut Section<'_>, target: &mut T) {
+        for key in self.iter() {
+            (key.read)(section, key.name, target);
+        }
+    }
+
+    /// The changed keys that a reload applies.
+    pub(crate) fn live_changes(&self, old: &T, new: &T) -> Vec<&'static str> {
+        let keys = self.iter().filter(|key| matches!(key.reload, Reload::Live));
+        keys.filter(|key| key.differs(old, new))
+            .map(|key| key.name)
+            .collect()
+    }
+
+    /// The changed keys that need a restart, with their full names in `section`.
+    pub(crate) fn pending_changes(&self, section: &str, old: &T, new: &T) -> Vec<String> {
+        let keys = self
+            .iter()
+            .filter(|key| matches!(key.reload, Reload::Restart(_)));
+        keys.filter(|key| key.differs(old, new))
+            .map(|key| format!("{section}.{}", key.name))
+            .collect()
+    }
+
+    /// Resets the keys that need a restart to their `running` values.
+    pub(crate) fn keep_running(&self, target: &mut T, running: &T) {
+        for key in self.iter() {
+            if let Reload::Restart(keep) = key.reload {
+                keep(target, running);
+            }
+        }
+    }
+
+    /// The values that nodes compare. Each name starts with `prefix`.
+    pub(crate) fn settings(&self, prefix: &str, target: &T) -> Vec<Setting> {
+        let setting = |key: &Key<T>| {
+            Some(key.setting?(
+                &format!("{prefix}{}", key.name),
+                &(key.text)(target),
+            ))
+        };
+        self.iter().filter_map(setting).collect()
+    }
+
+    /// The names and values that `check-config` prints.
+    pub(crate) fn summary(&self, target: &T, default: &T) -> Vec<(&'static str, String)> {
+        let shown = self.iter().filter(|key| match key.summary {
+            Summary::Always => true,
+            Summary::UnlessDefault => key.differs(target, default),
+            Summary::Never => false,
+        });
+        let line = |key: &Key<T>| {
+            let text = (key.text)(target);
+            let unit = if text == "infinity" { "" } else { key.unit };
+            (key.name, text + unit)
+        };
+        shown.map(line).collect()
+    }
+}
+
+/// The canonical text of unordered items.
+pub(crate) fn set(items: impl IntoIterator<Item = impl Display>) -> String {
+    let items: BTreeSet<_> = items.into_iter().map(|item| item.to_string()).collect();
+    list(items)
+}
+
+/// The canonical text of ordered items.
+pub(crate) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.is_empty() {
+        "none".to_owned()
+    } else {
+        items.join(", ")
+    }
+}
