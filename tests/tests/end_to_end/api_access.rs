@@ -150,12 +150,12 @@ fn contract_a2_an_api_for_everybody_off_loopback_needs_the_operators_word() -> R
     let text = fs::read_to_string(cluster[0].config_file())?.replace(&listen, &everywhere);
     let output = check(text.clone())?;
     ensure!(
-        output.code == 64 && output.stderr.contains("off loopback without TLS"),
+        output.code == 64 && output.stderr.contains("other machines without TLS"),
         "{output:?}"
     );
     let output = check(text.clone() + &for_everybody.join("\n"))?;
     ensure!(
-        output.code == 64 && output.stderr.contains("for everybody"),
+        output.code == 64 && output.stderr.contains("without authentication"),
         "{output:?}"
     );
     let output = check(text + &tls)?;

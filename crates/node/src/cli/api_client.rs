@@ -132,7 +132,7 @@ impl ApiClient {
                 Err(reason) => reasons.push_str(&format!("\n  {reason}")),
             }
         }
-        not_ready.ok_or_else(|| anyhow!("none of the nodes in --api can be asked:{reasons}"))
+        not_ready.ok_or_else(|| anyhow!("no node in --api is reachable:{reasons}"))
     }
 
     /// Connects, and asks whether the node is ready: the system accepts connections for a process that hangs, too.
@@ -367,7 +367,7 @@ impl ApiClient {
         }
         if status.code() == Code::Unimplemented {
             return anyhow!(
-                "the node at {} does not know this question: its version is older, or that is not its api.listen",
+                "the node at {} does not support this request: it runs an older version, or this is not its API port",
                 self.address
             );
         }
@@ -377,11 +377,11 @@ impl ApiClient {
         };
         // What has a cause comes from the connection, not from the node.
         if status.source().is_none() && status.code() == Code::Unavailable {
-            return anyhow!("the node at {} cannot tell: {reason}", self.address);
+            return anyhow!("the node at {} is unavailable: {reason}", self.address);
         }
         let hint = match status.code() {
             Code::Unknown | Code::Unavailable | Code::Internal if !self.address.is_tls => {
-                "; if it speaks TLS, say --api https://HOST:PORT"
+                "; if it uses TLS, pass --api https://HOST:PORT"
             }
             _ => "",
         };
@@ -410,8 +410,8 @@ impl ChangeSteps {
             // What has a cause comes from the connection, not from the node.
             Err(status) if status.source().is_none() => Err(anyhow!("{}", status.message())),
             Ok(None) | Err(_) => Err(anyhow!(
-                "the node at {} went away before the change was done: ask another one (--api), \
-                 the command may be repeated",
+                "the node at {} disconnected before the change finished: repeat the command \
+                 against another node (--api)",
                 self.address
             )),
         }

@@ -56,10 +56,7 @@ fn dialer(
     let identity = identity(args)?;
     if !address.is_tls {
         if args.cacert.is_some() || identity.is_some() {
-            bail!(
-                "certificates are of use with --api https://{} alone",
-                address.host
-            );
+            bail!("certificate options need --api https://{}", address.host);
         }
         return Ok(Arc::new(TcpDialer));
     }
@@ -72,14 +69,14 @@ fn dialer(
         }
         (None, Some(own)) => ServerTrust::Certificate(own),
         (None, None) => bail!(
-            "{address} needs --cacert FILE, the authority that issued the node's certificate; or, \
-             on the machine of the node, --config FILE"
+            "{address} needs --cacert FILE, the CA that issued the node's certificate, or, on the \
+             node's machine, --config FILE"
         ),
     };
     let dialer = ApiDialer::new(&address.host.host(), trust, identity.as_ref());
-    Ok(Arc::new(
-        dialer.with_context(|| format!("no TLS with {address}"))?,
-    ))
+    Ok(Arc::new(dialer.with_context(|| {
+        format!("cannot set up TLS for {address}")
+    })?))
 }
 
 fn identity(args: &ApiArgs) -> anyhow::Result<Option<Identity>> {
@@ -110,7 +107,7 @@ fn token(args: &ApiArgs) -> anyhow::Result<Option<Secret>> {
     };
     let text = text.expose().trim_start_matches('\u{feff}').trim();
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        bail!("the token is empty, or has characters that no token has");
+        bail!("the token is empty, or contains spaces or non-ASCII characters");
     }
     Ok(Some(Secret::new(text)))
 }

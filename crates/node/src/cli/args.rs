@@ -21,35 +21,35 @@ pub(crate) struct Args {
 /// One command of the command line.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Check a configuration file and show what it means
+    /// Validate a configuration file and print the resulting settings
     CheckConfig(CheckConfigArgs),
-    /// Look at the cluster, or change its nodes
+    /// Show cluster status or change membership
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Print the script by which a shell completes commands and options
+    /// Print a shell completion script
     Completions {
         /// The shell
         shell: clap_complete::Shell,
     },
-    /// List the components of the cluster and how each is doing, or disconnect one
+    /// List connected components and their state, or disconnect one
     Components(ComponentsArgs),
     /// Run three nodes on this machine and two components that exchange messages
     Demo(DemoArgs),
-    /// Ask a node whether it is ready; exits 0 if it is, 1 if not
+    /// Check whether a node is ready; exits 0 if it is, 1 if not
     Health(HealthArgs),
     /// Write a man page for each command
     ManPages {
-        /// The directory for them, such as /usr/local/share/man/man1
+        /// Output directory, such as /usr/local/share/man/man1
         dir: PathBuf,
     },
-    /// Look at what goes to and comes from other XMPP servers (federation)
+    /// Inspect and test federation with other XMPP servers
     #[command(subcommand)]
     S2s(S2sCommand),
     /// Run a node
     Serve(ServeArgs),
-    /// Watch the whole cluster live: who is slow, who floods, what is wrong
+    /// Show live traffic, slow or flooding components, and cluster problems
     Top(TopArgs),
-    /// Follow stanzas through all nodes, live: each step, its time, its outcome
+    /// Trace stanzas through the cluster, with the time and outcome of each step
     Trace(TraceArgs),
 }
 
@@ -64,22 +64,22 @@ pub(crate) struct CheckConfigArgs {
 /// One command of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Take a node in that waits at an address, as a learner
+    /// Add a waiting node to the cluster as a learner (non-voting member)
     Add(AddArgs),
-    /// Make certificates for TLS between nodes: an authority for tests and small clusters
+    /// Create a CA and certificates for TLS between nodes, for tests and small clusters
     Certs(CertsArgs),
-    /// Take a node out of service until it is undrained or started again; it remains a member
+    /// Take a node out of service until it is undrained or restarted; it remains a member
     Drain(NodeArgs),
-    /// Make a voter of a learner
+    /// Promote a learner to voter
     Promote(NodeArgs),
-    /// After a majority is lost for good: make this stopped node the first of a new cluster
+    /// Start a new cluster from this stopped node after a permanent loss of quorum
     ///
-    /// Run it on the machine of one surviving node, as the user of the service, while that node is stopped. It says what
-    /// it will do and asks before it changes anything. Nothing is deleted.
+    /// Run it on the machine of one surviving node, as the service user, while that node is stopped. It prints its plan
+    /// and asks for confirmation before it changes anything. Nothing is deleted.
     Recover(RecoverArgs),
-    /// Remove a node for good: it can come back as a new node only, without its data
+    /// Remove a node permanently; it can rejoin only with an empty data directory
     Remove(NodeArgs),
-    /// Show the nodes, their versions and what is wrong; exits 1 if something is
+    /// Show nodes, versions and problems; exits 1 if there is a problem
     Status(ApiArgs),
     /// Put a drained node back into service
     Undrain(NodeArgs),
@@ -88,10 +88,10 @@ pub(crate) enum ClusterCommand {
 /// Arguments of `cluster add`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddArgs {
-    /// Its node.name
+    /// The new node's node.name
     #[arg(value_name = "NODE")]
     pub(crate) node: String,
-    /// Its cluster.advertise
+    /// The new node's cluster.advertise
     #[arg(value_name = "HOST:PORT")]
     pub(crate) address: HostPort,
     /// Whom to ask, and how to print
@@ -116,7 +116,7 @@ pub(crate) struct RecoverArgs {
     /// The configuration file of the surviving node
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub(crate) yes: bool,
 }
@@ -124,16 +124,16 @@ pub(crate) struct RecoverArgs {
 /// Arguments of `cluster certs`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertsArgs {
-    /// Where the files are, or will be: ca.pem, ca.key, and a .pem and a .key for each certificate
+    /// Directory for ca.pem, ca.key, and a .pem and a .key for each certificate
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// The node.name of a node that gets a certificate, unless it has one
+    /// Issue a certificate for this node.name, unless one exists; repeatable
     #[arg(long = "node", value_name = "NAME", required = true, value_parser = parse_node_name)]
     pub(crate) nodes: Vec<String>,
     /// A DNS name or IP address at which clients of the API reach these nodes, besides localhost
     #[arg(long = "host", value_name = "HOST")]
     pub(crate) hosts: Vec<String>,
-    /// How long the certificates are valid
+    /// Certificate lifetime in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub(crate) days: u32,
 }
@@ -149,23 +149,23 @@ fn parse_node_name(text: &str) -> Result<String, String> {
 /// Arguments of commands that ask a node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApiArgs {
-    /// The API of any node of the cluster, HOST:PORT or https://HOST:PORT; several, as A,B,C, are tried one after the
-    /// other [default: 127.0.0.1:7381]
+    /// API address of any node: HOST, HOST:PORT or https://HOST:PORT. A list (A,B,C) is tried in order
+    /// [default: 127.0.0.1:7381]
     #[arg(long, value_name = "ADDR", env = "SWITCHYARD_API", value_parser = parse_api, value_delimiter = ',')]
     pub(crate) api: Vec<ApiAddress>,
-    /// With https: who issued the node's certificate, PEM
+    /// CA certificate that verifies the node (PEM; https only)
     #[arg(long, value_name = "FILE", env = "SWITCHYARD_CACERT")]
     pub(crate) cacert: Option<PathBuf>,
-    /// With https: a client certificate, PEM
+    /// Client certificate (PEM; https only)
     #[arg(long, value_name = "FILE", env = "SWITCHYARD_CERT", requires = "key")]
     pub(crate) cert: Option<PathBuf>,
-    /// Its private key, PEM
+    /// Private key of the client certificate (PEM)
     #[arg(long, value_name = "FILE", env = "SWITCHYARD_KEY", requires = "cert")]
     pub(crate) key: Option<PathBuf>,
-    /// A file with a token; without it, the token in SWITCHYARD_TOKEN, if there is one
+    /// File with an API token [default: the token in SWITCHYARD_TOKEN]
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// The configuration file of a node on this machine: says what the other options do not
+    /// Read omitted options from this configuration file of a local node
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Print JSON
@@ -180,13 +180,13 @@ pub(crate) struct ComponentsArgs {
     /// What to do in place of listing them.
     #[command(subcommand)]
     pub(crate) command: Option<ComponentsCommand>,
-    /// Only this domain, with all that is known of it
+    /// Show only this domain, in detail
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) domain: Option<Domain>,
-    /// Only those that are connected to this node
+    /// Show only components connected to this node
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
-    /// Let the node ask the leader first whether its table is current
+    /// Confirm with the leader that the list is up to date
     #[arg(long)]
     pub(crate) linearizable: bool,
     /// Whom to ask, and how to print
@@ -197,7 +197,7 @@ pub(crate) struct ComponentsArgs {
 /// One command of `components`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ComponentsCommand {
-    /// End the connections of a component; it may connect again, and what is for it waits as after a restart
+    /// Disconnect a component; it may reconnect, and its stanzas are queued as during a restart
     Disconnect(Box<DisconnectArgs>),
 }
 
@@ -207,7 +207,7 @@ pub(crate) struct DisconnectArgs {
     /// The component
     #[arg(value_name = "DOMAIN")]
     pub(crate) domain: Domain,
-    /// Only its connection to this node [default: to all]
+    /// Only its connection to this node [default: all nodes]
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
     /// Whom to ask, and how to print
@@ -218,22 +218,22 @@ pub(crate) struct DisconnectArgs {
 /// Arguments of `trace`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TraceArgs {
-    /// The sender: a domain, a bare JID or a full one [default: anybody]
+    /// The sender: a domain, bare JID or full JID [default: any]
     #[arg(long, value_name = "JID", value_parser = parse_jid)]
     pub(crate) from: Option<String>,
-    /// The receiver, likewise [default: anybody]
+    /// The recipient: a domain, bare JID or full JID [default: any]
     #[arg(long, value_name = "JID", value_parser = parse_jid)]
     pub(crate) to: Option<String>,
     /// Only stanzas with this id
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
-    /// Also what goes the other way; errors that come back are always shown
+    /// Also trace the reverse direction; bounces are always shown
     #[arg(long)]
     pub(crate) both: bool,
-    /// End after so many seconds
+    /// Stop after N seconds
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub(crate) seconds: u32,
-    /// Show what the stanzas hold; for administrators, and noted in the node's log
+    /// Show stanza contents; needs the admin role and is logged by the node
     #[arg(long)]
     pub(crate) payload: bool,
     /// Whom to ask, and how to print
@@ -257,13 +257,13 @@ pub(crate) struct TopArgs {
         default_value_t
     )]
     pub(crate) sort: Column,
-    /// Sort the other way round
+    /// Reverse the sort order
     #[arg(long)]
     pub(crate) reverse: bool,
     /// Only connections with these words in their name, kind, node, state or address
     #[arg(long, value_name = "WORDS", alias = "filter")]
     pub(crate) search: Option<String>,
-    /// Print once and end, as with --json or without a terminal
+    /// Print once and exit; the default with --json or without a terminal
     #[arg(long)]
     pub(crate) once: bool,
     /// Whom to ask, and how to print
@@ -274,7 +274,7 @@ pub(crate) struct TopArgs {
 /// Arguments of `demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoArgs {
-    /// End after so many seconds; exit with 0 only if every message arrived once and in order
+    /// Stop after N seconds; exit with 0 only if every message arrived once and in order
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) seconds: Option<u64>,
 }
@@ -282,7 +282,7 @@ pub(crate) struct DemoArgs {
 /// Arguments of `health`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct HealthArgs {
-    /// The node's configuration file, whose `http` section says where to ask
+    /// Read the address from the node's configuration file
     #[arg(long, value_name = "FILE", conflicts_with = "http")]
     pub(crate) config: Option<PathBuf>,
     /// HTTP address of the node: HOST, HOST:PORT or a URL. With a list (A,B,C), one ready node is enough
@@ -301,17 +301,16 @@ fn parse_http(text: &str) -> Result<ApiAddress, String> {
 /// One command of `s2s`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum S2sCommand {
-    /// List the streams to and from other servers, and why there is none
+    /// List incoming and outgoing s2s streams, and connection failures
     Status(S2sStatusArgs),
-    /// Reach the server of a domain step by step, and say what is wrong and who has to mend it; exits 1 if it is not
-    /// reached
+    /// Test DNS, TLS and authentication with a remote domain and suggest fixes; exits 1 on failure
     Test(S2sTestArgs),
 }
 
 /// Arguments of `s2s status`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct S2sStatusArgs {
-    /// Only this domain of elsewhere
+    /// Only this remote domain
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) domain: Option<Domain>,
     /// Only the streams of this node
@@ -325,10 +324,10 @@ pub(crate) struct S2sStatusArgs {
 /// Arguments of `s2s test`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct S2sTestArgs {
-    /// The domain of elsewhere
+    /// Remote domain
     #[arg(value_name = "DOMAIN")]
     pub(crate) domain: Domain,
-    /// The domain here that wants to write to it: a component, or one of general.hosts [default: any of them]
+    /// Local domain to test from: a component, or one of general.hosts [default: any of them]
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) from: Option<Domain>,
     /// The node that tries it, and how to print

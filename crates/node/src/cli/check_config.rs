@@ -54,8 +54,8 @@ impl Display for Summary<'_> {
             "plain text"
         };
         let who = match api.access.is_open() {
-            true => "for everybody who reaches it",
-            false => "for readers and administrators",
+            true => "no authentication",
+            false => "authentication required",
         };
         line(f, "api", format_args!("{}, {carrier}, {who}", api.listen))?;
         if let Some(http) = &self.config.http {
@@ -140,8 +140,8 @@ impl Summary<'_> {
     fn federation(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(settings) = self.config.federation() else {
             let none = match self.config.uplinks.is_empty() {
-                true => "none: components talk with components alone",
-                false => "none: users are reached by uplinks alone",
+                true => "none: federation is off",
+                false => "none: federation is off, users are reached through uplinks",
             };
             return line(f, "servers", none);
         };
@@ -160,7 +160,7 @@ impl Summary<'_> {
 
     fn cluster(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(cluster) = &self.config.cluster else {
-            return line(f, "cluster", "none, this node is alone");
+            return line(f, "cluster", "none (standalone node)");
         };
         let peers = format_args!("{}, peers on {}", cluster.name, cluster.listen);
         line(

@@ -25,14 +25,14 @@ pub(crate) fn run(args: &HealthArgs) -> Result<(), Failure> {
 async fn ask_api(api: &Api) -> anyhow::Result<()> {
     if api.tls.is_some() || !api.access.is_open() {
         bail!(
-            "the configuration has no [http] section to ask, and the API is not for everybody: \
-             add [http], which is served to this machine alone unless it says otherwise"
+            "the configuration has no [http] section, and the API needs TLS or authentication: \
+             add [http], which listens on loopback by default"
         );
     }
     let target = ApiTarget::plain(reachable(api.listen).into());
     match ApiClient::connect(target).await?.is_serving().await? {
         true => print("ready\n"),
-        false => bail!("not ready (with [http] in its configuration the node would say why)"),
+        false => bail!("not ready (add [http] to the configuration to see the reason)"),
     }
 }
 
@@ -56,8 +56,7 @@ async fn ask(address: &ApiAddress) -> anyhow::Result<()> {
         .await
         .with_context(|| {
             format!(
-                "cannot ask {address}/readyz (is a node with [http] running there? \
-                 --config FILE finds any other)"
+                "cannot get {address}/readyz (check that the node runs and has [http], or pass --config FILE)"
             )
         })?;
     let body = response.body.trim();

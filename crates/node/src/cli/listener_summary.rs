@@ -91,7 +91,7 @@ mod tests {
                     disconnect_revoked = true, proxy_protocol = true, reuse_port = true";
         let given = "127.0.0.1:8888, plain text\n    \
             secrets             secret from password, 1 name with their own\n    \
-            access              helpdesk (staff allow, anybody else deny)\n    \
+            access              helpdesk (staff allow, otherwise deny)\n    \
             shaper              fast, 50000 bytes a second\n    \
             disconnect_revoked  true\n    \
             check_from          false\n    \

@@ -76,9 +76,8 @@ impl Api {
     }
 }
 
-const EVERYBODY: &str = "off loopback, and for everybody: whoever reaches the port could change \
-                         the cluster. Say who may: api.tls.cacertfile for client certificates, or \
-                         [[api.tokens]]; or, if the network is protected otherwise, insecure = true";
+const EVERYBODY: &str = "the API is open to other machines without authentication. Set \
+                         api.tls.cacertfile or [[api.tokens]], or insecure = true on a trusted network";
 
 /// One of `[[api.tokens]]`.
 fn read_token(mut section: Section<'_>) -> Option<(Secret, Role)> {
@@ -106,8 +105,7 @@ fn token(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
         return value.complain(message);
     }
     if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return value
-            .complain("a token is of ASCII letters, digits and punctuation, without spaces");
+        return value.complain("a token may contain only ASCII letters, digits and punctuation");
     }
     Ok(Secret::new(token))
 }

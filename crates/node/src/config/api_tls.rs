@@ -33,8 +33,7 @@ impl ApiTls {
         if !has_clients {
             for key in ["client_role", "admins", "crl_files"] {
                 if section.has(key) {
-                    let message = "needs cacertfile, the authorities that issue the certificates \
-                                   of clients";
+                    let message = "needs cacertfile, the CA that issues client certificates";
                     section.error_at_key(key, message);
                 }
             }

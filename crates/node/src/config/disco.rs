@@ -43,7 +43,10 @@ impl Disco {
             extra_domains: section.set("extra_domains", domain).unwrap_or_default(),
             server_info: server_infos(&mut section),
         };
-        section.skip(&["iqdisc"], "MongooseIM's; it has no meaning here");
+        section.skip(
+            &["iqdisc"],
+            "Switchyard does not use this MongooseIM setting",
+        );
         section.finish();
         disco
     }

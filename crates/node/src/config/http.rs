@@ -50,12 +50,12 @@ impl Http {
     pub(crate) const fn viewers(&self) -> &'static str {
         let address = self.listen.ip().to_canonical();
         match self.page {
-            PageAccess::Public => "the page for everybody who reaches it",
+            PageAccess::Public => "status page for all clients",
             PageAccess::Local if address.is_loopback() || address.is_unspecified() => {
-                "the page on loopback"
+                "status page for local clients"
             }
-            PageAccess::Local => "no page (off loopback it needs page = \"public\")",
-            PageAccess::Off => "no page",
+            PageAccess::Local => "no status page (a non-loopback address needs page = \"public\")",
+            PageAccess::Off => "no status page",
         }
     }
 }

@@ -6,7 +6,8 @@ use toml::de::DeTable;
 use super::listen::{AccessRules, Acl, Shapers, read_address};
 use super::mongooseim::SKIPPED;
 use super::reading::{
-    Environment, FileChange, Problems, Section, Snapshot, Value, Variables, quote_variables,
+    Environment, FileChange, Problems, Section, Snapshot, Value, Variables, boolean, check_syntax,
+    decode, quote_variables, socket_address,
 };
 use super::sockets::Sockets;
 use super::{
@@ -168,8 +169,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     if let (Some(general), Some(_)) = (&general, &s2s.settings)
         && !general.routing_modules.contains(&RoutingModule::S2s)
     {
-        let message = "general.routing_modules leaves out \"ejabberd_s2s\": components cannot write to other servers, \
-                       nor answer them";
+        let message = "general.routing_modules leaves out \"ejabberd_s2s\": components cannot send to remote servers";
         problems.warning(root.place_of("general"), message);
     }
     let parts = Parts {

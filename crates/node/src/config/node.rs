@@ -31,7 +31,7 @@ impl Node {
                 return None;
             }
             if !may_lack_name {
-                let message = "missing: a node of a cluster, or without [listen], needs a name";
+                let message = "missing: required in a file with [cluster] or without [listen]";
                 root.error_at_key("node.name", message);
                 return None;
             }
@@ -60,7 +60,7 @@ impl Node {
 }
 
 fn no_name() -> String {
-    format!("not given: this node, which is alone, is called \"{DEFAULT_NAME}\"")
+    format!("not set: this standalone node is called \"{DEFAULT_NAME}\"")
 }
 
 /// The name of a node or a cluster.

@@ -166,8 +166,8 @@ fn is_accepted(
 ) -> bool {
     match (chain.check(), accept_version_1) {
         (Err(CertificateError::Version), AcceptVersion1::WithWarning) => {
-            let message = "the certificate is of X.509 version 1: only components with OpenSSL \
-                           take it; issue version 3 (openssl x509 -req ... -extfile FILE)";
+            let message = "the certificate is X.509 version 1, which only OpenSSL clients accept; \
+                           issue version 3 (openssl x509 -req ... -extfile FILE)";
             file.warn(section, message);
             true
         }
@@ -191,15 +191,15 @@ fn read_clients(
     disconnect_on_failure.hash(inputs);
     if section.value("cacertfile").is_none() {
         let message = format!(
-            "\"{verify}\" (the default is \"peer\") needs cacertfile, the authorities that issue the \
-             certificates of components; if components have none, say verify_mode = \"none\""
+            "\"{verify}\" (the default is \"peer\") needs cacertfile, the CA that issues \
+             component certificates; if components have none, set verify_mode = \"none\""
         );
         section.error_at_key("verify_mode", &message);
     }
     let authorities = read_authorities(section, inputs);
     if !disconnect_on_failure {
-        let message = "a component with a wrong certificate, or none, is let in all the same: its \
-                       secret alone protects the port";
+        let message = "a component with an invalid or missing certificate is still accepted: only \
+                       the password protects the port";
         section.warn_at_key("disconnect_on_failure", message);
     }
     let (anchors, revoked) = authorities?;

@@ -61,7 +61,7 @@ impl Uplink {
                 }
                 if own.iter().any(|own| uplink.server.meets(*own)) {
                     let message =
-                        "is a port of this node, where components connect: name that of the server";
+                        "is this node's own component port: use the upstream server's address";
                     section.error_at_key("server", message);
                 }
                 Some(uplink)
@@ -79,12 +79,12 @@ impl Uplink {
         section.require("domains");
         let domains = section.set("domains", spelled);
         if domains.as_ref().is_some_and(Vec::is_empty) {
-            section.error_at_key("domains", "names no domain");
+            section.error_at_key("domains", "must list at least one domain");
         }
         let mut named = domains.iter().flatten();
         if let Some((served, _)) = named.find(|(domain, _)| hosts.contains(domain)) {
             let message = format!(
-                "{served} is in general.hosts: the router itself answers for it, and no component"
+                "{served} is in general.hosts: the router serves that domain, so it cannot have an uplink"
             );
             section.error_at_key("domains", &message);
         }
@@ -132,13 +132,12 @@ fn read_client<'a>(
     let mut section = parent.section("tls")?;
     let mode = section.optional("mode", one_of::<TlsMode>);
     if mode.is_some_and(|mode| mode != TlsMode::Tls) {
-        let message =
-            "XEP-0114 knows no STARTTLS: TLS of an uplink begins at once, which is \"tls\"";
+        let message = "uplinks do not support STARTTLS: the only mode is \"tls\"";
         section.error_at_key("mode", message);
     }
     let tls = read_tls(parent, &LegacyTls::default(), inputs)?;
     let host = server?.host();
-    let unnamed = || format!("{host} is no name that a certificate could have");
+    let unnamed = || format!("{host} is not a valid TLS server name");
     let name = parent.accept_at_key("server", server_name(&host).ok_or_else(unnamed));
     let client = parent.accept_at_key("tls", tls.dial.client(&host, tls.own.as_ref()));
     Some((Arc::new(client?), name?))

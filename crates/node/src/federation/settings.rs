@@ -55,19 +55,19 @@ impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let policy = &self.policy;
         let tls = match self.mode {
-            TlsMode::StartTls => "TLS where it is offered",
-            TlsMode::StartTlsRequired | TlsMode::Tls => "TLS required",
+            TlsMode::StartTls => "outgoing TLS optional",
+            TlsMode::StartTlsRequired | TlsMode::Tls => "outgoing TLS required",
         };
         let proof = match self.tls.wanted {
-            Wanted::Proof(_) => "a certificate has to prove each",
-            Wanted::ProofOrSelfSigned(_) => "self-signed certificates do",
-            Wanted::Any => "no certificate is looked at",
+            Wanted::Proof(_) => "remote certificates verified",
+            Wanted::ProofOrSelfSigned(_) => "self-signed certificates accepted",
+            Wanted::Any => "remote certificates not verified",
         };
         let own = self.certificates.names().join(", ");
         let own = match own.is_empty() {
             true => "none".to_owned(),
             false => format!("for {own}"),
         };
-        write!(f, "{policy}; {tls}, {proof}; our own certificates: {own}")
+        write!(f, "{policy}; {tls}, {proof}; local certificates: {own}")
     }
 }

@@ -23,13 +23,14 @@ impl NodeProfile {
             settings: settings::of(running),
             certificates: running.certificates.clone(),
             stale: (!pending.is_empty())
-                .then(|| format!("its file has changed in {keys}, which needs a restart")),
+                .then(|| format!("its configuration changed in {keys}, which needs a restart")),
         }
     }
 
     /// Of a node that has refused what its file says by now.
     pub(crate) fn not_reloaded(running: &Config) -> Self {
-        let stale = "its last reload was refused, and it runs with the configuration of before: its log says why";
+        let stale =
+            "its last reload was refused, so it uses the previous configuration: see its log";
         Self {
             stale: Some(stale.to_owned()),
             ..Self::new(running, &[])

@@ -24,7 +24,7 @@ pub(crate) fn member(value: Value<'_>) -> Parsed<Member> {
     }
     let address: HostPort = address.parse().or_else(|error| value.complain(error))?;
     if address.is_unspecified() {
-        return value.complain("no node can be reached at an unspecified address");
+        return value.complain("0.0.0.0 and [::] are not reachable addresses: use the node's own");
     }
     Ok(Member {
         name: name.to_owned(),

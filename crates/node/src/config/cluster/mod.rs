@@ -87,7 +87,7 @@ impl Cluster {
             }
             (None, Some(seeds)) => Some(Entry::Seeds(seeds)),
             (Some(_), _) => {
-                let message = "a founder has no seeds: keep cluster.members if this node forms the \
+                let message = "members and seeds are both set: keep cluster.members if this node forms the \
                                cluster, cluster.seeds if it joins a running one";
                 section.error_at_key("seeds", message);
                 None
@@ -120,7 +120,7 @@ impl Cluster {
 fn seed(value: Value<'_>) -> Parsed<HostPort> {
     let address = host_port(value)?;
     match address.is_unspecified() {
-        true => value.complain("no node can be reached at an unspecified address"),
+        true => value.complain("0.0.0.0 and [::] are not reachable addresses: use the node's own"),
         false => Ok(address),
     }
 }
@@ -130,7 +130,7 @@ fn voters(value: Value<'_>) -> Parsed<usize> {
     let voters = integer(1..=MOST_VOTERS)(value)?;
     match usize::try_from(voters) {
         Ok(voters) if !voters.is_multiple_of(2) => Ok(voters),
-        _ => value.complain("must be odd, such as 3: of an even number no more may fail"),
+        _ => value.complain("must be odd, such as 3: an even number adds no fault tolerance"),
     }
 }
 
@@ -149,7 +149,7 @@ fn check_voters(section: &Section<'_>, founders: usize, voters: Option<usize>) -
     };
     if voters < founders {
         let message = format!(
-            "the {founders} founders all vote: say at least as many, or leave nodes out of \
+            "the {founders} initial members all vote: set at least that many, or leave nodes out of \
              cluster.members and give them cluster.seeds"
         );
         section.error_at_key("voters", &message);
@@ -164,8 +164,7 @@ fn check_addresses(
     may_be_reached: bool,
 ) {
     if advertise.is_unspecified() {
-        let message = "the other nodes cannot reach this one at an unspecified address: \
-                       say which address they should use";
+        let message = "other nodes cannot connect to 0.0.0.0 or [::]: set the address at which they reach this node";
         section.error_at_key("advertise", message);
     }
     let local = listen.ip().is_loopback() && advertise.is_loopback();
@@ -202,7 +201,7 @@ fn check_members(
         section.error_at_key("members", &message);
     }
     if checked.len().is_multiple_of(2) {
-        let message = "an even number of founders tolerates no more failures than one less";
+        let message = "an even number of members adds no fault tolerance: use an odd number";
         section.warn_at_key("members", message);
     }
     checked

@@ -39,15 +39,14 @@ fn check_election(
     let least = longest / 2 + 2 * heartbeat;
     if shortest >= longest {
         let message = format!(
-            "must be shorter than cluster.election_timeout_max, {} ms: nodes that stand for \
-             election at the same moment split the votes",
+            "must be shorter than cluster.election_timeout_max, {} ms: simultaneous elections split the vote",
             longest.as_millis()
         );
         section.error_at_key("election_timeout_min", &message);
     } else if shortest < least {
         let message = format!(
-            "must be at least {} ms: half of cluster.election_timeout_max and two of \
-             cluster.heartbeat, so that a lost heartbeat is no reason for an election; \
+            "must be at least {} ms: half of cluster.election_timeout_max plus twice \
+             cluster.heartbeat, so that one lost heartbeat starts no election; \
              or shorten cluster.heartbeat",
             least.as_millis()
         );
@@ -62,7 +61,7 @@ fn check_lease(section: &Section<'_>, lease: Duration, longest: Duration) {
     if lease < least {
         let message = format!(
             "must be at least {} ms, two and a half times cluster.election_timeout_max, or \
-             nodes that are alive are given up during an election; or shorten \
+             live nodes are declared dead during an election; or shorten \
              cluster.election_timeout_max",
             least.as_millis()
         );

@@ -32,7 +32,7 @@ fn read_keys(
     {
         let found = match names.as_slice() {
             [] => "has no DNS name".to_owned(),
-            names => format!("is that of {}", names.join(", ")),
+            names => format!("is for {}", names.join(", ")),
         };
         let message = format!(
             "the certificate {found}: it must carry the DNS name {node_name}, which is \
@@ -46,8 +46,8 @@ fn read_keys(
     let tls = tls.ok()?;
     if let Err(error) = tls.check_lists() {
         let message = format!(
-            "the lists do not tell whether this node's own certificate is revoked ({error}): each \
-             authority in cacertfile needs a list that has not expired"
+            "cannot check this node's certificate for revocation ({error}): each CA in cacertfile \
+             needs an unexpired CRL"
         );
         section.error_at_key("crl_files", &message);
     }

@@ -104,7 +104,7 @@ impl<'a> AccessRules<'a> {
         Some((values, false))
     }
 
-    /// The rule called `name` in words: `helpdesk (staff allow, anybody else deny)`.
+    /// The rule called `name` in words: `helpdesk (staff allow, otherwise deny)`.
     pub(crate) fn shown(&self, name: &str) -> String {
         let Some(clauses) = self.rules.get(name) else {
             return name.to_owned();
@@ -114,7 +114,7 @@ impl<'a> AccessRules<'a> {
             _ => format!("{} deny, ", clause.acl),
         };
         let said: String = clauses.iter().map(say).collect();
-        format!("{name} ({said}anybody else deny)")
+        format!("{name} ({said}otherwise deny)")
     }
 
     fn clause(&self, rule: &str, clause: &Clause) -> Option<AccessClause> {
@@ -145,8 +145,8 @@ impl<'a> AccessRules<'a> {
         if found.has_current_domain_alone {
             let message = format!(
                 "every sender is in class \"{}\": as in MongooseIM, \"current_domain\" restricts \
-                 nothing in the rule of a component listener; say match = \"all\" if that is \
-                 meant, else match = \"any_hosted_domain\" or server",
+                 nothing in the rule of a component listener; set match = \"all\" if that is \
+                 intended, otherwise match = \"any_hosted_domain\" or server",
                 clause.acl
             );
             self.problems.warning(Some(clause.acl_at), message);
@@ -167,7 +167,7 @@ impl<'a> AccessRules<'a> {
             return None;
         }
         let message = format!(
-            "the class \"{}\" is defined nowhere: as in MongooseIM, it matches nobody",
+            "the class \"{}\" is not defined: as in MongooseIM, it matches no sender",
             clause.acl
         );
         self.problems.warning(at, message);

@@ -119,9 +119,8 @@ pub(crate) fn timeout(value: Value<'_>) -> Parsed<Duration> {
 
 fn state_timeout(value: Value<'_>) -> Parsed<Duration> {
     if whole_or_infinity(value) == Ok(Some(0)) {
-        return value.complain(
-            "within 0 milliseconds nobody could connect: give a positive number, or \"infinity\"",
-        );
+        return value
+            .complain("0 would time out every connection: use a positive number, or \"infinity\"");
     }
     timeout(value)
 }

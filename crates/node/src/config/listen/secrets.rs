@@ -39,12 +39,12 @@ pub(crate) fn read_secret(section: &mut Section<'_>) -> Option<Secret> {
     let given = SOURCES.map(|source| section.value(source.key()).map(|value| (source, value)));
     let mut given = given.into_iter().flatten();
     let Some((source, value)) = given.next() else {
-        let message = "missing: give password, password_file or password_env";
+        let message = "missing: set password, password_file or password_env";
         section.error_at_key("password", message);
         return None;
     };
     if let Some((another, _)) = given.next() {
-        let message = format!("{} is given as well: choose one of them", source.key());
+        let message = format!("{} is also set: keep only one of them", source.key());
         section.error_at_key(another.key(), &message);
     }
     section.accept(source.key(), source.read_one(source.key(), section, value))
@@ -66,7 +66,7 @@ impl ListenerSecrets {
         let mut given = given.into_iter().flatten();
         let Some((source, value)) = given.next() else {
             if !has_table {
-                let message = "missing: give password, password_file, password_env, or a table \
+                let message = "missing: set password, password_file, password_env, or a table \
                                [listen.component.passwords]";
                 section.error_at_key("password", message);
                 return None;
@@ -77,7 +77,7 @@ impl ListenerSecrets {
             });
         };
         if let Some((another, _)) = given.next() {
-            let message = format!("{} is given as well: choose one of them", source.key());
+            let message = format!("{} is also set: keep only one of them", source.key());
             section.error_at_key(another.key(), &message);
         }
         let shared = section.accept(source.key(), source.read(section, value));
@@ -128,7 +128,7 @@ impl fmt::Display for ListenerSecrets {
         let names = self.by_name.len();
         let plural = if names == 1 { "" } else { "s" };
         match &self.shared {
-            None => write!(f, "secrets of {names} name{plural} alone"),
+            None => write!(f, "secrets for {names} name{plural} only"),
             Some((source, _)) => {
                 write!(f, "secret from {}", source.key())?;
                 match names {
@@ -232,7 +232,7 @@ fn one_or_two<'a>(
         (Some(newest), Some(previous), None) => {
             Ok(SecretSet::rotating(read(newest)?, read(previous)?))
         }
-        _ => value.complain("expected one, or two while one takes the other's place"),
+        _ => value.complain("expected one secret, or two during a rotation"),
     }
 }
 

@@ -20,7 +20,7 @@ enum SecretFileError {
     Contents(&'static str),
     #[error("it is not a file")]
     NotAFile,
-    #[error("the file is longer than {MAX_LEN} bytes: it must hold the secret alone")]
+    #[error("the file is longer than {MAX_LEN} bytes: it must contain only the secret")]
     TooLong,
     #[error("the file cannot be read: {0}")]
     Unreadable(#[from] io::Error),
@@ -36,7 +36,7 @@ pub(crate) fn secret_file(key: &str, section: &Section<'_>, value: Value<'_>) ->
     let path = section.directory_for(name).join(name);
     let (secret, mode) = read(&path).or_else(|error| value.complain(error))?;
     if mode & 0o006 != 0 {
-        let message = "everybody on this machine can read or change the file: chmod o-rw";
+        let message = "the file is world-readable or world-writable: run chmod o-rw";
         section.warn(value.at(), key, message);
     }
     section

@@ -371,9 +371,8 @@ impl<'a> Section<'a> {
 /// (contract A2).
 pub(crate) fn refuse_plaintext(section: &Section<'_>, key: &'static str, name: &str) {
     let message = format!(
-        "off loopback without TLS: anybody who reaches the port can use it. Give it a \
-         certificate in [{name}.tls], or, if the network is protected otherwise, say \
-         insecure = true in [{name}]"
+        "the port is open to other machines without TLS. Configure [{name}.tls], or set insecure \
+         = true in [{name}] on a trusted network"
     );
     section.error_at_key(key, &message);
 }

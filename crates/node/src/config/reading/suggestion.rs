@@ -33,7 +33,7 @@ pub(crate) fn suggestion<'a>(given: &str, names: impl Iterator<Item = &'a str>) 
     let names: Vec<&str> = names.collect();
     match nearest(given, names.iter().copied()) {
         Some(name) => format!("did you mean \"{name}\"?"),
-        None => format!("possible here: {}", names.join(", ")),
+        None => format!("expected one of: {}", names.join(", ")),
     }
 }
 
@@ -58,6 +58,6 @@ mod tests {
     #[test]
     fn without_a_near_one_all_are_named() {
         let said = suggestion("zzz", ["port", "proto"].into_iter());
-        assert_eq!(said, "possible here: port, proto");
+        assert_eq!(said, "expected one of: port, proto");
     }
 }

@@ -104,8 +104,8 @@ impl fmt::Display for ServerListener {
             TlsMode::StartTlsRequired => "STARTTLS required",
         };
         let proof = match self.tls.value.rules.dialback {
-            true => "a certificate or dialback proves a domain",
-            false => "a certificate proves a domain",
+            true => "authentication by certificate or dialback",
+            false => "authentication by certificate",
         };
         write!(f, "{}, {tls}, {proof}", self.config.address)
     }

@@ -274,8 +274,8 @@ pub(super) fn system_proof(
     let found = section.problems().snapshot().system_roots();
     let anchors = TrustAnchors::from_system(found);
     if anchors.is_empty() {
-        let message = "the system has no certificates of authorities (Debian: apt-get install ca-certificates): no \
-                       certificate proves anything; name some in cacertfile";
+        let message = "the system trust store is empty, so no remote certificate can be verified: \
+                       install CA certificates (Debian: apt-get install ca-certificates) or set cacertfile";
         section.warn_at_key(key, message);
         return Some(ServerProof::nobody());
     }

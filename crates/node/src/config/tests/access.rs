@@ -120,8 +120,8 @@ fn contract_l1_a_class_that_is_defined_nowhere_matches_nobody() {
     let listener = "access = \"component\"";
     let warned = load(&file(listener, rules)).warnings;
     let expected = [
-        "node1.toml:5: the class \"blocked\" is defined nowhere: as in MongooseIM, it matches nobody",
-        "node1.toml:6: the class \"friends\" is defined nowhere: as in MongooseIM, it matches nobody",
+        "node1.toml:5: the class \"blocked\" is not defined: as in MongooseIM, it matches no sender",
+        "node1.toml:6: the class \"friends\" is not defined: as in MongooseIM, it matches no sender",
     ];
     assert_eq!(warned, expected);
     assert_rule(rules, "", "u@a.example");

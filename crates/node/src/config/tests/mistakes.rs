@@ -13,7 +13,7 @@ fn contract_l1_mistakes_are_named_with_their_place() {
         (
             "password = \"hunter2\"",
             "pasword = \"x\"",
-            "18: \"listen.component.password\": missing: give password, password_file, \
+            "18: \"listen.component.password\": missing: set password, password_file, \
              password_env, or a table [listen.component.passwords]\n\
              node1.toml:21: unknown key \"listen.component.pasword\": did you mean \"password\"?",
         ),
@@ -40,14 +40,14 @@ fn contract_l1_mistakes_are_named_with_their_place() {
         (
             "[http]\n",
             "[http]\nzzz = 1\n",
-            "17: unknown key \"http.zzz\": possible here: listen, page, page_hosts, tls",
+            "17: unknown key \"http.zzz\": expected one of: listen, page, page_hosts, tls",
         ),
         // types and ranges
         (
             "state_timeout = 250",
             "state_timeout = 0",
-            "33: \"listen.component.state_timeout\": within 0 milliseconds nobody could connect: \
-             give a positive number, or \"infinity\"",
+            "33: \"listen.component.state_timeout\": 0 would time out every connection: use a \
+             positive number, or \"infinity\"",
         ),
         (
             "port = 8888",
@@ -133,40 +133,39 @@ fn contract_l1_mistakes_are_named_with_their_place() {
         (
             "members =",
             "seeds = []\nmembers =",
-            "13: \"cluster.seeds\": a founder has no seeds: keep cluster.members if this node \
+            "13: \"cluster.seeds\": members and seeds are both set: keep cluster.members if this node \
              forms the cluster, cluster.seeds if it joins a running one",
         ),
         (
             "members =",
             "voters = 4\nmembers =",
-            "13: \"cluster.voters\": must be odd, such as 3: of an even number no more may fail",
+            "13: \"cluster.voters\": must be odd, such as 3: an even number adds no fault tolerance",
         ),
         (
             "members =",
             "voters = 1\nmembers =",
-            "13: \"cluster.voters\": the 3 founders all vote: say at least as many, or leave nodes \
+            "13: \"cluster.voters\": the 3 initial members all vote: set at least that many, or leave nodes \
              out of cluster.members and give them cluster.seeds",
         ),
         (
             "members =",
             "lease = 4999\nmembers =",
             "13: \"cluster.lease\": must be at least 5000 ms, two and a half times \
-             cluster.election_timeout_max, or nodes that are alive are given up during an \
+             cluster.election_timeout_max, or live nodes are declared dead during an \
              election; or shorten cluster.election_timeout_max",
         ),
         (
             "members =",
             "heartbeat = 251\nmembers =",
             "9: \"cluster.election_timeout_min\": must be at least 1502 ms: half of \
-             cluster.election_timeout_max and two of cluster.heartbeat, so that a lost heartbeat \
-             is no reason for an election; or shorten cluster.heartbeat",
+             cluster.election_timeout_max plus twice cluster.heartbeat, so that one lost \
+             heartbeat starts no election; or shorten cluster.heartbeat",
         ),
         (
             "members =",
             "election_timeout_min = 2000\nmembers =",
             "13: \"cluster.election_timeout_min\": must be shorter than \
-             cluster.election_timeout_max, 2000 ms: nodes that stand for election at the same \
-             moment split the votes",
+             cluster.election_timeout_max, 2000 ms: simultaneous elections split the vote",
         ),
         (
             "members =",

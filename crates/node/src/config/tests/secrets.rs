@@ -95,7 +95,7 @@ fn a_table_gives_names_their_own() {
     ]);
     let (secrets, _, shown) = read(&keys);
     assert_eq!(secrets, Secrets::new(None, expected.clone()));
-    assert_eq!(shown, "secrets of 3 names alone");
+    assert_eq!(shown, "secrets for 3 names only");
     let (secrets, _, shown) = read(&format!("password = \"common\"\n{keys}"));
     assert_eq!(secrets, Secrets::new(Some(one("common")), expected));
     assert_eq!(shown, "secret from password, 3 names with their own");
@@ -140,20 +140,20 @@ fn contract_l4_mistakes_about_secrets_name_the_line_and_no_secret() {
         ),
         (
             &format!("password_file = \"{lines}\""),
-            "5: \"listen.component.password_file\": the file has more than one line: it must hold the secret alone",
+            "5: \"listen.component.password_file\": the file has more than one line: it must contain only the secret",
         ),
         (
             "password = \"hunter2\"\npassword_env = \"PATH\"",
-            "6: \"listen.component.password_env\": password is given as well: choose one of them",
+            "6: \"listen.component.password_env\": password is also set: keep only one of them",
         ),
         // how many
         (
             "password = []",
-            "5: \"listen.component.password\": expected one, or two while one takes the other's place",
+            "5: \"listen.component.password\": expected one secret, or two during a rotation",
         ),
         (
             "password = [\"hunter1\", \"hunter2\", \"hunter3\"]",
-            "5: \"listen.component.password\": expected one, or two while one takes the other's place",
+            "5: \"listen.component.password\": expected one secret, or two during a rotation",
         ),
         (
             "password = [\"hunter1\", \"\"]",

@@ -146,7 +146,7 @@ fn contract_l_an_option_of_no_use_is_said_once() {
         (
             "disconnect_on_failure = true",
             "disconnect_on_failure = false",
-            "is let in all the same",
+            "is still accepted",
         ),
         (
             "\"selfsigned_peer\"",

@@ -33,17 +33,18 @@ fn contract_u1_mistakes_are_named_with_their_place() {
     for (text, expected) in [
         (
             "[[uplink]]",
-            "5: \"uplink.password\": missing: give password, password_file or password_env\n\
+            "5: \"uplink.password\": missing: set password, password_file or password_env\n\
              n.toml:5: missing key \"uplink.domains\"\nn.toml:5: missing key \"uplink.server\"",
         ),
         (
             "[[uplink]]\nserver = \"nowhere\"\ndomains = []\npassword = \"x\"",
             "6: \"uplink.server\": expected HOST:PORT, where HOST is a DNS name or an IP address\n\
-             n.toml:7: \"uplink.domains\": names no domain",
+             n.toml:7: \"uplink.domains\": must list at least one domain",
         ),
         (
             "[[uplink]]\nserver = \"a:1\"\ndomains = [\"own.test\"]\npassword = \"x\"\npasword = 1",
-            "7: \"uplink.domains\": own.test is in general.hosts: the router itself answers for it, and no component\n\
+            "7: \"uplink.domains\": own.test is in general.hosts: the router serves that domain, \
+             so it cannot have an uplink\n\
              n.toml:9: unknown key \"uplink.pasword\": did you mean \"password\"?",
         ),
         (
@@ -52,12 +53,12 @@ fn contract_u1_mistakes_are_named_with_their_place() {
         ),
         (
             &format!("{uplink}\ntls = {{mode = \"starttls\", verify_mode = \"none\"}}"),
-            "9: \"uplink.tls.mode\": XEP-0114 knows no STARTTLS: TLS of an uplink begins at once, which is \"tls\"",
+            "9: \"uplink.tls.mode\": uplinks do not support STARTTLS: the only mode is \"tls\"",
         ),
         (
             "[[uplink]]\nserver = \"LOCALHOST:8888\"\ndomains = [\"b.test\"]\npassword = \"x\"\n\
              [[listen.component]]\nport = 8888\npassword = \"x\"",
-            "6: \"uplink.server\": is a port of this node, where components connect: name that of the server",
+            "6: \"uplink.server\": is this node's own component port: use the upstream server's address",
         ),
         (
             "[uplink]\nserver = \"a:1\"",
