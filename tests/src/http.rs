@@ -34,3 +34,20 @@ pub fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
         body.to_owned(),
     ))
 }
+
+/// The sum of all series of the integer metric `name`.
+///
+/// # Errors
+///
+/// When the node does not answer or has no such metric.
+pub fn metric(address: SocketAddr, name: &str) -> Result<u64> {
+    let (_, page) = get(address, "/metrics")?;
+    let mut sum = None;
+    for line in page.lines() {
+        if line.split(['{', ' ']).next() == Some(name) {
+            let value = line.rsplit(' ').next().unwrap_or_default();
+            *sum.get_or_insert(0) += value.parse::<u64>()?;
+        }
+    }
+    sum.with_context(|| format!("the node has no metric {name}"))
+}

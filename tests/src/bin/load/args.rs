@@ -3,12 +3,17 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser};
 
+/// The modes other than pairs and room traffic.
+const NOT_ROUTING: [&str; 6] = [
+    "connects", "failover", "growth", "members", "remote", "remotes",
+];
+
 /// Measures Switchyard from outside: real processes, by the kernel's accounts of them.
 #[derive(Debug, Clone, Parser)]
 pub(crate) struct Load {
     #[command(flatten)]
     pub(crate) mode: Mode,
-    /// Nodes [default: 1; 3 with --failover and --growth]
+    /// Nodes [default: 1; 3 with --uplink, --failover and --growth]
     #[arg(long)]
     pub(crate) nodes: Option<usize>,
     /// Pairs of components, one sending, one receiving, on neighbouring nodes.
@@ -17,12 +22,33 @@ pub(crate) struct Load {
     /// Bytes of the message body.
     #[arg(long, default_value_t = 64)]
     pub(crate) body: usize,
-    /// Stanzas that a pair keeps in flight (closed loop).
-    #[arg(long, default_value_t = 256)]
-    pub(crate) window: u64,
-    /// Stanzas that each pair sends in a second (open loop) instead of a window.
+    /// Stanzas that a sender keeps in flight (closed loop) [default: 256; 8192 with --room]
+    #[arg(long)]
+    pub(crate) window: Option<u64>,
+    /// Stanzas that each sender sends in a second (open loop) instead of a window.
     #[arg(long)]
     pub(crate) rate: Option<u64>,
+    /// Send one stanza at a time and report how long it takes to arrive.
+    #[arg(long, conflicts_with_all = ["window", "rate"], conflicts_with_all = NOT_ROUTING)]
+    pub(crate) latency: bool,
+    /// Use nicknames with accents, Cyrillic and CJK, with --room.
+    #[arg(long, requires = "room", conflicts_with_all = NOT_ROUTING)]
+    pub(crate) international: bool,
+    /// Make the domains of --room remote: stanzas leave through an uplink to a mock server.
+    #[arg(long, requires = "room", conflicts_with_all = ["server", "instances", "listener_key"], conflicts_with_all = NOT_ROUTING)]
+    pub(crate) uplink: bool,
+    /// Connect this many instances of the receiving domain, with --room 1.
+    #[arg(long, requires = "room", conflicts_with_all = NOT_ROUTING)]
+    pub(crate) instances: Option<usize>,
+    /// A line of TOML for the receivers' listener, such as 'hold = 0'. May be repeated.
+    #[arg(long, value_name = "KEY = VALUE", conflicts_with = "server", conflicts_with_all = NOT_ROUTING)]
+    pub(crate) listener_key: Vec<String>,
+    /// Measure pairs through a relay that checks nothing instead of Switchyard.
+    #[arg(long, conflicts_with_all = ["Mode", "server", "nodes", "listener_key"])]
+    pub(crate) relay: bool,
+    /// Print the result as JSON, with pairs and --room.
+    #[arg(long, conflicts_with_all = NOT_ROUTING)]
+    pub(crate) json: bool,
     /// Handshakes under way at once, with --connects, --remotes and --growth.
     #[arg(long, default_value_t = 64)]
     pub(crate) parallel: usize,
@@ -32,8 +58,8 @@ pub(crate) struct Load {
     /// Kill the leader, with --failover; a node that does not lead otherwise.
     #[arg(long)]
     pub(crate) leader: bool,
-    /// Another server than Switchyard, with --remote: HOST:PORT for components, which have the password of the tests, and
-    /// the id of its process.
+    /// Another server than Switchyard, with pairs, --room and --remote: HOST:PORT for components, which have the
+    /// password of the tests, and the id of its process.
     #[arg(long, value_name = "HOST:PORT,PID", value_parser = server)]
     pub(crate) server: Option<Server>,
     /// Where the server of `toN.peer.example` listens, with --remote.
@@ -55,10 +81,24 @@ pub(crate) struct Load {
     pub(crate) binary: PathBuf,
 }
 
+impl Load {
+    /// Stanzas that a sender keeps in flight.
+    pub(crate) fn window(&self) -> u64 {
+        self.window
+            .unwrap_or_else(|| if self.mode.room.is_some() { 8192 } else { 256 })
+    }
+}
+
 /// What to measure; stanzas between pairs of components if nothing else is said.
 #[derive(Debug, Clone, Args)]
 #[group(multiple = false)]
 pub(crate) struct Mode {
+    /// Send 300-byte groupchat messages from one room service to users at that many domains.
+    #[arg(long, value_name = "DOMAINS")]
+    pub(crate) room: Option<usize>,
+    /// Run the child process of --relay.
+    #[arg(long, hide = true, value_name = "PAIRS")]
+    pub(crate) serve_relay: Option<usize>,
     /// Connect that many components as fast as possible, and see what they cost then and while they
     /// do nothing.
     #[arg(long, value_name = "COMPONENTS")]

@@ -6,6 +6,9 @@
 //! target/release/load                             # CPU time for a stanza: 10 pairs on one node
 //! target/release/load --nodes 2 --body 1024       # each pair spans two nodes
 //! target/release/load --pairs 4 --rate 5000       # open loop: each pair sends at that rate
+//! target/release/load --room 100 --international  # room traffic to 100 domains
+//! target/release/load --room 200 --uplink         # the same to remote domains, through an uplink
+//! target/release/load --room 1 --latency          # one stanza at a time
 //! target/release/load --connects 5000 --tls       # connections: rate, CPU time, memory
 //! target/release/load --connects 400 --nodes 3 --parallel 1   # registrations one at a time
 //! target/release/load --failover 10000            # a node dies, its components come back at once
@@ -34,6 +37,7 @@ mod peer;
 mod pinning;
 mod quantiles;
 mod remote;
+mod routing;
 mod stanzas;
 mod tls;
 mod usage;
@@ -54,12 +58,20 @@ fn main() -> Result<()> {
     if let Some(held) = load.mode.hold {
         return holder::hold(held, load.parallel, &runtime);
     }
+    if let Some(pairs) = load.mode.serve_relay {
+        return routing::relay::serve(pairs, &runtime);
+    }
+    if load.relay || load.server.is_some() {
+        return measure(&load, &runtime);
+    }
     ensure!(
         load.binary.exists(),
         "{} does not exist: cargo build --release --workspace",
         load.binary.display()
     );
-    if std::env::var_os("SWITCHYARD_BIN").is_none() {
+    let inherited =
+        std::env::var_os("SWITCHYARD_BIN").and_then(|it| std::fs::canonicalize(it).ok());
+    if inherited != Some(load.binary.canonicalize()?) {
         return again_with_binary(&load);
     }
     measure(&load, &runtime)
@@ -80,7 +92,7 @@ fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
     } else if let Some(count) = mode.remotes {
         remote::measure_streams(load, count, runtime)
     } else {
-        stanzas::measure(load, runtime)
+        routing::measure(load, runtime)
     }
 }
 

@@ -1,4 +1,4 @@
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -102,16 +102,6 @@ impl Arrivals {
         self.arrived.fetch_add(found, Ordering::Release);
         self.progress.delivered.fetch_add(found, Ordering::Relaxed);
         self.sender.unpark();
-    }
-
-    /// Counts on a thread what `receiver` gets.
-    pub(crate) fn count(self, mut receiver: TcpStream) {
-        thread::spawn(move || {
-            let mut counter = Counter::default();
-            while let Ok(read @ 1..) = receiver.read(&mut counter.buffer[counter.kept..]) {
-                self.note(counter.count(read));
-            }
-        });
     }
 }
 

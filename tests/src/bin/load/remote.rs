@@ -59,7 +59,7 @@ fn send(
     for index in 0..load.pairs {
         let sender = Client::connect(address, format!("from{index}.load.example"));
         let (sender, to) = (runtime.block_on(sender)?, receiver(index));
-        let pair = Pair::new(sender, &to, load.body, load.window, load.rate)?;
+        let pair = Pair::new(sender, &to, load.body, load.window(), load.rate)?;
         peer.expect(to, pair.start(&progress));
     }
     stanzas::report(load, &format!("{what}, s2s with TLS"), &progress, servers)

@@ -8,6 +8,44 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
+/// A reading of CPU time that is precise enough for short runs at low rates.
+pub(crate) struct CpuSample {
+    coarse: Duration,
+    /// The rounding error of `coarse`: two ticks per process.
+    tolerance: Duration,
+    /// The scheduler's nanosecond counts. They omit threads that have ended, and some kernels lack them.
+    fine: Duration,
+}
+
+impl CpuSample {
+    pub(crate) fn take(processes: &[u32]) -> Result<Self> {
+        let mut fine = Duration::ZERO;
+        for pid in processes {
+            for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+                let stat = fs::read_to_string(thread?.path().join("schedstat")).ok();
+                let nanos = stat.and_then(|it| it.split(' ').next()?.parse().ok());
+                fine += Duration::from_nanos(nanos.unwrap_or(0));
+            }
+        }
+        Ok(Self {
+            coarse: cpu_time(processes)?,
+            tolerance: Duration::from_millis(20 * processes.len() as u64),
+            fine,
+        })
+    }
+
+    /// CPU time since `earlier`: the scheduler's count if the tick count confirms it, otherwise the tick count.
+    pub(crate) fn since(&self, earlier: &Self) -> Duration {
+        let coarse = self.coarse.saturating_sub(earlier.coarse);
+        let fine = self.fine.saturating_sub(earlier.fine);
+        if !fine.is_zero() && fine.abs_diff(coarse) <= self.tolerance {
+            fine
+        } else {
+            coarse
+        }
+    }
+}
+
 /// CPU time of all threads of `processes` so far, living ones and, by the process's own account,
 /// those that ended.
 pub(crate) fn cpu_time(processes: &[u32]) -> Result<Duration> {
