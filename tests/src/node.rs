@@ -266,14 +266,31 @@ impl Node {
         self.signal(Signal::CONT)
     }
 
-    /// Changes the configuration file with `edit`, and sends SIGHUP.
+    /// Changes the configuration file with `edit`. To keep the file as it is, pass `|text| text`.
     ///
     /// # Errors
     ///
-    /// When the file cannot be written, or the process does not run.
+    /// When the file cannot be written, or `edit` returns an unchanged copy, as `replace` does without a match.
+    pub fn edit(&self, edit: impl FnOnce(String) -> String) -> Result<()> {
+        let before = fs::read_to_string(&self.config_file)?;
+        let text = before.clone();
+        let buffer = text.as_ptr();
+        let after = edit(text);
+        let is_copy = after.as_ptr() != buffer;
+        ensure!(
+            !is_copy || after != before,
+            "the edit changed nothing in:\n{before}"
+        );
+        Ok(fs::write(&self.config_file, after)?)
+    }
+
+    /// Calls [`Self::edit`] and sends SIGHUP.
+    ///
+    /// # Errors
+    ///
+    /// When the edit fails, or the process does not run.
     pub fn reload(&self, edit: impl FnOnce(String) -> String) -> Result<()> {
-        let text = fs::read_to_string(&self.config_file)?;
-        fs::write(&self.config_file, edit(text))?;
+        self.edit(edit)?;
         self.signal(Signal::HUP)
     }
 
@@ -363,5 +380,20 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.kill();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Cluster, SECRET};
+
+    #[test]
+    fn an_edit_that_matches_nothing_fails() {
+        let cluster = Cluster::prepare(1).unwrap();
+        let replace = |text: String| text.replace(SECRET, "other");
+        cluster[0].edit(|text| text).unwrap();
+        cluster[0].edit(replace).unwrap();
+        let error = cluster[0].edit(replace).unwrap_err();
+        assert!(error.to_string().contains("changed nothing"), "{error}");
     }
 }
