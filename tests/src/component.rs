@@ -1,8 +1,9 @@
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
@@ -22,12 +23,15 @@ pub struct Component {
 #[derive(Debug)]
 pub struct ComponentSender {
     socket: TcpStream,
+    /// Stanzas that the receiving half has read.
+    received: Arc<AtomicU64>,
 }
 
 /// The receiving half of a [`Component`].
 #[derive(Debug)]
 pub struct ComponentReceiver {
     stream: StreamReader,
+    received: Arc<AtomicU64>,
 }
 
 /// A stream whose headers are exchanged and whose handshake is still to come.
@@ -70,10 +74,14 @@ impl Component {
         socket.set_nodelay(true)?;
         socket.set_write_timeout(Some(PATIENCE))?;
         let stream = StreamReader::new(socket.try_clone()?);
+        let received = Arc::default();
         let mut component = Self {
             domain: domain.to_owned(),
-            sender: ComponentSender { socket },
-            receiver: ComponentReceiver { stream },
+            sender: ComponentSender {
+                socket,
+                received: Arc::clone(&received),
+            },
+            receiver: ComponentReceiver { stream, received },
         };
         component.send(&format!(
             "<stream:stream xmlns='jabber:component:accept' \
@@ -278,9 +286,21 @@ impl ComponentSender {
     ///
     /// When the connection is gone or takes nothing for long.
     pub fn send(&mut self, xml: &str) -> Result<()> {
-        self.socket
-            .write_all(xml.as_bytes())
-            .context("sending to the node")
+        let mut rest = xml.as_bytes();
+        while !rest.is_empty() {
+            let received = self.received.load(Ordering::Relaxed);
+            match self.socket.write(rest) {
+                Ok(count) => rest = &rest[count..],
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                // A node stops reading from a component that has a backlog of error replies. The write timeout
+                // does not apply while the test works through that backlog.
+                Err(error)
+                    if error.kind() == ErrorKind::WouldBlock
+                        && self.received.load(Ordering::Relaxed) > received => {}
+                Err(error) => return Err(error).context("sending to the node"),
+            }
+        }
+        Ok(())
     }
 
     /// Sends the numbered messages of `history` until it is told to stop, no more than `window` of
@@ -335,7 +355,35 @@ impl ComponentReceiver {
     ///
     /// When the stream has ended.
     pub fn receive_within(&mut self, patience: Duration) -> Result<Option<Element>> {
-        self.stream.element(patience)
+        let stanza = self.stream.element(patience)?;
+        self.received
+            .fetch_add(u64::from(stanza.is_some()), Ordering::Relaxed);
+        Ok(stanza)
+    }
+
+    /// Passes stanzas to `take` until the stream is idle and `condition` holds. `patience` counts from the latest
+    /// stanza, because parsing a large backlog can take any time on a busy machine.
+    ///
+    /// # Errors
+    ///
+    /// When `take` fails, the stream ends, or `condition` still fails after `patience` without a stanza.
+    pub fn receive_until(
+        &mut self,
+        patience: Duration,
+        mut take: impl FnMut(Element) -> Result<()>,
+        mut condition: impl FnMut() -> Result<()>,
+    ) -> Result<()> {
+        let mut latest = Instant::now();
+        loop {
+            while let Some(stanza) = self.receive_within(Duration::from_millis(200))? {
+                take(stanza)?;
+                latest = Instant::now();
+            }
+            let outcome = condition();
+            if outcome.is_ok() || latest.elapsed() >= patience {
+                return outcome.with_context(|| format!("no stanza for {patience:?}"));
+            }
+        }
     }
 
     /// See [`Component::receive_stream_error`].

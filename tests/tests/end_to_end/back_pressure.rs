@@ -1,13 +1,14 @@
 //! A component that does not read slows down those who send to it, and nobody else (contract D4).
 
-use std::net::SocketAddr;
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{
-    Cluster, Component, ComponentReceiver, ComponentSender, Element, PATIENCE, eventually, http,
+    Cluster, Component, ComponentReceiver, ComponentSender, Element, Node, PATIENCE, eventually,
+    http,
 };
 
 /// More than every buffer on the way can hold: sockets, the outbox, the link's window.
@@ -16,7 +17,7 @@ const BODY: usize = 4_000;
 
 #[test]
 fn contract_d4_a_slow_receiver_slows_its_senders_and_nobody_else() -> Result<()> {
-    Cluster::start(2)?.run(|cluster| {
+    start_without_write_timeout(2)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         for far in [0, 1] {
             let slow = cluster[far].connect(&format!("slow{far}.example"))?;
@@ -32,7 +33,7 @@ fn contract_d4_a_slow_receiver_slows_its_senders_and_nobody_else() -> Result<()>
 /// Nor does it hold up those to whom its sender writes as well.
 #[test]
 fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
-    Cluster::start(2)?.run(|cluster| {
+    start_without_write_timeout(2)?.run(|cluster| {
         for node in 0..2 {
             let _hung = cluster[node].connect("hung.example")?;
             let mut healthy = cluster[node].connect("healthy.example")?;
@@ -41,7 +42,7 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
             let to_hung = format!(
                 "<message from='sender.example' to='hung.example'><body>{padding}</body></message>"
             );
-            let mut slowest = Duration::ZERO;
+            let mut delays = Vec::new();
             // At first, and again, it writes far more in a row than sockets and outboxes take.
             for (number, in_a_row) in [600, 1, 600].into_iter().chain([1; 300]).enumerate() {
                 let sent = Instant::now();
@@ -50,13 +51,10 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
                     "<message from='sender.example' to='healthy.example'><body>{number}</body></message>"
                 ))?;
                 healthy.receive_message(&number.to_string())?;
-                slowest = slowest.max(sent.elapsed());
+                delays.push(sent.elapsed());
             }
-            // A standstill takes three seconds to be seen, and what ends it took ten.
-            ensure!(
-                slowest < Duration::from_secs(8),
-                "held up for {slowest:?} on node {node}"
-            );
+            ensure_overtaken(&cluster[0], "hung.example", &delays, 2)
+                .with_context(|| format!("receivers on node {node}"))?;
             let refused = answers.receive_within(Duration::from_millis(10))?;
             ensure!(refused.is_none(), "there was room: {refused:?}");
             sender.abort();
@@ -70,7 +68,7 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
 fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Result<()> {
     const STANZAS: usize = 900;
     const TAKEN: usize = 200;
-    Cluster::start(3)?.run(|cluster| {
+    start_without_write_timeout(3)?.run(|cluster| {
         let mut sender = cluster[0].connect("sender.example")?;
         let mut instances = [
             cluster[1].connect("bot.example")?,
@@ -86,7 +84,7 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
         let (to_hung, to_other) = (hung.user_of(&mut sender)?, other.user_of(&mut sender)?);
         let padding = "x".repeat(32 * 1024);
         let (mut sender, mut answers) = sender.split();
-        let mut slowest = Duration::ZERO;
+        let mut delays = Vec::new();
         for number in 0..STANZAS {
             let sent = Instant::now();
             sender.send(&format!(
@@ -94,9 +92,9 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
                  <message from='{to_other}' to='bot.example'><body>{number}</body></message>"
             ))?;
             other.receive_message(&number.to_string())?;
-            slowest = slowest.max(sent.elapsed());
+            delays.push(sent.elapsed());
         }
-        ensure!(slowest < Duration::from_secs(8), "held up for {slowest:?}");
+        ensure_overtaken(&cluster[0], "bot.example", &delays, 1)?;
 
         // What waits for it is answered when the sender's node stops, wherever the sender is then.
         let mut present = cluster[2].connect("sender.example")?;
@@ -107,7 +105,7 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
                 outcomes[number] += 1;
             }
         };
-        // It would be disconnected if it took nothing for half a minute, and the node takes a while to stop.
+        // Part of the backlog is delivered before the node stops.
         for _ in 0..TAKEN {
             note(&hung.receive()?);
         }
@@ -142,23 +140,27 @@ fn contract_d1_what_a_vanished_receiver_did_not_take_is_answered_across_nodes() 
             });
             wait_until_stuck(&sent)?;
             stuck.abort();
-            let mut answered = 0;
+            let answered = Cell::new(0);
+            let take = |answer: Element| {
+                ensure!(answer.attribute("type") == "error", "not an error");
+                answered.set(answered.get() + 1);
+                Ok(())
+            };
             // What was written into the socket is the receiver's; all else comes back.
-            eventually("every message has its outcome", PATIENCE, || {
-                while let Some(answer) = answers.receive_within(Duration::from_millis(200))? {
-                    ensure!(answer.attribute("type") == "error", "not an error");
-                    answered += 1;
-                }
-                let written = written(cluster[1].config().http)?;
-                let outcomes = answered + written;
+            let accounted = answers.receive_until(PATIENCE, take, || {
+                let written =
+                    http::metric(cluster[1].config().http, "switchyard_stanzas_out_total")?;
+                let (sent, answered) = (sent.load(Ordering::Relaxed), answered.get());
                 ensure!(
-                    outcomes == MESSAGES,
-                    "{answered} answered, {written} written"
+                    answered + written == MESSAGES as u64,
+                    "{sent} sent, {answered} answered, {written} written"
                 );
                 Ok(())
-            })?;
-            sending.join().expect("no thread panics")?;
-            ensure!(answered > 0, "the receiver was never stuck");
+            });
+            let sending = sending.join().expect("no thread panics");
+            accounted.with_context(|| format!("the sender ended with {sending:?}"))?;
+            sending?;
+            ensure!(answered.get() > 0, "the receiver was never stuck");
             ensure!(
                 answers
                     .receive_within(Duration::from_millis(200))?
@@ -183,21 +185,29 @@ fn wait_until_stuck(sent: &AtomicUsize) -> Result<()> {
     })
 }
 
-/// Stanzas that a node has written to components, by its own account.
-fn written(http: SocketAddr) -> Result<usize> {
-    let (_, page) = http::get(http, "/metrics")?;
-    let lines = page
-        .lines()
-        .filter(|line| line.starts_with("switchyard_stanzas_out_total"));
-    lines
-        .map(|line| {
-            Ok(line
-                .rsplit(' ')
-                .next()
-                .unwrap_or_default()
-                .parse::<usize>()?)
-        })
-        .sum()
+/// Starts nodes that never disconnect a hung component, so that a disconnect cannot be what frees its sender.
+fn start_without_write_timeout(count: usize) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(count)?;
+    for node in cluster.iter() {
+        node.edit(|text| text.replace("hold = ", "write_timeout = 86400000\nhold = "))?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+/// Checks that other traffic passed a backlog for `hung` that is still queued on `node`, and that the sender paused
+/// at most once per burst. `delays` are the delivery times of the other traffic.
+fn ensure_overtaken(node: &Node, hung: &str, delays: &[Duration], bursts: usize) -> Result<()> {
+    /// How long a node waits before it treats a receiver as hung.
+    const DETECTION: Duration = Duration::from_secs(3);
+    let listed = node.query(&["components", "--domain", hung])?;
+    ensure!(
+        listed["waiting"][0]["domain"] == hung,
+        "no backlog: {listed}"
+    );
+    let pauses: Vec<_> = delays.iter().filter(|it| **it >= DETECTION).collect();
+    ensure!(pauses.len() <= bursts, "the sender paused for {pauses:?}");
+    Ok(())
 }
 
 fn flood_and_others(

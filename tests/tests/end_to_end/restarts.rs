@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use switchyard_tests::{
-    Cluster, Component, Cut, Fate, History, Links, Listener, PATIENCE, eventually,
+    Cluster, Component, Cut, Fate, History, Links, Listener, PATIENCE, eventually, http,
 };
 
 use super::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
@@ -17,6 +17,8 @@ pub(crate) const GATEWAY: &str = "gateway.example";
 const SENDER: &str = "sender.example";
 /// Stanzas without an outcome at a time.
 const WINDOW: u64 = 2000;
+/// `cluster.lease` in tests that cut links.
+const LEASE_MS: u64 = 5000;
 
 /// Numbered stanzas to one gateway, whose connections come and go.
 pub(crate) struct Scene {
@@ -109,6 +111,30 @@ impl Scene {
             self.note(stanza.attribute("id"))?;
         }
         Ok(())
+    }
+
+    /// Receives while `fault` runs, and until stanzas sent after it have arrived. Traffic lasts for more than a
+    /// lease, so a node that could not renew its lease would cause bounces.
+    fn receive_across(
+        &self,
+        mut gateway: Component,
+        fault: impl FnOnce() -> Result<()> + Send,
+    ) -> Result<()> {
+        let mut receive = || self.note(gateway.receive()?.attribute("id"));
+        let expiry = Instant::now() + Duration::from_millis(LEASE_MS * 6 / 5);
+        thread::scope(|scope| {
+            let fault = scope.spawn(fault);
+            while !fault.is_finished() || Instant::now() < expiry {
+                receive()?;
+            }
+            fault.join().expect("no thread panics")
+        })?;
+        let sent = self.history.lock().sent();
+        while *self.last.lock() <= sent + WINDOW {
+            receive()?;
+        }
+        self.stop.store(true, Ordering::Relaxed);
+        self.receive(gateway, Duration::from_secs(1))
     }
 
     fn note(&self, id: &str) -> Result<()> {
@@ -216,8 +242,8 @@ fn contract_r5_a_node_that_does_not_hear_its_leader_disturbs_nobody() -> Result<
 }
 
 /// The term in which the third leads.
-fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize)) -> Result<u64> {
-    let mut cluster = Cluster::prepare_linked(3, "lease = 5000")?;
+fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize) + Sync) -> Result<u64> {
+    let mut cluster = Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?;
     cluster.start_all()?;
     let mut term = 0;
     cluster.run(|cluster| {
@@ -225,18 +251,18 @@ fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize)) -> Result<u64> {
         let leader = cluster.leader()?;
         let (unheard, third) = ((leader + 1) % 3, (leader + 2) % 3);
         scene.play(cluster, (third, unheard), |cluster, scene, gateway| {
-            thread::scope(|scope| {
-                let receiving = scope.spawn(|| scene.receive(gateway, Duration::from_secs(9)));
+            scene.receive_across(gateway, || {
                 cut(cluster.links(), leader, unheard);
-                thread::sleep(Duration::from_secs(8));
-                scene.stop.store(true, Ordering::Relaxed);
-                receiving.join().expect("no thread panics")
+                eventually("the third node to lead", PATIENCE, || {
+                    let leads =
+                        http::metric(cluster[third].config().http, "switchyard_raft_is_leader")?;
+                    ensure!(leads == 1, "it does not");
+                    Ok(())
+                })
             })
         })?;
         ensure!(cluster.leader()? == third);
-        let log = cluster[third].log();
-        let last = log.rsplit("term=").next().context("no term")?;
-        term = last.lines().next().unwrap_or_default().trim().parse()?;
+        term = http::metric(cluster[third].config().http, "switchyard_raft_term")?;
         Ok(())
     })?;
     Ok(term)
@@ -245,13 +271,13 @@ fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize)) -> Result<u64> {
 /// Two nodes that cannot reach each other do so by way of a third.
 #[test]
 fn contract_d1_d2_stanzas_go_round_a_broken_link() -> Result<()> {
-    go_round(Cluster::prepare_linked(3, "lease = 5000")?)
+    go_round(Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?)
 }
 
 /// The third cannot read what it passes on.
 #[test]
 fn contract_d1_d2_stanzas_go_round_a_broken_link_in_tls() -> Result<()> {
-    let cluster = Cluster::prepare_linked(3, "lease = 5000")?;
+    let cluster = Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?;
     let certificates = certificates_of(&cluster);
     make_certificates(&certificates, &["node1", "node2", "node3"])?;
     for node in cluster.iter() {
@@ -265,13 +291,10 @@ fn go_round(mut cluster: Cluster) -> Result<()> {
     cluster.run(|cluster| {
         let scene = Scene::new();
         scene.play(cluster, (0, 1), |cluster, scene, gateway| {
-            thread::scope(|scope| {
-                let receiving = scope.spawn(|| scene.receive(gateway, Duration::from_secs(7)));
+            scene.receive_across(gateway, || {
                 cluster.links().cut(0, 1, Cut::Broken);
                 cluster.links().cut(1, 0, Cut::Broken);
-                thread::sleep(Duration::from_secs(6));
-                scene.stop.store(true, Ordering::Relaxed);
-                receiving.join().expect("no thread panics")
+                Ok(())
             })
         })
     })

@@ -1,7 +1,6 @@
 //! What a node had taken from others, and not yet written to its components, when it was killed or
 //! hung (contract D1).
 
-use std::fs;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -9,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use switchyard_tests::{
-    Cluster, Component, ComponentReceiver, ComponentSender, Fate, History, PATIENCE, SHORT_LEASE,
-    eventually, http,
+    Cluster, Component, ComponentReceiver, ComponentSender, Element, Fate, History, PATIENCE,
+    SHORT_LEASE, eventually, http,
 };
 
 /// More than every buffer on the way can hold: sockets, the outbox, the link's window.
@@ -67,11 +66,10 @@ fn contract_d1_what_a_hung_node_had_not_written_is_not_written_when_it_comes_bac
 fn contract_d1_l2_what_a_killed_node_had_let_in_is_answered_as_well() -> Result<()> {
     let mut cluster = Cluster::prepare(3)?;
     for node in cluster.iter() {
-        let text = fs::read_to_string(node.config_file())?;
         let rules = "[acl]\nbob = [{user = \"bob\"}]\n\
                      [access]\nnot_bob = [{acl = \"bob\", value = \"deny\"}, {acl = \"all\", value = \"allow\"}]\n";
-        let text = text.replace("hold = ", "access = \"not_bob\"\nhold = ");
-        fs::write(node.config_file(), text + rules)?;
+        node.edit(|text| text.replace("hold = ", "access = \"not_bob\"\nhold = "))?;
+        node.edit(|text| text + rules)?;
     }
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -197,12 +195,13 @@ impl Outcomes {
 
     /// Reads answers until every message has an outcome.
     fn await_answers(&self, answers: &mut ComponentReceiver) -> Result<()> {
-        eventually("an outcome for every message", LEASE_AND_MORE, || {
-            while let Some(stanza) = answers.receive_within(Duration::from_millis(200))? {
-                let (condition, _) = stanza.stanza_error().context("not an error")?;
-                let number = stanza.attribute("id").parse()?;
-                self.0.lock().bounced(number, condition);
-            }
+        let take = |stanza: Element| {
+            let (condition, _) = stanza.stanza_error().context("not an error")?;
+            let number = stanza.attribute("id").parse()?;
+            self.0.lock().bounced(number, condition);
+            Ok(())
+        };
+        answers.receive_until(LEASE_AND_MORE, take, || {
             let history = self.0.lock();
             ensure!(
                 history.sent() == MESSAGES && history.outstanding() == 0,
