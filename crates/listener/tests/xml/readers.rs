@@ -1,6 +1,10 @@
 //! Contract G2: what is forwarded keeps within what the JDK's parser bears, and means the same to whoever
 //! asks it for attributes by their local names. Skipped where there is no JDK.
 
+use std::env;
+use std::fs::OpenOptions;
+use std::io::Write;
+
 use crate::checks::check_forwarding;
 use crate::corpus::corpus;
 use crate::framed::{END, HEADER, PLAIN_HEADER};
@@ -9,7 +13,7 @@ use crate::process::{ParserProcess, Verdict};
 #[test]
 fn contract_g2_the_jdk_reads_what_is_forwarded_as_it_was_meant() {
     let Some(mut jdk) = ParserProcess::jdk() else {
-        println!("skipped: there is no java");
+        report_skip("XML checks against the JDK: java or javac is missing");
         return;
     };
     for case in corpus("elements") {
@@ -32,5 +36,18 @@ fn contract_g2_the_jdk_reads_what_is_forwarded_as_it_was_meant() {
             matches!(verdict, Verdict::Refused(_)),
             "{what}: {verdict:?}"
         );
+    }
+}
+
+/// Fails if `SWITCHYARD_NO_SKIP` is `1`. Otherwise adds `reason` to the file that `SWITCHYARD_SKIPPED` names.
+fn report_skip(reason: &str) {
+    let is_required = env::var_os("SWITCHYARD_NO_SKIP").is_some_and(|value| value == "1");
+    assert!(!is_required, "must not be skipped: {reason}");
+    // The test harness hides the output of `eprintln!` when a test passes.
+    let mut stderr = std::io::stderr();
+    writeln!(stderr, "skipped: {reason}").unwrap();
+    if let Some(path) = env::var_os("SWITCHYARD_SKIPPED") {
+        let file = OpenOptions::new().append(true).create(true).open(path);
+        writeln!(file.unwrap(), "{reason}").unwrap();
     }
 }

@@ -59,7 +59,7 @@ fn run(seed: u64, is_loud: bool) -> Outcome {
 fn replay_apart(seed: u64) -> Option<String> {
     let program = std::env::current_exe().expect("this program has a path");
     let replay = Command::new(program)
-        .args(["simulation::replay", "--exact", "--nocapture"])
+        .args(["simulation::replay", "--exact", "--ignored", "--nocapture"])
         .env("SEED", seed.to_string())
         .output()
         .expect("this program runs once more");
@@ -88,7 +88,7 @@ fn run_all(seeds: Range<u64>) -> Vec<u64> {
                     if let Some(failure) = replay_apart(seed) {
                         eprintln!(
                             "seed {seed}: {failure}\n\
-                             REPRODUCE WITH: SEED={seed} cargo simulate replay -- --nocapture"
+                             REPRODUCE WITH: SEED={seed} cargo simulate replay -- --ignored --nocapture"
                         );
                         failures.lock().push(seed);
                     }
@@ -115,10 +115,9 @@ fn clusters_that_fail_come_right_and_never_go_wrong() {
 
 /// One seed, with everything that happens: `SEED`.
 #[test]
+#[ignore = "needs SEED"]
 fn replay() {
-    let Some(seed) = setting("SEED") else {
-        return;
-    };
+    let seed = setting("SEED").expect("SEED names the seed to replay");
     let plan = plan(seed);
     eprintln!("{plan:#?}");
     let outcome = run(seed, true);
@@ -126,13 +125,12 @@ fn replay() {
     assert_eq!(outcome.failure, None);
 }
 
+/// Without `tokio_unstable`, tokio orders ready tasks by a random source of its own.
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs tokio_unstable: cargo simulate")]
 fn a_seed_fixes_its_run() {
     let seed = setting("SEED").unwrap_or(1);
     let (first, second) = (run(seed, false), run(seed, false));
     assert!(first.fingerprint.0 > 100, "{first:?}");
-    // Without it, tokio draws the order of what is ready from a source of its own.
-    if cfg!(tokio_unstable) {
-        assert_eq!(first, second);
-    }
+    assert_eq!(first, second);
 }
