@@ -1,8 +1,9 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use parking_lot::{Condvar, Mutex};
@@ -48,6 +49,8 @@ struct State {
     /// By sender and receiver; those that are not here are open.
     cuts: Vec<(Way, Cut)>,
     connections: Vec<Arc<Connection>>,
+    /// One-way latency of new connections.
+    delay: Duration,
     is_over: bool,
 }
 
@@ -113,6 +116,11 @@ impl Links {
     /// Mends the way from one node to another.
     pub fn heal(&self, from: usize, to: usize) {
         self.network.set((from, to), None);
+    }
+
+    /// Gives all new connections this round-trip time.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.network.state.lock().delay = round_trip / 2;
     }
 
     /// Mends everything.
@@ -229,6 +237,10 @@ impl Network {
     /// Passes bytes on from `source` to `sink`, which is the way `way`, until either ends. Returns
     /// when the other side may learn of that.
     fn copy(&self, mut source: &TcpStream, mut sink: &TcpStream, way: Way) {
+        let delay = self.state.lock().delay;
+        if !delay.is_zero() {
+            return self.copy_delayed(source, sink, way, delay);
+        }
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let count = source.read(&mut buffer).unwrap_or(0);
@@ -241,6 +253,37 @@ impl Network {
                 return self.wait_until_open((to, from));
             }
         }
+    }
+
+    /// Like [`Self::copy`], with latency. Reading continues meanwhile, so delays do not add up.
+    fn copy_delayed(
+        &self,
+        mut source: &TcpStream,
+        mut sink: &TcpStream,
+        way: Way,
+        delay: Duration,
+    ) {
+        let (sender, in_flight) = mpsc::channel();
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                let mut buffer = vec![0; 64 * 1024];
+                while let Ok(count @ 1..) = source.read(&mut buffer) {
+                    if sender
+                        .send((Instant::now() + delay, buffer[..count].to_vec()))
+                        .is_err()
+                    {
+                        break;
+                    }
+                }
+            });
+            for (due, bytes) in in_flight {
+                thread::sleep(due.saturating_duration_since(Instant::now()));
+                self.wait_until_open(way);
+                if sink.write_all(&bytes).is_err() {
+                    break;
+                }
+            }
+        });
     }
 
     /// Waits while nothing gets through on `way`.
@@ -270,7 +313,6 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use std::process;
-    use std::time::Duration;
 
     use super::*;
     use crate::PATIENCE;

@@ -20,6 +20,7 @@
 //! - `uplink`: connections to servers that take us for a component of theirs; see [`HostStream`]
 
 mod component;
+mod deprecated;
 #[doc(hidden)]
 pub mod fuzzing;
 mod guard;
@@ -36,6 +37,7 @@ mod xmpp;
 pub use component::{
     ConnectionId, RegisterError, RegisterRequest, Registrar, RouteSession, Router,
 };
+pub use deprecated::*;
 pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};
 pub use meter::{Backlog, Counts, Endpoint, HeldUp, Holdup, Meter, Observer, Timestamp};
 pub use outbox::{

@@ -3,7 +3,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Longest key in octets: that of a domainpart (RFC 7622 §3.2).
-const MAX_LEN: usize = 1023;
+pub(crate) const MAX_LEN: usize = 1023;
 
 /// A domain, or the prefix of one, as the table holds it: a string that somebody else has prepared, so
 /// that two spellings of one domain are one key. To the registry it means nothing more.

@@ -20,7 +20,11 @@ mod caller;
 mod chronicle;
 mod claim;
 mod cluster;
+mod cluster_version;
+#[cfg(test)]
+mod cluster_version_test;
 mod config;
+mod deprecated;
 mod dialer;
 mod domain_key;
 #[path = "../../../tests/golden/mod.rs"]
@@ -50,7 +54,9 @@ mod tasks;
 pub use caller::{Caller, carries};
 pub use claim::Claim;
 pub use cluster::{Drain, NoQuorum, RaftStatus};
+pub use cluster_version::{ClusterVersion, UpgradeRequired};
 pub use config::{Config, DEFAULT_VOTERS, Founder, OnNoQuorum, Timings};
+pub use deprecated::*;
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream, TcpDialer};
 pub use domain_key::{DomainKey, PrepareDomain};
 pub use joining::{JoinError, Recovery, RecoveryError};

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 /// Keeps a log line that anybody on the network can cause to one in a while.
 #[derive(Debug, Default)]
-pub(crate) struct LogLimit {
+pub struct LogLimit {
     state: Mutex<State>,
 }
 
@@ -19,7 +19,7 @@ const EVERY: Duration = Duration::from_secs(10);
 
 impl LogLimit {
     /// Whether to write the line now, and how many were not written since the last one.
-    pub(crate) fn admit(&self) -> Option<u64> {
+    pub fn admit(&self) -> Option<u64> {
         let mut state = self.state.lock();
         if state.last.is_some_and(|last| last.elapsed() < EVERY) {
             state.suppressed += 1;

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -26,8 +27,8 @@ use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, RegistryService};
 use crate::table::{Loss, Routes};
 use crate::{
-    DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeInfo, NodeSecret, PeerAddress,
-    PrepareDomain, Profile, RegistrationId,
+    ClusterVersion, DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeInfo, NodeSecret,
+    PeerAddress, PrepareDomain, Profile, RegistrationId, UpgradeRequired,
 };
 
 /// One node's part of the registry: its copy of the component table, and the way to change it.
@@ -83,6 +84,7 @@ impl Registry {
         tasks.spawn(expected.clone().tell());
         let lifecycle = Lifecycle::new(core.clone(), life.clone());
         tasks.spawn(lifecycle.clone().renew(stale));
+        tasks.spawn(lifecycle.clone().keep_announced());
         let (liveness, lease) = (Liveness::new(core.clone()), OwnLease::new());
         let keeper = LeaseKeeper::new(core.clone(), liveness.clone(), lease.clone());
         tasks.spawn(keeper.keep_lease(life.subscribe(), alive_tx, stale_tx));
@@ -110,7 +112,24 @@ impl Registry {
             core,
         };
         tasks.spawn(registry.observer.clone().keep_comparing());
+        let watched = registry.clone();
+        tasks.spawn(cluster::watch_round_trips(
+            registry.core.clone(),
+            move || watched.suspect_members(),
+        ));
         Ok((registry, services))
+    }
+
+    /// The members with which replication may be failing. Empty in a healthy cluster.
+    fn suspect_members(&self) -> BTreeSet<u64> {
+        if !self.lease.runs() {
+            let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+            members.voter_ids().collect()
+        } else if self.core.is_leader() {
+            self.membership.late()
+        } else {
+            BTreeSet::new()
+        }
     }
 
     /// Becomes a member of the cluster, forming it with the other founders if there is none yet,
@@ -241,6 +260,12 @@ impl Registry {
         if self.core.drain.is_drained() {
             let reason = "this node is drained".to_owned();
             return Err(RegistrationError::Refused(reason));
+        }
+        // Version 1 drops the flag, which would expose the component to remote servers.
+        if new.internal && self.core.has_joined_member_below(ClusterVersion::V2) {
+            let feature = "an uplink or a listener with s2s = false";
+            let supported = self.core.check_version(ClusterVersion::V2, feature);
+            supported.map_err(|error| RegistrationError::Refused(error.to_string()))?;
         }
         let start = Instant::now();
         self.names.register(new).await?;
@@ -391,6 +416,28 @@ impl Registry {
     #[must_use]
     pub fn revision(&self) -> u64 {
         *self.core.replica.applied().borrow()
+    }
+
+    /// The highest version that all members are known to support, including members that are down. Costs one atomic load.
+    ///
+    /// It falls when a member is downgraded, and is [`ClusterVersion::V1`] until a new member has joined for the first
+    /// time. Check it before writing a new format, not before using state that is already in the table.
+    #[must_use]
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.core.replica.cluster_version()
+    }
+
+    /// Checks that all members support `needed`. Waits up to two seconds for a member that is just joining.
+    ///
+    /// # Errors
+    ///
+    /// When a member is older or has never joined. The message names `feature` and those members.
+    pub async fn require_version(
+        &self,
+        needed: ClusterVersion,
+        feature: &str,
+    ) -> Result<(), UpgradeRequired> {
+        self.core.require_version(needed, feature).await
     }
 
     /// The cluster that this node belongs to, once it belongs to one.

@@ -170,6 +170,7 @@ async fn contract_r3_whoever_comes_back_does_not_take_an_exclusive_name_again() 
         boot: 1,
         hosts: BTreeSet::new(),
         secret: Default::default(),
+        version: crate::ClusterVersion::CURRENT,
     });
     let incarnation = registry.core.submit(&joined, deadline).await.unwrap();
     let expired = Command::NodeExpired {

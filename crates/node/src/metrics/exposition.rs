@@ -8,7 +8,6 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::TypedMetric;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
 use super::process::Process;
@@ -48,8 +47,20 @@ impl Metrics {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(Process));
         let mut metrics = Self { registry };
-        let build = Info::new([("version", VERSION), ("commit", COMMIT)]);
-        metrics.register("build", "The running version", build);
+        // A gauge: in OpenMetrics, an info metric would have the same family name as `switchyard_build`.
+        metrics.labelled_gauges("build_info", "Version and commit of this node", || {
+            vec![(
+                vec![
+                    ("version", VERSION.to_owned()),
+                    ("commit", COMMIT.to_owned()),
+                ],
+                1_u64,
+            )]
+        });
+        let help = "Version of this node (deprecated: use switchyard_build_info)";
+        metrics.gauges("build", help, "version", || {
+            vec![(VERSION.to_owned(), 1_u64)]
+        });
         metrics
     }
 
@@ -246,6 +257,8 @@ mod tests {
             "switchyard_dropped_total{reason=\"error\"} 2",
             "switchyard_dropped_total{reason=\"result\"} 3",
             &format!("switchyard_build_info{{version=\"{VERSION}\",commit=\"{COMMIT}\"}} 1"),
+            &format!("switchyard_build{{version=\"{VERSION}\"}} 1"),
+            "# TYPE switchyard_build_info gauge",
             "# EOF",
         ] {
             assert!(page.lines().any(|found| found == line), "{line}\n{page}");

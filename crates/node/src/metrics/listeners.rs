@@ -26,7 +26,7 @@ pub(crate) fn add_listeners(
     let paused = Arc::clone(&listeners);
     metrics.seconds(
         "shaper_paused_seconds",
-        "Time that connections were not read because of the shaper, added up",
+        "Total time for which the shaper paused reading from connections",
         "listener",
         move || {
             let listeners = paused().into_iter();
@@ -35,7 +35,7 @@ pub(crate) fn add_listeners(
                 .collect()
         },
     );
-    let help = "Streams that a listener ended with an error";
+    let help = "Streams that a listener closed with a stream error";
     metrics.counters("stream_errors", help, "condition", move || {
         let listeners = listeners();
         let ended = |condition| {

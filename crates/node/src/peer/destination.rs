@@ -12,6 +12,19 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
+    /// Whether a node of cluster version 1 wrote this destination: only those name no registration.
+    pub(crate) fn is_from_version_1(&self) -> bool {
+        self.registration == RegistrationId(0)
+    }
+
+    /// This destination as a node of cluster version 1 reports it.
+    pub(crate) fn without_registration(&self) -> Self {
+        Self {
+            name: self.name.clone(),
+            registration: RegistrationId(0),
+        }
+    }
+
     /// Where a row of the component table leads.
     pub(crate) fn of(route: &Registration) -> Self {
         Self {

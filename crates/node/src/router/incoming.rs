@@ -34,6 +34,22 @@ impl LocalDelivery for Switch {
                 delivery.refuse();
                 Outcome::Denied
             }
+            Admission::AllBut(denied) if to.is_from_version_1() => {
+                // The sender cannot read a partial reject, so this node takes over the delivery and its bounces.
+                let denied = delivery.take_out(&denied);
+                let receipt = delivery.receipt.take();
+                delivery.origin = Some(self.shared.departed());
+                let outcome = self.shared.push_from_peer(&outbox, delivery);
+                if matches!(outcome, Outcome::Accepted | Outcome::Congested) {
+                    if let Some(receipt) = receipt {
+                        receipt.written();
+                    }
+                    self.shared.answer(denied, Undeliverable::Denied);
+                } else {
+                    Delivery { receipt, ..denied }.refuse();
+                }
+                outcome
+            }
             Admission::AllBut(denied) => {
                 if let Some(receipt) = &delivery.receipt {
                     receipt.denied(&denied);

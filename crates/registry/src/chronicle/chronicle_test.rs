@@ -49,6 +49,7 @@ fn join(node: u64, boot: u64) -> Command {
         boot,
         hosts: BTreeSet::new(),
         secret: Default::default(),
+        version: crate::ClusterVersion::CURRENT,
     }
 }
 

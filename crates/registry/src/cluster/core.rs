@@ -19,7 +19,7 @@ use crate::raft::wire::{Channels, Identity, Lane, Reachability};
 use crate::raft::{Member, Raft, Replica, StoredMembership, Vote};
 use crate::table::Batch;
 use crate::tasks::Tasks;
-use crate::{ClusterId, NodeId, Profile};
+use crate::{ClusterId, ClusterVersion, NodeId, Profile, UpgradeRequired};
 
 /// What every part of a node's registry works with.
 #[derive(Clone)]
@@ -45,6 +45,8 @@ pub(crate) struct Core {
     pub(crate) may_stand: Arc<AtomicBool>,
     /// Which peers do not answer, and why.
     pub(crate) peers: Arc<Reachability>,
+    /// Set while a peer is too far away for `cluster.heartbeat`.
+    pub(crate) latency_warning: Arc<Mutex<Option<String>>>,
     /// Whether an operator wants the node to take no components.
     pub(crate) drain: Drain,
     /// What the program says of this node, once it does.
@@ -253,11 +255,36 @@ impl Core {
         self.fatal.send_replace(Some(reason.into()));
     }
 
+    /// Fails unless every member is known to support `needed`.
+    pub(crate) fn check_version(
+        &self,
+        needed: ClusterVersion,
+        feature: &str,
+    ) -> Result<(), UpgradeRequired> {
+        if self.replica.cluster_version() >= needed {
+            return Ok(());
+        }
+        let members = self.replica.read(|state| {
+            let older = state
+                .member_versions()
+                .filter(|(_, version)| *version < Some(needed));
+            older.map(|(name, _)| name.to_owned()).collect()
+        });
+        Err(UpgradeRequired {
+            feature: feature.to_owned(),
+            needed,
+            members,
+        })
+    }
+
     /// Puts `batch` into the log as its leader. Returns its log index once it is committed.
-    pub(crate) async fn write(&self, batch: Batch) -> Result<u64, WriteError> {
+    pub(crate) async fn write(&self, batch: Batch) -> Result<u64, AppendError> {
         let _writing = self.writes.read().await;
+        for command in &batch.0 {
+            self.check_version(command.required_version(), "this log entry")?;
+        }
         let written = self.raft.client_write(batch).await;
-        written.map(|response| response.log_id.index)
+        Ok(written?.log_id.index)
     }
 
     /// The id of this node's cluster, once it belongs to one.
@@ -273,6 +300,24 @@ pub(crate) fn not_the_leader() -> Status {
 
 /// Why the log did not take something.
 pub(crate) type WriteError = RaftError<u64, ClientWriteError<u64, Member>>;
+
+/// Why the leader did not append a batch to the log.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AppendError {
+    #[error(transparent)]
+    Version(#[from] UpgradeRequired),
+    #[error(transparent)]
+    Raft(#[from] WriteError),
+}
+
+impl From<AppendError> for Status {
+    fn from(error: AppendError) -> Self {
+        match error {
+            AppendError::Version(error) => Self::invalid_argument(error.to_string()),
+            AppendError::Raft(error) => write_status(error),
+        }
+    }
+}
 
 /// Maps what openraft says to a proposal.
 pub(crate) fn write_status(error: WriteError) -> Status {

@@ -12,7 +12,9 @@ mod raft_status;
 mod read_gate;
 mod reading;
 mod report;
+mod round_trip;
 mod submitting;
+mod version;
 
 pub(crate) use self::ask_leader::SubmitError;
 pub(crate) use self::core::{Core, Leader, not_the_leader, removed, write_status};
@@ -24,3 +26,4 @@ pub use self::raft_status::RaftStatus;
 pub use self::read_gate::NoQuorum;
 pub(crate) use self::read_gate::{ReadGate, confirmation, proof_of_leadership};
 pub(crate) use self::report::Report;
+pub(crate) use self::round_trip::watch_round_trips;

@@ -34,7 +34,7 @@ impl Core {
         let former = dir.log.former_clusters();
         let former = former.map_err(|error| corrupted(&path, error.to_string()))?;
         let purged = dir.log.purged();
-        let replica = Arc::new(Replica::new());
+        let replica = Arc::new(Replica::with_hosts(Arc::new(config.hosts.clone())));
         let machine = StateMachine::open(
             Arc::clone(&replica),
             dir.snapshot,
@@ -89,6 +89,7 @@ impl Core {
             heard: Arc::default(),
             may_stand: Arc::default(),
             peers,
+            latency_warning: Arc::default(),
             tasks: Tasks::default(),
             drain: Drain::default(),
             profile: watch::Sender::default(),

@@ -39,13 +39,18 @@ impl Core {
         let Some(profile) = self.profile.borrow().clone() else {
             return bare;
         };
+        let latency_warning = self.latency_warning.lock().clone();
         let (settings, findings) = (profile.settings().iter(), profile.findings());
         pb::ReportResponse {
             version: profile.version().to_owned(),
             settings: settings.filter_map(|setting| setting.told(&key)).collect(),
             key_check: keyed_digest(&key, &[]).unwrap_or_default(),
             problems: findings.problems,
-            warnings: findings.warnings,
+            warnings: findings
+                .warnings
+                .into_iter()
+                .chain(latency_warning)
+                .collect(),
             ..bare
         }
     }

@@ -6,7 +6,7 @@ use openraft::error::RaftError;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ask_leader::{Attempt, SubmitError};
-use super::core::Core;
+use super::core::{AppendError, Core};
 use crate::pb::peer as pb;
 use crate::table::Batch;
 
@@ -40,10 +40,10 @@ impl Core {
         match timeout(limit, self.write(batch.clone())).await {
             Err(_) => Err(Attempt::Again("not committed in time".to_owned())),
             Ok(Ok(index)) => Ok(index),
-            Ok(Err(RaftError::Fatal(fatal))) => {
+            Ok(Err(AppendError::Raft(RaftError::Fatal(fatal)))) => {
                 Err(Attempt::Never(SubmitError::Stopped(fatal.to_string())))
             }
-            Ok(Err(RaftError::APIError(error))) => Err(Attempt::Again(error.to_string())),
+            Ok(Err(error)) => Err(tonic::Status::from(error).into()),
         }
     }
 

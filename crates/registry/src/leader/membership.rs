@@ -57,7 +57,7 @@ impl Membership {
     }
 
     /// The members that have not renewed their leases in time with this node, as leader.
-    pub(super) fn late(&self) -> BTreeSet<u64> {
+    pub(crate) fn late(&self) -> BTreeSet<u64> {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
         let members = members.nodes().map(|(id, _)| *id);
         members

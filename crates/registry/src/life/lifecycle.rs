@@ -6,6 +6,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::announcement::{announcement, repeat_during_upgrades};
 use crate::Incarnation;
 use crate::cluster::{Core, SubmitError, find_leader};
 use crate::joining::{Asking, JoinError, until_dispensable};
@@ -114,6 +115,18 @@ impl Lifecycle {
         }
     }
 
+    /// Keeps this node's record complete while members are upgraded. Never returns.
+    pub(crate) async fn keep_announced(self) {
+        let own_boot = || {
+            let incarnation = self.life.borrow().incarnation?;
+            self.core.replica.read(|state| {
+                let row = state.table.node(self.core.id())?;
+                (row.incarnation == Some(incarnation)).then_some(row.boot)
+            })
+        };
+        repeat_during_upgrades(&self.core, own_boot).await;
+    }
+
     /// Ends the present life: the node's registrations go at once.
     pub(crate) async fn end(&self) {
         self.leaving.cancel();
@@ -161,14 +174,7 @@ impl Lifecycle {
             let boot =
                 boot.map_err(|error| JoinError::Storage(self.core.storage_failure(error)))?;
             let node = self.core.id();
-            let batch = Batch::from(Command::NodeJoined {
-                node,
-                name: self.core.config.node.clone(),
-                address: self.core.config.advertise.clone(),
-                boot,
-                hosts: self.core.config.hosts.clone(),
-                secret: self.core.config.secret.clone(),
-            });
+            let batch = announcement(&self.core, boot);
             self.may_have_begun.store(true, Ordering::Relaxed);
             self.submit_patiently(&batch).await?;
             let replica = &self.core.replica;
@@ -245,6 +251,7 @@ mod tests {
             sequence: 0,
             hosts: Arc::default(),
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         };
         let life = Incarnation(7);
         for (row, expected) in [

@@ -1,5 +1,6 @@
 //! The lives of this node: how one begins, how its lease is renewed, how it ends.
 
+mod announcement;
 mod lease_keeper;
 mod lifecycle;
 mod own_lease;

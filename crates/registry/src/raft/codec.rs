@@ -7,7 +7,10 @@ use openraft::{CommittedLeaderId, EntryPayload, LeaderId};
 use super::types::{Entry, LogId, Member, Membership, StoredMembership, Vote};
 use crate::pb::peer as pb;
 use crate::table::{Batch, Changes, Command, Name, RowChange};
-use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, RegistrationId};
+use crate::{
+    Claim, ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret,
+    RegistrationId,
+};
 
 /// A message that no version of this program would have written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -178,6 +181,7 @@ impl From<&Command> for pb::Command {
                 boot,
                 hosts,
                 secret,
+                version,
             } => Kind::NodeJoined(pb::NodeJoined {
                 node: node.0,
                 name: name.clone(),
@@ -185,6 +189,7 @@ impl From<&Command> for pb::Command {
                 boot: *boot,
                 hosts: hosts.iter().map(DomainKey::to_string).collect(),
                 secret: secret.as_ref().to_vec(),
+                cluster_version: encode_version(*version),
             }),
             Command::NodeLeft { node, incarnation } => Kind::NodeLeft(pb::NodeLeft {
                 node: node.0,
@@ -232,6 +237,7 @@ impl TryFrom<pb::Command> for Command {
                 boot: joined.boot,
                 hosts: hosts(joined.hosts)?,
                 secret: NodeSecret::new(&joined.secret),
+                version: decode_version(joined.cluster_version, &joined.secret),
             },
             Kind::NodeLeft(left) => Self::NodeLeft {
                 node: NodeId(left.node),
@@ -348,4 +354,23 @@ pub(super) fn hosts(hosts: Vec<String>) -> Result<BTreeSet<DomainKey>, Invalid> 
 /// make nodes of different versions disagree.
 pub(super) fn domain(name: &str) -> Result<DomainKey, Invalid> {
     DomainKey::read(name).ok_or_else(|| Invalid::Domain(name.to_owned()))
+}
+
+/// Versions 1 and 2 have no version field, and their records are stored unchanged.
+pub(super) fn encode_version(version: ClusterVersion) -> u32 {
+    if version >= ClusterVersion::V3 {
+        version.0
+    } else {
+        0
+    }
+}
+
+/// Without a version field, the secret tells the releases apart: only version 2 has one. A record that passed through
+/// an older node has lost fields, so the result can be too low but never too high.
+pub(super) fn decode_version(stated: u32, secret: &[u8]) -> ClusterVersion {
+    match (stated, secret) {
+        (0, []) => ClusterVersion::V1,
+        (0, _) => ClusterVersion::V2,
+        _ => ClusterVersion(stated),
+    }
 }

@@ -1,13 +1,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use openraft::{EntryPayload, LogId, StoredMembership};
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 
 use super::types::{Entry, Member};
-use crate::NodeId;
-use crate::table::{Batch, Command, Delta, Routes, Table};
+use crate::table::{Batch, Command, Delta, Hosts, Routes, Table};
+use crate::{ClusterVersion, NodeId};
 
 /// Deltas kept for watchers that come back with a revision, and how far a watcher may fall behind.
 pub(crate) const HISTORY: usize = 8192;
@@ -26,6 +27,10 @@ pub(crate) struct Replica {
     deltas: broadcast::Sender<Arc<Delta>>,
     /// Log index at which somebody became a member last, or ceased to be one.
     membership_changes: watch::Sender<u64>,
+    /// Derived from the state, for reading without the lock.
+    cluster_version: AtomicU32,
+    /// This node's `general.hosts`; see [`Table::assume_hosts`].
+    hosts: Hosts,
 }
 
 /// The table at one log index.
@@ -63,13 +68,30 @@ pub(crate) enum OutOfRange {
 
 impl Replica {
     pub(crate) fn new() -> Self {
+        Self::with_hosts(Hosts::default())
+    }
+
+    pub(crate) fn with_hosts(hosts: Hosts) -> Self {
         Self {
+            hosts,
+            cluster_version: AtomicU32::new(ClusterVersion::V1.0),
             inner: RwLock::default(),
             routes: Arc::default(),
             applied: watch::Sender::new(0),
             deltas: broadcast::Sender::new(HISTORY),
             membership_changes: watch::Sender::new(0),
         }
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion(self.cluster_version.load(Ordering::Acquire))
+    }
+
+    fn update_cluster_version(&self, state: &State) {
+        // `None` sorts first: a member that never joined may have any version.
+        let lowest = state.member_versions().map(|(_, version)| version).min();
+        let version = lowest.flatten().unwrap_or(ClusterVersion::V1);
+        self.cluster_version.store(version.0, Ordering::Release);
     }
 
     pub(crate) fn routes(&self) -> &Arc<Routes> {
@@ -164,11 +186,15 @@ impl Replica {
         let mut delta = Delta::new(log_id.index);
         for command in batch.map_or(&[][..], |batch| &batch.0) {
             state.table.apply(log_id.index, command, &mut delta);
+            if matches!(command, Command::NodeJoined { .. }) {
+                state.table.assume_hosts(&self.hosts);
+            }
         }
         if let Some(membership) = membership {
             state.membership = StoredMembership::new(Some(log_id), membership);
         }
         state.applied = Some(log_id);
+        self.update_cluster_version(state);
         if delta.changes.is_empty() {
             return;
         }
@@ -183,11 +209,12 @@ impl Replica {
     /// Replaces the table by that of a snapshot.
     pub(crate) fn install(
         &self,
-        table: Table,
+        mut table: Table,
         applied: Option<LogId<u64>>,
         membership: StoredMembership<u64, Member>,
     ) {
         let mut inner = self.inner.write();
+        table.assume_hosts(&self.hosts);
         let revision = applied.map_or(0, |log_id| log_id.index);
         let delta = inner.state.table.difference(&table, revision);
         inner.state = State {
@@ -201,6 +228,7 @@ impl Replica {
             ..History::default()
         };
         inner.installed = revision;
+        self.update_cluster_version(&inner.state);
         self.membership_changes.send_replace(revision);
         self.routes.apply(&inner.state.table, &delta);
         if !delta.changes.is_empty() {
@@ -225,6 +253,20 @@ fn removes_somebody(batch: &Batch) -> bool {
 }
 
 impl State {
+    /// The name and supported cluster version of each member; `None` if it has never joined.
+    pub(crate) fn member_versions(&self) -> impl Iterator<Item = (&str, Option<ClusterVersion>)> {
+        let members = self
+            .membership
+            .nodes()
+            .filter(|(id, _)| !self.table.is_removed(NodeId(**id)));
+        members.map(|(id, member)| {
+            (
+                &*member.name,
+                self.table.node(NodeId(*id)).map(|row| row.version),
+            )
+        })
+    }
+
     /// Log index that the table reflects; 0: none.
     pub(crate) fn revision(&self) -> u64 {
         self.applied.map_or(0, |log_id| log_id.index)

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::cluster::{Core, SubmitError};
 use crate::table::{Batch, Command};
-use crate::{DomainKey, Name};
+use crate::{ClusterVersion, DomainKey, Name};
 
 /// Domains that this node's configuration names: their components are away, never unknown, as long as any node
 /// says so (contract P1).
@@ -49,6 +49,7 @@ impl Expected {
     pub(crate) async fn tell(self) {
         let mut domains = self.domains.subscribe();
         loop {
+            self.core.until_version(ClusterVersion::V2).await;
             domains.mark_unchanged();
             let pause = match self.tell_once().await {
                 Ok(()) => LOOK_AGAIN,

@@ -104,6 +104,7 @@ impl World {
             boot,
             hosts: hosts(),
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         });
     }
 

@@ -226,6 +226,7 @@ mod tests {
             sequence: 0,
             hosts: Arc::new([DomainKey::prepared("host")].into()),
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         };
         let nodes = BTreeMap::from([(NodeId(1), node("b")), (NodeId(2), node("a"))]);
         let rows = (0..20_u64).map(|number| {

@@ -146,6 +146,7 @@ mod tests {
             boot: 1,
             hosts: BTreeSet::new(),
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         };
         apply(&replica, JOINED, joined);
         replica

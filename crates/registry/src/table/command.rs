@@ -1,14 +1,17 @@
 use std::collections::BTreeSet;
 
 pub(crate) use crate::name::Name;
-use crate::{DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, RegistrationId};
+use crate::{
+    ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, RegistrationId,
+};
 
 /// What changes the component table. Each command is conditional, so that repeats, late arrivals
 /// and messages of the dead have no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Command {
     /// A life of a node begins; the command's log index is its incarnation. Without effect unless
-    /// `boot` is higher than in the node's last life.
+    /// `boot` is higher than in the node's last life, except that a repeat with a higher `version` completes
+    /// the node's record.
     NodeJoined {
         node: NodeId,
         name: String,
@@ -17,6 +20,7 @@ pub(crate) enum Command {
         /// `general.hosts` of the node: where the prefixes of its components are reached (contract R4).
         hosts: BTreeSet<DomainKey>,
         secret: NodeSecret,
+        version: ClusterVersion,
     },
     /// The node says goodbye: its registrations go.
     NodeLeft {
@@ -38,6 +42,20 @@ pub(crate) enum Command {
     Expected(Vec<(DomainKey, u32)>),
     /// A node changes its own registrations.
     Changes(Changes),
+}
+
+impl Command {
+    /// The lowest cluster version whose nodes can read this command.
+    pub(crate) fn required_version(&self) -> ClusterVersion {
+        match self {
+            Self::NodeJoined { .. }
+            | Self::NodeLeft { .. }
+            | Self::NodeExpired { .. }
+            | Self::NodeRemoved { .. }
+            | Self::Changes(_) => ClusterVersion::V1,
+            Self::HourPassed | Self::Expected(_) => ClusterVersion::V2,
+        }
+    }
 }
 
 /// Changes that a node makes among its own registrations, in order.

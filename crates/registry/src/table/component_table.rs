@@ -6,7 +6,7 @@ use super::away::Away;
 use super::command::{Changes, Command, Name, RowChange};
 use super::delta::{Change, Delta, Ending, FullRow, NodeInfo};
 use super::rows::{Hosts, NodeRow, Row};
-use crate::{Claim, DomainKey, Incarnation, NodeId, Registration, RegistrationId};
+use crate::{Claim, ClusterVersion, DomainKey, Incarnation, NodeId, Registration, RegistrationId};
 
 /// The replicated state machine: which node is in which life, and which domains it holds.
 ///
@@ -183,6 +183,7 @@ impl Table {
                 boot,
                 hosts,
                 secret,
+                version,
             } => {
                 let row = NodeRow {
                     name: name.as_str().into(),
@@ -192,6 +193,7 @@ impl Table {
                     sequence: 0,
                     hosts: Arc::new(hosts.clone()),
                     secret: secret.clone(),
+                    version: *version,
                 };
                 self.join(Incarnation(revision), *node, row, delta);
             }
@@ -214,6 +216,16 @@ impl Table {
         }
     }
 
+    /// Fills in the hosts of nodes recorded at cluster version 1. That version does not replicate them, and expects
+    /// `general.hosts` to be the same on every node.
+    pub(crate) fn assume_hosts(&mut self, hosts: &Hosts) {
+        for row in self.nodes.values_mut() {
+            if row.version == ClusterVersion::V1 && row.hosts.is_empty() {
+                row.hosts = Arc::clone(hosts);
+            }
+        }
+    }
+
     /// True while `incarnation` is the present life of `node`.
     pub(crate) fn is_current(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.node(node)
@@ -221,6 +233,13 @@ impl Table {
     }
 
     fn join(&mut self, incarnation: Incarnation, node: NodeId, row: NodeRow, delta: &mut Delta) {
+        if let Some(known) = self.nodes.get_mut(&node)
+            && known.boot == row.boot
+            && known.version < row.version
+        {
+            (known.version, known.secret) = (row.version, row.secret);
+            return;
+        }
         if self.is_removed(node) || self.node(node).is_some_and(|old| old.boot >= row.boot) {
             return;
         }

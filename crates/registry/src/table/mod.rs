@@ -17,4 +17,4 @@ pub use self::delta::NodeInfo;
 pub(crate) use self::delta::{Change, Delta, Ending, FullRow};
 pub use self::loss::Loss;
 pub use self::routes::{NodeEvent, Routes};
-pub(crate) use self::rows::{NodeRow, Row};
+pub(crate) use self::rows::{Hosts, NodeRow, Row};

@@ -391,6 +391,7 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
             boot,
             hosts,
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         },
         Step::End {
             node,

@@ -297,6 +297,7 @@ mod tests {
             boot: 1,
             hosts: [DomainKey::prepared("example")].into(),
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         };
         apply(&routes, &mut table, 1, &joined(1));
         apply(&routes, &mut table, 2, &joined(2));
@@ -353,6 +354,7 @@ mod tests {
             boot: 1,
             hosts: [DomainKey::prepared("example")].into(),
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         };
         apply(&routes, &mut table, 1, &joined);
         let mut left = vec![routes.left_at(uplink.domain.as_str())];
@@ -400,6 +402,7 @@ mod tests {
                 boot: 1,
                 hosts: ["one.org", "two.org"].map(DomainKey::prepared).into(),
                 secret: Default::default(),
+                version: crate::ClusterVersion::CURRENT,
             };
             apply(&routes, &mut table, node, &joined);
         }

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{DomainKey, Incarnation, NodeId, NodeSecret, RegistrationId};
+use crate::{ClusterVersion, DomainKey, Incarnation, NodeId, NodeSecret, RegistrationId};
 
 /// A node that the table knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub(crate) struct NodeRow {
     /// Where the prefixes of its components are reached (contract R4).
     pub(crate) hosts: Hosts,
     pub(crate) secret: NodeSecret,
+    /// The highest cluster version that the node is known to support.
+    pub(crate) version: ClusterVersion,
 }
 
 /// What a node serves itself.

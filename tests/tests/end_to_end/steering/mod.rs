@@ -1,6 +1,7 @@
 //! What an operator does when something is wrong (contract A3, A6).
 
 pub(crate) mod recover;
+mod round_trip;
 mod several_addresses;
 pub(crate) mod status;
 mod undrain;

@@ -1,4 +1,5 @@
 //! Neighbouring versions get along.
 
 mod protocols;
+mod release;
 mod two_versions;

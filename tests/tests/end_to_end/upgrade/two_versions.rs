@@ -1,58 +1,67 @@
-//! This version and the one before in one cluster. `tests/upgrade/run` builds that one, and runs these tests.
+//! This version and a release in one cluster. `tests/upgrade/run` builds the release and runs these tests.
 
-use std::env;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, Listener, Node, PATIENCE, Traffic, switchyard};
+use switchyard_registry::ClusterVersion;
+use switchyard_tests::{
+    Cluster, Component, Listener, Node, PATIENCE, SERVED_HOST, Traffic, eventually, switchyard,
+};
 
-use crate::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
+use super::release::{Release, wait_for_cluster_version};
 use crate::restarts::{GATEWAY, Scene};
 use crate::steering::recover::recover;
 use crate::steering::status::wait_for_status;
 
-fn previous() -> Result<PathBuf> {
-    let binary = env::var_os("SWITCHYARD_PREVIOUS_BIN");
-    Ok(binary.context("no SWITCHYARD_PREVIOUS_BIN")?.into())
-}
-
-/// Three nodes of the previous version, with TLS.
-fn start_previous(cluster: &mut Cluster) -> Result<()> {
-    let certificates = certificates_of(cluster);
-    make_certificates(&certificates, &["node1", "node2", "node3"])?;
-    for node in cluster.iter_mut() {
-        node.install(&previous()?);
-        let tls = cluster_tls(&certificates, node.name());
-        edit(node, |text| {
-            text.replace("hold = 2000", "hold = 20000") + &tls
-        })?;
-    }
-    cluster.start_all()
+#[test]
+#[ignore = "needs a release: tests/upgrade/run"]
+fn contract_d1_d2_p2_upgrade_and_downgrade_under_load_with_the_leader_last() -> Result<()> {
+    roll([1, 2, 0])
 }
 
 #[test]
-#[ignore = "needs the previous version: tests/upgrade/run"]
-fn contract_d1_d2_p2_an_upgrade_under_load_and_the_way_back_lose_nothing() -> Result<()> {
+#[ignore = "needs a release: tests/upgrade/run"]
+fn contract_d1_d2_p2_upgrade_and_downgrade_under_load_with_the_leader_first() -> Result<()> {
+    roll([0, 1, 2])
+}
+
+/// Upgrades all nodes, then downgrades them. `order` counts from the leader.
+fn roll(order: [usize; 3]) -> Result<()> {
+    let release = Release::from_environment()?;
     Cluster::prepare(3)?.run(|cluster| {
-        start_previous(cluster)?;
-        let (old, new) = (previous()?, switchyard()?);
+        release.start(cluster)?;
+        let (old, new) = (&*release.binary, switchyard()?);
         let mut sent = 0;
-        for binary in [new, &old] {
-            // With the leader last, each version leads the other for a while.
-            let leader = cluster.leader()?;
-            for node in [1, 2, 3].map(|behind| (leader + behind) % 3) {
-                sent += replace(cluster, node, binary)?;
+        for binary in [new, old] {
+            let leader = eventually("a leader", PATIENCE, || cluster.leader())?;
+            let nodes @ [.., last] = order.map(|offset| (leader + offset) % 3);
+            for node in nodes {
+                sent += replace(cluster, &release, node, binary)?;
                 sent +=
                     traffic(cluster, &[0, 1, 2], &format!("after{sent}"))?.finish_delivered()?;
-                if node != leader {
-                    let upgraded = if binary == new { node } else { leader };
-                    wait_for_status(&cluster[upgraded], 0, &["versions differ"])?;
-                    ask(&old, &cluster[upgraded])?;
-                    ask(new, &cluster[node + leader - upgraded])?;
+                check_subdomains_and_access_rules(cluster, &format!("muc{sent}"))?;
+                if node != last {
+                    let (upgraded, released) = if binary == new {
+                        (node, last)
+                    } else {
+                        (last, node)
+                    };
+                    wait_for_status(
+                        &cluster[upgraded],
+                        0,
+                        &["versions differ", "stay off until"],
+                    )?;
+                    wait_for_cluster_version(&cluster[upgraded], release.cluster_version)?;
+                    ask(&release, old, &cluster[upgraded])?;
+                    ask(&release, new, &cluster[released])?;
+                } else if binary == new {
+                    for node in cluster.iter() {
+                        wait_for_cluster_version(node, ClusterVersion::CURRENT.0)?;
+                    }
                 }
             }
         }
@@ -61,12 +70,58 @@ fn contract_d1_d2_p2_an_upgrade_under_load_and_the_way_back_lose_nothing() -> Re
     })
 }
 
+#[test]
+#[ignore = "needs a release: tests/upgrade/run"]
+fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
+    let release = Release::from_environment()?;
+    Cluster::prepare(3)?.run(|cluster| {
+        release.start(cluster)?;
+        cluster.iter_mut().for_each(Node::kill);
+        for node in &mut cluster[..2] {
+            node.install(switchyard()?);
+            node.start()?;
+        }
+        cluster[..2].iter_mut().try_for_each(Node::wait_ready)?;
+        traffic(cluster, &[0, 1], "without")?.finish_delivered()?;
+        cluster.start_all()?;
+        traffic(cluster, &[0, 1, 2], "with")?.finish_delivered()?;
+
+        cluster[2].terminate()?;
+        wait_for_cluster_version(&cluster[0], release.cluster_version)?;
+        let removed = cluster[0].cluster(&["remove", "node3"])?;
+        ensure!(removed.code == 0, "{removed:?}");
+        wait_for_cluster_version(&cluster[0], ClusterVersion::CURRENT.0)
+    })
+}
+
+/// The releases differ in how they replicate subdomain components and reject part of a stanza batch.
+fn check_subdomains_and_access_rules(cluster: &Cluster, label: &str) -> Result<()> {
+    for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let prefix = format!("{label}-{from}-{to}");
+        let mut receiver =
+            Component::connect_subdomain(cluster[to].listener(Listener::KickOld), &prefix)?;
+        let mut sender = cluster[from].connect(&format!("{prefix}.example"))?;
+        let message = |user| {
+            format!(
+                "<message from='{user}@{prefix}.example' to='{prefix}.{SERVED_HOST}' id='{user}'><body>{user}</body></message>"
+            )
+        };
+        sender.send(&["alice", "bob", "carol"].map(message).concat())?;
+        receiver.receive_message("alice").context(prefix.clone())?;
+        receiver.receive_message("carol")?;
+        sender
+            .receive_error("bob", "not-allowed", "cancel")
+            .context(prefix)?;
+    }
+    Ok(())
+}
+
 /// The others get the table as a snapshot then.
 #[test]
 #[ignore = "needs the previous version: tests/upgrade/run"]
 fn contract_a3_the_data_of_the_previous_version_is_recovered_for_nodes_of_both() -> Result<()> {
     Cluster::prepare(3)?.run(|cluster| {
-        start_previous(cluster)?;
+        Release::from_environment()?.start(cluster)?;
         cluster.iter_mut().for_each(Node::kill);
         recover(&cluster[0], &["--yes"], 0, "first node")?;
         cluster[1].install(switchyard()?);
@@ -80,10 +135,14 @@ fn contract_a3_the_data_of_the_previous_version_is_recovered_for_nodes_of_both()
 
 /// Gives a node another program as `docs/operations/upgrades.md` says, while its gateway is written to and the other nodes
 /// talk. Returns how many stanzas that were.
-fn replace(cluster: &mut Cluster, node: usize, binary: &Path) -> Result<u64> {
+fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path) -> Result<u64> {
     let (home, refuge) = ((node + 1) % 3, (node + 2) % 3);
     let pid = cluster[node].pid().context("it does not run")?;
     let others = traffic(cluster, &[home, refuge], &format!("beside{pid}"))?;
+    if !release.has_hold() {
+        restart(cluster, node, home, binary)?;
+        return others.finish_delivered();
+    }
     let scene = Scene::new();
     scene.play(cluster, (home, node), |cluster, scene, gateway| {
         let address = cluster[refuge].listener(Listener::Disconnect);
@@ -130,12 +189,15 @@ fn traffic(cluster: &Cluster, nodes: &[usize], label: &str) -> Result<Traffic> {
 }
 
 /// The command line of one version asks a node of the other.
-fn ask(binary: &Path, node: &Node) -> Result<()> {
+fn ask(release: &Release, binary: &Path, node: &Node) -> Result<()> {
     for command in [
         &["cluster", "status"][..],
         &["components"],
         &["s2s", "status"],
     ] {
+        if command[0] == "s2s" && release.cluster_version == 1 {
+            continue;
+        }
         let api = ["--api", &node.config().api.to_string()];
         let output = Command::new(binary).args(command).args(api).output()?;
         ensure!(output.status.success(), "{command:?}: {output:?}");

@@ -60,7 +60,10 @@ fn describe(status: &StatusResponse) -> String {
         "" => "no leader known",
         leader => &format!("leader {leader}"),
     };
-    let head = format!("cluster {cluster}, {leader}, revision {revision} on {answered_by}");
+    let mut head = format!("cluster {cluster}, {leader}, revision {revision} on {answered_by}");
+    if status.cluster_version != 0 {
+        head += &format!(", cluster version {}", status.cluster_version);
+    }
     let problems = status.problems.iter().map(|it| paragraph("problem: ", it));
     let warnings = status.warnings.iter().map(|it| paragraph("warning: ", it));
     let findings: String = problems.chain(warnings).collect();
@@ -132,6 +135,7 @@ mod tests {
             cluster: "demo".to_owned(),
             leader: "node1".to_owned(),
             revision: 9,
+            cluster_version: 3,
             nodes: vec![
                 node("node1", Role::Leader, true),
                 node("node2", Role::Follower, false),
@@ -150,9 +154,9 @@ mod tests {
         let expected = "{\"cluster\":\"demo\",\"leader\":\"node1\",\"revision\":9,\"nodes\":[{\
                         \"node\":\"node1\",\"id\":5,\"address\":\"127.0.0.1:7371\",\
                         \"role\":\"leader\",\"incarnation\":3,\"applied\":9,\"alive\":true,\
-                        \"drained\":false,\"problem\":\"\",\"version\":\"\"}],\
+                        \"drained\":false,\"problem\":\"\",\"version\":\"\",\"cluster_version\":0}],\
                         \"answered_by\":\"node1\",\"cluster_id\":\"00000000000000ab\",\
-                        \"problems\":[],\"warnings\":[]}";
+                        \"problems\":[],\"warnings\":[],\"cluster_version\":3}";
         assert_eq!(json, expected);
         status.leader.clear();
         let json = serde_json::to_string(&status).unwrap();
@@ -163,7 +167,7 @@ mod tests {
     fn people_see_a_table_and_what_is_wrong_in_80_columns() {
         let mut status = status();
         status.nodes[0].version = "0.1.0".to_owned();
-        let expected = "cluster demo, leader node1, revision 9 on node1\n\
+        let expected = "cluster demo, leader node1, revision 9 on node1, cluster version 3\n\
             NODE   ROLE      ALIVE  VERSION  APPLIED  ADDRESS\n\
             node1  leader    yes    0.1.0    9        127.0.0.1:7371\n\
             node2  follower  no     -        9        127.0.0.1:7371\n";

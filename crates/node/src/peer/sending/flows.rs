@@ -62,7 +62,7 @@ impl Flows {
     /// Whether [`Self::admit`] would take a parcel. Who is told no may wait for
     /// [`Self::release`] or [`Self::set_congested`] to announce relief.
     pub(crate) fn is_open(&mut self, to: &Destination) -> bool {
-        let mut is_open = !self.congested.contains_key(to);
+        let mut is_open = congested_key(&self.congested, to).is_none();
         for number in self.names.get(&to.name).into_iter().flatten() {
             let flow = &mut self.flows[*number];
             if flow.to.registration == to.registration && !flow.overtaken {
@@ -80,7 +80,7 @@ impl Flows {
         lineup: Lineup,
         bytes: usize,
     ) -> Option<usize> {
-        if !self.congested.is_empty() && self.congested.contains_key(to) {
+        if congested_key(&self.congested, to).is_some() {
             return None;
         }
         let number = self.find(to, lineup);
@@ -133,8 +133,8 @@ impl Flows {
     pub(crate) fn advance(&mut self, number: usize) {
         let flow = &mut self.flows[number];
         flow.progress += 1;
-        if !self.congested.is_empty()
-            && let Some(progress) = self.congested.get_mut(&flow.to)
+        if let Some(key) = congested_key(&self.congested, &flow.to)
+            && let Some(progress) = self.congested.get_mut(&key)
         {
             *progress += 1;
         }
@@ -142,7 +142,9 @@ impl Flows {
 
     /// Changes whenever the component has taken something.
     pub(crate) fn progress(&self, to: &Destination) -> u64 {
-        if let Some(progress) = self.congested.get(to) {
+        if let Some(key) = congested_key(&self.congested, to)
+            && let Some(progress) = self.congested.get(&key)
+        {
             // Flows may end meanwhile.
             return *progress;
         }
@@ -272,11 +274,35 @@ impl Flows {
     }
 }
 
+/// The key under which the peer reported `to` as congested. A peer of cluster version 1 omits the registration.
+fn congested_key(congested: &HashMap<Destination, u64>, to: &Destination) -> Option<Destination> {
+    if congested.is_empty() {
+        return None;
+    }
+    [to.clone(), to.without_registration()]
+        .into_iter()
+        .find(|key| congested.contains_key(key))
+}
+
 #[cfg(test)]
 mod tests {
     use switchyard_registry::{DomainKey, NodeId};
 
     use super::*;
+
+    #[test]
+    fn congestion_reported_by_cluster_version_1_blocks_the_destination() {
+        let to = Destination {
+            name: Name::of_domain(DomainKey::prepared("bot.example")),
+            registration: RegistrationId(7),
+        };
+        let mut flows = Flows::new(1000);
+        for congested in [true, false] {
+            flows.set_congested(&to.without_registration(), congested);
+            assert_eq!(flows.is_open(&to), !congested);
+            assert_eq!(flows.admit(&to, Lineup::default(), 10).is_none(), congested);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn contract_d2_r2_what_was_sent_when_there_were_other_instances_is_waited_for() {

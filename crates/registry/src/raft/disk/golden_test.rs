@@ -60,6 +60,7 @@ fn entries() -> Vec<Entry> {
         boot: 1,
         hosts: BTreeSet::from([DomainKey::prepared("host.example")]),
         secret: NodeSecret::new(b"no secret"),
+        version: crate::ClusterVersion::V2,
     };
     let payloads = [
         EntryPayload::Blank,

@@ -166,6 +166,7 @@ fn encode_node((id, row): (NodeId, &NodeRow)) -> pb::SnapshotNode {
         sequence: row.sequence,
         hosts: row.hosts.iter().map(DomainKey::to_string).collect(),
         secret: row.secret.as_ref().to_vec(),
+        cluster_version: codec::encode_version(row.version),
     }
 }
 
@@ -178,6 +179,7 @@ fn decode_node(node: pb::SnapshotNode) -> Result<(NodeId, NodeRow), Invalid> {
         sequence: node.sequence,
         hosts: codec::hosts(node.hosts)?.into(),
         secret: NodeSecret::new(&node.secret),
+        version: codec::decode_version(node.cluster_version, &node.secret),
     };
     Ok((NodeId(node.id), row))
 }

@@ -58,6 +58,7 @@ fn entry(term: u64, index: u64) -> Entry {
         boot: term,
         hosts: [DomainKey::prepared("example.org")].into(),
         secret: Default::default(),
+        version: crate::ClusterVersion::CURRENT,
     };
     Entry {
         log_id: log_id(term, index),

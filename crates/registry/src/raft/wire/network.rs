@@ -179,7 +179,7 @@ impl RaftNetwork<TypeConfig> for Peer {
             return Err(Unreachable::new(&reason).into());
         }
         let mut client = self.client(Lane::Raft)?;
-        let request = pb::AppendEntriesRequest {
+        let request = || pb::AppendEntriesRequest {
             header: self.header(),
             vote: Some(rpc.vote.into()),
             previous: rpc.prev_log_id.map(Into::into),
@@ -187,7 +187,14 @@ impl RaftNetwork<TypeConfig> for Peer {
             committed: rpc.leader_commit.map(Into::into),
             acknowledged: self.network.acknowledged.by(self.id, rpc.vote),
         };
-        let call = client.append_entries(request);
+        let call = async {
+            match client.append_entries(request()).await {
+                Err(status) if status.code() == tonic::Code::InvalidArgument => {
+                    client.append_entries(for_version_1(request())).await
+                }
+                outcome => outcome,
+            }
+        };
         let answer = self.within::<_, RpcError>(&option, RPCTypes::AppendEntries, call);
         let outcome = append_outcome(answer.await?).ok_or_else(|| malformed("append"))?;
         self.note_acknowledged(&rpc, &outcome);
@@ -242,6 +249,20 @@ impl RaftNetwork<TypeConfig> for Peer {
     fn backoff(&self) -> Backoff {
         Backoff::new(std::iter::repeat(BACKOFF))
     }
+}
+
+/// Omits the commands that version 1 rejects, for a node that was added or downgraded after they were written. They
+/// only maintain the list of absent domains, which such a node does not have.
+fn for_version_1(mut request: pb::AppendEntriesRequest) -> pb::AppendEntriesRequest {
+    use pb::command::Kind::{Expected, HourPassed};
+    for entry in &mut request.entries {
+        if let Some(pb::entry::Payload::Batch(batch)) = &mut entry.payload {
+            batch
+                .commands
+                .retain(|command| !matches!(command.kind, Some(Expected(_) | HourPassed(_))));
+        }
+    }
+    request
 }
 
 fn append_outcome(answer: pb::AppendEntriesResponse) -> Option<AppendEntriesResponse<u64>> {

@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::peer_gate::PeerGate;
 use crate::caller::Caller;
-use crate::cluster::{Core, Leader, ReadGate, not_the_leader, proof_of_leadership, write_status};
+use crate::cluster::{Core, Leader, ReadGate, not_the_leader, proof_of_leadership};
 use crate::joining::is_member;
 use crate::leader::{AddressCheck, Membership, Operations, Renewal, lease_ms};
 use crate::pb::peer as pb;
@@ -242,9 +242,7 @@ impl membership_server::Membership for MembershipService {
         }
         self.addresses.check(&batch).await?;
         let written = self.core.write(batch).await;
-        Ok(Response::new(pb::ProposeResponse {
-            index: written.map_err(write_status)?,
-        }))
+        Ok(Response::new(pb::ProposeResponse { index: written? }))
     }
 
     async fn read_index(

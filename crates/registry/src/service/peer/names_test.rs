@@ -130,6 +130,7 @@ async fn contract_a2_nobody_speaks_as_a_node_with_the_certificate_of_another() {
                 boot: 0,
                 hosts: BTreeSet::new(),
                 secret: Default::default(),
+                version: crate::ClusterVersion::CURRENT,
             }))
                 .into(),
         ),

@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 
 use super::differences::compare;
-use crate::Findings;
 use crate::cluster::Report;
 use crate::pb::cluster::node::Role;
 use crate::pb::cluster::{Node, StatusResponse};
 use crate::pb::peer as pb;
+use crate::{ClusterVersion, Findings};
 
 /// Says what is wrong with a cluster. Sans-IO.
 pub(super) struct Diagnosis<'a> {
@@ -43,6 +43,7 @@ impl Diagnosis<'_> {
         warnings.extend(drained);
         warnings.extend(differences.warnings);
         warnings.extend(self.mixed_versions());
+        warnings.extend(self.low_cluster_version());
         warnings.extend(self.too_few_voters());
         Findings { problems, warnings }
     }
@@ -144,6 +145,21 @@ impl Diagnosis<'_> {
                 versions.join("; ")
             )
         })
+    }
+
+    fn low_cluster_version(&self) -> Option<String> {
+        let current = ClusterVersion::CURRENT.0;
+        // A member that never joined has version 0 and is reported as a problem.
+        let older = self
+            .status
+            .nodes
+            .iter()
+            .filter(|node| (1..current).contains(&node.cluster_version));
+        let older: Vec<&str> = older.map(|node| &*node.node).collect();
+        (!older.is_empty()).then(|| format!(
+                "the cluster version is {}; features of version {current} stay off until every member is upgraded \
+                 (not yet confirmed: {})",
+self.status.cluster_version, older.join(", ")))
     }
 
     fn too_few_voters(&self) -> Option<String> {

@@ -168,6 +168,7 @@ impl View {
                 Node {
                     node: member.name.clone(),
                     id: *id,
+                    cluster_version: row.as_ref().map_or(0, |row| row.version.0),
                     address: row
                         .map_or_else(|| member.address.clone(), |row| row.address.to_string()),
                     role: role.into(),
@@ -187,6 +188,7 @@ impl View {
             leader: leading.map_or_else(String::new, |node| node.node.clone()),
             // At least as new as every row above.
             revision: core.replica.read(|state| state.revision()),
+            cluster_version: core.replica.cluster_version().0,
             answered_by: core.config.node.clone(),
             cluster_id: core.cluster().map_or_else(String::new, |id| id.to_string()),
             nodes,

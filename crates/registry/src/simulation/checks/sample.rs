@@ -46,6 +46,7 @@ pub(super) fn joined(nodes: &[(u64, u64)]) -> Rc<Table> {
             boot: life,
             hosts: BTreeSet::new(),
             secret: Default::default(),
+            version: crate::ClusterVersion::CURRENT,
         };
         table.apply(life, &joined, &mut Delta::new(life));
         if *incarnation == 0 {

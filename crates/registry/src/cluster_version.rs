@@ -1,0 +1,34 @@
+use std::fmt;
+
+/// A level of the formats that nodes share: log entries, snapshots and link frames.
+///
+/// Each node supports one version and all lower ones. The version of a cluster is the lowest among its members,
+/// including members that are down. See [`Registry::cluster_version`](crate::Registry::cluster_version).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// Release 0f9ccac.
+    pub const V1: Self = Self(1);
+    /// Release 566df52: adds expected domains, hold times, internal registrations and uplinks.
+    pub const V2: Self = Self(2);
+    /// Nodes newer than release 566df52, which record their version in the log.
+    pub const V3: Self = Self(3);
+    /// The highest version that this build supports.
+    pub const CURRENT: Self = Self::V3;
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A feature needs a higher [`ClusterVersion`] than some members support. The message names them.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{feature} needs cluster version {needed}: upgrade and start {}", .members.join(", "))]
+pub struct UpgradeRequired {
+    pub(crate) feature: String,
+    pub(crate) needed: ClusterVersion,
+    pub(crate) members: Vec<String>,
+}

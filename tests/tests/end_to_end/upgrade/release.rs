@@ -1,0 +1,73 @@
+//! The released program that `tests/upgrade/run` provides.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use switchyard_tests::{Cluster, Node, PATIENCE, eventually};
+
+use crate::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
+
+/// The passwords make a node write log entries that cluster version 1 cannot read.
+const PASSWORDS_AND_RULES: &str = r#"
+[listen.component.passwords]
+"expected.example" = "another secret"
+
+[acl]
+blocked = [{user = "bob"}]
+
+[access]
+friends = [{acl = "blocked", value = "deny"}, {acl = "all", value = "allow"}]
+"#;
+
+pub(super) struct Release {
+    pub(super) binary: PathBuf,
+    pub(super) cluster_version: u32,
+}
+
+impl Release {
+    pub(super) fn from_environment() -> Result<Self> {
+        let binary =
+            env::var_os("SWITCHYARD_PREVIOUS_BIN").context("no SWITCHYARD_PREVIOUS_BIN")?;
+        // Neither release reports its cluster version. Only the second one has this command.
+        let help = Command::new(&binary)
+            .args(["cluster", "undrain", "--help"])
+            .output()?;
+        let cluster_version = if help.status.success() { 2 } else { 1 };
+        Ok(Self {
+            binary: binary.into(),
+            cluster_version,
+        })
+    }
+
+    /// Whether stanzas for a reconnecting component wait instead of bouncing.
+    pub(super) fn has_hold(&self) -> bool {
+        self.cluster_version >= 2
+    }
+
+    /// Starts three nodes of this release, with TLS. The `kick_old` listener denies the user `bob`.
+    pub(super) fn start(&self, cluster: &mut Cluster) -> Result<()> {
+        let certificates = certificates_of(cluster);
+        make_certificates(&certificates, &["node1", "node2", "node3"])?;
+        let hold = if self.has_hold() { "hold = 20000" } else { "" };
+        for node in cluster.iter_mut() {
+            node.install(&self.binary);
+            let tls = cluster_tls(&certificates, node.name());
+            edit(node, |text| {
+                let text = text.replace("\"kick_old\"\n", "\"kick_old\"\naccess = \"friends\"\n");
+                text.replace("hold = 2000", hold) + PASSWORDS_AND_RULES + &tls
+            })?;
+        }
+        cluster.start_all()
+    }
+}
+
+pub(super) fn wait_for_cluster_version(node: &Node, version: u32) -> Result<()> {
+    eventually(&format!("cluster version {version}"), PATIENCE, || {
+        let output = node.cluster(&["status", "--json"])?;
+        let status: serde_json::Value = serde_json::from_str(&output.stdout)?;
+        ensure!(status["cluster_version"] == version, "{status}");
+        Ok(())
+    })
+}
