@@ -184,7 +184,7 @@ impl Registry {
     pub async fn shutdown(&self) {
         self.core.tasks.end().await;
         if let Err(error) = self.core.raft.shutdown().await {
-            tracing::debug!(%error, "Raft ended badly");
+            tracing::debug!(%error, "Raft shutdown failed");
         }
         self.core.store.close().await;
     }

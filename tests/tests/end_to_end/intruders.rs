@@ -136,7 +136,7 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
         let removed = cluster[0].cluster(&["remove", "node4"])?;
         ensure!(removed.code == 0, "{removed:?}");
         cluster[new].wait_exit()?;
-        cluster[0].wait_for_log("Node was removed for good")?;
+        cluster[0].wait_for_log("Node was removed permanently")?;
         // The stream may have ended.
         let _ = runtime.block_on(link.write("a.example", "</message></oops>"));
         const STRANGE: u64 = 77;
@@ -161,10 +161,10 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
         for (shown, name, call, words) in [
             ("node4", "node4", "Join", "node4 was removed"),
             ("node4", "localhost", "Join", "node4 was removed"),
-            ("node9", "node9", "AppendEntries", "is that of no member"),
-            ("node9", "node2", "Vote", "is that of no member"),
-            ("node9", "node9", "InstallSnapshot", "is that of no member"),
-            ("node9", "node9", "Open", "is that of no member"),
+            ("node9", "node9", "AppendEntries", "belongs to no member"),
+            ("node9", "node2", "Vote", "belongs to no member"),
+            ("node9", "node9", "InstallSnapshot", "belongs to no member"),
+            ("node9", "node9", "Open", "belongs to no member"),
         ] {
             let speaks = Speaks::to(&cluster[1], name, STRANGE)?;
             let refusal = refusal(&certificate(shown)?, &speaks, call)?;
@@ -341,7 +341,7 @@ fn contract_g1_a_removed_node_with_a_certificate_comes_back_when_an_operator_add
         cluster[leader].wait_exit()?;
         cluster[leader].wipe()?;
         cluster[leader].start()?;
-        cluster[leader].wait_for_log("an operator has to say so")?;
+        cluster[leader].wait_for_log("to admit it again")?;
         let address = cluster[leader].config().advertise.to_string();
         let added = cluster[via].cluster(&["add", &name, &address])?;
         ensure!(added.code == 0, "{added:?}");
@@ -412,7 +412,7 @@ fn contract_g1_a_revoked_certificate_goes_on_over_no_connection() -> Result<()> 
             ensure!(again.is_err(), "it is heard again");
             anyhow::Ok(())
         })?;
-        cluster[0].wait_for_log("Connection ended: a reload has changed who is trusted")?;
+        cluster[0].wait_for_log("certificate is no longer trusted")?;
         // The node itself is cut off, as one that has died; the others go on.
         eventually("node3 to be given up", PATIENCE, || {
             let status = cluster[0].query(&["cluster", "status"])?;

@@ -145,7 +145,7 @@ fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Re
     Cluster::start(3)?.run(|cluster| {
         let new = cluster.add_node(&[])?;
         cluster[new].start()?;
-        cluster[new].wait_for_log("until \\\"switchyard cluster add\\\"")?;
+        cluster[new].wait_for_log("waiting for \\\"switchyard cluster add\\\"")?;
         let shown = cluster[new].cluster(&["status"])?;
         ensure!(
             shown.code == 1 && shown.stdout.contains("node4 belongs to no cluster yet"),
@@ -153,10 +153,7 @@ fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Re
         );
         for arguments in [&["drain", "node4"][..], &["add", "node1", "127.0.0.1:1"]] {
             let asked = refusal(&cluster[new], arguments)?;
-            ensure!(
-                asked.contains("node4, which was asked, belongs to no cluster"),
-                "{asked}"
-            );
+            ensure!(asked.contains("node4 belongs to no cluster"), "{asked}");
         }
         let address = cluster[new].config().advertise.to_string();
         let wrong = refusal(&cluster[0], &["add", "node5", &address])?;
@@ -170,7 +167,7 @@ fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Re
             "{nobody}"
         );
         let added = change(&cluster[1], &["add", "node4", &address])?;
-        ensure!(added == "node4 was taken in as a learner", "{added}");
+        ensure!(added == "node4 was added as a learner", "{added}");
         cluster.start_all()?;
         let again = change(&cluster[new], &["add", "node4", &address])?;
         ensure!(again == "node4 is a member already", "{again}");
@@ -185,7 +182,7 @@ fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Re
             let again = change(node, &["remove", "node4"])?;
             ensure!(again == "node4 was removed before", "{again}");
             change(node, &["remove", &id.to_string()])?;
-            node.wait_for_log("Node was removed for good node=node4")?;
+            node.wait_for_log("Node was removed permanently node=node4")?;
         }
 
         cluster[new].wipe()?;
@@ -276,7 +273,10 @@ fn ends_as_removed(cluster: &mut Cluster, index: usize) -> Result<()> {
             last.contains(expected) && last.contains("empty its data_dir"),
             "{last}"
         );
-        ensure!(!log.contains("Cannot say goodbye"), "{log}");
+        ensure!(
+            !log.contains("Failed to leave") && !log.contains("Timed out leaving"),
+            "{log}"
+        );
     }
     Ok(())
 }
@@ -431,7 +431,7 @@ fn clusters_pointed_at_each_other_keep_apart() -> Result<()> {
         })?;
         other.start_all()?;
         let _b = other[0].connect("b.example")?;
-        other[0].wait_for_log("A node of another cluster asks this one")?;
+        other[0].wait_for_log("Request from a node of another cluster")?;
         let leader = ours.leader()?;
         ours[leader].wait_for_log(&format!("this node belongs to another cluster, {their_id}"))?;
         let shown = ours[leader].cluster(&["status"])?;

@@ -101,13 +101,13 @@ impl News {
             Self::Demoted {
                 node: Named { id, name },
                 voters,
-            } => tracing::info!(node = %name, %id, voters, "Node votes no longer"),
+            } => tracing::info!(node = %name, %id, voters, "Node is no longer a voter"),
             Self::MemberGone {
                 node: Named { id, name },
                 was_voter,
             } => {
                 let was = role(*was_voter);
-                tracing::info!(node = %name, %id, was, "Node is no member any longer");
+                tracing::info!(node = %name, %id, was, "Node is no longer a member");
             }
             Self::Leads {
                 node: Named { id, name },
@@ -117,11 +117,11 @@ impl News {
                 tracing::warn!(
                     voters,
                     silent,
-                    "Quorum lost: nothing is registered until a majority of the voters answers"
+                    "Quorum lost: registrations fail until a majority of the voters is reachable"
                 );
             }
             Self::QuorumFound { after } => {
-                tracing::info!(seconds = after.as_secs(), "Quorum found again");
+                tracing::info!(seconds = after.as_secs(), "Quorum restored");
             }
         }
     }
@@ -138,7 +138,7 @@ fn log_gone(
     match ending {
         Ending::LeaseEnded => tracing::warn!(
             node = %name, %id, %incarnation, registrations, voters_up,
-            "Node is given up: it was silent for longer than its lease"
+            "Node declared dead: its lease expired"
         ),
         Ending::Left => tracing::info!(
             node = %name, %id, %incarnation, registrations, voters_up,
@@ -146,15 +146,15 @@ fn log_gone(
         ),
         Ending::Renewed => tracing::warn!(
             node = %name, %id, %incarnation, registrations,
-            "Node starts anew without having left: its former process has died"
+            "Node restarted without a graceful shutdown"
         ),
         Ending::Removed => tracing::warn!(
             node = %name, %id, %incarnation, registrations,
-            "Node was removed for good"
+            "Node was removed permanently"
         ),
         Ending::Unknown => tracing::info!(
             node = %name, %id, %incarnation, registrations,
-            "Node has left or died meanwhile"
+            "Node left or failed while this node was behind"
         ),
     }
 }

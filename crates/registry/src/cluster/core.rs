@@ -143,8 +143,11 @@ impl Core {
         });
         let silent: Vec<String> = silent.collect();
         match silent[..] {
-            [] => "no majority of its voters answers".to_owned(),
-            _ => format!("no majority of its voters answers ({})", silent.join("; ")),
+            [] => "a majority of the voters is unreachable".to_owned(),
+            _ => format!(
+                "a majority of the voters is unreachable ({})",
+                silent.join("; ")
+            ),
         }
     }
 
@@ -193,7 +196,7 @@ impl Core {
     ) -> Result<MembershipClient<Channel>, Status> {
         if name.is_none() && self.config.dialer.proves_names() {
             // Whoever answers would do.
-            let reason = format!("nobody has said yet what node {id} is called");
+            let reason = format!("the name of node {id} is not known yet");
             return Err(Status::unavailable(reason));
         }
         self.client(PeerAddress {
@@ -245,8 +248,8 @@ impl Core {
     pub(crate) fn storage_failure(&self, error: impl Display) -> String {
         let dir = self.config.data_dir.display();
         format!(
-            "the data directory {dir} cannot be used any more: {error}; see to its disk (full, \
-             read-only, failing?), then start the node again"
+            "the data directory {dir} cannot be used any more: {error}; check whether its disk is full, \
+             read-only or failing, then restart the node"
         )
     }
 
@@ -330,7 +333,7 @@ pub(crate) fn write_status(error: WriteError) -> Status {
 /// What a node that was removed is told.
 pub(crate) fn removed(name: &str, id: NodeId) -> Status {
     Status::permission_denied(format!(
-        "{name} (node {id}) was removed from the cluster, or has been replaced: to have it back as \
-         a new node, stop it and empty its data_dir"
+        "{name} (node {id}) was removed from the cluster or replaced: to rejoin as a new node, stop it and \
+         empty its data_dir"
     ))
 }

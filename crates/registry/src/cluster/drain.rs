@@ -52,7 +52,7 @@ impl Drain {
         self.until(|phase| *phase == Phase::Undraining).await;
         let next = match open() {
             Ok(()) => {
-                tracing::info!("In service again, as an operator wants");
+                tracing::info!("Undrained by an operator: accepting components again");
                 Phase::InService
             }
             Err(reason) => Phase::Failed(reason),
@@ -76,7 +76,7 @@ impl Drain {
         if !was_drained {
             tracing::info!(
                 remaining,
-                "Drained, as an operator wants: out of service until it is undrained or started again"
+                "Drained by an operator: refusing components until undrained or restarted"
             );
         }
         pb::DrainResponse {
@@ -98,8 +98,10 @@ impl Drain {
         Err(Status::aborted(match &*self.0.borrow() {
             Phase::InService => return Ok(pb::UndrainResponse { was_drained }),
             Phase::Failed(reason) => reason,
-            Phase::Drained => "somebody is draining it at this moment",
-            Phase::Undraining => "it is stopping, or its former connections have not ended yet",
+            Phase::Drained => "a drain is in progress",
+            Phase::Undraining => {
+                "the node is stopping, or its previous connections are still closing"
+            }
         }))
     }
 

@@ -47,7 +47,7 @@ impl Core {
         let answer = ask(self, peer).await?;
         match answer.id == id {
             true => Ok(answer),
-            false => Err(format!("at its address is {}", answer.name)),
+            false => Err(format!("its address is in use by {}", answer.name)),
         }
     }
 }
@@ -80,7 +80,7 @@ pub(crate) async fn ask(core: &Core, peer: PeerAddress) -> Answer {
     match answer.name.eq_ignore_ascii_case(&name) {
         true => Ok(answer),
         false => Err(format!(
-            "it says that it is {}, and its certificate is that of {name}",
+            "the peer identifies as {}, but its certificate is for {name}",
             answer.name
         )),
     }
@@ -108,12 +108,12 @@ async fn ask_by(core: &Core, client: Result<MembershipClient<Channel>, Status>) 
             Err(NOT_UNDERSTOOD.to_owned())
         }
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err("request timed out".to_owned()),
     }
 }
 
 const NOT_UNDERSTOOD: &str =
-    "it does not speak as this node does: if it speaks TLS, [cluster.tls] is missing here";
+    "protocol mismatch with the peer: if it speaks TLS, [cluster.tls] is missing here";
 
 /// Whether a call failed over what came back, and not for want of a connection or by what a node has to say.
 fn is_not_understood(status: &Status) -> bool {

@@ -65,7 +65,11 @@ async fn ask_members(core: &Core, mut take: impl FnMut(pb::HelloResponse)) {
             continue;
         }
         if !is_believed(core, &answer.name) {
-            tracing::debug!(address, node = answer.name, "Not believed: no member");
+            tracing::debug!(
+                address,
+                node = answer.name,
+                "Ignoring a response from a non-member"
+            );
             continue;
         }
         let is_learner = is_learner(core, &answer.name);

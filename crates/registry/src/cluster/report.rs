@@ -60,7 +60,7 @@ impl Core {
         let members = Arc::clone(&self.raft.metrics().borrow().membership_config);
         let reports = members.nodes().map(|(id, member)| async move {
             let report = timeout(patience, self.ask_for_report(*id, member)).await;
-            let late = |_| Report::Missing("no answer in time".to_owned());
+            let late = |_| Report::Missing("request timed out".to_owned());
             (*id, report.unwrap_or_else(late))
         });
         join_all(reports).await.into_iter().collect()

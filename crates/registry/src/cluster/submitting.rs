@@ -38,7 +38,7 @@ impl Core {
 
     async fn propose_here(&self, batch: &Batch, limit: Duration) -> Result<u64, Attempt> {
         match timeout(limit, self.write(batch.clone())).await {
-            Err(_) => Err(Attempt::Again("not committed in time".to_owned())),
+            Err(_) => Err(Attempt::Again("commit timed out".to_owned())),
             Ok(Ok(index)) => Ok(index),
             Ok(Err(AppendError::Raft(RaftError::Fatal(fatal)))) => {
                 Err(Attempt::Never(SubmitError::Stopped(fatal.to_string())))
@@ -56,7 +56,9 @@ impl Core {
         let mut applied = self.replica.applied();
         match timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await {
             Ok(Ok(_)) => Ok(index),
-            Ok(Err(_)) => Err(SubmitError::Stopped("the table is gone".to_owned())),
+            Ok(Err(_)) => Err(SubmitError::Stopped(
+                "the component table is closed".to_owned(),
+            )),
             Err(_) => Err(SubmitError::NoQuorum),
         }
     }

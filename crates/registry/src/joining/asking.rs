@@ -79,7 +79,7 @@ pub(super) async fn ask_leader(core: &Core, leader: pb::Member) -> Result<(), St
     let name = Some(leader.name).filter(|name| !name.is_empty());
     let mut client = core.client_named(leader.id, name, &leader.address)?;
     let answer = timeout(JOIN_TIMEOUT, client.join(request)).await;
-    let answer = answer.map_err(|_| Status::deadline_exceeded("no answer in time"))??;
+    let answer = answer.map_err(|_| Status::deadline_exceeded("request timed out"))??;
     core.identity
         .adopt(ClusterId(answer.into_inner().cluster_id))
         .await

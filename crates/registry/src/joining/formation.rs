@@ -28,7 +28,7 @@ pub(crate) async fn become_member(core: &Core) -> Result<(), JoinError> {
         match decide(core).await? {
             Step::Initialise(members) => initialise(core, members).await?,
             Step::AskLeader(leader) => match asking.judge(ask_leader(core, leader).await)? {
-                None => tracing::info!("The cluster has taken this node in"),
+                None => tracing::info!("The cluster admitted this node"),
                 Some(reason) => progress.report(&reason),
             },
             Step::Wait(reason) => progress.report(&reason),

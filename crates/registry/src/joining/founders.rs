@@ -73,7 +73,9 @@ pub(super) fn next_step(me: (u64, Member), is_first: bool, answers: &[(Founder, 
         return Step::Wait(missing.join("; "));
     }
     if !is_first {
-        return Step::Wait("the first of cluster.members has not formed it yet".to_owned());
+        return Step::Wait(
+            "the first node in cluster.members has not formed the cluster yet".to_owned(),
+        );
     }
     let others = answers.iter().filter_map(|(founder, answer)| {
         let member = Member {

@@ -42,7 +42,7 @@ pub enum RecoveryError {
     Open(#[from] OpenError),
     /// The node has never been a member.
     #[error(
-        "{0} holds no data of a cluster: recover a node that was a member and still has its data_dir"
+        "{0} holds no cluster data: recover a node that was a member and still has its data_dir"
     )]
     NoData(PathBuf),
     /// The node is no member any longer.
@@ -55,7 +55,7 @@ pub enum RecoveryError {
     HasMajority(String),
     /// Something runs at the address of a member, and fails at TLS.
     #[error(
-        "{0} may not be lost: it runs, and there is no TLS with it ({1}); mend that, or stop it"
+        "{0} may not be lost: it is running, but the TLS handshake fails ({1}); fix TLS or stop that node"
     )]
     NoTls(String, String),
     /// Another node was faster.
@@ -95,8 +95,8 @@ impl Recovery {
     pub fn left_behind(&self) -> impl Iterator<Item = (&str, &str)> {
         self.answers.iter().map(|(name, answer)| {
             let state = match answer {
-                Ok(answer) if answer.cluster_id == self.survivor.cluster => "it runs",
-                Ok(_) => "it runs, without the data of this cluster",
+                Ok(answer) if answer.cluster_id == self.survivor.cluster => "running",
+                Ok(_) => "running without this cluster's data",
                 Err(reason) => reason,
             };
             (&**name, state)
@@ -185,7 +185,7 @@ impl Recovery {
             founders: Vec::new(),
             cluster_id: self.survivor.cluster,
         });
-        let answer = timeout(ASK, hello).await.map_err(|_| "no answer in time")?;
+        let answer = timeout(ASK, hello).await.map_err(|_| "request timed out")?;
         Ok(answer
             .map_err(|status| status.message().to_owned())?
             .into_inner())
@@ -214,7 +214,7 @@ pub(crate) async fn end_if_superseded(core: Core) {
 
 fn superseded_by(first: &str) -> String {
     format!(
-        "this node's cluster was given up, and {first} has begun a new one (cluster recover): to join that, move this \
-         node's data_dir aside and start it"
+        "this node's cluster was replaced by a new one on {first} (cluster recover): to join it, move this \
+         node's data_dir aside and restart the node"
     )
 }

@@ -26,13 +26,13 @@ const ASK: Duration = Duration::from_secs(1);
 pub(crate) async fn until_dispensable(core: &Core) {
     core.was_removed.store(true, Ordering::Relaxed);
     core.may_stand.store(false, Ordering::Relaxed);
-    let mut progress = Progress::new("Waiting until the cluster can do without this node's vote");
+    let mut progress = Progress::new("Waiting until the cluster no longer needs this node's vote");
     while may_be_needed(core) {
         match ask_leader(core).await {
             Ok(pb::RenewResponse {
                 still_votes: false, ..
             }) => return sleep(FAREWELL).await,
-            Ok(_) => progress.report("the change of the voters is not finished"),
+            Ok(_) => progress.report("the voter change is not finished"),
             Err(status) => progress.report(status.message()),
         }
         // Whoever leads no longer cannot tell, and says that it may be needed.

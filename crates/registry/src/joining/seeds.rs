@@ -83,7 +83,8 @@ fn nobody(own: &pb::HelloRequest, answers: &[(String, Answer)]) -> String {
         })
         .collect();
     if reasons.is_empty() {
-        return "cluster.seeds names no other node: until \"switchyard cluster add\"".to_owned();
+        return "cluster.seeds names no other node: waiting for \"switchyard cluster add\""
+            .to_owned();
     }
     reasons.join("; ")
 }

@@ -81,7 +81,7 @@ impl AddressCheck {
                 answer.name, answer.cluster
             )),
             Err(reason) => Status::unavailable(format!(
-                "nobody answers at its cluster.advertise, {address}: {reason}"
+                "no response at its cluster.advertise, {address}: {reason}"
             )),
         };
         if let Some(suppressed) = self.log.admit() {
@@ -90,7 +90,7 @@ impl AddressCheck {
                 node = name,
                 reason,
                 suppressed,
-                "A node has moved to where it cannot be reached"
+                "A node is unreachable at its new address: check its cluster.advertise"
             );
         }
         Err(status)

@@ -59,7 +59,7 @@ impl Membership {
         if plan == Plan::default() {
             return Ok(());
         }
-        tracing::info!(node = member.name, id, replaces = ?plan.replaces, "Taking a node in");
+        tracing::info!(node = member.name, id, replaces = ?plan.replaces, "Admitting a node");
         let will_vote = plan.voters.is_some();
         self.add_learner(turn, id, member, will_vote).await?;
         if let Some(voters) = plan.voters {
@@ -133,7 +133,7 @@ impl Membership {
             && member.name != name
         {
             return Err(Status::permission_denied(format!(
-                "the identity {id} belongs to node {:?}: this data_dir is a copy of its",
+                "the identity {id} belongs to node {:?}: this data_dir is a copy of that node's",
                 member.name
             )));
         }
@@ -141,7 +141,7 @@ impl Membership {
         let is_like = |other: &&Member| other.name != name && other.name.eq_ignore_ascii_case(name);
         match members.values().find(is_like) {
             Some(other) => Err(Status::permission_denied(format!(
-                "there is a node {:?} already: names differ in more than the case of their letters",
+                "a node {:?} already exists: node names must differ in more than letter case",
                 other.name
             ))),
             None => Ok(()),
@@ -168,15 +168,15 @@ impl Membership {
             let mut others = members.iter().filter(is_other);
             if let Some(other) = others.find(|other| carries(&names, other)) {
                 return Err(Status::permission_denied(format!(
-                    "the certificate is that of {other}, which is a member: each node needs its own"
+                    "the certificate belongs to member {other}: each node needs its own"
                 )));
             }
             let removed = table.removed().map(|(_, name)| &**name);
             match barred(&names, removed, &members) {
                 None => Ok(()),
                 Some(name) => Err(Status::failed_precondition(format!(
-                    "{name} was removed from the cluster: to take it in again, an operator has to say \
-                     so (switchyard cluster add NODE HOST:PORT)"
+                    "{name} was removed from the cluster: to admit it again, run switchyard cluster add NODE \
+                     HOST:PORT"
                 ))),
             }
         })

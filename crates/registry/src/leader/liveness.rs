@@ -93,7 +93,7 @@ impl Liveness {
         let mut book = self.book.lock();
         book.prove(now);
         if !book.renew(node, incarnation, now) {
-            return Err(Status::unavailable("the lease has run out"));
+            return Err(Status::unavailable("the lease has expired"));
         }
         Ok(Renewal::Renewed)
     }
@@ -198,7 +198,7 @@ impl Liveness {
     /// heard from nobody for that very reason.
     async fn expire(&self, expired: Vec<(NodeId, Incarnation)>) {
         if let Err(status) = self.core.read_index_here(PROOF).await {
-            tracing::debug!(%status, "Cannot prove leadership, nobody expires");
+            tracing::debug!(%status, "Cannot confirm leadership, postponing lease expiry");
             return;
         }
         // Who renewed meanwhile lives on, and so does everybody who could not for want of a quorum.

@@ -82,7 +82,7 @@ impl Membership {
         }
         let changing = timeout(TURN, self.changing.lock()).await;
         let changing = changing
-            .map_err(|_| Status::unavailable("another change of the membership is under way"))?;
+            .map_err(|_| Status::unavailable("another membership change is in progress"))?;
         let proof = Instant::now() + self.core.config.timings.confirm;
         let current = self.core.read_index(proof).await;
         current.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -113,7 +113,7 @@ impl Membership {
         read: impl FnOnce(&RaftState<u64, Member, Instant>) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let answer = timeout(TURN, self.core.raft.with_raft_state(read)).await;
-        let answer = answer.map_err(|_| Status::unavailable("Raft does not answer in time"))?;
+        let answer = answer.map_err(|_| Status::unavailable("timed out waiting for Raft"))?;
         answer.map_err(|error| Status::unavailable(error.to_string()))
     }
 
@@ -204,7 +204,7 @@ impl Membership {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(write_status(error)),
             Err(_) => Err(Status::unavailable(
-                "the node does not catch up with the log",
+                "timed out waiting for the node to catch up with the log",
             )),
         }
     }
@@ -255,9 +255,7 @@ impl Membership {
         match timeout(CHANGE, self.core.raft.change_membership(change, false)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(write_status(error)),
-            Err(_) => Err(Status::unavailable(
-                "the change of membership takes too long",
-            )),
+            Err(_) => Err(Status::unavailable("the membership change timed out")),
         }
     }
 }

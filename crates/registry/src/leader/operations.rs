@@ -71,7 +71,7 @@ impl Operations {
         }
         let answer = answer.map_err(|reason| {
             refused(format!(
-                "no node answers at {address}: {reason}; it must run, with cluster.seeds"
+                "no node answers at {address}: {reason}; start the node with cluster.seeds first"
             ))
         })?;
         if answer.name != name {
@@ -99,7 +99,8 @@ impl Operations {
         // A founder that was removed has them, and cannot form a cluster while the others are in this one.
         if theirs.0 == 0 && !answer.founders.is_empty() && !self.was_removed(name) {
             return Err(refused(format!(
-                "{address} has cluster.members, to form a cluster: give it cluster.seeds instead"
+                "{address} is configured with cluster.members, which forms a new cluster: give it cluster.seeds \
+                 instead"
             )));
         }
         let id = answer.id;
@@ -120,7 +121,7 @@ impl Operations {
             true => "voter",
             false => "learner",
         };
-        Ok(done(format!("{name} was taken in as a {role}")))
+        Ok(done(format!("{name} was added as a {role}")))
     }
 
     async fn remove(&self, asked: NodeId, node: &str) -> Result<pb::ChangeResponse, Status> {
@@ -132,7 +133,7 @@ impl Operations {
             && roster.without(own, voters).is_ok()
             && self.membership.transfer_leadership().await
         {
-            return Ok(wait("another node leads from now on"));
+            return Ok(wait("leadership moved to another node"));
         }
         let turn = self.turn(asked).await?;
         let roster = self.membership.roster();
@@ -143,10 +144,10 @@ impl Operations {
             };
         };
         if roster.is_joint {
-            return Ok(wait("a change of voters is being finished"));
+            return Ok(wait("a voter change is in progress"));
         }
         self.membership.remove(&turn, id).await?;
-        tracing::info!(node, id, "Removed, as an operator wants");
+        tracing::info!(node, id, "Node removed by an operator");
         Ok(done(format!("{node} was removed")))
     }
 
@@ -162,7 +163,7 @@ impl Operations {
         let roster = self.membership.roster();
         let id = roster.find(node).ok_or_else(|| unknown(node, &roster))?;
         if roster.is_joint {
-            return Ok(wait("a change of voters is being finished"));
+            return Ok(wait("a voter change is in progress"));
         }
         let entry = &roster.members[&id];
         if entry.is_voter {
@@ -170,16 +171,16 @@ impl Operations {
         }
         if !entry.is_alive || entry.is_removed {
             return Err(refused(format!(
-                "{node} is not alive: a voter that does not answer only weakens the cluster"
+                "{node} is not alive: start it before promoting it"
             )));
         }
         match entry.lag {
             Some(lag) if lag <= CAUGHT_UP => {}
-            Some(lag) => return Ok(wait(format!("{node} lacks {lag} entries of the log"))),
-            None => return Ok(wait(format!("{node} has nothing of the log yet"))),
+            Some(lag) => return Ok(wait(format!("{node} is {lag} log entries behind"))),
+            None => return Ok(wait(format!("{node} has not received any log entries yet"))),
         }
         self.membership.promote(&turn, id).await?;
-        tracing::info!(node, id, "Promoted to voter, as an operator wants");
+        tracing::info!(node, id, "Node promoted to voter by an operator");
         let voters = self.membership.roster().voters().len();
         Ok(done(format!("{node} is a voter, one of {voters}")))
     }

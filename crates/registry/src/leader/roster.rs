@@ -47,11 +47,11 @@ pub(crate) struct Succession {
 /// A member must not go.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("it is the only voter: nobody would be left to lead")]
+    #[error("it is the only voter, so the cluster would have no leader")]
     LastVoter,
     #[error(
-        "of the {voters} voters that would be left only {alive} answer, which is no majority \
-         (not alive: {dead}); remove the dead ones first, or start them again"
+        "only {alive} of the {voters} remaining voters respond, which is no majority (not alive: {dead}); \
+         remove or restart the dead voters first"
     )]
     NoMajority {
         voters: usize,

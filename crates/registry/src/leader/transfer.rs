@@ -58,14 +58,14 @@ impl Membership {
         match transferred.await.unwrap_or_else(|_| Err(too_slow())) {
             Ok(successor) => {
                 let name = self.core.name_of(successor.0);
-                tracing::info!(to = name, "Handed leadership over");
+                tracing::info!(to = name, "Transferred leadership");
                 true
             }
             Err(status) => {
                 let reason = status.message();
                 tracing::info!(
                     reason,
-                    "Leadership not handed over: an election will follow"
+                    "Leadership transfer failed: an election will follow"
                 );
                 false
             }
@@ -90,9 +90,11 @@ impl Membership {
         match transferred.unwrap_or_else(|_| Err(too_slow())) {
             Ok(successor) => tracing::info!(
                 to = self.core.name_of(successor.0),
-                "Handed leadership over: the new leader hears more nodes"
+                "Transferred leadership to a node that reaches more members"
             ),
-            Err(status) => tracing::debug!(%status, "Another node hears more, and cannot lead"),
+            Err(status) => {
+                tracing::debug!(%status, "Cannot transfer leadership to the node that reaches more members")
+            }
         }
     }
 
@@ -101,7 +103,7 @@ impl Membership {
         let mut client = self.client(id)?;
         let header = Some(self.core.identity.header(id));
         let answer = timeout(REACH, client.reach(pb::ReachRequest { header })).await;
-        let answer = answer.map_err(|_| Status::deadline_exceeded("no answer in time"))??;
+        let answer = answer.map_err(|_| Status::deadline_exceeded("request timed out"))??;
         Ok(answer.into_inner().members.into_iter().collect())
     }
 
@@ -122,7 +124,7 @@ impl Membership {
         let own = self.core.id().0;
         let succession = self.roster_of(reached).succession(own, chosen);
         let Succession { successor, silent } =
-            succession.ok_or_else(|| Status::unavailable("no other voter is fit to lead"))?;
+            succession.ok_or_else(|| Status::unavailable("no other voter is eligible to lead"))?;
         // A voter votes for nobody else until it has not heard from its leader for a lease. This node itself
         // last heard from one when it was elected; those that are hushed have just done so.
         let last_heard = match silent.is_empty() {
@@ -161,5 +163,5 @@ impl Membership {
 }
 
 fn too_slow() -> Status {
-    Status::deadline_exceeded("the successor is too slow")
+    Status::deadline_exceeded("the leadership transfer timed out")
 }

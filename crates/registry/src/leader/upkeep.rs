@@ -42,7 +42,7 @@ async fn count_hour(membership: &Membership) {
     }
     let counted = membership.core.write(Command::HourPassed.into()).await;
     if let Err(error) = counted {
-        tracing::debug!(%error, "Hour not counted");
+        tracing::debug!(%error, "Failed to expire absent domains");
     }
 }
 
@@ -66,7 +66,7 @@ async fn attend(membership: &Membership, seen: Upkeep) -> Result<(), Status> {
     }
     match upkeep {
         Upkeep::FinishChange => {
-            tracing::info!("Finishing a change of voters that another leader has begun");
+            tracing::info!("Completing a voter change started by a previous leader");
             membership.finish_change(&turn).await
         }
         Upkeep::Remove(id) => {
@@ -79,7 +79,7 @@ async fn attend(membership: &Membership, seen: Upkeep) -> Result<(), Status> {
             tracing::debug!(
                 node = name(&id),
                 id,
-                "Promoted a learner: voters were too few"
+                "Promoted a learner to reach cluster.voters"
             );
             Ok(())
         }

@@ -106,7 +106,7 @@ impl Lifecycle {
             if self.life.borrow().incarnation != Some(ended) {
                 continue;
             }
-            tracing::warn!(incarnation = %ended, "The cluster has given this node up, joining anew");
+            tracing::warn!(incarnation = %ended, "The cluster declared this node dead, rejoining");
             match self.begin().await {
                 Ok(incarnation) => tracing::info!(%incarnation, "Joined the cluster again"),
                 Err(JoinError::Leaving) => {}
@@ -149,9 +149,9 @@ impl Lifecycle {
         match timeout_at(deadline, self.core.submit(&batch, deadline)).await {
             Ok(Ok(_)) => tracing::info!("Left the cluster"),
             Ok(Err(error)) => {
-                tracing::warn!(%error, "Cannot say goodbye, registrations stay until the lease ends");
+                tracing::warn!(%error, "Failed to leave the cluster: registrations remain until the lease expires");
             }
-            Err(_) => tracing::warn!("Cannot say goodbye in time"),
+            Err(_) => tracing::warn!("Timed out leaving the cluster"),
         }
     }
 
@@ -182,7 +182,9 @@ impl Lifecycle {
                 Announced::Begun(incarnation) => return Ok(incarnation),
                 // It took longer than a lease to learn that it had begun: this node was starved, or
                 // far behind.
-                Announced::Over => tracing::warn!("Given up before it has joined, joining anew"),
+                Announced::Over => {
+                    tracing::warn!("Lease expired before the join completed, rejoining")
+                }
                 Announced::Superseded => {
                     self.refuse_if_removed().await?;
                     return Err(JoinError::Superseded);

@@ -19,9 +19,9 @@ pub(crate) enum Invalid {
     Decode(#[from] prost::DecodeError),
     #[error("the message lacks {0}")]
     Missing(&'static str),
-    #[error("the message has a kind of command that this version does not know")]
+    #[error("the message contains a command that this version does not support: upgrade this node")]
     UnknownCommand,
-    #[error("{0:?} is no domain")]
+    #[error("{0:?} is not a valid domain")]
     Domain(String),
 }
 

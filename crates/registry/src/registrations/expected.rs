@@ -54,7 +54,7 @@ impl Expected {
             let pause = match self.tell_once().await {
                 Ok(()) => LOOK_AGAIN,
                 Err(error) => {
-                    tracing::debug!(%error, "Cluster not told who is expected");
+                    tracing::debug!(%error, "Failed to publish expected domains");
                     self.core.config.timings.propose
                 }
             };

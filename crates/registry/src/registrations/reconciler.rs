@@ -202,7 +202,7 @@ impl Reconciler {
         let mut holdings = self.holdings.lock();
         let count = holdings.len();
         if count > 0 {
-            tracing::info!(count, "Registering connected components anew");
+            tracing::info!(count, "Registering connected components again");
         }
         holdings.doubt_everything()
     }

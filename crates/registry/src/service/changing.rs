@@ -113,7 +113,7 @@ impl Changing {
         let header = Some(self.core.identity.header(id));
         let mut client = self.core.client_of(id, address)?;
         let call = timeout(STEP, client.undrain(pb::UndrainRequest { header })).await;
-        let answer = call.map_err(|_| Status::deadline_exceeded("no answer in time"))?;
+        let answer = call.map_err(|_| Status::deadline_exceeded("request timed out"))?;
         Ok(answer?.into_inner())
     }
 
@@ -125,7 +125,7 @@ impl Changing {
         match members.next() {
             Some(_) => Ok(()),
             None => Err(Status::failed_precondition(format!(
-                "{}, which was asked, belongs to no cluster yet: ask a node of the cluster (--api)",
+                "{} belongs to no cluster yet: query a member of the cluster (--api)",
                 self.core.config.node
             ))),
         }
@@ -139,10 +139,10 @@ impl Changing {
         let header = Some(self.core.identity.header(id));
         let mut client = self.core.client_of(id, &address)?;
         let call = timeout(STEP, client.drain(pb::DrainRequest { header })).await;
-        let answer = call.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        let answer = call.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
         let answer = answer.map_err(|status| {
             Status::unavailable(format!(
-                "{node} does not answer: {}; if it does not run, there is nothing to drain",
+                "{node} does not answer: {}; if it is stopped, there is nothing to drain",
                 status.message()
             ))
         })?;
@@ -199,7 +199,7 @@ fn not_undrained(node: &str, status: &Status) -> Status {
             "{node} runs an earlier version, which cannot be undrained: restart it"
         )),
         _ => Status::unavailable(format!(
-            "{node} does not answer: {reason}; if it does not run, start it: a node starts in service"
+            "{node} does not answer: {reason}; if it is stopped, start it, which also undrains it"
         )),
     }
 }
@@ -224,5 +224,5 @@ async fn say(watcher: &Watcher, message: String, done: bool, remaining: u64) -> 
 }
 
 fn nobody_waits() -> Status {
-    Status::cancelled("nobody waits for the change")
+    Status::cancelled("the client cancelled the request")
 }

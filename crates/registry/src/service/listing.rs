@@ -47,12 +47,12 @@ impl Listing {
             "" => None,
             token => Some(
                 Cursor::parse(token)
-                    .ok_or_else(|| Status::invalid_argument("page_token is not one of ours"))?,
+                    .ok_or_else(|| Status::invalid_argument("page_token is invalid"))?,
             ),
         };
         let domain = request.domain.map(|domain| {
             prepare(&domain).map_err(|error| {
-                Status::invalid_argument(format!("{domain:?} is no domain: {error}"))
+                Status::invalid_argument(format!("{domain:?} is not a valid domain: {error}"))
             })
         });
         Ok(Self {

@@ -107,7 +107,7 @@ fn messages(
 fn out_of_range(reason: OutOfRange) -> Status {
     Status::out_of_range(match reason {
         OutOfRange::TooOld => {
-            "this node no longer knows the revision; if no other does, watch again from 0"
+            "this node no longer retains the revision; if no other node does, watch again from 0"
         }
         OutOfRange::Future => "this cluster has never had the revision; watch again from 0",
     })

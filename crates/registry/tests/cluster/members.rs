@@ -449,7 +449,7 @@ async fn a_node_whose_cluster_has_lost_what_was_committed_ends() {
     nodes[1].register("third.example", 1).await;
 
     let reason = failure(plan.config(0)).await;
-    assert!(reason.contains("another entry"), "{reason}");
+    assert!(reason.contains("differs from the committed"), "{reason}");
     Node::leave_all(nodes).await;
 }
 

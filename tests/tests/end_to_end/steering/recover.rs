@@ -30,7 +30,7 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
         let with_tls =
             |node: &Node| edit(node, |text| text + &cluster_tls(&certificates, node.name()));
         cluster.iter().try_for_each(with_tls)?;
-        recover(&cluster[1], &["--yes"], 1, "holds no data of a cluster")?;
+        recover(&cluster[1], &["--yes"], 1, "holds no cluster data")?;
         cluster.start_all()?;
         let old = cluster_id(&cluster[1])?;
         let _lost = cluster[0].connect("lost.example")?;
@@ -42,7 +42,10 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
         let strange = Authority::new(cluster.dir(), "strange")?;
         let file = fs::read_to_string(cluster[1].config_file())?;
         let plain = file.replace(&cluster_tls(&certificates, "node2"), "");
-        for (year, words) in [(2021, "may only seem lost"), (2125, "may not be lost")] {
+        for (year, words) in [
+            (2021, "may be why the other nodes"),
+            (2125, "may not be lost"),
+        ] {
             let own = strange.issue_until("own", &["node2"], year)?;
             edit(&cluster[1], |_| {
                 format!(
@@ -67,7 +70,7 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
         sender.receive_error("away", "remote-server-timeout", "wait")?;
 
         // Together they would be a majority of the old cluster.
-        let superseded = "node2 has begun a new one";
+        let superseded = "replaced by a new one on node2";
         recover(&cluster[0], &["--yes"], 1, superseded)?;
         cluster[0].start()?;
         cluster[2].start()?;

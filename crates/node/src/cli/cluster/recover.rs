@@ -47,7 +47,7 @@ fn check_certificates(files: &[CertificateFile]) -> anyhow::Result<()> {
     for it in files.iter().filter(|it| it.key.starts_with("cluster.")) {
         ensure!(
             it.days_left(now).is_some(),
-            "{} ({}) has expired, so the other nodes may only seem lost: renew it, and start this node again",
+            "{} ({}) has expired, which may be why the other nodes are unreachable: renew it and restart this node",
             it.key,
             it.file.display()
         );
@@ -68,8 +68,8 @@ fn check_user(data_dir: &Path, config: &Path) -> anyhow::Result<()> {
         (fields.nth(1)?.parse() == Ok(owner)).then(|| name.to_owned())
     });
     bail!(
-        "{} belongs to another user, who could not read what this one writes: \
-         sudo -E -u {} switchyard cluster recover --config {}",
+        "{} belongs to another user, who could not read the recovered files; run: sudo -E -u {} switchyard \
+         cluster recover --config {}",
         data_dir.display(),
         name.unwrap_or_else(|| format!("'#{owner}'")),
         config.display()
@@ -82,12 +82,13 @@ fn warning(node: &str, recovery: &Recovery) -> String {
     let others = others.map(|(name, state)| paragraph(&format!("         {name}: "), state));
     let (others, copy) = (others.collect::<String>(), recovery.copy());
     let points = [
-        "Do it only if a majority of the voters is lost for good, and on one node only. If they can be started again, \
-         start them instead.",
-        "If they are only cut off from here, there will be two clusters, whose components do not reach each other.",
-        "What they decided and this node has not heard of, such as the removal of a node, is lost.",
+        "Do this only if a majority of the voters is permanently lost, and on one node only. If they can be \
+         restarted, restart them instead.",
+        "If they are only unreachable from here, the result is two clusters whose components cannot reach each \
+         other.",
+        "Changes that were not replicated to this node, such as the removal of a node, are lost.",
         &format!(
-            "Nothing is deleted: the present files are kept in {}",
+            "Nothing is deleted: the current files are kept in {}",
             copy.display()
         ),
     ];
@@ -95,7 +96,7 @@ fn warning(node: &str, recovery: &Recovery) -> String {
 }
 
 fn confirm() -> anyhow::Result<()> {
-    eprint!("Type \"yes\" to go on: ");
+    eprint!("Type \"yes\" to continue: ");
     let mut answer = String::new();
     let read = std::io::stdin().read_line(&mut answer);
     if read.context("cannot read the answer")? == 0 {
@@ -112,12 +113,12 @@ fn next_steps(settings: &switchyard_registry::Config) -> String {
     let seeds = format!("seeds = [\"{}\"]", settings.advertise);
     let entry = match settings.seeds {
         None => format!(
-            "Those in cluster.members keep their configuration; others need {seeds} in [cluster]."
+            "Nodes in cluster.members keep their configuration; others need {seeds} in [cluster]."
         ),
         Some(_) => format!("Each needs {seeds} in [cluster], and no members."),
     };
-    let start = format!("Start {}, with its configuration as it is.", settings.node);
+    let start = format!("Start {} with its configuration unchanged.", settings.node);
     let join = format!("Start the other nodes, or new ones, each with an empty data_dir. {entry}");
-    let check = "See that \"switchyard cluster status\" shows them.";
+    let check = "Check that \"switchyard cluster status\" shows them.";
     paragraph("  1. ", &start) + &paragraph("  2. ", &join) + &paragraph("  3. ", check)
 }

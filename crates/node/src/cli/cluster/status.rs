@@ -43,7 +43,7 @@ fn judge_for_earlier_version(status: &mut StatusResponse) {
     let down = down.map(|node| format!("{} is down or cut off", node.node));
     status.problems.extend(down);
     status.warnings.push(format!(
-        "{asked} runs an earlier version, which does not look at versions, configurations and certificates: ask \
+        "{asked} runs an earlier version, which does not check versions, configurations or certificates: query \
          another node (--api)"
     ));
 }

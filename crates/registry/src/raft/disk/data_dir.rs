@@ -70,8 +70,8 @@ pub enum OpenError {
     },
     /// A file is damaged or missing.
     #[error(
-        "{path} is damaged: {detail}; this node's data cannot be trusted any more: if a majority of \
-         its cluster runs, remove the whole data directory and start it again, as a new member"
+        "{path} is damaged: {detail}; if a majority of the cluster is running, remove the whole data directory \
+         and restart this node as a new member"
     )]
     Corrupted {
         /// The file.
@@ -216,7 +216,7 @@ fn check_identity(path: &Path, text: &str, cluster: &str, node: &str) -> Result<
     let id = field("id")?;
     id.parse()
         .map(NodeId)
-        .map_err(|_| corrupted(&file, format!("the id {id:?} is no number")))
+        .map_err(|_| corrupted(&file, format!("the id {id:?} is not a number")))
 }
 
 // === errors ===

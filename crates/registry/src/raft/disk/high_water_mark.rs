@@ -68,7 +68,7 @@ fn read(file: &File) -> io::Result<u64> {
     let damaged = || {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            "it holds no number of a transaction",
+            "it contains no transaction number",
         )
     };
     if file.metadata()?.len() != LENGTH as u64 {

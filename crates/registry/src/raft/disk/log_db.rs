@@ -43,15 +43,15 @@ pub(crate) enum LogDbError {
     Io(#[from] io::Error),
     #[error("a record of the log is invalid: {0}")]
     Record(#[from] Invalid),
-    #[error("the log has format {found}, this version knows {FORMAT} only")]
+    #[error("the log has format {found}, but this version supports only {FORMAT}")]
     Format { found: u64 },
     #[error("the log belongs to node {found:x}")]
     ForeignNode { found: u64 },
     #[error("the log has a hole: {count} entries from {first} to {last}")]
     Hole { count: u64, first: u64, last: u64 },
-    #[error("its end is lost: the last transaction is {found}, and {expected} was on disk before")]
+    #[error("the log is truncated: the last transaction is {found}, but {expected} was written")]
     EndLost { found: u64, expected: u64 },
-    #[error("the file is missing, and {0} is not")]
+    #[error("the file is missing, but {0} exists")]
     Lost(String),
     #[error("{path}: {error}")]
     Mark { path: PathBuf, error: io::Error },

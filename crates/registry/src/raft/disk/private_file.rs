@@ -55,7 +55,7 @@ fn tighten(path: &Path, most: u32) -> io::Result<()> {
     match fs::set_permissions(path, Permissions::from_mode(wanted)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             let path = path.display();
-            tracing::warn!(%path, %error, "Others than the owner may read what this node keeps");
+            tracing::warn!(%path, %error, "Node data is accessible to other users: restrict its permissions");
             Ok(())
         }
         tightened => tightened,

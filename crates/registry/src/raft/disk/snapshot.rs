@@ -34,7 +34,7 @@ pub(crate) struct SnapshotContent {
 pub(crate) enum SnapshotError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the snapshot has another format than this version knows")]
+    #[error("the snapshot format is not supported by this version")]
     Format,
     #[error("the snapshot is damaged")]
     Damaged,

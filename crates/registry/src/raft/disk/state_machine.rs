@@ -160,7 +160,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                 size,
                 ?held_up,
                 ?took,
-                "Kept a snapshot of the table"
+                "Saved a snapshot of the component table"
             );
             Ok::<_, io::Error>((meta, bytes))
         });

@@ -36,7 +36,7 @@ pub(crate) enum Lane {
 
 /// `host:port` is no address that a URI can hold.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is no address of a peer")]
+#[error("{0:?} is not a valid peer address")]
 pub(crate) struct BadAddress(String);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,16 +9,15 @@ use crate::raft::types::{LogId, TypeConfig};
 pub(crate) enum Contradiction {
     /// By this node.
     #[error(
-        "the log lacks what this node had acknowledged, up to entry {acknowledged}: its data_dir was \
-         replaced by an older copy, or a copy of it is in use elsewhere; stop the node and empty its \
-         data_dir, and it comes back as a new node"
+        "the log lacks entries that this node acknowledged, up to {acknowledged}: its data_dir was replaced by \
+         an older copy, or a copy of it is in use elsewhere; stop the node and empty its data_dir to rejoin as \
+         a new node"
     )]
     Forgotten { acknowledged: u64 },
     /// By another one, which has then voted for a leader that lacks what was committed.
     #[error(
-        "the leader has another entry {index} than the one that was committed: a node of the cluster \
-         was started on an older copy of its data_dir, and has voted; stop this node and empty its \
-         data_dir, and it comes back as a new node"
+        "the leader's entry {index} differs from the committed one: a node was started on an older copy of its \
+         data_dir and has voted; stop this node and empty its data_dir to rejoin as a new node"
     )]
     Overwritten { index: u64 },
 }

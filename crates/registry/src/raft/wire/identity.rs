@@ -94,7 +94,7 @@ impl Identity {
                 %theirs,
                 ours = ?ours,
                 suppressed,
-                "A node of another cluster asks this one: see cluster.members and cluster.seeds"
+                "Request from a node of another cluster: check cluster.members and cluster.seeds"
             );
         }
         checked
@@ -160,7 +160,7 @@ impl Identity {
             None => {}
         }
         let saved = self.store.call(move |db| db.save_cluster(cluster.0)).await;
-        saved.map_err(|error| Status::internal(format!("cannot keep the cluster id: {error}")))?;
+        saved.map_err(|error| Status::internal(format!("cannot store the cluster id: {error}")))?;
         self.cluster.store(cluster.0, Ordering::Release);
         Ok(())
     }

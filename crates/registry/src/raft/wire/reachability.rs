@@ -33,7 +33,7 @@ impl Reachability {
 
     pub(crate) fn reached(&self, id: u64, peer: &str) {
         if self.unreachable.lock().remove(&id).is_some() {
-            tracing::info!(id, peer, "Peer answers again");
+            tracing::info!(id, peer, "Peer is reachable again");
         }
     }
 
@@ -54,7 +54,7 @@ impl Reachability {
     pub(crate) fn failed(&self, id: u64, peer: &str, reason: &str) {
         let known = self.unreachable.lock().insert(id, reason.to_owned());
         if known.as_deref() != Some(reason) {
-            tracing::warn!(id, peer, reason, "Peer does not answer");
+            tracing::warn!(id, peer, reason, "Peer is unreachable");
         }
     }
 }

@@ -50,7 +50,7 @@ impl Joining {
                 all: Arc::clone(all),
             }),
             false => Err(Status::unavailable(format!(
-                "{name} is being taken in already"
+                "{name} is already being admitted"
             ))),
         }
     }
@@ -237,7 +237,7 @@ impl membership_server::Membership for MembershipService {
         let name = self.core.name_of(from.0);
         if !speaks_for_itself(from, name.as_deref(), &batch) {
             return Err(Status::permission_denied(
-                "a node proposes changes of its own registrations only",
+                "a node may change only its own registrations",
             ));
         }
         self.addresses.check(&batch).await?;
@@ -304,7 +304,9 @@ impl membership_server::Membership for MembershipService {
         let caller = Caller::of(request.extensions());
         let from = self.gate.member(&caller, request.into_inner().header)?;
         if self.core.raft.metrics().borrow().current_leader != Some(from.0) {
-            return Err(Status::permission_denied("the leader alone can say so"));
+            return Err(Status::permission_denied(
+                "only the leader may request an election",
+            ));
         }
         let elected = self.core.raft.trigger().elect().await;
         elected.map_err(|error| Status::unavailable(error.to_string()))?;

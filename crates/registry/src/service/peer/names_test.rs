@@ -49,7 +49,7 @@ async fn contract_a2_nobody_speaks_as_a_node_with_the_certificate_of_another() {
     peers.hello(from("N1", hello())).await.unwrap();
     let refused = peers.hello(from("n2", hello())).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
-    let expected = "the certificate is that of n2, and may not speak as n1";
+    let expected = "the certificate is for n2, not for n1";
     assert_eq!(refused.message(), expected);
     // In plain text nobody proves anything.
     peers.hello(Request::new(hello())).await.unwrap();

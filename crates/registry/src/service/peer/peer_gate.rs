@@ -77,13 +77,9 @@ impl PeerGate {
             return Ok(());
         }
         let names = caller.names.as_deref().unwrap_or_default().join(", ");
-        self.warn(
-            caller,
-            name,
-            "its certificate is not that of the node it speaks as",
-        );
+        self.warn(caller, name, "its certificate does not match its node name");
         Err(Status::permission_denied(format!(
-            "the certificate is that of {names}, and may not speak as {name}"
+            "the certificate is for {names}, not for {name}"
         )))
     }
 
@@ -149,9 +145,9 @@ impl PeerGate {
             return Ok(());
         }
         let Some(name) = self.until_heard(|| self.voter(id)).await else {
-            self.warn(caller, &id.to_string(), "it has no vote in this cluster");
+            self.warn(caller, &id.to_string(), "it is not a voter of this cluster");
             return Err(Status::unavailable(format!(
-                "node {id} has no vote, as far as this node knows"
+                "node {id} is not a known voter"
             )));
         };
         self.check_name(caller, &name)
@@ -256,12 +252,10 @@ impl PeerGate {
         let metrics = self.core.raft.metrics();
         let logged = Arc::clone(&metrics.borrow().membership_config);
         if logged.membership().get_node(&id.0).is_some() || !self.core.is_leader() {
-            return Status::unavailable(format!(
-                "node {id} is no member of the cluster, as far as this node knows"
-            ));
+            return Status::unavailable(format!("node {id} is not a known member of the cluster"));
         }
-        self.warn(caller, &id.to_string(), "it is no member of the cluster");
-        Status::not_found(format!("node {id} is no member of the cluster"))
+        self.warn(caller, &id.to_string(), "it is not a member of the cluster");
+        Status::not_found(format!("node {id} is not a member of the cluster"))
     }
 
     fn warn(&self, caller: &Caller, claimed: &str, reason: &str) {

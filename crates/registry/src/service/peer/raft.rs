@@ -200,7 +200,7 @@ impl raft_server::Raft for RaftService {
 async fn next(
     chunks: &mut Streaming<pb::SnapshotChunk>,
 ) -> Result<Option<pb::SnapshotChunk>, Status> {
-    let silent = |_| Status::deadline_exceeded("the rest of the snapshot does not come");
+    let silent = |_| Status::deadline_exceeded("timed out waiting for the rest of the snapshot");
     timeout(SILENCE, chunks.message()).await.map_err(silent)?
 }
 

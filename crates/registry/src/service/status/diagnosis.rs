@@ -38,7 +38,8 @@ impl Diagnosis<'_> {
         }
         let up = || nodes().filter(|node| self.answers(node));
         let drained = up().filter(|node| node.drained).map(|Node { node, .. }| {
-            format!("{node} is drained and takes no components, until \"switchyard cluster undrain {node}\"")
+            format!("{node} is drained and refuses components: run \"switchyard cluster undrain {node}\" to return it \
+             to service")
         });
         warnings.extend(drained);
         warnings.extend(differences.warnings);
@@ -76,8 +77,8 @@ impl Diagnosis<'_> {
         } = self.status;
         if nodes.is_empty() {
             return Some(format!(
-                "{answered_by} belongs to no cluster yet, and waits to become a member of {cluster:?}: its log says \
-                 what for"
+                "{answered_by} belongs to no cluster yet and is waiting to join {cluster:?}: its log gives the \
+                 reason"
             ));
         }
         let (up, silent): (Vec<_>, Vec<_>) = self.voters().partition(|node| self.answers(node));
@@ -85,17 +86,17 @@ impl Diagnosis<'_> {
         if up.len() > silent.len() || is_led {
             return leader.is_empty().then(|| {
                 format!(
-                    "{answered_by} knows no leader, though a majority answers: an election takes seconds; if it stays \
-                     so, see to the network between the nodes"
+                    "{answered_by} knows no leader although a majority responds: if this lasts more than a few \
+                     seconds, check the network between the nodes"
                 )
             });
         }
         let (up, all) = (up.len(), up.len() + silent.len());
         let silent: Vec<&str> = silent.iter().map(|node| &*node.node).collect();
         Some(format!(
-            "the majority is lost (no quorum): {answered_by} reaches {up} of {all} voters and needs {}, so no component \
-             can register. Start {}, or mend the network. Only if they are lost for good: stop {answered_by} and run \
-             \"switchyard cluster recover --config FILE\" there",
+            "the majority is lost (no quorum): {answered_by} reaches {up} of {all} voters and needs {}, so no \
+             component can register. Start {}, or fix the network. Only if they are permanently lost: stop \
+             {answered_by} and run \"switchyard cluster recover --config FILE\" there",
             all / 2 + 1,
             silent.join(", ")
         ))
@@ -113,13 +114,14 @@ impl Diagnosis<'_> {
         match (self.answers(node), has_leader) {
             (false, false) => Some(down),
             (false, true) => Some(format!(
-                "{down}: start it, or mend the connection; if it is lost for good, \"switchyard cluster remove {name}\""
+                "{down}: start it or fix the connection; if it is permanently lost, run \"switchyard cluster \
+                 remove {name}\""
             )),
             (true, true) if !problem.is_empty() => Some(format!(
-                "{name} runs, and the leader does not reach it ({problem}): see to the network between the two"
+                "{name} is running, but the leader cannot reach it ({problem}): check the network between them"
             )),
             (true, true) if !node.alive => Some(format!(
-                "{name} runs and has not joined: its log says what it waits for"
+                "{name} is running but has not joined: its log gives the reason"
             )),
             (true, _) => None,
         }
@@ -130,7 +132,7 @@ impl Diagnosis<'_> {
         for node in &self.status.nodes {
             let version = match self.reports.get(&node.id) {
                 Some(Report::Given(report)) => &report.version,
-                Some(Report::TooOld) => "an earlier one, which does not tell its configuration,",
+                Some(Report::TooOld) => "an earlier version that does not report its configuration",
                 Some(Report::Missing(_)) | None => continue,
             };
             versions.entry(version).or_default().push(&node.node);
@@ -169,7 +171,7 @@ self.status.cluster_version, older.join(", ")))
             _ => return None,
         };
         Some(format!(
-            "the cluster has only {voters} and cannot lose any: add nodes until there are three"
+            "the cluster has only {voters} and cannot tolerate a failure: add nodes until there are three"
         ))
     }
 }

@@ -125,7 +125,7 @@ impl View {
             tracing::warn!(difference, "Configurations of nodes differ");
         }
         if differences.is_empty() && !before.is_empty() {
-            tracing::info!("Configurations of the nodes that answer agree again");
+            tracing::info!("Configurations of the reachable nodes match again");
         }
     }
 

@@ -47,7 +47,7 @@ pub(super) fn until_snapshots(cluster: &Cluster, places: &Places, runtime: &Runt
 
 /// What a node has logged about the snapshots that it has built.
 fn snapshots(node: &Node) -> Vec<String> {
-    const LINE: &str = "Kept a snapshot";
+    const LINE: &str = "Saved a snapshot";
     let log = node.log();
     let lines = log
         .lines()
