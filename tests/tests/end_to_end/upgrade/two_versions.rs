@@ -86,6 +86,13 @@ fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
         cluster.start_all()?;
         traffic(cluster, &[0, 1, 2], "with")?.finish_delivered()?;
 
+        // The release can still read everything that an upgraded node has stored.
+        for binary in [&release.binary, switchyard()?] {
+            cluster[1].terminate()?;
+            cluster[1].install(binary);
+            cluster.start_all()?;
+        }
+
         cluster[2].terminate()?;
         wait_for_cluster_version(&cluster[0], release.cluster_version)?;
         let removed = cluster[0].cluster(&["remove", "node3"])?;
@@ -98,9 +105,10 @@ fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
 fn check_subdomains_and_access_rules(cluster: &Cluster, label: &str) -> Result<()> {
     for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         let prefix = format!("{label}-{from}-{to}");
+        // First, because 0f9ccac drops a bounce for a sender that is not in its table yet.
+        let mut sender = cluster[from].connect(&format!("{prefix}.example"))?;
         let mut receiver =
             Component::connect_subdomain(cluster[to].listener(Listener::KickOld), &prefix)?;
-        let mut sender = cluster[from].connect(&format!("{prefix}.example"))?;
         let message = |user| {
             format!(
                 "<message from='{user}@{prefix}.example' to='{prefix}.{SERVED_HOST}' id='{user}'><body>{user}</body></message>"
@@ -140,7 +148,7 @@ fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path)
     let pid = cluster[node].pid().context("it does not run")?;
     let others = traffic(cluster, &[home, refuge], &format!("beside{pid}"))?;
     if !release.has_hold() {
-        restart(cluster, node, home, binary)?;
+        restart(cluster, release, node, home, binary)?;
         return others.finish_delivered();
     }
     let scene = Scene::new();
@@ -158,7 +166,7 @@ fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path)
                     }
                 }
             });
-            let restarted = restart(cluster, node, home, binary);
+            let restarted = restart(cluster, release, node, home, binary);
             scene.stop.store(true, Ordering::Relaxed);
             restarted?;
             receiving.join().expect("no thread panics")
@@ -167,10 +175,20 @@ fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path)
     Ok(others.finish_delivered()? + scene.history.lock().sent())
 }
 
-fn restart(cluster: &mut Cluster, node: usize, via: usize, binary: &Path) -> Result<()> {
+fn restart(
+    cluster: &mut Cluster,
+    release: &Release,
+    node: usize,
+    via: usize,
+    binary: &Path,
+) -> Result<()> {
     let drained = cluster[via].cluster(&["drain", cluster[node].name()])?;
     ensure!(drained.code == 0, "{drained:?}");
     ensure!(cluster[node].terminate()?.success());
+    if binary == release.binary && release.cluster_version == 1 {
+        // The log now has entries of a higher cluster version.
+        cluster[node].wipe()?;
+    }
     cluster[node].install(binary);
     cluster.start_all()
 }
