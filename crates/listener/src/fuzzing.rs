@@ -2,8 +2,10 @@
 //! It is no part of any interface: nothing else may use it, and it changes without notice.
 
 use std::net::SocketAddr;
+use std::task::Waker;
 
 pub use crate::component::Stream;
+use crate::outbox::{Delivery, Outbox, WriteBatch};
 use crate::port::proxy_protocol;
 pub use crate::server::{Incoming, Offers, Outgoing, Purpose, Reaction, Step};
 use crate::xmpp::jid;
@@ -27,4 +29,17 @@ pub fn proxy_header(bytes: &[u8]) -> Result<Option<(usize, Option<SocketAddr>)>,
 #[must_use]
 pub fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
     jid::plain_domain(raw)
+}
+
+/// Takes the next deliveries from `outbox`, as its writer does.
+#[must_use]
+pub fn take_next(outbox: &Outbox) -> Vec<Delivery> {
+    let mut batch = WriteBatch::default();
+    let _ = outbox.poll_take_into(Waker::noop(), &mut batch);
+    batch.into_unwritten().deliveries
+}
+
+/// Marks `outbox` as settled, as the end of its connection does.
+pub fn settle(outbox: &Outbox) {
+    outbox.settle();
 }

@@ -58,6 +58,6 @@ pub use uplink::{HostDial, HostRouter, HostStream, Joining};
 pub use wire::DialError;
 pub use xmpp::{
     Component, Domain, DomainError, Passage, SenderRule, Span, Stanza, StanzaBatch,
-    StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_reply, jid,
-    may_be_answered, xml, xml::for_servers,
+    StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_in_place, error_reply,
+    filter, jid, may_be_answered, xml, xml::for_servers,
 };

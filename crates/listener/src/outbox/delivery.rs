@@ -222,7 +222,7 @@ impl Delivery {
         };
         self.count = self.count.saturating_sub(size.stanzas);
         if let Some(origin) = &mut self.origin {
-            origin.number += 1;
+            origin.number += u64::from(size.stanzas);
         }
         first
     }

@@ -40,6 +40,11 @@ pub trait Consignor: Send + Sync + 'static {
     /// them. What becomes of the others is said later, and counted without them.
     fn denied(&self, number: u64, stanzas: &[Portion]);
 
+    /// Like [`Self::denied`], for stanzas that a `strict` listener filters.
+    fn filtered(&self, number: u64, stanzas: &[Portion]) {
+        self.denied(number, stanzas);
+    }
+
     /// Nothing more of the delivery will be written. True if the consignor answers for the rest of
     /// it, false if that is left to this node.
     fn lost(&self, number: u64) -> bool;
@@ -88,6 +93,13 @@ impl Receipt {
     pub fn denied(&self, stanzas: &[Portion]) {
         if let Some(consignor) = &self.consignor {
             consignor.denied(self.number, stanzas);
+        }
+    }
+
+    /// A `strict` listener filtered these stanzas out of the delivery.
+    pub fn filtered(&self, stanzas: &[Portion]) {
+        if let Some(consignor) = &self.consignor {
+            consignor.filtered(self.number, stanzas);
         }
     }
 

@@ -1,6 +1,6 @@
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -25,6 +25,7 @@ pub struct Visit {
     outbox: Arc<Outbox>,
     since: Instant,
     proven: Mutex<Vec<(Domain, Proof)>>,
+    pub(super) local: OnceLock<Domain>,
     first: Notify,
     unwelcome: CancellationToken,
     pending: AtomicUsize,
@@ -43,6 +44,7 @@ impl Visit {
             outbox,
             since: Instant::now(),
             proven: Mutex::default(),
+            local: OnceLock::new(),
             first: Notify::new(),
             unwelcome: CancellationToken::new(),
             pending: AtomicUsize::new(0),
@@ -58,6 +60,11 @@ impl Visit {
     /// What is written to it, which is no stanzas, and the meter of its connection.
     pub const fn outbox(&self) -> &Arc<Outbox> {
         &self.outbox
+    }
+
+    /// The first domain of this cluster that the server asked for.
+    pub fn local_domain(&self) -> Option<&Domain> {
+        self.local.get()
     }
 
     /// When its stream began.

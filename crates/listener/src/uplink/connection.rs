@@ -42,6 +42,7 @@ pub struct HostDial {
 /// A stream on which a server takes us for a component of its.
 pub struct HostStream {
     conversation: Conversation,
+    is_ejabberd: bool,
 }
 
 // === impl HostStream ===
@@ -71,13 +72,25 @@ impl HostStream {
             answer: WRITE_TIMEOUT,
             deadline,
         };
-        let mut conversation = Conversation::new(transport, Limits::default(), patience);
+        let mut conversation = Conversation::new(transport, Limits::routed(), patience);
         conversation.write(&joining.open()).await?;
         let header = conversation.header().await?;
         conversation.write(&joining.header(&header)?).await?;
         let answer = conversation.element().await?;
         joining.accepted(&answer)?;
-        Ok(Self { conversation })
+        let id = header.id.unwrap_or_default();
+        let is_ejabberd = (10..=20).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_digit());
+        Ok(Self {
+            conversation,
+            is_ejabberd,
+        })
+    }
+
+    /// Whether the server is ejabberd. XEP-0114 has no server identification, so this goes by the stream id: ejabberd
+    /// sends a random 64-bit decimal number, and Prosody sends a UUID.
+    #[must_use]
+    pub const fn is_ejabberd(&self) -> bool {
+        self.is_ejabberd
     }
 
     /// Writes what `outbox` holds, and has `session` route what the server sends, until the server ends the stream, the
@@ -119,7 +132,7 @@ impl HostStream {
         let shaper = Shaper::unlimited();
         let mut reader = Reader::new(
             reading,
-            framer,
+            framer.lenient(),
             host,
             Arc::clone(&outbox),
             shaper,

@@ -6,7 +6,7 @@ use crate::component::RouteSession;
 use crate::outbox::Delivery;
 use crate::wire::{Party, ReadEnd, note_stream_error};
 use crate::xmpp::xml::Framer;
-use crate::xmpp::{Passage, SenderRule, Stanza, StanzaBatch, StanzaFault, Tree};
+use crate::xmpp::{Passage, SenderRule, Stanza, StanzaFault, Tree};
 
 /// Routes what such a server sends.
 pub trait HostRouter: RouteSession {
@@ -42,8 +42,8 @@ impl<S: HostRouter> Party for Host<S> {
         self.rule.check(buffer, stanza)
     }
 
-    async fn route(&mut self, batch: StanzaBatch<'_>) {
-        self.session.route(batch).await;
+    fn session(&mut self) -> &mut impl RouteSession {
+        &mut self.session
     }
 
     fn answer(&self, reply: Delivery) -> bool {

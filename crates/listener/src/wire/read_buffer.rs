@@ -57,6 +57,18 @@ impl ReadBuffer {
         poll_fn(|cx| self.poll_read_from(cx, socket, limit)).await
     }
 
+    /// Like [`Self::read_from`], but returns `None` instead of waiting.
+    pub(crate) async fn try_read_from(
+        &mut self,
+        socket: &mut ReadHalf,
+        limit: usize,
+    ) -> Option<io::Result<usize>> {
+        match poll_fn(|cx| Poll::Ready(self.poll_read_from(cx, socket, limit))).await {
+            Poll::Ready(read) => Some(read),
+            Poll::Pending => None,
+        }
+    }
+
     fn poll_read_from(
         &mut self,
         cx: &mut Context<'_>,

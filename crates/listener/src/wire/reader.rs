@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::read_buffer::ReadBuffer;
+use super::session::RouteSession;
 use super::shaper::Shaper;
 use super::transport::ReadHalf;
 use super::unfinished::Unfinished;
@@ -17,10 +18,10 @@ use crate::guard::is_turn_over;
 use crate::meter::Holdup;
 use crate::outbox::{Delivery, Outbox};
 use crate::port::ListenerMetrics;
-use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
+use crate::xmpp::xml::{Framer, Limits, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
 use crate::xmpp::{
     Passage, Stanza, StanzaBatch, StanzaCondition, StanzaFault, StanzaKind, StreamCondition,
-    StreamError, error_reply,
+    StreamError, error_in_place, error_reply,
 };
 
 /// Stanzas framed before they are routed.
@@ -59,8 +60,8 @@ pub(crate) trait Party: Send {
     /// What is wrong with a stanza, if anything is.
     fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault>;
 
-    /// Takes valid stanzas to where they belong.
-    fn route(&mut self, batch: StanzaBatch<'_>) -> impl Future<Output = ()> + Send;
+    /// The session that routes the party's valid stanzas.
+    fn session(&mut self) -> &mut impl RouteSession;
 
     /// Sends the party an error reply. False if that cannot be done.
     fn answer(&self, reply: Delivery) -> bool;
@@ -79,6 +80,8 @@ pub(crate) struct Reader<P> {
     metrics: Arc<ListenerMetrics>,
     /// Bytes read from the open stream.
     heard: u64,
+    /// The session has received stanzas since the last read that it buffered across.
+    has_fed: bool,
     /// Reused from batch to batch.
     stanzas: Vec<Stanza>,
     rewritten: Rewritten,
@@ -147,6 +150,7 @@ impl<P: Party> Reader<P> {
             outbox,
             metrics,
             heard: 0,
+            has_fed: false,
             stanzas: Vec::new(),
             rewritten: Rewritten::default(),
             skipper: None,
@@ -175,7 +179,9 @@ impl<P: Party> Reader<P> {
         let end = self.read_all(&stop).await;
         if let ReadEnd::Xml(error) = &end {
             self.note_fatal(error);
+            self.route_rewritten().await;
         }
+        self.party.session().flush().await;
         (self, end)
     }
 
@@ -212,6 +218,7 @@ impl<P: Party> Reader<P> {
     async fn read_all(&mut self, stop: &CancellationToken) -> ReadEnd {
         let mut stopped = pin!(stop.cancelled());
         loop {
+            self.route_rewritten().await;
             let outcome = match self.skip() {
                 ControlFlow::Continue(true) => self.route_buffered().await,
                 ControlFlow::Continue(false) => ControlFlow::Continue(Outcome::More),
@@ -223,6 +230,7 @@ impl<P: Party> Reader<P> {
             }
             // Whoever causes more error replies than it reads is not read either.
             if self.outbox.is_overfull() {
+                self.party.session().flush().await;
                 let _held = self.outbox.meter().hold_up(Holdup::Replies);
                 tokio::select! {
                     () = self.outbox.wait_for_reply_room() => {}
@@ -253,7 +261,24 @@ impl<P: Party> Reader<P> {
                 .min(usize::try_from(left).unwrap_or(usize::MAX));
             self.shrink();
             self.unfinished.note(self.buffer.as_slice().len());
-            if self.shaper.wait().is_some() {
+            let is_shaped = self.shaper.wait().is_some();
+            if self.party.session().is_buffering() {
+                // The session keeps coalescing only while more stanzas are ready to be read.
+                let may_read = !is_shaped
+                    && !stop.is_cancelled()
+                    && self.skipper.is_none()
+                    && std::mem::take(&mut self.has_fed);
+                if may_read
+                    && let Some(read) = self.buffer.try_read_from(&mut self.socket, portion).await
+                {
+                    match self.count_read(read) {
+                        ControlFlow::Continue(()) => continue,
+                        ControlFlow::Break(end) => return end,
+                    }
+                }
+                self.party.session().flush().await;
+            }
+            if is_shaped {
                 let _held = self.outbox.meter().hold_up(Holdup::Shaper);
                 tokio::select! {
                     biased;
@@ -276,16 +301,23 @@ impl<P: Party> Reader<P> {
                 read = async {
                     self.unfinished.wait_for_room().await;
                     self.buffer.read_from(&mut self.socket, portion).await
-                } => match read {
-                    Ok(0) => return ReadEnd::Ended,
-                    Ok(read) => {
-                        ListenerMetrics::add(&self.metrics.bytes_in, read as u64);
-                        self.heard += read as u64;
-                        self.shaper.charge(read);
-                    }
-                    Err(error) => return ReadEnd::Lost(error),
+                } => if let ControlFlow::Break(end) = self.count_read(read) {
+                    return end;
                 },
             }
+        }
+    }
+
+    fn count_read(&mut self, read: io::Result<usize>) -> ControlFlow<ReadEnd> {
+        match read {
+            Ok(0) => ControlFlow::Break(ReadEnd::Ended),
+            Ok(read) => {
+                ListenerMetrics::add(&self.metrics.bytes_in, read as u64);
+                self.heard += read as u64;
+                self.shaper.charge(read);
+                ControlFlow::Continue(())
+            }
+            Err(error) => ControlFlow::Break(ReadEnd::Lost(error)),
         }
     }
 
@@ -320,6 +352,7 @@ impl<P: Party> Reader<P> {
                 self.route_rewritten().await;
                 self.route(chunk, &stanzas[start..index]).await;
                 start = index + 1;
+                self.party.session().flush().await;
                 self.party.hear(&self.framer, chunk, stanza)?;
                 continue;
             }
@@ -341,6 +374,7 @@ impl<P: Party> Reader<P> {
             start = index + 1;
             match checked {
                 Ok(_) => self.rewrite(chunk, stanza),
+                Err(fault) if stanza.is_hazardous() => self.reject_payload(chunk, stanza, &fault),
                 Err(fault) => self.answer(chunk, stanza, &fault),
             }
             // An answer is much more work than a stanza of four bytes.
@@ -388,17 +422,59 @@ impl<P: Party> Reader<P> {
         if let Some(observer) = meter.observer() {
             observer.received(batch);
         }
-        self.party.route(batch).await;
+        self.has_fed = true;
+        self.party.session().feed(batch).await;
     }
 
-    /// Answers a faulty stanza, unless it must not be answered (contract V1 to V6).
-    fn answer(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
+    /// Rejects a stanza for its content or size.
+    fn reject_payload(&mut self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
+        let is_broadcast = stanza.kind == StanzaKind::Presence
+            && matches!(&*stanza.type_in(buffer), "" | "unavailable");
+        if P::SKIPS && is_broadcast {
+            // A room removes an occupant that bounces presence, so any other occupant could remove the component.
+            self.count_invalid(buffer, stanza, fault);
+            ListenerMetrics::add(&self.metrics.faults_unanswered, 1);
+            return;
+        }
+        self.answer(buffer, stanza, fault);
+        self.replace_response(buffer, stanza, fault.condition, &fault.text);
+    }
+
+    /// Adds an error to the rewritten run in place of a discarded iq response.
+    fn replace_response(
+        &mut self,
+        buffer: &[u8],
+        stanza: &Stanza,
+        condition: StanzaCondition,
+        text: &str,
+    ) {
+        let (mut error, mut found) = (BytesMut::new(), Vec::new());
+        if error_in_place(buffer, stanza, condition, text, &mut error) {
+            Framer::for_stanzas(Limits::forwarded())
+                .lenient()
+                .read_elements(&error, 1, &mut found);
+        }
+        // The error carries the same addresses, so it must pass the same checks.
+        if let Some(found) = found
+            .pop()
+            .filter(|it| self.party.check(&error, it).is_ok())
+        {
+            self.rewrite(&error.freeze(), &found);
+        }
+    }
+
+    fn count_invalid(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
         let meter = self.outbox.meter();
         meter.count_in(1, 0);
         meter.count_refused("invalid", 1);
         if let Some(observer) = meter.observer() {
             observer.invalid(buffer, stanza, fault);
         }
+    }
+
+    /// Answers a faulty stanza, unless it must not be answered (contract V1 to V6).
+    fn answer(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
+        self.count_invalid(buffer, stanza, fault);
         let mut reply = BytesMut::with_capacity(REPLY);
         let text = Some(&*fault.text);
         let answered = error_reply(buffer, stanza, fault.condition, text, &mut reply)
@@ -414,13 +490,18 @@ impl<P: Party> Reader<P> {
     /// Shows the observer which stanza ends the stream, if its addresses can be read.
     fn note_fatal(&mut self, error: &XmlError) {
         let rest = self.buffer.as_slice();
-        if let Some(observer) = self.outbox.meter().observer()
-            && rest.starts_with(b"<")
-            && let Some((bytes, head)) = self
-                .framer
-                .without_content(rest.get(..HEADER).unwrap_or(rest))
-        {
+        let rest = rest.get(..HEADER).unwrap_or(rest);
+        let head = rest
+            .starts_with(b"<")
+            .then(|| self.framer.without_content(rest));
+        let Some((bytes, head)) = head.flatten() else {
+            return;
+        };
+        if let Some(observer) = self.outbox.meter().observer() {
             observer.fatal(&bytes, &head, error.kind.condition());
+        }
+        if error.kind == XmlErrorKind::Policy && !self.party.is_for_stream(&bytes, &head) {
+            self.replace_response(&bytes, &head, StanzaCondition::PolicyViolation, &error.text);
         }
     }
 
@@ -449,7 +530,7 @@ impl<P: Party> Reader<P> {
                     },
                     text: error.text,
                 };
-                self.answer(&bytes, &stanza, &fault);
+                self.reject_payload(&bytes, &stanza, &fault);
             }
             None => {
                 tracing::debug!(reason = %error.text, "A stanza that cannot be answered is dropped");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use idna::AsciiDenyList;
 use idna::uts46::{DnsLength, Hyphens, Uts46};
 
+use super::folding;
 use super::stringprep_profiles::{self, Unreadable};
 
 /// Longest domainpart in octets (RFC 7622 §3.2).
@@ -51,6 +52,15 @@ pub enum DomainError {
     Unreadable(char),
 }
 
+/// Which domains are accepted. Both rules reject look-alikes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rules {
+    /// Names that every library can parse.
+    Name,
+    /// Also names that only servers parse: hyphens anywhere, and characters newer than Unicode 3.2.
+    Address,
+}
+
 impl Domain {
     /// Prepares `input` as a domainpart.
     ///
@@ -58,6 +68,15 @@ impl Domain {
     ///
     /// When `input` cannot be a domainpart.
     pub fn prepare(input: &str) -> Result<Self, DomainError> {
+        Self::prepare_by(input, Rules::Name)
+    }
+
+    /// Prepares the domain of a routed address, see [`Rules::Address`].
+    pub(crate) fn of_address(input: &str) -> Result<Self, DomainError> {
+        Self::prepare_by(input, Rules::Address)
+    }
+
+    fn prepare_by(input: &str, rules: Rules) -> Result<Self, DomainError> {
         let name = input.strip_suffix('.').unwrap_or(input);
         if name.is_empty() {
             return Err(DomainError::Empty);
@@ -72,7 +91,7 @@ impl Domain {
         if let Some(literal) = ipv6_literal(input) {
             return Ok(Self(literal.into()));
         }
-        prepare_idna(name)
+        prepare_idna(name, rules)
     }
 
     /// One that no address has.
@@ -122,23 +141,33 @@ fn ipv6_literal(name: &str) -> Option<String> {
 // mistaken for another part of a JID or for markup.
 const DENIED: AsciiDenyList = AsciiDenyList::new(true, "\"#%&'()*+,/:;<=>?@[\\]^`{|}~!$");
 
-fn prepare_idna(name: &str) -> Result<Domain, DomainError> {
-    let ascii = to_ascii(name)?;
+fn prepare_idna(name: &str, rules: Rules) -> Result<Domain, DomainError> {
+    let hyphens = match rules {
+        Rules::Name => Hyphens::Check,
+        Rules::Address => Hyphens::Allow,
+    };
+    let ascii = to_ascii(name, hyphens)?;
     if ascii.len() > MAX_DNS_LEN {
         return Err(DomainError::TooLong);
     }
     let labels: Result<Vec<_>, _> = ascii.split('.').map(prepare_label).collect();
     let prepared = labels?.join(".");
     // What is written must be read as that, too. Of ASCII, and of what is prepared, that is known.
-    if !name.is_ascii() && name != prepared {
+    if !name.is_ascii() && name != prepared && !(rules == Rules::Address && is_unambiguous(name)) {
         stringprep_profiles::nameprep(name).map_err(|Unreadable(c)| DomainError::Unreadable(c))?;
     }
     Ok(Domain(prepared.into()))
 }
 
-fn to_ascii(name: &str) -> Result<Cow<'_, str>, DomainError> {
+/// Whether nameprep and UTS 46 read `name` as the same domain.
+fn is_unambiguous(name: &str) -> bool {
+    let (unicode, _) = Uts46::new().to_unicode(name.as_bytes(), DENIED, Hyphens::Allow);
+    folding::fold(name, true) == unicode && folding::is_valid_bidi(&unicode)
+}
+
+fn to_ascii(name: &str, hyphens: Hyphens) -> Result<Cow<'_, str>, DomainError> {
     let ascii = Uts46::new()
-        .to_ascii(name.as_bytes(), DENIED, Hyphens::Check, DnsLength::Ignore)
+        .to_ascii(name.as_bytes(), DENIED, hyphens, DnsLength::Ignore)
         .map_err(|_| DomainError::Malformed)?;
     let has_room = |label: &str| (1..=63).contains(&label.len());
     match ascii.split('.').all(has_room) {

@@ -4,12 +4,15 @@
 //!   `stringprep_profiles`: how older programs read them
 //! - `xml`: the framer, which finds the stanzas of a stream
 //! - `sender_rule`: what a component may send, and in whose name; `stanza_batch`: several stanzas at once
+//! - `filter`: stanzas that a receiving component's library cannot parse
 //! - `tree`: a small element, read as a whole
 //! - `stanza_error`, `stream_error`: what is answered otherwise; `farewell`: the last words of a stream
 
 mod component;
 mod domain;
 mod farewell;
+pub mod filter;
+mod folding;
 pub mod jid;
 mod sender_rule;
 mod stanza_batch;
@@ -25,10 +28,11 @@ pub mod xml;
 pub use component::Component;
 pub use domain::{Domain, DomainError};
 pub use farewell::Farewell;
+pub(crate) use folding::fold;
 pub use sender_rule::{Passage, SenderRule, StanzaFault};
 pub use stanza_batch::StanzaBatch;
 pub use stanza_condition::StanzaCondition;
-pub use stanza_error::{error_reply, may_be_answered};
+pub use stanza_error::{error_in_place, error_reply, may_be_answered};
 pub use stream_condition::StreamCondition;
 pub use stream_error::StreamError;
 pub use stream_id::StreamId;

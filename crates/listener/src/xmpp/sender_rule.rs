@@ -40,7 +40,7 @@ pub struct StanzaFault {
 }
 
 impl StanzaFault {
-    const fn bad_request(text: &'static str) -> Self {
+    pub(super) const fn bad_request(text: &'static str) -> Self {
         Self {
             condition: StanzaCondition::BadRequest,
             text: Cow::Borrowed(text),
@@ -48,7 +48,7 @@ impl StanzaFault {
     }
 
     /// The attribute `name` holds no JID, or none that all programs read alike.
-    fn no_jid(name: &str, error: JidError) -> Self {
+    pub(super) fn no_jid(name: &str, error: JidError) -> Self {
         Self {
             condition: StanzaCondition::BadRequest,
             text: Cow::Owned(format!("the \"{name}\" is not a JID: {error}")),
@@ -85,7 +85,7 @@ impl SenderRule {
             self.check_from(buffer, stanza.from)?,
             check_to(buffer, stanza.to)?,
         ];
-        if stanza.kind == StanzaKind::Iq || stanza.kind_attribute.is_some() {
+        if stanza.kind == StanzaKind::Iq {
             check_type(buffer, stanza, stanza.kind_attribute)?;
         }
         match passages {
@@ -99,7 +99,7 @@ impl SenderRule {
             return Err(StanzaFault::bad_request("the stanza has no \"from\""));
         };
         let raw = from.of(buffer);
-        if let Some(domain) = jid::plain_domain(raw)
+        if let Some(domain) = jid::common_domain(raw)
             && (!self.check_from || !self.is_subdomain && domain == self.domain.as_str().as_bytes())
         {
             return Ok(Passage::AsItIs);
@@ -117,9 +117,9 @@ impl SenderRule {
         if !self.is_subdomain {
             return domain == self.domain.as_str()
                 || !Domain::is_plainly_prepared(domain)
-                    && Domain::prepare(domain).is_ok_and(|prepared| prepared == self.domain);
+                    && Domain::of_address(domain).is_ok_and(|prepared| prepared == self.domain);
         }
-        Domain::prepare(domain).is_ok_and(|domain| {
+        Domain::of_address(domain).is_ok_and(|domain| {
             let under = domain.as_str().strip_prefix(self.domain.as_str());
             let host = under.and_then(|under| under.strip_prefix('.'));
             host.is_some_and(|host| self.hosts.iter().any(|served| served.as_str() == host))
@@ -132,6 +132,11 @@ fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage
     if raw.iter().any(u8::is_ascii_control) {
         return Err(StanzaFault::bad_request(
             "an address has a tab or a line end, which some programs take for a space and others do not",
+        ));
+    }
+    if has_truncated_delimiter(raw) {
+        return Err(StanzaFault::bad_request(
+            "an address has a character reference that 16-bit parsers read as \"@\" or \"/\": write the character in UTF-8",
         ));
     }
     let parts = jid::check(raw).map_err(|error| StanzaFault::no_jid(name, error))?;
@@ -147,12 +152,19 @@ fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage
     Ok((parts, passage))
 }
 
+/// XPP3 truncates a character reference to 16 bits. Before the resource, `&#x20040;` would then forge a domain.
+fn has_truncated_delimiter(raw: &[u8]) -> bool {
+    let bare = raw.split(|byte| *byte == b'/').next().unwrap_or_default();
+    let is_delimiter = |c: char| c > '\u{FFFF}' && matches!(u32::from(c) & 0xFFFF, 0x2F | 0x40);
+    bare.contains(&b'#') && bare.contains(&b'&') && unescape_attribute(bare).contains(is_delimiter)
+}
+
 fn check_to(buffer: &[u8], to: Option<Span>) -> Result<Passage, StanzaFault> {
     let Some(to) = to else {
         return Err(StanzaFault::bad_request("the stanza has no \"to\""));
     };
     let raw = to.of(buffer);
-    match jid::plain_domain(raw) {
+    match jid::common_domain(raw) {
         Some(_) => Ok(Passage::AsItIs),
         None => check_address("to", raw).map(|(_, passage)| passage),
     }
@@ -160,7 +172,11 @@ fn check_to(buffer: &[u8], to: Option<Span>) -> Result<Passage, StanzaFault> {
 
 /// An iq needs an id and a type (RFC 6120 §8.2.3); message and presence may do without, and have types
 /// of their own (RFC 6121 §5.2.2, §4.7.1). tokio-xmpp 6 ends its stream over any other type.
-fn check_type(buffer: &[u8], stanza: &Stanza, kind: Option<Span>) -> Result<(), StanzaFault> {
+pub(super) fn check_type(
+    buffer: &[u8],
+    stanza: &Stanza,
+    kind: Option<Span>,
+) -> Result<(), StanzaFault> {
     let (types, text): (&[&str], _) = match stanza.kind {
         StanzaKind::Iq if stanza.id.is_none() => {
             return Err(StanzaFault::bad_request("the iq has no \"id\""));
@@ -249,16 +265,11 @@ mod tests {
     #[test]
     fn contract_x4_an_address_that_some_cannot_read_is_refused_with_the_reason() {
         let rule = rule("a.example", false, false);
-        for (from, to) in [("a.example/😀", "b.example"), ("a.example", "b.example/😀")] {
-            let fault = check(&rule, &format!("<message from='{from}' to='{to}'/>"));
-            assert!(fault.unwrap_err().contains("U+1F600 in the resource"));
-        }
         for (bad, text) in [
             ("b.example/a\tb", "a tab"),
             ("b.example/a\nb", "a line end"),
             ("b.example&#46;", "a dot"),
             ("b.example.&#47;r", "a dot"),
-            ("b.example/\u{20000}", "U+20000 in the resource"),
         ] {
             let fault = check(&rule, &format!("<message from='a.example' to='{bad}'/>"));
             assert!(fault.unwrap_err().contains(text), "{bad}");
@@ -312,6 +323,7 @@ mod tests {
             "iq id='1' type='&#103;et'",
             "message",
             "message type='groupchat'",
+            "message type='sms'",
             "presence",
             "presence type='&#112;robe'",
         ] {
@@ -322,10 +334,6 @@ mod tests {
             "iq id='1'",
             "iq id='1' type='foo'",
             "iq id='1' type=''",
-            "message type='get'",
-            "message type=''",
-            "message type='Chat'",
-            "presence type='available'",
         ] {
             assert!(check(bad).is_err(), "{bad}");
         }

@@ -47,15 +47,45 @@ pub fn error_reply(
         return false;
     }
     let (name, payload, inherits) = name_and_payload(buffer, stanza, out);
-    put_attribute("from", stanza.to, buffer, out);
-    put_attribute("to", stanza.from, buffer, out);
-    put_attribute("id", stanza.id, buffer, out);
+    // A strict parser could not read an overlong value back.
+    let safe =
+        |value: Option<Span>| value.filter(|it| !stanza.is_hazardous() || it.len() <= MAX_VALUE);
+    put_attribute("from", safe(stanza.to), buffer, out);
+    put_attribute("to", safe(stanza.from), buffer, out);
+    put_attribute("id", safe(stanza.id), buffer, out);
     out.put_slice(b" type='error'>");
     out.put_slice(payload);
     put_error(condition, text, inherits, out);
     out.put_slice(b"</");
     out.put_slice(name);
     out.put_u8(b'>');
+    true
+}
+
+/// Appends to `out` an error that replaces a discarded iq result or iq error, so that the requester stops waiting
+/// (contract V5). Appends nothing and returns false for any other stanza.
+pub fn error_in_place(
+    buffer: &[u8],
+    stanza: &Stanza,
+    condition: StanzaCondition,
+    text: &str,
+    out: &mut BytesMut,
+) -> bool {
+    if stanza.kind != StanzaKind::Iq || may_be_answered(buffer, stanza) {
+        return false;
+    }
+    out.put_slice(b"<iq");
+    put_attribute("from", stanza.from, buffer, out);
+    put_attribute("to", stanza.to, buffer, out);
+    put_attribute("id", stanza.id, buffer, out);
+    out.put_slice(b" type='error'>");
+    put_error(
+        condition,
+        Some(&format!("the response was discarded: {text}")),
+        true,
+        out,
+    );
+    out.put_slice(b"</iq>");
     true
 }
 
@@ -132,10 +162,9 @@ fn has_error(children: &[u8]) -> bool {
     }
 }
 
-/// Puts an attribute with the value of another, as written and in the quotes it was written in, unless
-/// that is so long that the component might not bear it back.
+/// Puts an attribute with the value of another, as written and in the quotes it was written in.
 fn put_attribute(name: &str, value: Option<Span>, buffer: &[u8], out: &mut BytesMut) {
-    let Some(value) = value.filter(|value| value.len() <= MAX_VALUE) else {
+    let Some(value) = value else {
         return;
     };
     let quote = match buffer.get(value.end as usize) {

@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle};
 use jid::{DomainPart, NodePart, ResourcePart};
 use proptest::prelude::*;
 use switchyard_listener::Domain;
-use switchyard_listener::jid::{prepared_local, prepared_resource};
+use switchyard_listener::jid::strict::{prepared_local, prepared_resource};
 
 /// A part of an address.
 #[derive(Debug, Clone, Copy)]

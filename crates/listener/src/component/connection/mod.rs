@@ -91,7 +91,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             peer,
             deadline: Instant::now() + config.state_timeout,
             stream: Stream::new(Arc::clone(&config), StreamId::random()?),
-            framer: Framer::new(limits(&config)),
+            framer: Framer::new(limits(&config)).lenient(),
             buffer: ReadBuffer::default(),
             config,
         }))
@@ -347,7 +347,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let id = StreamId::random().map_err(|error| TlsFailure::Lost(io::Error::other(error)))?;
         let transport = self.start_tls(socket, tls).await?;
         self.stream.restart(id);
-        self.framer = Framer::new(limits(&self.config));
+        self.framer = Framer::new(limits(&self.config)).lenient();
         self.buffer = ReadBuffer::default();
         Ok(transport)
     }
@@ -437,6 +437,6 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
 fn limits(config: &ListenerConfig) -> Limits {
     Limits {
         max_stanza_size: config.max_stanza_size,
-        ..Limits::default()
+        ..Limits::routed()
     }
 }

@@ -5,7 +5,7 @@ use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
 use crate::wire::{Party, ReadEnd, note_stream_error};
 use crate::xmpp::xml::Framer;
-use crate::xmpp::{Passage, SenderRule, Stanza, StanzaBatch, StanzaFault};
+use crate::xmpp::{Passage, SenderRule, Stanza, StanzaFault};
 
 /// A component on its open stream, as one that sends.
 pub(super) struct Speaker<S> {
@@ -28,8 +28,8 @@ impl<S: RouteSession> Party for Speaker<S> {
         self.rule.check(buffer, stanza)
     }
 
-    async fn route(&mut self, batch: StanzaBatch<'_>) {
-        self.session.route(batch).await;
+    fn session(&mut self) -> &mut impl RouteSession {
+        &mut self.session
     }
 
     fn answer(&self, reply: Delivery) -> bool {

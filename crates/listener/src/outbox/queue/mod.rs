@@ -53,6 +53,7 @@ pub struct Outbox {
     closed: Notify,
     /// See [`Self::is_settled`].
     settled: AtomicBool,
+    is_strict: bool,
     meter: Arc<Meter>,
 }
 
@@ -137,6 +138,7 @@ impl Outbox {
             room: Notify::new(),
             closed: Notify::new(),
             settled: AtomicBool::new(false),
+            is_strict: false,
             meter: Arc::default(),
             account,
         }
@@ -146,7 +148,9 @@ impl Outbox {
     #[must_use]
     pub fn of_listener(listener: Arc<LiveConfig>, account: Arc<OutboxAccount>) -> Self {
         let limits = listener.load().outbox;
+        let is_strict = listener.load().strict;
         Self {
+            is_strict,
             listener: Some(listener),
             ..Self::within(limits, account)
         }
@@ -158,6 +162,12 @@ impl Outbox {
     pub fn access(&self) -> Option<Arc<AccessRule>> {
         let config = self.listener.as_ref()?.load();
         (!config.access.admits_all()).then(|| Arc::clone(&config.access))
+    }
+
+    /// Whether the component connected to a `strict` listener (contract G2).
+    #[must_use]
+    pub const fn is_strict(&self) -> bool {
+        self.is_strict
     }
 
     /// Whether its component may be reached by servers of elsewhere, and reach them (contract F2).
@@ -300,6 +310,12 @@ impl Outbox {
 
     pub(crate) fn settle(&self) {
         self.settled.store(true, Ordering::Release);
+        self.room.notify_waiters();
+    }
+
+    /// Waits until the outbox [is settled](Self::is_settled).
+    pub async fn settled(&self) {
+        self.wait_while(|outbox| !outbox.is_settled()).await;
     }
 
     /// Waits until it holds something of which nothing is written for so long.
@@ -380,7 +396,7 @@ impl Outbox {
         Ok(())
     }
 
-    fn poll_take_into(&self, writer: &Waker, batch: &mut WriteBatch) -> Poll<bool> {
+    pub(crate) fn poll_take_into(&self, writer: &Waker, batch: &mut WriteBatch) -> Poll<bool> {
         let relieved = {
             let mut state = self.state.lock();
             state.stalled = Backlog::default();

@@ -277,8 +277,9 @@ impl<F: ServerRouter> Connection<F> {
     fn framer(&self) -> Framer {
         Framer::new(Limits {
             max_stanza_size: self.config.max_stanza_size,
-            ..Limits::default()
+            ..Limits::routed()
         })
+        .lenient()
     }
 
     /// What the other side is told.

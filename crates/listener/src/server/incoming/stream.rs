@@ -106,7 +106,7 @@ impl Incoming {
     /// Servers of old name nobody, and say so by dialback.
     fn take_names(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         let domain = |name: &str, value: &Option<String>| {
-            let prepared = value.as_deref().map(Domain::prepare).transpose();
+            let prepared = value.as_deref().map(Domain::of_address).transpose();
             prepared.map_err(|error| {
                 let text = format!("The attribute {name} does not name a domain: {error}");
                 StreamError::new(StreamCondition::ImproperAddressing, text)
@@ -206,7 +206,7 @@ impl Incoming {
                 .decode(text)
                 .ok()
                 .and_then(|name| String::from_utf8(name).ok())
-                .and_then(|name| Domain::prepare(&name).ok()),
+                .and_then(|name| Domain::of_address(&name).ok()),
         };
         if named.as_ref() != Some(&remote) {
             return failure("invalid-authzid");
@@ -296,7 +296,7 @@ impl Incoming {
 fn addresses(element: &Tree) -> Result<[Domain; 2], StreamError> {
     let domain = |name: &str| {
         let value = element.attribute(name).unwrap_or_default();
-        Domain::prepare(value).map_err(|error| {
+        Domain::of_address(value).map_err(|error| {
             let text = format!("The attribute {name} of an element of dialback: {error}");
             StreamError::new(StreamCondition::ImproperAddressing, text)
         })

@@ -20,8 +20,8 @@ use crate::tls::{check_name, explain};
 use crate::wire::{Party, ReadEnd, note_stream_error};
 use crate::xmpp::xml::{Framer, StreamHeader};
 use crate::xmpp::{
-    Domain, Passage, SenderRule, Stanza, StanzaBatch, StanzaCondition, StanzaFault, StanzaKind,
-    StreamCondition, StreamError, StreamId, Tree, jid,
+    Domain, Passage, SenderRule, Stanza, StanzaCondition, StanzaFault, StanzaKind, StreamCondition,
+    StreamError, StreamId, Tree, jid,
 };
 
 /// Bytes that may come before a domain is proven.
@@ -183,6 +183,9 @@ impl<F: ServerRouter> Visitor<F> {
             let text = "No such domain is served here";
             return Err(StreamError::new(StreamCondition::HostUnknown, text));
         }
+        if let Some(own) = self.stream.own() {
+            self.visit.local.get_or_init(|| own.clone());
+        }
         let mut is_proven = false;
         if let Some(remote) = self.stream.remote() {
             let federation = &self.judge.federation;
@@ -264,6 +267,7 @@ impl<F: ServerRouter> Visitor<F> {
         self.claims.spawn(FairShare::new(Box::pin(async move {
             let verdict = match judge.judge(&claim).await {
                 Ok(proof) => {
+                    visit.local.get_or_init(|| claim.to.clone());
                     judge.accept(&visit, &claim.from, proof);
                     Verdict::Valid
                 }
@@ -359,8 +363,8 @@ impl<F: ServerRouter> Party for Visitor<F> {
         self.rule.check(buffer, stanza)
     }
 
-    async fn route(&mut self, batch: StanzaBatch<'_>) {
-        self.session.route(batch).await;
+    fn session(&mut self) -> &mut impl RouteSession {
+        &mut self.session
     }
 
     fn answer(&self, reply: Delivery) -> bool {

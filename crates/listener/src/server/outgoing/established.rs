@@ -21,6 +21,10 @@ use crate::xmpp::{Farewell, Tree};
 /// Bytes that are read at once: a server that has been dialled says little.
 const PORTION: usize = 4096;
 
+/// Prosody and Debian's ejabberd end the stream at 524,288 bytes. ejabberd also counts the bytes that follow the stanza
+/// in the same read, so this leaves room for one TLS record.
+const UNANNOUNCED_LIMIT: u64 = 500_000;
+
 /// A stream to another server on which stanzas may be written.
 pub struct Established {
     pub(super) transport: Transport,
@@ -76,6 +80,16 @@ impl Established {
     #[must_use]
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         self.transport.peer_certificates()
+    }
+
+    /// Limits stanzas to the lower of `configured` and the size that the server announces (XEP-0478). Without either,
+    /// the limit is 500,000 bytes.
+    #[must_use]
+    pub fn limit_stanzas(mut self, configured: Option<usize>) -> Self {
+        let configured = configured.map(|bytes| bytes as u64);
+        let limits = configured.into_iter().chain(self.offers.max_bytes);
+        self.offers.max_bytes = Some(limits.min().unwrap_or(UNANNOUNCED_LIMIT));
+        self
     }
 
     /// Writes what `outbox` holds until the server ends the stream, `abandon` is cancelled, nothing was to be written for

@@ -222,7 +222,7 @@ impl Outgoing {
     fn verdict(&self, element: &Tree) -> Result<Step, DialError> {
         let is_at = |name: &str, domain: &Domain| {
             let value = element.attribute(name).unwrap_or_default();
-            Domain::prepare(value).is_ok_and(|value| value == *domain)
+            Domain::of_address(value).is_ok_and(|value| value == *domain)
         };
         if !is_at("from", &self.remote) || !is_at("to", &self.own) {
             return Ok(Step::Wait);

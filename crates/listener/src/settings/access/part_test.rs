@@ -1,8 +1,10 @@
+use precis_profiles::precis_core::profile::PrecisFastInvocation;
+use precis_profiles::{OpaqueString, UsernameCaseMapped};
 use regex::Regex;
 
 use super::glob;
-use crate::xmpp::Domain;
 use crate::xmpp::jid::{self, JidError, PreparedJid};
+use crate::xmpp::{Domain, fold};
 
 /// A part of a JID, as the options of a pattern name them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -52,8 +54,15 @@ impl PartTest {
     pub fn is(part: JidPart, value: &str) -> Result<Self, JidError> {
         let prepared = match part {
             JidPart::User | JidPart::Resource if value.is_empty() => Box::default(),
+            // A rule may name any RFC 7622 address, including those that stringprep rejects.
+            JidPart::User if !value.is_ascii() && is_precis_local(value) => {
+                fold(value, true).into()
+            }
+            JidPart::Resource if !value.is_ascii() && OpaqueString::enforce(value).is_ok() => {
+                fold(value, false).into()
+            }
             JidPart::User => jid::prepared_local(value)?.into(),
-            JidPart::Server => Domain::prepare(value)?.as_str().into(),
+            JidPart::Server => Domain::of_address(value)?.as_str().into(),
             JidPart::Resource => jid::prepared_resource(value)?.into(),
         };
         Ok(Self::Is(prepared))
@@ -73,15 +82,18 @@ impl PartTest {
     }
 
     /// A shell pattern for `part`: `*` any text, `?` any character, `[a-z]` and `[!a-z]` one
-    /// character of a set, all else itself. Localparts and domains are compared in lower case.
+    /// character of a set, all else itself. The pattern is folded like the part.
     ///
     /// # Errors
     ///
     /// When a `[` is not closed, or a range ends before it begins.
     pub fn glob(part: JidPart, pattern: &str) -> Result<Self, RegexpError> {
         Self::regexp(&match part {
-            JidPart::User | JidPart::Server => glob::expression(&pattern.to_lowercase()),
-            JidPart::Resource => glob::expression(pattern),
+            JidPart::User => glob::expression(pattern, |text| fold(text, true)),
+            JidPart::Server => {
+                glob::expression(pattern, |text| fold(text, true).replace('。', "."))
+            }
+            JidPart::Resource => glob::expression(pattern, |text| fold(text, false)),
         })
     }
 
@@ -111,4 +123,9 @@ fn in_one_line(error: &regex::Error) -> String {
     let message = error.to_string();
     let last = message.lines().last().unwrap_or_default();
     last.strip_prefix("error: ").unwrap_or(last).to_owned()
+}
+
+fn is_precis_local(value: &str) -> bool {
+    UsernameCaseMapped::enforce(value)
+        .is_ok_and(|local| !local.contains(['"', '&', '\'', '/', ':', '<', '>', '@']))
 }

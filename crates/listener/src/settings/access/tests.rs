@@ -240,3 +240,44 @@ fn what_cannot_be_a_condition_is_refused_in_words() {
         assert!(PartTest::is(part, value).is_err(), "{part:?} {value:?}");
     }
 }
+
+#[test]
+fn contract_l2_rules_match_every_spelling_that_stringprep_folds() {
+    use JidPart::{Resource, User};
+    let matches = |part, test: PartTest, from: &str| {
+        let pattern = AccessPattern::new(AccessScope::All, vec![(part, test)]);
+        let class = AccessClass::Patterns([pattern].into());
+        let decision = Decision::Allow;
+        AccessRule::new(vec![AccessClause { class, decision }]).decide(from.as_bytes()) == decision
+    };
+    for from in ["strasse@a", "STRAßE@a", "ｓtra\u{AD}ſse\u{FE0F}@a"] {
+        for value in ["strasse", "Straße"] {
+            assert!(
+                matches(User, PartTest::is(User, value).unwrap(), from),
+                "{value} {from}"
+            );
+        }
+        for glob in ["Straß*", "ｓtra[ßx]e"] {
+            assert!(
+                matches(User, PartTest::glob(User, glob).unwrap(), from),
+                "{glob} {from}"
+            );
+        }
+    }
+    assert!(matches(
+        Resource,
+        PartTest::is(Resource, "🌻❤\u{FE0F}").unwrap(),
+        "a/🌻❤"
+    ));
+    assert!(matches(
+        Resource,
+        PartTest::glob(Resource, "*❤\u{FE0F}").unwrap(),
+        "a/Mum ❤"
+    ));
+    assert!(!matches(
+        User,
+        PartTest::is(User, "admin").unwrap(),
+        "ᵃdmin@a"
+    ));
+    assert!(!matches(User, PartTest::glob(User, "＊").unwrap(), "x@a"));
+}

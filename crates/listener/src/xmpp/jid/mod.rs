@@ -4,66 +4,24 @@
 //! `&amp;` are resolved where there are any. Values without them, in ASCII and with a domain in
 //! lower case, which are nearly all, cost no allocation.
 
+mod error;
 mod parts;
 mod plain;
 mod prepared;
+mod profile;
+pub mod strict;
 
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memchr;
-use precis_profiles::precis_core::profile::{PrecisFastInvocation, stabilize};
-use precis_profiles::{OpaqueString, UsernameCaseMapped};
 
+pub use self::error::JidError;
 pub use self::parts::{JidParts, MAX_PART_LEN};
 pub use self::prepared::PreparedJid;
-use super::domain::{Domain, DomainError};
-use super::stringprep_profiles::{self, Unreadable};
+use self::profile::Profile;
+use super::domain::Domain;
 use super::xml::{escape, unescape_attribute};
-
-/// Why a value is not a JID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum JidError {
-    /// The domainpart is not one.
-    #[error(transparent)]
-    Domain(#[from] DomainError),
-    /// Nothing before the `@`.
-    #[error("the part before the @ is empty")]
-    LocalEmpty,
-    /// A character that no localpart has.
-    #[error("the part before the @ has a forbidden character")]
-    LocalMalformed,
-    /// More than [`MAX_PART_LEN`] octets before the `@`.
-    #[error("the part before the @ is longer than {MAX_PART_LEN} octets")]
-    LocalTooLong,
-    /// Some programs replace or drop this character, and take the localpart for another one.
-    #[error(
-        "many programs take the part before the @ for another one, since they replace or drop \
-         U+{:04X}: use a name without it", u32::from(*.0)
-    )]
-    LocalAmbiguous(char),
-    /// Some programs do not read the localpart, because of this character.
-    #[error(
-        "many programs cannot read U+{:04X} before the @, and some end their stream over it: leave \
-         it out or encode it", u32::from(*.0)
-    )]
-    LocalUnreadable(char),
-    /// Nothing behind the `/`, or nothing that all programs see.
-    #[error("the resource is empty")]
-    ResourceEmpty,
-    /// A character that no resourcepart has.
-    #[error("the resource has a forbidden character")]
-    ResourceMalformed,
-    /// More than [`MAX_PART_LEN`] octets behind the `/`.
-    #[error("the resource is longer than {MAX_PART_LEN} octets")]
-    ResourceTooLong,
-    /// Some programs do not read the resource, because of this character.
-    #[error(
-        "many programs cannot read U+{:04X} in the resource, and some end their stream over it: \
-         leave it out or encode it", u32::from(*.0)
-    )]
-    ResourceUnreadable(char),
-}
 
 /// Splits `raw` into the parts of a JID and checks each.
 ///
@@ -76,11 +34,13 @@ pub fn check(raw: &[u8]) -> Result<JidParts<'_>, JidError> {
     }
     let parts = JidParts::split(unescape_attribute(raw));
     if let Some(local) = parts.local() {
-        prepared_local(local)?;
+        Profile::Local.check(local)?;
     }
-    Domain::prepare(parts.domain())?;
+    if !Domain::is_plainly_prepared(parts.domain()) {
+        Domain::of_address(parts.domain())?;
+    }
     if let Some(resource) = parts.resource() {
-        prepared_resource(resource)?;
+        Profile::Resource.check(resource)?;
     }
     Ok(parts)
 }
@@ -92,7 +52,7 @@ pub fn check(raw: &[u8]) -> Result<JidParts<'_>, JidError> {
 /// When it is no domain.
 pub fn prepared_domain(raw: &[u8]) -> Result<Domain, JidError> {
     let parts = JidParts::split(unescape_attribute(raw));
-    Ok(Domain::prepare(parts.domain())?)
+    Ok(Domain::of_address(parts.domain())?)
 }
 
 /// The JID `raw` without its resource, prepared: equal for all spellings of one address. The
@@ -106,7 +66,7 @@ pub fn bare_prepared(raw: &[u8]) -> Result<Cow<'_, str>, JidError> {
         return Ok(Cow::Borrowed(bare));
     }
     let parts = JidParts::split(unescape_attribute(raw));
-    let domain = Domain::prepare(parts.domain())?;
+    let domain = Domain::of_address(parts.domain())?;
     let Some(local) = parts.local() else {
         return Ok(Cow::Owned(domain.as_str().to_owned()));
     };
@@ -161,6 +121,16 @@ pub(crate) fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
     plain::domain(raw)
 }
 
+/// Like [`plain_domain`], but the localpart and the resource may be in any script.
+#[inline]
+pub(crate) fn common_domain(raw: &[u8]) -> Option<&[u8]> {
+    plain::domain_with(
+        raw,
+        |local| Profile::Local.is_common(local),
+        |resource| Profile::Resource.is_common(resource),
+    )
+}
+
 /// True if the JID `raw` has a localpart: it belongs to a user, not to a server.
 #[must_use]
 pub fn has_local(raw: &[u8]) -> bool {
@@ -180,84 +150,28 @@ pub fn split(raw: &[u8]) -> JidParts<'_> {
     JidParts::split(unescape_attribute(raw))
 }
 
-/// Prepares a localpart (RFC 7622 §3.3).
+/// Prepares a localpart with nodeprep, as Prosody does.
 ///
 /// # Errors
 ///
-/// When it is none, or not the same one for all programs (contract G2, `docs/reference/limits.md`).
+/// When it is empty or too long, or nodeprep prohibits it.
 pub fn prepared_local(local: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_prepared_local(local) {
         return Ok(Cow::Borrowed(local));
     }
-    local_in_full(local)
+    Profile::Local.prepare(local).map(Cow::Owned)
 }
 
-fn local_in_full(local: &str) -> Result<Cow<'_, str>, JidError> {
-    if local.is_empty() {
-        return Err(JidError::LocalEmpty);
-    }
-    // Before preparation too, which bounds its cost.
-    if local.len() > MAX_PART_LEN {
-        return Err(JidError::LocalTooLong);
-    }
-    // The rules may give what they map to something else in turn, or forbid (RFC 8264 §7).
-    let prepared = stabilize(local, |local| UsernameCaseMapped::enforce(local))
-        .map_err(|_| JidError::LocalMalformed)?;
-    if prepared.contains(['"', '&', '\'', '/', ':', '<', '>', '@']) {
-        return Err(JidError::LocalMalformed);
-    }
-    if prepared.len() > MAX_PART_LEN {
-        return Err(JidError::LocalTooLong);
-    }
-    if let Some(replaced) = stringprep_profiles::replaced(&prepared) {
-        return Err(JidError::LocalAmbiguous(replaced));
-    }
-    let read = stringprep_profiles::nodeprep(local)
-        .map_err(|Unreadable(c)| JidError::LocalUnreadable(c))?;
-    match read == prepared {
-        true => Ok(prepared),
-        false => Err(JidError::LocalMalformed),
-    }
-}
-
-/// Prepares a resourcepart: what is the same one by RFC 7622 §3.4, or for programs that prepare it
-/// as RFC 3920 said, gives the same (`docs/reference/limits.md`).
+/// Prepares a resourcepart with resourceprep, as Prosody does.
 ///
 /// # Errors
 ///
-/// When it is none, or some programs cannot read it (contract X4).
+/// When it is empty or too long, or resourceprep prohibits it.
 pub fn prepared_resource(resource: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_resource(resource) {
         return Ok(Cow::Borrowed(resource));
     }
-    resource_in_full(resource)
-}
-
-fn resource_in_full(resource: &str) -> Result<Cow<'_, str>, JidError> {
-    if resource.is_empty() {
-        return Err(JidError::ResourceEmpty);
-    }
-    if resource.len() > MAX_PART_LEN {
-        return Err(JidError::ResourceTooLong);
-    }
-    let enforced = opaque_string(resource)?;
-    let read = stringprep_profiles::resourceprep(resource)
-        .map_err(|Unreadable(c)| JidError::ResourceUnreadable(c))?;
-    if read.is_empty() {
-        return Err(JidError::ResourceEmpty);
-    }
-    if read.len() > MAX_PART_LEN {
-        return Err(JidError::ResourceTooLong);
-    }
-    if read != enforced && opaque_string(&read)? != read {
-        return Err(JidError::ResourceMalformed);
-    }
-    Ok(read)
-}
-
-fn opaque_string(resource: &str) -> Result<Cow<'_, str>, JidError> {
-    stabilize(resource, |resource| OpaqueString::enforce(resource))
-        .map_err(|_| JidError::ResourceMalformed)
+    Profile::Resource.prepare(resource).map(Cow::Owned)
 }
 
 #[cfg(test)]

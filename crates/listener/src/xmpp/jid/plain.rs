@@ -54,6 +54,21 @@ pub(super) fn domain(raw: &[u8]) -> Option<&[u8]> {
     are_plain(raw, slash, at).then(|| &bare[at.map_or(0, |at| at + 1)..])
 }
 
+/// The domain of `raw` if that domain is plain, and each other part is plain or passes its test.
+#[inline]
+pub(super) fn domain_with(
+    raw: &[u8],
+    is_local: impl FnOnce(&[u8]) -> bool,
+    is_resource: impl FnOnce(&[u8]) -> bool,
+) -> Option<&[u8]> {
+    let (slash, at) = delimiters(raw);
+    let bare = &raw[..slash.unwrap_or(raw.len())];
+    let is_valid = domain_fits(bare, at)
+        && (local_fits(bare, at, LOCAL) || at.is_some_and(|at| is_local(&bare[..at])))
+        && (resource_fits(raw, slash) || is_resource(&raw[bare.len() + 1..]));
+    is_valid.then(|| &bare[at.map_or(0, |at| at + 1)..])
+}
+
 fn are_plain(raw: &[u8], slash: Option<usize>, at: Option<usize>) -> bool {
     let bare = &raw[..slash.unwrap_or(raw.len())];
     resource_fits(raw, slash) && local_fits(bare, at, LOCAL) && domain_fits(bare, at)

@@ -26,7 +26,7 @@ impl<'a> PreparedJid<'a> {
             },
             domain: match Domain::is_plainly_prepared(domain) {
                 true => Cow::Borrowed(domain),
-                false => Cow::Owned(Domain::prepare(domain)?.as_str().to_owned()),
+                false => Cow::Owned(Domain::of_address(domain)?.as_str().to_owned()),
             },
             resource: match parts.resource() {
                 Some(resource) => prepared_resource(resource)?,

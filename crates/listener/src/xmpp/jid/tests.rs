@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::xmpp::DomainError;
 
 #[test]
 fn contract_v2_jids_of_all_sorts_are_accepted() {
@@ -17,6 +18,14 @@ fn contract_v2_jids_of_all_sorts_are_accepted() {
         "j&#xFC;rgen@b&#252;cher.example",
         "jürgen@bücher.example/☃",
         "ΠΑΣ@a.example",
+        "room@a.example/민준 ㅋㅋ",
+        "room@a.example/𠮷田",
+        "room@a.example/Mum ❤\u{FE0F} &amp; 👩\u{200D}💻",
+        "room@a.example/علی\u{200C}رضا",
+        "#fußball%irc.test@a.example",
+        "#5€🍕%irc.test@a.example",
+        "a@r3---sn.example",
+        "a@🍕.example",
         "[::1]",
         "127.0.0.1",
         "a_b-c.example",
@@ -52,8 +61,8 @@ fn contract_v2_what_is_no_jid_is_refused() {
         ("user@a..example", Domain(DomainError::Malformed)),
         ("a.example/\u{7}", ResourceMalformed),
         ("a.example/a&#10;b", ResourceMalformed),
-        // Normalised to a middle dot, which may stand between two "l" alone.
-        ("a.example/\u{387}", ResourceMalformed),
+        ("a.example/אa", ResourceMalformed),
+        ("a.example/\u{202E}a", ResourceMalformed),
         (&format!("{long}@a.example"), LocalTooLong),
         (&format!("a.example/{long}"), ResourceTooLong),
     ] {
@@ -62,7 +71,7 @@ fn contract_v2_what_is_no_jid_is_refused() {
 }
 
 #[test]
-fn contract_x4_g2_what_others_read_differently_or_not_at_all_is_refused() {
+fn contract_g2_strict_rejects_addresses_that_libraries_read_differently() {
     use JidError::*;
     for (bad, error) in [
         ("ceo\u{1806}@a.example", LocalMalformed),
@@ -82,7 +91,7 @@ fn contract_x4_g2_what_others_read_differently_or_not_at_all_is_refused() {
             Domain(DomainError::Ambiguous('\u{1806}')),
         ),
     ] {
-        assert_eq!(check(bad.as_bytes()), Err(error), "{bad}");
+        assert_eq!(strict::check(bad.as_bytes()), Err(error), "{bad}");
     }
     // Others take these for one.
     for resource in ["ceo", "ceo\u{1806}", "ｃｅｏ"] {
@@ -131,11 +140,17 @@ fn references_cannot_hide_where_a_domain_is() {
 /// JID and the resource.
 fn in_full(raw: &str) -> Result<(String, String), JidError> {
     let parts = JidParts::split(Cow::Borrowed(raw));
-    let local = parts.local().map(local_in_full).transpose()?;
-    let domain = Domain::prepare(parts.domain())?;
-    let resource = parts.resource().map(resource_in_full).transpose()?;
+    let local = parts
+        .local()
+        .map(|it| Profile::Local.prepare(it))
+        .transpose()?;
+    let domain = Domain::of_address(parts.domain())?;
+    let resource = parts
+        .resource()
+        .map(|it| Profile::Resource.prepare(it))
+        .transpose()?;
     let bare = local.map_or_else(|| domain.to_string(), |local| format!("{local}@{domain}"));
-    Ok((bare, resource.unwrap_or_default().into_owned()))
+    Ok((bare, resource.unwrap_or_default()))
 }
 
 proptest! {
@@ -171,5 +186,20 @@ fn contract_u3_the_domain_is_written_as_a_server_wants_it() {
         ("&#97;@bücher.example/&lt;", "a@bücher.example/&lt;"),
     ] {
         assert_eq!(written(raw).as_deref(), Some(expected.as_bytes()), "{raw}");
+    }
+}
+
+#[test]
+fn contract_g2_look_alike_domains_are_rejected_in_addresses() {
+    for domain in [
+        "straße.example",
+        "xn--strae-oqa.example",
+        "ba\u{1806}nk.example",
+        "bᵃnk.example",
+        "ba\u{115F}nk.example",
+        "ba\u{2064}nk.example",
+        "ẞ🍕.example",
+    ] {
+        assert!(check(domain.as_bytes()).is_err(), "{domain}");
     }
 }

@@ -32,6 +32,8 @@ pub(super) struct Element {
     /// Those of the tag that is being read; here to keep the allocation.
     attributes: Vec<Attribute>,
     stanza: Stanza,
+    /// See [`super::Framer::lenient`].
+    pub(super) is_lenient: bool,
     /// Bytes looked at, again ones counted again.
     #[cfg(test)]
     pub(super) looked_at: usize,
@@ -87,6 +89,7 @@ impl Element {
             namespaces: Namespaces::default(),
             attributes: Vec::new(),
             stanza: UNKNOWN,
+            is_lenient: false,
             #[cfg(test)]
             looked_at: 0,
         }
@@ -141,7 +144,7 @@ impl Element {
                 self.stanza.span = span(0, self.at);
                 let rewrite = self.stanza.rewrite;
                 if rewrite.is_needed() && self.stanza.hazard.is_none() {
-                    self.stanza.hazard = scope.hazard(rewrite, self.at);
+                    self.stanza.hazard = scope.hazard(rewrite, self.at, self.is_lenient);
                 }
                 self.at = 0;
                 return Ok(true);
@@ -221,11 +224,9 @@ impl Element {
         } else if tag.declares || tag.has_prefix {
             self.namespaces(bytes, &tag, scope, limits)?;
         }
+        self.note(hazard);
         if tag.end - self.at > MAX_VALUE && has_long_value(&self.attributes) {
-            hazard = Some(Hazard::LongValue);
-        }
-        if hazard.is_some() {
-            self.stanza.hazard = hazard;
+            self.note(Some(Hazard::LongValue));
         }
         if tag.empty {
             self.namespaces.truncate(outer_prefixes);
@@ -236,6 +237,17 @@ impl Element {
             });
         }
         Ok(tag.end)
+    }
+
+    #[inline]
+    fn note(&mut self, hazard: Option<Hazard>) {
+        if hazard.is_some_and(|hazard| self.reports(hazard)) {
+            self.stanza.hazard = hazard;
+        }
+    }
+
+    const fn reports(&self, hazard: Hazard) -> bool {
+        !(self.is_lenient && hazard.is_strict_only())
     }
 
     /// A start tag could not be read: it is unfinished, or something in it is wrong.
@@ -258,17 +270,21 @@ impl Element {
         if tag.declares {
             let max = limits.max_prefixes;
             self.namespaces.declare(bytes, &self.attributes, max)?;
-            if !namespaces::are_borne(bytes, &self.attributes) {
+            if self.is_lenient {
+                let mut declarations = self.attributes.iter().filter(|it| it.is_declaration(bytes));
+                if declarations.any(|it| namespaces::has_line_feed(it.value.of(bytes))) {
+                    self.stanza.hazard = Some(Hazard::NamespaceLineFeed);
+                }
+            } else if !namespaces::are_borne(bytes, &self.attributes) {
                 self.stanza.hazard = Some(Hazard::Namespace);
             }
         }
         if tag.has_prefix {
-            let Stanza {
-                rewrite, hazard, ..
-            } = &mut self.stanza;
-            let used = |index| rewrite.use_prefix(index);
+            let mut hazard = None;
+            let used = |index| self.stanza.rewrite.use_prefix(index);
             self.namespaces
-                .check(bytes, tag, &self.attributes, scope, used, hazard)?;
+                .check(bytes, tag, &self.attributes, scope, used, &mut hazard)?;
+            self.note(hazard);
         }
         Ok(())
     }
@@ -300,7 +316,9 @@ impl Element {
                 name::XML_LANG => has_language = true,
                 _ => {
                     let local = attribute.name.local().of(bytes);
-                    stanza.hazard = stanza.hazard.or_else(|| Hazard::of_name(local));
+                    stanza.hazard = stanza
+                        .hazard
+                        .or_else(|| Hazard::of_name(local).filter(|it| self.reports(*it)));
                 }
             }
         }

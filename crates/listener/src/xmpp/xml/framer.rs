@@ -81,6 +81,14 @@ impl Framer {
         Self::new(limits)
     }
 
+    /// Marks a stanza as [hazardous](Stanza::is_hazardous) only if no receiver may get it. Without this, the framer also
+    /// marks the stanzas that a `strict` listener filters (contract G2).
+    #[must_use]
+    pub const fn lenient(mut self) -> Self {
+        self.element.is_lenient = true;
+        self
+    }
+
     /// Looks for the stream header at the start of `buffer`, behind an XML declaration and white
     /// space; nothing if it has not arrived completely. Its `len` bytes are to be split off.
     ///

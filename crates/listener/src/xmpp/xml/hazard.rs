@@ -21,6 +21,8 @@ pub(crate) enum Hazard {
     LongValue,
     /// A namespace has a character that no URI has, or one that some write out without escaping it.
     Namespace,
+    /// A namespace contains a line feed, which ends the stream at ejabberd.
+    NamespaceLineFeed,
     /// It needs more of its stream header than [`max_growth`] allows.
     Outgrown,
     /// A carriage return in an attribute value that no line feed follows: rxml ends its stream over it.
@@ -58,6 +60,20 @@ impl Hazard {
         }
     }
 
+    /// Whether servers forward such a stanza, so that only a `strict` listener filters it.
+    pub(super) const fn is_strict_only(self) -> bool {
+        matches!(
+            self,
+            Self::LikeId
+                | Self::LikeType
+                | Self::LongName
+                | Self::LongValue
+                | Self::Namespace
+                | Self::ReturnInValue
+                | Self::Space
+        )
+    }
+
     /// What is wrong, and what to do.
     pub(crate) const fn text(self) -> &'static str {
         match self {
@@ -91,6 +107,7 @@ impl Hazard {
                 "a namespace has a character that no URI has (RFC 3986), or & or ', which receivers may \
                  refuse"
             }
+            Self::NamespaceLineFeed => "a namespace contains a line feed",
             Self::Outgrown => {
                 "the stanza uses namespaces of the stream header that are far longer than itself: \
                  declare them on the stanza"

@@ -21,6 +21,16 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Bounds for streams whose stanzas are routed. ejabberd 23.01 crashes at a depth of 5,000.
+    #[must_use]
+    pub fn routed() -> Self {
+        Self {
+            max_depth: 512,
+            max_attributes: 1024,
+            ..Self::default()
+        }
+    }
+
     /// Bounds for stanzas that passed a [`Framer`](super::Framer) before: a rewrite (contract X5)
     /// may have pushed them over the bounds that they kept when they came in.
     #[must_use]

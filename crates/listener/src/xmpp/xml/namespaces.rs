@@ -255,6 +255,11 @@ pub(super) fn are_borne(bytes: &[u8], attributes: &[Attribute]) -> bool {
     declarations.all(|declaration| is_borne(declaration.value.of(bytes)))
 }
 
+/// Whether a namespace, as written, contains a line feed. Only a reference can produce one in an attribute.
+pub(super) fn has_line_feed(raw: &[u8]) -> bool {
+    memchr(b'&', raw).is_some() && unescape_attribute(raw).contains('\n')
+}
+
 /// Tells the same of one namespace as written.
 pub(super) fn is_borne(raw: &[u8]) -> bool {
     is_uri(raw) || memchr(b'&', raw).is_some() && is_uri(unescape_attribute(raw).as_bytes())

@@ -40,10 +40,13 @@ impl Scope {
     /// What speaks against doing `rewrite` to a stanza of `len` bytes. Known before a byte of it is
     /// written, so that no memory ever holds more than contract G3 allows.
     #[cold]
-    pub(super) fn hazard(&self, rewrite: Rewrite, len: usize) -> Option<Hazard> {
+    pub(super) fn hazard(&self, rewrite: Rewrite, len: usize, is_lenient: bool) -> Option<Hazard> {
         let mut added = 0;
         for prefix in self.used(rewrite) {
-            if prefix.hazard.is_some() {
+            if prefix
+                .hazard
+                .is_some_and(|it| !(is_lenient && it.is_strict_only()))
+            {
                 return prefix.hazard;
             }
             added += prefix.declaration.len();

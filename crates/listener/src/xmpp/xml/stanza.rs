@@ -1,3 +1,6 @@
+use std::borrow::Cow;
+
+use super::escape::unescape_attribute;
 use super::{Hazard, Rewrite, Span};
 
 /// The name of a first-level element in the stream's content namespace.
@@ -41,6 +44,26 @@ pub struct Stanza {
 }
 
 impl Stanza {
+    /// The value of `from` in `buffer` as written, or nothing.
+    #[must_use]
+    #[inline]
+    pub fn sender_in<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
+        self.from.map_or(&[], |from| from.of(buffer))
+    }
+
+    /// The value of `to` in `buffer` as written, or nothing.
+    #[must_use]
+    #[inline]
+    pub fn recipient_in<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
+        self.to.map_or(&[], |to| to.of(buffer))
+    }
+
+    /// The value of `type` in `buffer` with references resolved, or nothing.
+    #[must_use]
+    pub fn type_in<'a>(&self, buffer: &'a [u8]) -> Cow<'a, str> {
+        unescape_attribute(self.kind_attribute.map_or(&[], |kind| kind.of(buffer)))
+    }
+
     /// True for `<stream:error/>`: the peer gives up the stream (RFC 6120 §4.9).
     #[must_use]
     pub const fn is_stream_error(&self) -> bool {

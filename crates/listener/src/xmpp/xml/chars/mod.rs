@@ -102,7 +102,7 @@ pub(super) fn check_name(name: &[u8], at: usize, hazard: &mut Option<Hazard>) ->
         if !is_in_late_names(char, is_first) {
             return Err(Wrong::NameCharacter.at(at + index));
         }
-        hazard.get_or_insert(Hazard::LateName);
+        *hazard = Some(Hazard::LateName);
     }
     Ok(())
 }

@@ -198,6 +198,9 @@ fn hazard(bytes: &[u8], declaration: &Attribute) -> Option<Hazard> {
     let mut hazard = Hazard::of_name(declaration.name.local().of(bytes));
     // It has been read before.
     let _name = Name::read(bytes, declaration.name.span.start as usize, &mut hazard);
+    if namespaces::has_line_feed(declaration.value.of(bytes)) {
+        return Some(Hazard::NamespaceLineFeed);
+    }
     let is_borne = namespaces::is_borne(declaration.value.of(bytes));
     hazard.or_else(|| (!is_borne).then_some(Hazard::Namespace))
 }
