@@ -38,8 +38,3 @@ pub fn take_next(outbox: &Outbox) -> Vec<Delivery> {
     let _ = outbox.poll_take_into(Waker::noop(), &mut batch);
     batch.into_unwritten().deliveries
 }
-
-/// Marks `outbox` as settled, as the end of its connection does.
-pub fn settle(outbox: &Outbox) {
-    outbox.settle();
-}

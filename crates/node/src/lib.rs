@@ -24,6 +24,7 @@ mod peer;
 mod profile;
 mod router;
 mod serve;
+mod signal;
 mod stanzas;
 mod tls;
 mod trace;
@@ -31,6 +32,5 @@ mod traffic;
 mod units;
 mod uplink;
 mod version;
-mod waiting;
 
 pub use cli::main;

@@ -7,13 +7,8 @@ use switchyard_listener::xml::{Framer, Limits};
 /// access rule.
 pub(crate) fn stanzas_in(delivery: &[u8]) -> Vec<Stanza> {
     let mut stanzas = Vec::new();
-    Framer::for_stanzas(Limits::forwarded()).read_elements(delivery, usize::MAX, &mut stanzas);
+    Framer::for_stanzas(Limits::forwarded())
+        .lenient()
+        .read_elements(delivery, usize::MAX, &mut stanzas);
     stanzas
-}
-
-/// The first of them.
-pub(crate) fn first_stanza_in(delivery: &[u8]) -> Option<Stanza> {
-    let mut stanzas = Vec::with_capacity(1);
-    Framer::for_stanzas(Limits::forwarded()).read_elements(delivery, 1, &mut stanzas);
-    stanzas.pop()
 }

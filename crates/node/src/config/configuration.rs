@@ -11,7 +11,7 @@ use super::{
 };
 use crate::expiry::CertificateFile;
 use crate::federation::{Reach, Settings};
-use crate::waiting::WaitingLimits;
+use super::waiting::WaitingLimits;
 
 /// A whole configuration, validated.
 #[derive(Debug, Clone)]

@@ -47,3 +47,4 @@ pub(crate) use routing_module::RoutingModule;
 pub(crate) use s2s::{OUTGOING_KEYS, ServerListener};
 pub(crate) use tls::ComponentTls;
 pub(crate) use uplink::Uplink;
+pub(crate) use waiting::WaitingLimits;

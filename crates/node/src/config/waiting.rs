@@ -1,5 +1,25 @@
 use super::reading::{Section, integer};
-use crate::waiting::WaitingLimits;
+
+/// How much may wait, in bytes of stanzas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WaitingLimits {
+    /// On this node.
+    pub(crate) node: usize,
+    /// For one domain.
+    pub(crate) domain: usize,
+    /// Of what one connection has sent.
+    pub(crate) sender: usize,
+}
+
+impl Default for WaitingLimits {
+    fn default() -> Self {
+        Self {
+            node: 256 * 1024 * 1024,
+            domain: 128 * 1024 * 1024,
+            sender: 64 * 1024 * 1024,
+        }
+    }
+}
 
 /// Less than this could not hold one stanza of the default length.
 const LEAST: u64 = 1024 * 1024;

@@ -59,7 +59,9 @@ impl<A: Answering> Driver<A> {
                 return self.fail(&stream, end.unwritten, failure);
             }
             self.pause = Duration::ZERO;
-            match self.succeed(&stream.outbox, end.unwritten) {
+            let successor = self.succeed(&stream.outbox, end.unwritten);
+            stream.outbox.settle();
+            match successor {
                 Some(successor) => stream = successor,
                 None => return,
             }
@@ -122,7 +124,7 @@ impl<A: Answering> Driver<A> {
             write_timeout: WRITE_TIMEOUT,
             idle: settings.stream_timeout,
         };
-        let running = established.run(
+        let running = established.limit_stanzas(settings.max_stanza_size).run(
             Arc::clone(&stream.outbox),
             Arc::clone(&common.metrics),
             pace,
@@ -193,6 +195,7 @@ impl<A: Answering> Driver<A> {
             .into_iter()
             .chain(stream.outbox.finish())
             .collect();
+        stream.outbox.settle();
         self.answer(stream, rest, kind);
     }
 

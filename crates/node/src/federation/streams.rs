@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dashmap::mapref::entry::Entry;
 use parking_lot::Mutex;
-use switchyard_listener::{Claim, CloseReason, Crowd, Domain, Outbox, Verdict, Visit};
+use switchyard_listener::{Claim, CloseReason, Crowd, Domain, Meter, Outbox, Verdict, Visit};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -125,6 +125,15 @@ impl Federation {
             visits.retain(|visit| visit.strong_count() > 0);
         }
         visits.push(Arc::downgrade(visit));
+    }
+
+    /// The local domain that the inbound stream with this `meter` was opened for.
+    pub(crate) fn dialled_by(&self, meter: &Arc<Meter>) -> Option<Domain> {
+        let mut visits = self.visits().into_iter();
+        visits
+            .find(|it| Arc::ptr_eq(it.outbox().meter(), meter))?
+            .local_domain()
+            .cloned()
     }
 
     /// The streams to and from servers of elsewhere that there are, and those that there should be.

@@ -1,4 +1,7 @@
-use switchyard_registry::{Name, Registration, RegistrationId};
+use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
+
+/// One connection in the cluster. Registration ids repeat across incarnations.
+pub(crate) type Instance = (Incarnation, RegistrationId);
 
 /// A component's connection to another node, by what it has registered there: all domains of the name share
 /// one queue. It ends with the connection and never comes back, so whatever comes too late for it is

@@ -14,7 +14,7 @@ mod hello;
 mod lineup;
 mod parcel;
 mod peers;
-mod proto;
+pub(crate) mod proto;
 mod receiving;
 mod returns;
 mod sending;
@@ -22,14 +22,14 @@ mod transport;
 
 pub(crate) use config::{PeersConfig, Timings, WindowLimits};
 pub(crate) use counters::LinkCounters;
-pub(crate) use destination::Destination;
+pub(crate) use destination::{Destination, Instance};
 pub(crate) use ends::{Life, Peer};
 pub(crate) use lineup::Lineup;
 pub(crate) use parcel::Parcel;
 pub(crate) use peers::Peers;
 pub(crate) use receiving::{LocalDelivery, Outcome};
 pub(crate) use returns::{ReturnReason, Returns};
-pub(crate) use sending::{Link, LinkStatus, SendError};
+pub(crate) use sending::{Link, LinkEvents, LinkStatus, SendError};
 pub(crate) use transport::tune;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use switchyard_registry::{Incarnation, NodeId};
@@ -11,7 +11,7 @@ use tokio_util::task::TaskTracker;
 use super::ends::Peer;
 use super::proto::link_server::LinkServer;
 use super::receiving::{LinkService, Receivers};
-use super::sending::{Driver, Link, LinkStatus, Links};
+use super::sending::{Driver, Link, LinkEvents, LinkStatus, Links};
 use super::{Life, LinkCounters, LocalDelivery, PeersConfig, Returns};
 use crate::meters::Kind;
 
@@ -26,7 +26,7 @@ pub(crate) struct Peers {
     local: Arc<dyn LocalDelivery>,
     returns: Arc<dyn Returns>,
     counters: Arc<LinkCounters>,
-    changes: Arc<AtomicU64>,
+    events: Arc<LinkEvents>,
     process: u64,
     attempts: Arc<AtomicU64>,
     tasks: TaskTracker,
@@ -53,7 +53,7 @@ impl Peers {
             local,
             returns,
             counters: Arc::default(),
-            changes: Arc::default(),
+            events: Arc::default(),
             process: getrandom::u64()?,
             attempts: Arc::default(),
             tasks: TaskTracker::new(),
@@ -99,7 +99,7 @@ impl Peers {
             &self.config,
             Arc::clone(&self.returns),
             Arc::clone(&self.counters),
-            Arc::clone(&self.changes),
+            Arc::clone(&self.events),
         ));
         let former = links.insert(link.peer().node, Arc::clone(&link));
         // Whoever finds the new link finds this one too: what it hands back is older.
@@ -169,9 +169,8 @@ impl Peers {
         &self.counters
     }
 
-    /// Goes up when a link is connected, and when it is lost.
-    pub(crate) fn changes(&self) -> u64 {
-        self.changes.load(Ordering::Acquire)
+    pub(crate) fn events(&self) -> &LinkEvents {
+        &self.events
     }
 
     /// The service that takes the links of peers, for the server on `cluster.listen`. That server

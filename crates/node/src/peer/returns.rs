@@ -15,6 +15,8 @@ pub(crate) trait Returns: Send + Sync + 'static {
 pub(crate) enum ReturnReason {
     /// The access rules on the receiving node forbid it. It was not delivered.
     Denied,
+    /// The component's listener is `strict` and filters it.
+    Filtered,
     /// The component's connection on the receiving node ended before it was written. What is left
     /// of it was not delivered.
     Lost,

@@ -16,11 +16,11 @@ pub(crate) async fn follow(mut losses: UnboundedReceiver<Loss>, switch: Switch) 
 
 impl Switch {
     fn lost(&self, loss: &Loss) {
-        let own = self.shared.own_node();
+        let own = self.registry().node_id();
         // Kicks by this node are counted before they happen.
         if loss.by != Some(own) {
-            let domains = loss.name.domains(&*self.shared.hosts);
-            self.shared.damper.lock().note(&domains, Instant::now());
+            let domains = loss.name.domains(self.hosts());
+            self.damper.lock().note(&domains, Instant::now());
         }
         if loss.node == own {
             self.lose(&loss.name, loss.registration);
@@ -30,10 +30,10 @@ impl Switch {
     /// Ends the connection that held `name` by `registration`, if it still does: nothing is handed
     /// to it any more.
     pub(super) fn lose(&self, name: &Name, registration: RegistrationId) {
-        let Some(holder) = self.shared.locals.release_registration(name, registration) else {
+        let Some(holder) = self.locals().release_registration(name, registration) else {
             return;
         };
-        self.shared.metrics.names_lost.add(1);
+        self.metrics().names_lost.add(1);
         tracing::debug!(domain = %name.domain, "Another node has the name, closing its connection here");
         holder.outbox.close(CloseReason::Replaced);
     }

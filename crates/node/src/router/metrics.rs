@@ -11,7 +11,7 @@ pub(crate) struct RouterMetrics {
     pub(crate) to_local: Count,
     /// Handed to the link of another node.
     pub(crate) to_peer: Count,
-    /// Handed to the stream to another server.
+    /// Handed to an s2s stream or an uplink of this node.
     pub(crate) to_remote: Count,
     /// Handed to a component on this node by another node.
     pub(crate) from_peer: Count,
@@ -21,6 +21,8 @@ pub(crate) struct RouterMetrics {
     /// Not delivered and, being errors or iq results, not to be answered, or with nobody left to
     /// answer to.
     pub(crate) dropped: Count,
+    /// Withheld from components of this node by `strict` listeners.
+    pub(crate) filtered: Count,
     /// Misses that were confirmed with the registry before an answer (contract R7).
     pub(crate) confirmations: Count,
     /// Kicks that had to wait because two connections fight for a name (contract S8).

@@ -1,32 +1,44 @@
-//! Where a stanza goes: MongooseIM's ordered chain of routing modules (`places/`), and the switch that joins
-//! components, links and the registry. `uplinks/`: servers that take the cluster for their component.
+//! Routes stanzas between components, other nodes, uplinks and remote servers.
 //!
-//! The life of a stanza is in `session.rs` (choosing), `hand_over.rs` (handing on), `attendant.rs` (what cannot
-//! be taken now) and `answer.rs` (answering when that fails). What comes back from components and links enters
-//! by `incoming.rs`, and so does what links bring.
+//! - `session` groups a connection's stanzas into batches and applies backpressure.
+//! - `resolver` decides the route of a batch, and `balance` chooses among instances.
+//! - `egress` filters a batch and hands it to an outbox or a link.
+//! - `pending` holds batches that cannot be sent yet, and a `worker` drains each queue.
+//! - `dispatcher` joins these parts and bounces what they reject.
+//! - `switch`, `registrar`, `links` and `servers` connect the router to the rest of the node.
 
-mod admission;
-mod answer;
-mod attendant;
+mod balance;
+mod batch;
+mod bounce;
 mod components;
-mod focus;
-mod hand_over;
-mod incoming;
+mod dispatcher;
+mod egress;
+mod links;
 mod losses;
 mod metrics;
-mod order;
-mod outside;
-mod places;
+#[cfg(test)]
+mod model_test;
+mod pending;
 mod registrar;
+mod resolver;
+mod route;
+mod servers;
 mod session;
-mod shared;
-mod slow_instance;
 mod switch;
+mod topology;
 mod undeliverable;
 mod uplinks;
+mod worker;
 
+pub(crate) use batch::domain_of;
+pub(crate) use components::Holder;
+pub(crate) use dispatcher::Dispatcher;
+pub(crate) use egress::{Blocked, canonical_sender, rewrite_addresses};
 pub(crate) use losses::follow as follow_losses;
 pub(crate) use metrics::RouterMetrics;
-pub(crate) use places::{Chain, Uplink};
+pub(crate) use pending::{Waiting, WaitingTotal};
+pub(crate) use resolver::Chain;
+pub(crate) use session::Session;
 pub(crate) use switch::{Switch, SwitchConfig};
-pub(crate) use uplinks::{Grants, OpenUplink, TurnError};
+pub(crate) use undeliverable::Undeliverable;
+pub(crate) use uplinks::{Announcement, Announcements, Uplink};

@@ -12,7 +12,6 @@ use switchyard_registry::{
 use tokio::time::Instant;
 
 use super::components::{Damping, Holder, Superseded};
-use super::places::Directory;
 use super::switch::Switch;
 use crate::meters::Kind;
 
@@ -20,7 +19,7 @@ impl Registrar for Switch {
     async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
         self.take_name(&request).await?;
         let name = request.component.domain.as_str();
-        self.shared
+        self.dispatcher
             .meters
             .add(Kind::Component, name, None, &request.outbox);
         Ok(())
@@ -28,8 +27,8 @@ impl Registrar for Switch {
 
     async fn unregister(&self, component: &Component, connection: ConnectionId) {
         let name = name(component);
-        if let Some(registration) = self.shared.locals.release(&name, connection) {
-            self.shared.registry.unregister(&name, registration);
+        if let Some(registration) = self.locals().release(&name, connection) {
+            self.registry().unregister(&name, registration);
         }
     }
 }
@@ -41,10 +40,10 @@ impl Switch {
         self.settle_with_other_nodes(&name, request).await?;
         loop {
             let holder = Arc::new(self.holder(&name, request));
-            let Err(present) = self.shared.locals.take(&holder) else {
+            let Err(present) = self.locals().take(&holder) else {
                 let committed = self.commit(&holder, request).await;
                 if committed.is_err() {
-                    self.shared.locals.release(&name, request.connection);
+                    self.locals().release(&name, request.connection);
                 }
                 return committed;
             };
@@ -53,7 +52,7 @@ impl Switch {
             }
             self.wait_before_kick(&name, request.deadline).await;
             // They may have ended meanwhile, or have been kicked by somebody else.
-            if present.iter().any(|holder| self.shared.locals.has(holder)) {
+            if present.iter().any(|holder| self.locals().has(holder)) {
                 return self.take_over(&name, request).await;
             }
         }
@@ -61,11 +60,11 @@ impl Switch {
 
     /// A served host is the router's own name, unless the routing chain asks components first.
     fn refuse_served_hosts(&self, name: &Name) -> Result<(), RegisterError> {
-        if self.shared.chain.components_supplant_hosts() {
+        if self.domains().chain.components_supplant_hosts() {
             return Ok(());
         }
-        let mut domains = name.domains(&*self.shared.hosts).into_iter();
-        let served = domains.find(|domain| self.shared.serves(domain.as_str()));
+        let mut domains = name.domains(self.hosts()).into_iter();
+        let served = domains.find(|domain| self.domains().is_host(domain.as_str()));
         served.map_or(Ok(()), |domain| {
             let text = format!("{domain} is served by the router itself");
             Err(RegisterError::Conflict(text))
@@ -76,7 +75,7 @@ impl Switch {
         Holder {
             name: name.clone(),
             connection: request.connection,
-            registration: self.shared.next_registration(),
+            registration: self.locals().next_registration(),
             outbox: Arc::clone(&request.outbox),
         }
     }
@@ -97,7 +96,7 @@ impl Switch {
             return Ok(());
         }
         // The holder may be gone, and this node's table be behind. Without quorum nobody can tell.
-        let is_sure = self.shared.registry.confirm().await.is_ok();
+        let is_sure = self.registry().confirm().await.is_ok();
         if is_sure && self.is_denied_by_others(name, claim) {
             return Err(taken(name));
         }
@@ -106,13 +105,13 @@ impl Switch {
 
     /// Whether other nodes hold `name` in a way that excludes `claim`, as far as this node knows.
     fn is_denied_by_others(&self, name: &Name, claim: Claim) -> bool {
-        let own = self.shared.own_node();
+        let own = self.registry().node_id();
         let denies =
             |route: &Registration| route.node != own && (claim.is_exclusive() || route.exclusive);
-        let domains = name.domains(&*self.shared.hosts);
+        let domains = name.domains(self.hosts());
         let mut routes = domains
             .iter()
-            .filter_map(|it| self.shared.anywhere(it.as_str()));
+            .filter_map(|it| self.registry().routes().lookup(it.as_str()));
         routes.any(|routes| routes.iter().any(denies))
     }
 
@@ -129,7 +128,7 @@ impl Switch {
             hold_ms: u32::try_from(request.hold.as_millis()).unwrap_or(u32::MAX),
             claim: claim(request),
         };
-        let committed = self.shared.registry.register(new).await;
+        let committed = self.registry().register(new).await;
         committed.map_err(|error| match error {
             RegistrationError::Superseded => replaced(),
             // It had the name and has lost it already.
@@ -143,7 +142,7 @@ impl Switch {
     /// the old connections go on if there is no quorum (contract R6).
     async fn take_over(&self, name: &Name, request: &RegisterRequest) -> Result<(), RegisterError> {
         let holder = Arc::new(self.holder(name, request));
-        self.shared.locals.announce(&holder);
+        self.locals().announce(&holder);
         let mut takeover = Takeover {
             switch: self,
             holder: &holder,
@@ -151,16 +150,16 @@ impl Switch {
         };
         self.commit(&holder, request).await?;
         // Who came later may have one domain of the name, and leave the others to who had them.
-        let superseded = self.shared.locals.supersede(&holder);
+        let superseded = self.locals().supersede(&holder);
         let former = superseded.map_err(|Superseded| replaced())?;
         takeover.is_done = true;
         for former in former {
-            let registry = &self.shared.registry;
+            let registry = self.registry();
             registry.unregister(&former.name, former.registration);
             former.outbox.close(CloseReason::Replaced);
         }
         // Another node may have taken the name before this one was known to hold it here.
-        if !self.shared.registry.holds(name, holder.registration) {
+        if !self.registry().holds(name, holder.registration) {
             self.lose(name, holder.registration);
             return Err(replaced());
         }
@@ -170,21 +169,17 @@ impl Switch {
     /// Waits, if the name is fought for, and counts the kick that follows. A newcomer that does not
     /// wait so long kicks nobody, and is not counted.
     async fn wait_before_kick(&self, name: &Name, deadline: Instant) {
-        let domains = name.domains(&*self.shared.hosts);
+        let domains = name.domains(self.hosts());
         let now = Instant::now();
-        let damping = self
-            .shared
-            .damper
-            .lock()
-            .next_kick(&domains, now, deadline - now);
+        let damping = self.damper.lock().next_kick(&domains, now, deadline - now);
         if !damping.delay.is_zero() {
             self.slow_down(name, damping).await;
         }
-        self.shared.damper.lock().note(&domains, Instant::now());
+        self.damper.lock().note(&domains, Instant::now());
     }
 
     async fn slow_down(&self, name: &Name, damping: Damping) {
-        self.shared.metrics.damped_kicks.add(1);
+        self.metrics().damped_kicks.add(1);
         if damping.is_said {
             tracing::warn!(
                 domain = %name.domain,
@@ -208,11 +203,11 @@ impl Drop for Takeover<'_> {
     /// It failed, or nobody waits for it any more: the name goes back to who had it.
     fn drop(&mut self) {
         if !self.is_done {
-            self.switch.shared.locals.withdraw(self.holder);
+            self.switch.locals().withdraw(self.holder);
             let Holder {
                 name, registration, ..
             } = self.holder;
-            self.switch.shared.registry.unregister(name, *registration);
+            self.switch.registry().unregister(name, *registration);
         }
     }
 }

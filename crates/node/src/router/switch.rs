@@ -1,29 +1,37 @@
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::{CloseReason, Delivery, Domain, Outbox, OutboxLimits, Router, Sender};
-use switchyard_registry::{Name, Registry};
+use switchyard_listener::{CloseReason, Delivery, Domain, Outbox, Router, Sender};
+use switchyard_registry::{Incarnation, Name, Registry};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::components::{KickDamper, LocalComponents};
+use super::dispatcher::Dispatcher;
 use super::metrics::RouterMetrics;
-use super::places::{Chain, Uplink, Uplinks};
-use super::session::Session;
-use super::shared::Shared;
-use crate::config::Disco;
+use super::pending::{Waiting, WaitingTotal};
+use super::resolver::{Chain, Domains, Resolver};
+use super::session::{Context, Session};
+use super::topology::{LiveTopology, Topology};
+use super::uplinks::Uplink;
+use super::worker;
+use crate::config::{Disco, WaitingLimits};
 use crate::entity::Entity;
 use crate::federation::Federation;
 use crate::meters::Meters;
-use crate::peer::Peers;
-use crate::waiting::{Waiting, WaitingLimits, WaitingRoom, WaitingTotal};
+use crate::peer::{LinkEvents, Peers};
 
-/// The heart of a node: joins its components, its links to other nodes and the registry. Cloning
-/// gives another handle on the same switch.
+/// A handle on the node's router.
 #[derive(Clone)]
 pub(crate) struct Switch {
-    pub(super) shared: Arc<Shared>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(super) topology: Arc<LiveTopology>,
+    /// This node's incarnation while its lease is valid.
+    pub(super) incarnation: watch::Receiver<Option<Incarnation>>,
+    pub(super) damper: Arc<Mutex<KickDamper>>,
+    sessions: Arc<Context>,
 }
 
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
@@ -51,89 +59,133 @@ pub(crate) struct SwitchConfig {
 impl Switch {
     /// A switch without links: [`Self::connect`] follows before any component is let in.
     pub(crate) fn new(config: SwitchConfig, registry: Registry, entity: Entity) -> Self {
-        let departed = Outbox::new(OutboxLimits::default());
-        departed.close(CloseReason::Ended);
-        let shared = Shared {
+        let (incarnation, routes) = (registry.incarnation(), Arc::clone(registry.routes()));
+        let topology = Arc::new(LiveTopology {
+            registry,
+            federation: config.federation,
+            peers: OnceLock::new(),
+            no_events: LinkEvents::default(),
+        });
+        let resolver = Resolver::new(Domains {
             locals: LocalComponents::new(Arc::clone(&config.hosts)),
             hosts: config.hosts,
             chain: config.chain,
-            life: registry.incarnation(),
-            registry,
-            peers: OnceLock::new(),
-            federation: config.federation,
-            uplinks: Uplinks::default(),
             route_subdomains: config.route_subdomains,
-            entity,
-            metrics: RouterMetrics::default(),
-            tracer: Arc::clone(config.meters.tracer()),
-            meters: config.meters,
-            waiting: WaitingRoom::new(config.waiting),
-            departed: Sender::new(Arc::new(departed)),
-            orphans: AtomicU64::new(0),
-            registrations: AtomicU64::new(0),
-            damper: Mutex::new(KickDamper::default()),
-            patience: config.patience,
-            stopping: AtomicBool::new(false),
-            closing: AtomicBool::new(false),
-        };
+            topology: topology.clone(),
+        });
+        let dispatcher = worker::start(resolver, config.waiting, config.meters);
+        let sessions = Context::new(Arc::clone(&dispatcher), entity, routes, config.patience);
         Self {
-            shared: Arc::new(shared),
+            dispatcher,
+            topology,
+            incarnation,
+            damper: Arc::default(),
+            sessions,
         }
+    }
+
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.topology.registry
+    }
+
+    pub(crate) fn domains(&self) -> &Domains {
+        &self.dispatcher.resolver.domains
+    }
+
+    pub(crate) fn locals(&self) -> &LocalComponents {
+        &self.domains().locals
+    }
+
+    /// Starts routing for a connection.
+    pub(crate) fn open_session(&self, sender: Arc<Sender>) -> Session {
+        Session::new(Arc::clone(&self.sessions), sender)
+    }
+
+    /// The server of an open uplink of `domain`, or else the list of its servers. `None` if it has no uplink.
+    pub(crate) fn uplink_of(&self, domain: &Domain) -> Option<Result<String, String>> {
+        let group = self.dispatcher.resolver.uplinks.of(domain)?;
+        let is_open = |uplink: &&Arc<Uplink>| {
+            self.topology
+                .lookup(uplink.name.domain.as_str())
+                .is_some_and(|rows| rows.iter().any(|row| !row.hidden))
+        };
+        let servers = || {
+            group
+                .all
+                .iter()
+                .map(|it| &*it.server)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        Some(
+            group
+                .all
+                .iter()
+                .find(is_open)
+                .map(|it| it.server.clone())
+                .ok_or_else(servers),
+        )
+    }
+
+    /// Makes the queue workers bounce what they cannot send.
+    fn close_queues(&self) {
+        self.dispatcher.is_closing.store(true, Ordering::Relaxed);
+        self.dispatcher.resolver.invalidate();
     }
 
     /// Gives the switch its links to other nodes. Only the first call counts.
     pub(crate) fn connect(&self, peers: Arc<Peers>) {
-        let _ = self.shared.peers.set(peers);
+        let _ = self.topology.peers.set(peers);
     }
 
     /// The router's own entity tells what `disco` says from here on.
     pub(crate) fn set_disco(&self, disco: Disco) {
-        self.shared.entity.set_disco(disco);
+        self.sessions.entity.set_disco(disco);
     }
 
     /// What components of these domains write to domains that the cluster does not know goes to these servers from here on.
     pub(crate) fn set_uplinks(&self, uplinks: &[Arc<Uplink>]) {
-        self.shared.uplinks.set(uplinks);
-        self.shared.locals.changed();
+        self.dispatcher.resolver.uplinks.set(uplinks);
+        self.locals().changed();
     }
 
     /// See [`Registry::expect`].
     pub(crate) fn expect(&self, names: impl IntoIterator<Item = (Name, u32)>) {
-        self.shared.registry.expect(names);
-        self.shared.locals.changed();
+        self.registry().expect(names);
+        self.locals().changed();
     }
 
     /// The node is about to stop: senders wait for slow destinations no longer. If it is the last, nothing waits for
     /// a component to come back either.
     pub(crate) fn stop(&self) {
-        self.shared.stopping.store(true, Ordering::Relaxed);
-        if self.shared.is_last_node() {
-            self.shared.closing.store(true, Ordering::Relaxed);
+        self.dispatcher.is_stopping.store(true, Ordering::Relaxed);
+        if self.topology.is_last_node() {
+            self.close_queues();
         }
     }
 
     /// Takes [`Self::stop`] back.
     pub(crate) fn resume(&self) {
-        self.shared.closing.store(false, Ordering::Relaxed);
-        self.shared.stopping.store(false, Ordering::Relaxed);
+        self.dispatcher.is_closing.store(false, Ordering::Relaxed);
+        self.dispatcher.is_stopping.store(false, Ordering::Relaxed);
     }
 
-    /// See [`Shared::is_last_node`].
+    /// See [`Topology::is_last_node`].
     pub(crate) fn is_last_node(&self) -> bool {
-        self.shared.is_last_node()
+        self.topology.is_last_node()
     }
 
     /// Waits until nothing waits any more for a component of the cluster, and at the deadline answers what does.
     pub(crate) async fn empty(&self, deadline: Instant) {
-        let is_empty = || self.shared.waiting.total().domains == 0;
+        let is_empty = || self.dispatcher.pending.total().domains == 0;
         while !is_empty() && Instant::now() < deadline {
             sleep(LOOK_AGAIN).await;
         }
-        self.shared.closing.store(true, Ordering::Relaxed);
+        self.close_queues();
         // However much it is, and however busy the machine: whoever has sent it is told.
         let (mut least, mut since) = (u64::MAX, Instant::now());
         while !is_empty() && since.elapsed() < ANSWERING {
-            let left = self.shared.waiting.total().stanzas;
+            let left = self.dispatcher.pending.total().stanzas;
             if left < least {
                 (least, since) = (left, Instant::now());
             }
@@ -143,38 +195,38 @@ impl Switch {
 
     /// What waits for components that cannot take it now.
     pub(crate) fn waiting(&self) -> WaitingTotal {
-        self.shared.waiting.total()
+        self.dispatcher.pending.total()
     }
 
     /// The same for each domain.
     pub(crate) fn queues(&self) -> Vec<Waiting> {
-        self.shared.waiting.queues()
+        self.dispatcher.pending.queues()
     }
 
     /// What became of the stanzas so far.
     pub(crate) fn metrics(&self) -> &RouterMetrics {
-        &self.shared.metrics
+        &self.dispatcher.egress.metrics
     }
 
     /// The same for each connection.
     pub(crate) fn meters(&self) -> &Arc<Meters> {
-        &self.shared.meters
+        &self.dispatcher.meters
     }
 
     /// Ends the connection of the component of this node that is reached at `domain`. False: there is none.
     pub(crate) fn disconnect(&self, domain: &str) -> bool {
-        let local = self.shared.locals.at(domain);
+        let local = self.locals().at(domain);
         local.is_some_and(|local| local.outbox.close(CloseReason::Disconnected))
     }
 
     /// `general.hosts`.
     pub(crate) fn hosts(&self) -> &[Domain] {
-        &self.shared.hosts
+        &self.domains().hosts
     }
 
     /// How many names the components of this node hold.
     pub(crate) fn local_components(&self) -> usize {
-        self.shared.locals.len()
+        self.locals().len()
     }
 }
 
@@ -182,12 +234,12 @@ impl Router for Switch {
     type Session = Session;
 
     fn session(&self, outbox: Arc<Outbox>) -> Session {
-        Session::new(Arc::clone(&self.shared), Sender::new(outbox))
+        self.open_session(Sender::new(outbox))
     }
 
     fn undelivered(&self, deliveries: Vec<Delivery>) {
         for delivery in deliveries {
-            self.shared.undelivered(delivery);
+            self.dispatcher.take_back_unwritten(delivery);
         }
     }
 }

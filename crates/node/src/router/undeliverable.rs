@@ -14,6 +14,8 @@ pub(crate) enum Undeliverable {
     ComponentLost,
     /// The component's listener does not let the sender in.
     Denied,
+    /// The component's listener is `strict` (contract G2).
+    Filtered,
     /// The component took nothing for longer than the patience of its senders.
     Overloaded,
     /// The node of the component left or died.
@@ -44,15 +46,25 @@ pub(crate) enum Undeliverable {
     RemoteUnreachable,
     /// Nobody in the cluster holds the domain.
     UnknownDomain,
+    /// The sender of an iq request would end the stream of slixmpp (contract G2).
+    UnparsableSender,
     /// No node is connected to the server whose component the sender is.
     UplinkDown,
 }
 
 impl Undeliverable {
+    /// Whether a short error can still reach the recipient in place of the stanza.
+    pub(super) fn spares_recipient(self) -> bool {
+        matches!(
+            self,
+            Self::Filtered | Self::Overloaded | Self::RemoteTooLong
+        )
+    }
+
     /// The condition and the text of the error reply.
     pub(crate) fn error(self) -> (StanzaCondition, &'static str) {
         use StanzaCondition::{
-            NotAllowed, PolicyViolation, RemoteServerNotFound, RemoteServerTimeout,
+            BadRequest, NotAllowed, PolicyViolation, RemoteServerNotFound, RemoteServerTimeout,
             ResourceConstraint,
         };
         match self {
@@ -67,6 +79,11 @@ impl Undeliverable {
             Self::Denied => (
                 NotAllowed,
                 "the component does not accept stanzas from this sender",
+            ),
+            Self::Filtered => (BadRequest, "the component's listener is strict"),
+            Self::UnparsableSender => (
+                BadRequest,
+                "component libraries cannot parse the \"from\" of this request: use an address without emoji or recent Unicode characters",
             ),
             Self::Overloaded => (ResourceConstraint, "the component takes stanzas too slowly"),
             Self::PeerGone => (
@@ -134,6 +151,7 @@ impl From<ReturnReason> for Undeliverable {
     fn from(reason: ReturnReason) -> Self {
         match reason {
             ReturnReason::Denied => Self::Denied,
+            ReturnReason::Filtered => Self::Filtered,
             ReturnReason::Lost | ReturnReason::NotHere => Self::ComponentLost,
             ReturnReason::Overloaded => Self::Overloaded,
             ReturnReason::PeerGone => Self::PeerGone,
@@ -171,13 +189,13 @@ mod tests {
     /// Alerts look for them.
     #[test]
     fn metrics_keep_the_names_of_reasons() {
-        let undeliverable = "away component_lost denied overloaded peer_gone peer_unreachable \
+        let undeliverable = "away component_lost denied filtered overloaded peer_gone peer_unreachable \
                              registry_unavailable remote_busy remote_denied remote_dns \
                              remote_refused remote_timeout remote_tls remote_too_long \
                              remote_unconfirmed remote_unknown \
-                             remote_unreachable unknown_domain uplink_down";
+                             remote_unreachable unknown_domain unparsable_sender uplink_down";
         assert_eq!(labels::<Undeliverable>(), undeliverable);
-        let returned = "denied lost not_here overloaded peer_gone unreachable";
+        let returned = "denied filtered lost not_here overloaded peer_gone unreachable";
         assert_eq!(labels::<ReturnReason>(), returned);
     }
 }

@@ -15,9 +15,9 @@ use crate::expiry::{CertificateFile, CertificateFiles};
 use crate::federation::{Federation, Phase};
 use crate::metrics::{Count, Metrics, add_listeners, add_raft};
 use crate::peer::{LinkCounters, LinkStatus, Peers, ReturnReason};
+use crate::router::WaitingTotal;
 use crate::router::{RouterMetrics, Switch};
 use crate::uplink::{self, Connections};
-use crate::waiting::WaitingTotal;
 
 /// So many domains have a value of their own.
 const LARGEST: usize = 20;
@@ -184,6 +184,11 @@ fn stanzas(metrics: &mut Metrics, switch: &Switch) {
         "stanzas_to_remote",
         "Stanzas handed to streams to servers of elsewhere",
         |m| &m.to_remote,
+    );
+    count(
+        "stanzas_filtered",
+        "Stanzas that strict listeners withheld from components",
+        |m| &m.filtered,
     );
     let mut waits = |name, help, read: fn(WaitingTotal) -> u64| {
         let switch = switch.clone();

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use super::proto::Connection;
 use crate::federation::{self, StreamStatus};
 use crate::meters::{Bounced, Departure, Kind, Reading};
+use crate::router::Waiting;
 use crate::units::{bytes, count, duration, millis};
 use crate::uplink::{self, UplinkStatus};
-use crate::waiting::Waiting;
 
 /// The kind of a row that stands for no connection.
 pub(super) const DOMAIN: &str = "domain";

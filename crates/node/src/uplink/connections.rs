@@ -101,9 +101,7 @@ impl Connections {
         domain: &Domain,
         spelling: &str,
     ) -> Driven {
-        let server = settings.value.server.to_string().to_ascii_lowercase();
-        let most = settings.value.max_stanza_size;
-        let uplink = Uplink::new(domain.clone(), spelling.to_owned(), server, most);
+        let uplink = Uplink::new(domain.clone(), spelling.to_owned(), &settings.value);
         let driven = Driven {
             settings: settings.clone(),
             tls: Arc::new(Mutex::new(settings.value.tls.clone())),

@@ -12,10 +12,12 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::host_session::HostSession;
 use super::status::{LASTING, Progress};
+use super::turn::{OpenUplink, Turn, TurnError};
 use crate::config;
 use crate::meters::Kind;
-use crate::router::{Grants, OpenUplink, Switch, TurnError, Uplink};
+use crate::router::{Switch, Uplink};
 
 /// How long it may take until the server has accepted us.
 const NEGOTIATION: Duration = Duration::from_secs(10);
@@ -51,6 +53,8 @@ enum Failure {
     Dial(#[from] DialError),
     #[error("this node has left the cluster for a moment")]
     Lapsed,
+    #[error("reconnecting so that the server repeats its delegation queries")]
+    Renegotiating,
     #[error("{reason}")]
     Ended { reason: String, lasted: Duration },
 }
@@ -65,7 +69,9 @@ impl Driver {
             }
             match self.connect().await {
                 Ok(()) => return,
-                Err(Failure::Turn(TurnError::Taken)) => pause = Duration::ZERO,
+                Err(Failure::Turn(TurnError::Taken) | Failure::Renegotiating) => {
+                    pause = Duration::ZERO
+                }
                 Err(failure) => {
                     pause = pause_after(&failure, pause);
                     self.note(&failure, pause);
@@ -80,9 +86,9 @@ impl Driver {
         let mut life = self.registry.incarnation();
         // Fails when everything has ended.
         let _ = life.wait_for(Option::is_some).await;
-        if !self.switch.is_free(&self.uplink) {
+        if !Turn::is_free(&self.switch, &self.uplink) {
             self.progress.standby();
-            self.switch.until_free(&self.uplink).await;
+            Turn::until_free(&self.switch, &self.uplink).await;
         }
         sleep(HESITATION.mul_f64(fastrand::f64())).await;
     }
@@ -92,7 +98,7 @@ impl Driver {
         let retry_s = pause.as_secs();
         match failure {
             // There is no other way to say it than when it is looked for.
-            Failure::Turn(_) | Failure::Lapsed => {
+            Failure::Turn(_) | Failure::Lapsed | Failure::Renegotiating => {
                 tracing::debug!(%server, %domain, %failure, "No uplink from here");
             }
             Failure::Dial(_) => tracing::warn!(
@@ -109,7 +115,7 @@ impl Driver {
     async fn connect(&self) -> Result<(), Failure> {
         let own = *self.registry.incarnation().borrow();
         let turn = tokio::select! {
-            turn = self.switch.take_turn(&self.uplink) => turn?,
+            turn = Turn::take(&self.switch, &self.uplink) => turn?,
             () = self.stop.cancelled() => return Ok(()),
         };
         self.progress.connecting();
@@ -125,8 +131,7 @@ impl Driver {
                 // What other nodes have sent already is given back.
                 let ended = CancellationToken::new();
                 ended.cancel();
-                let grants = Arc::new(Grants::new(self.uplink.domain.clone()));
-                self.exchange(stream, outbox, &grants, &ended, &ended).await;
+                self.exchange(stream, outbox, &ended, &ended, &ended).await;
                 Err(error.into())
             }
         }
@@ -147,17 +152,24 @@ impl Driver {
         self.switch
             .meters()
             .add(Kind::Uplink, server, Some(domain), &outbox);
-        let grants = Arc::new(Grants::new(domain.clone()));
+        let reconnect = CancellationToken::new();
         let (stop, abandon) = (CancellationToken::new(), CancellationToken::new());
-        let mut exchange = std::pin::pin!(self.exchange(stream, outbox, &grants, &stop, &abandon));
+        let mut exchange =
+            std::pin::pin!(self.exchange(stream, outbox, &reconnect, &stop, &abandon));
         tokio::select! {
             reason = &mut exchange => {
                 let lasted = since.elapsed();
                 return Err(Failure::Ended { reason, lasted });
             }
-            never = self.switch.pass_on(&self.uplink, &grants) => match never {},
+            () = reconnect.cancelled() => {
+                // ejabberd drops its delegations when a connection closes, so the next one must open afterwards.
+                stop.cancel();
+                exchange.await;
+                tracing::info!(%server, %domain, reason = %Failure::Renegotiating, "Uplink has been closed");
+                return Err(Failure::Renegotiating);
+            }
             () = self.stop.cancelled() => stop.cancel(),
-            () = self.lapse(own) => abandon.cancel(),
+            () = self.superseded(own) => abandon.cancel(),
         }
         // What is for the server waits elsewhere for the next connection: another node may be about to have it.
         drop(open);
@@ -175,13 +187,12 @@ impl Driver {
         &self,
         stream: HostStream,
         outbox: Arc<Outbox>,
-        grants: &Arc<Grants>,
+        reconnect: &CancellationToken,
         stop: &CancellationToken,
         abandon: &CancellationToken,
     ) -> String {
-        let session = self
-            .switch
-            .host_session(&self.uplink, grants, outbox.meter());
+        let reconnect = stream.is_ejabberd().then(|| reconnect.clone());
+        let session = HostSession::new(&self.switch, &self.uplink, &outbox, reconnect);
         let (switch, metrics) = (Arc::new(self.switch.clone()), Arc::clone(&self.metrics));
         let (stop, abandon) = (stop.clone(), abandon.clone());
         stream
@@ -194,6 +205,26 @@ impl Driver {
         let mut life = self.registry.incarnation();
         // Fails when everything has ended.
         let _ = life.wait_for(|life| *life != own).await;
+    }
+
+    /// Waits until an open connection must make way for another node's. Without a lease, this node cannot tell a lost
+    /// quorum from a partition. It keeps the connection while it has an instance to deliver to (contract R6).
+    async fn superseded(&self, own: Option<Incarnation>) {
+        let (mut incarnation, locals) = (self.registry.incarnation(), self.switch.locals());
+        loop {
+            let (current, seen) = (*incarnation.borrow_and_update(), locals.generation());
+            if current != own
+                && (current.is_some() || locals.at(self.uplink.domain.as_str()).is_none())
+            {
+                return;
+            }
+            tokio::select! {
+                changed = incarnation.changed() => if changed.is_err() {
+                    return;
+                },
+                () = locals.changes.changed(seen), if current.is_none() => {}
+            }
+        }
     }
 
     async fn dial(&self) -> Result<HostStream, DialError> {

@@ -4,7 +4,10 @@
 
 mod connections;
 mod driver;
+mod host_session;
+mod replay;
 mod status;
+mod turn;
 
 pub(crate) use connections::Connections;
 pub(crate) use status::{Phase, UplinkStatus};

@@ -308,7 +308,8 @@ impl Outbox {
         self.settled.load(Ordering::Acquire)
     }
 
-    pub(crate) fn settle(&self) {
+    /// Marks the outbox as [settled](Self::is_settled).
+    pub fn settle(&self) {
         self.settled.store(true, Ordering::Release);
         self.room.notify_waiters();
     }

@@ -37,6 +37,8 @@ pub(crate) enum Outcome {
     Congested,
     /// The access rules of the component's listener forbid it (contract L2).
     Denied,
+    /// The component's listener is `strict` and filters it (contract G2).
+    Filtered,
     /// No component of this node holds the destination.
     NotHere,
     /// The component's outbox is at its hard limit.

@@ -167,6 +167,7 @@ impl Receiver {
                 return;
             }
             Outcome::Denied => proto::reject::Reason::Denied,
+            Outcome::Filtered => return self.settlements.reject_filtered(seq),
             Outcome::NotHere => proto::reject::Reason::NotHere,
             Outcome::Overloaded => proto::reject::Reason::Overloaded,
         };

@@ -130,6 +130,27 @@ impl Settlements {
         }
     }
 
+    /// A `strict` listener filters all stanzas of a parcel.
+    pub(crate) fn reject_filtered(&self, seq: u64) {
+        self.deny(seq, &[], true);
+        self.state.lock().open.remove(&seq);
+    }
+
+    /// Rejects `stanzas` of a parcel, or the whole parcel if the list is empty.
+    fn deny(&self, seq: u64, stanzas: &[Portion], filtered: bool) {
+        self.settle(|state| {
+            if state.open.contains_key(&seq) {
+                state.rejects.push_back(proto::Reject {
+                    seq,
+                    reason: proto::reject::Reason::Denied.into(),
+                    portions: stanzas.iter().map(encode_portion).collect(),
+                    filtered,
+                    ..proto::Reject::default()
+                });
+            }
+        });
+    }
+
     /// The sender has seen so many rejects.
     pub(crate) fn confirm_rejects(&self, seen: u64) {
         self.state.lock().confirm_rejects(seen);
@@ -233,16 +254,11 @@ impl Consignor for Settlements {
     }
 
     fn denied(&self, seq: u64, stanzas: &[Portion]) {
-        self.settle(|state| {
-            if state.open.contains_key(&seq) {
-                state.rejects.push_back(proto::Reject {
-                    seq,
-                    reason: proto::reject::Reason::Denied.into(),
-                    portions: stanzas.iter().map(encode_portion).collect(),
-                    ..proto::Reject::default()
-                });
-            }
-        });
+        self.deny(seq, stanzas, false);
+    }
+
+    fn filtered(&self, seq: u64, stanzas: &[Portion]) {
+        self.deny(seq, stanzas, true);
     }
 
     fn lost(&self, seq: u64) -> bool {
@@ -273,7 +289,7 @@ impl State {
             reason: reason.into(),
             written_stanzas: progress.stanzas,
             written_bytes: progress.bytes as u64,
-            portions: Vec::new(),
+            ..proto::Reject::default()
         });
     }
 

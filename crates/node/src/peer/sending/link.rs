@@ -1,7 +1,6 @@
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -18,6 +17,16 @@ use crate::meters::Measurable;
 use crate::peer::ends::Peer;
 use crate::peer::hello::Position;
 use crate::peer::{Destination, Lineup, LinkCounters, Parcel, PeersConfig, Returns, proto};
+use crate::signal::Signal;
+
+/// Changes on any link of a node.
+#[derive(Debug, Default)]
+pub(crate) struct LinkEvents {
+    /// A link connected, disconnected or ended.
+    pub(crate) phases: Signal,
+    /// Batches in flight were acknowledged or returned.
+    pub(crate) progress: Signal,
+}
 
 /// All that a node has, by their peers.
 pub(crate) type Links = RwLock<HashMap<NodeId, Arc<Link>>>;
@@ -31,8 +40,7 @@ pub(crate) struct Link {
     room: Notify,
     returns: Arc<dyn Returns>,
     counters: Arc<LinkCounters>,
-    /// See [`crate::peer::Peers::changes`].
-    changes: Arc<AtomicU64>,
+    events: Arc<LinkEvents>,
     retired: CancellationToken,
     /// Counts what the peer sends on its own link too.
     meter: Arc<Meter>,
@@ -83,7 +91,7 @@ impl Link {
         config: &PeersConfig,
         returns: Arc<dyn Returns>,
         counters: Arc<LinkCounters>,
-        changes: Arc<AtomicU64>,
+        events: Arc<LinkEvents>,
     ) -> Self {
         let grace = config.timings.grace;
         let until = Instant::now() + grace;
@@ -94,7 +102,7 @@ impl Link {
             room: Notify::new(),
             returns,
             counters,
-            changes,
+            events,
             retired: CancellationToken::new(),
             meter: Arc::default(),
             // Nodes speak no other version with each other.
@@ -176,7 +184,8 @@ impl Link {
 
     /// Whether the peer has anything for `names`, or is about to get it.
     pub(crate) fn has_some_for(&self, names: &[Name]) -> bool {
-        self.state.lock().window.flows.has_some_for(names)
+        let state = self.state.lock();
+        state.handing_back > 0 || state.window.flows.has_some_for(names)
     }
 
     /// How the link is doing.
@@ -265,7 +274,9 @@ impl Link {
             Phase::Down | Phase::Gone | Phase::Waiting { .. } => Ok(()),
         };
         if !ack.closing {
-            return self.update(acknowledge);
+            let acknowledged = self.update(acknowledge);
+            self.events.progress.raise();
+            return acknowledged;
         }
         self.update_and_hand_back(|state, returned| {
             acknowledge(state)?;
@@ -352,9 +363,10 @@ impl Link {
             (true, _) => self.meter.disconnected(),
             (false, _) => {}
         }
+        let has_new_phase = before.0 != state.phase;
         drop(state);
-        if is_changed {
-            self.changes.fetch_add(1, Ordering::Release);
+        if has_new_phase {
+            self.events.phases.raise();
         }
         if relief {
             self.room.notify_waiters();
@@ -398,6 +410,7 @@ impl Link {
                 self.returns.returned(&self.peer, parcels, reason);
             }
             self.state.lock().handing_back -= 1;
+            self.events.progress.raise();
             self.room.notify_waiters();
         }
         result

@@ -145,6 +145,7 @@ impl LinkState {
         use proto::reject::Reason;
         let reason = match reject.reason() {
             Reason::NotHere => ReturnReason::NotHere,
+            Reason::Denied if reject.filtered => ReturnReason::Filtered,
             Reason::Denied => ReturnReason::Denied,
             Reason::Lost => ReturnReason::Lost,
             // A reason that only a later version knows is, like this one, worth another try.

@@ -13,6 +13,6 @@ mod window;
 
 pub(crate) use driver::Driver;
 pub(crate) use link::Links;
-pub(crate) use link::{Link, LinkStatus, SendError};
+pub(crate) use link::{Link, LinkEvents, LinkStatus, SendError};
 #[cfg(test)]
 pub(crate) use link_state::{LinkState, Phase};

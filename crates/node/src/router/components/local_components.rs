@@ -7,7 +7,18 @@ use switchyard_listener::{ConnectionId, Domain, Outbox};
 use switchyard_registry::{DomainKey, Name, RegistrationId};
 
 use crate::peer::Destination;
-use crate::router::places::Local;
+use crate::signal::Signal;
+
+/// A component on this node.
+#[derive(Debug, Clone)]
+pub(crate) struct Local {
+    /// Where its stanzas go.
+    pub(crate) outbox: Arc<Outbox>,
+    /// What it has registered as.
+    pub(crate) registration: RegistrationId,
+    /// It is reached by a prefix (contract R4).
+    pub(crate) is_subdomain: bool,
+}
 
 /// The components that are connected to this node: one holder for each name (contract R3). Names that
 /// share a domain are one name (contract R4).
@@ -30,7 +41,8 @@ pub(crate) struct LocalComponents {
     /// Locked for each change, so that who asks for one of several domains at the same instant finds
     /// all of them free or none.
     changing: Mutex<()>,
-    generation: AtomicU64,
+    pub(crate) changes: Signal,
+    registration_count: AtomicU64,
 }
 
 /// The connection that holds a name.
@@ -65,7 +77,8 @@ impl LocalComponents {
             registrations: DashMap::default(),
             leaving: DashMap::default(),
             changing: Mutex::default(),
-            generation: AtomicU64::new(0),
+            changes: Signal::default(),
+            registration_count: AtomicU64::new(0),
         }
     }
 
@@ -129,8 +142,9 @@ impl LocalComponents {
 
     /// It has not come to that.
     pub(crate) fn withdraw(&self, holder: &Holder) {
-        self.registrations.remove(&holder.registration);
         self.note_leaving(holder);
+        self.registrations.remove(&holder.registration);
+        self.changed();
     }
 
     /// The outbox to which stanzas from other nodes go.
@@ -145,19 +159,22 @@ impl LocalComponents {
         Some(Arc::clone(&holder?.outbox))
     }
 
-    /// Whether something may yet come back that was handed to a former component at `domain`.
-    pub(crate) fn is_leaving(&self, domain: &str) -> bool {
+    /// A new registration id, higher than all earlier ones.
+    pub(crate) fn next_registration(&self) -> RegistrationId {
+        RegistrationId(self.registration_count.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// The outbox of a former connection of `domain` that can still return stanzas.
+    pub(crate) fn leaving(&self, domain: &str) -> Option<Arc<Outbox>> {
         let is_unsettled = |outbox: &Arc<Outbox>| !outbox.is_settled();
-        let Some(leaving) = self.leaving.get(domain) else {
-            return false;
-        };
-        if leaving.iter().any(is_unsettled) {
-            return true;
+        let leaving = self.leaving.get(domain)?;
+        if let Some(outbox) = leaving.iter().find(|it| is_unsettled(it)) {
+            return Some(Arc::clone(outbox));
         }
         drop(leaving);
         let is_over = |_: &DomainKey, outboxes: &Vec<_>| !outboxes.iter().any(is_unsettled);
         self.leaving.remove_if(domain, is_over);
-        false
+        None
     }
 
     fn note_leaving(&self, holder: &Holder) {
@@ -193,7 +210,7 @@ impl LocalComponents {
 
     /// Grows with every change; equal values mean that nothing changed in between.
     pub(crate) fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Acquire)
+        self.changes.count()
     }
 
     /// How many names are held.
@@ -249,7 +266,7 @@ impl LocalComponents {
 
     /// Whoever remembers where stanzas go has to look anew.
     pub(crate) fn changed(&self) {
-        self.generation.fetch_add(1, Ordering::Release);
+        self.changes.raise();
     }
 }
 

@@ -4,4 +4,4 @@ mod kick_damper;
 mod local_components;
 
 pub(crate) use kick_damper::{Damping, KickDamper};
-pub(crate) use local_components::{Holder, LocalComponents, Superseded};
+pub(crate) use local_components::{Holder, Local, LocalComponents, Superseded};

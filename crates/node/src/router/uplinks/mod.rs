@@ -1,14 +1,9 @@
-//! Servers that take the cluster for a component of theirs (contract U), as far as routing goes. `crate::uplink` keeps
-//! the connections.
-//!
-//! - `turn`: which node has the connection
-//! - `way_up`: what components write to the server's users; `host_session`: what the server writes
-//! - `grants`: what it has granted them
+//! The uplink state that routing reads (contract U). `crate::uplink` runs the connections.
 
-mod grants;
-mod host_session;
-mod turn;
-mod way_up;
+mod announcement;
+mod announcements;
+mod table;
 
-pub(crate) use grants::Grants;
-pub(crate) use turn::{OpenUplink, TurnError};
+pub(crate) use announcement::Announcement;
+pub(crate) use announcements::Announcements;
+pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

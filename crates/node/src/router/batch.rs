@@ -1,0 +1,111 @@
+use switchyard_listener::{Delivery, Domain, Progress, Sender, Stanza, jid};
+
+use crate::stanzas::stanzas_in;
+
+/// Consecutive stanzas of one connection that share a route.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(crate) delivery: Delivery,
+    pub(crate) envelope: Envelope,
+}
+
+/// What routing needs to know about a batch without parsing it.
+#[derive(Debug, Clone)]
+pub(crate) struct Envelope {
+    pub(crate) to: Domain,
+    /// The source domain. Only routes to remote domains depend on it, so other batches have none.
+    pub(crate) from: Option<Domain>,
+    /// The number of quorum reads that had started when the stanzas were read (contract R7).
+    pub(crate) ticket: u64,
+    /// The egress must look at each stanza, because an address is unusual.
+    pub(crate) needs_inspection: bool,
+}
+
+impl Envelope {
+    pub(crate) fn new(to: Domain, ticket: u64) -> Self {
+        Self {
+            to,
+            from: None,
+            ticket,
+            needs_inspection: false,
+        }
+    }
+}
+
+impl Batch {
+    /// The connection that sent the batch. The router's own replies have none.
+    pub(crate) fn sender(&self) -> Option<&Sender> {
+        self.delivery.origin.as_ref().map(|origin| &*origin.sender)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.delivery.bytes.len()
+    }
+
+    /// Rebuilds batches from a delivery that has no envelope. Stanzas without a valid destination are errors.
+    pub(crate) fn recover(
+        delivery: Delivery,
+        ticket: u64,
+        is_remote: impl Fn(&Domain) -> bool,
+    ) -> Vec<Result<Self, Delivery>> {
+        let bytes = delivery.bytes.clone();
+        let mut last: Option<(&[u8], bool)> = None;
+        let runs = split(delivery, |stanza| {
+            let to = domain_of(stanza.recipient_in(&bytes));
+            last.take_if(|(last, _)| *last != to);
+            let (_, by_source) = last.get_or_insert_with(|| {
+                (to, jid::prepared_domain(to).is_ok_and(|to| is_remote(&to)))
+            });
+            (to, by_source.then(|| domain_of(stanza.sender_in(&bytes))))
+        });
+        let batches = runs.into_iter().map(|((to, from), delivery)| {
+            let Ok(to) = jid::prepared_domain(to) else {
+                return Err(delivery);
+            };
+            let from = from.and_then(|from| jid::prepared_domain(from).ok());
+            let envelope = Envelope {
+                to,
+                from,
+                ticket,
+                needs_inspection: true,
+            };
+            Ok(Self { delivery, envelope })
+        });
+        batches.collect()
+    }
+}
+
+/// Splits `delivery` wherever `key` changes from one stanza to the next.
+pub(crate) fn split<K: PartialEq>(
+    mut delivery: Delivery,
+    mut key: impl FnMut(&Stanza) -> K,
+) -> Vec<(K, Delivery)> {
+    let mut runs: Vec<(K, Progress)> = Vec::new();
+    for stanza in stanzas_in(&delivery.bytes) {
+        let (key, bytes) = (key(&stanza), stanza.span.of(&delivery.bytes).len());
+        match runs.last_mut() {
+            Some((last, size)) if *last == key => {
+                size.stanzas += 1;
+                size.bytes += bytes;
+            }
+            _ => runs.push((key, Progress { stanzas: 1, bytes })),
+        }
+    }
+    runs.into_iter()
+        .map(|(key, size)| (key, delivery.take_first(size)))
+        .collect()
+}
+
+/// The domain of an address as written. Equal bytes mean equal domains, and [`jid::prepared_domain`] accepts the result.
+#[inline]
+pub(crate) fn domain_of(address: &[u8]) -> &[u8] {
+    let mut start = 0;
+    for at in memchr::memchr3_iter(b'@', b'/', b'&', address) {
+        match address[at] {
+            b'/' => return &address[start..at],
+            b'@' if start == 0 => start = at + 1,
+            _ => return address,
+        }
+    }
+    &address[start..]
+}

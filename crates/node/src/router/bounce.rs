@@ -1,0 +1,77 @@
+//! Builds the errors for undeliverable stanzas (contract D1, V5, V6).
+
+use std::borrow::Cow;
+
+use bytes::{Bytes, BytesMut};
+use switchyard_listener::jid::{self, strict};
+use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter};
+
+use super::egress::rewrite_addresses;
+use super::undeliverable::Undeliverable;
+use crate::trace::{Event, Step, Tracer};
+
+/// The errors for one delivery.
+pub(super) struct Errors {
+    /// For the senders.
+    pub(super) bounces: Delivery,
+    /// For the recipients of discarded iq responses.
+    pub(super) substitutes: Delivery,
+}
+
+pub(super) fn errors(
+    delivery: &Delivery,
+    stanzas: &[Stanza],
+    why: Undeliverable,
+    tracer: &Tracer,
+) -> Errors {
+    let (buffer, (condition, reason)) = (&delivery.bytes, why.error());
+    let (mut bounces, mut substitutes) = (BytesMut::new(), BytesMut::new());
+    let (mut bounced, mut substituted) = (0, 0);
+    let is_filtered = why == Undeliverable::Filtered;
+    for stanza in stanzas {
+        let fault = is_filtered
+            .then(|| filter::check_strict(buffer, stanza).err())
+            .flatten();
+        let text = fault.map_or(Cow::Borrowed(reason), |fault| {
+            format!("{reason}: {fault}").into()
+        });
+        let traced = std::slice::from_ref(stanza);
+        // A room removes an occupant that bounces its presence or its messages.
+        if is_filtered
+            && (stanza.kind == StanzaKind::Presence || stanza.type_in(buffer) == "groupchat")
+        {
+            tracer.note_framed(buffer, traced, || Event::new(Step::Dropped, &*text));
+            continue;
+        }
+        tracer.note_framed(buffer, traced, || Event::refused(condition, &text));
+        if error_reply(buffer, stanza, condition, Some(&text), &mut bounces) {
+            bounced += 1;
+        } else if why.spares_recipient()
+            && !(delivery.is_reply() && stanza.type_in(buffer) == "error")
+        {
+            substituted += u32::from(error_in_place(
+                buffer,
+                stanza,
+                condition,
+                &text,
+                &mut substitutes,
+            ));
+        }
+    }
+    let mut substitutes = substitutes.freeze();
+    if is_filtered {
+        substitutes = rewrite_addresses(&substitutes, strict_address, strict_address);
+    }
+    // The outbox budget counts length, so the buffer must not keep spare capacity.
+    let bounces = Bytes::copy_from_slice(&bounces);
+    Errors {
+        bounces: Delivery::reply(bounces, bounced),
+        substitutes: Delivery::reply(substitutes, substituted),
+    }
+}
+
+/// The bare domain, if a strict listener filters `address`.
+fn strict_address(address: &[u8]) -> Option<Bytes> {
+    strict::check(address).err()?;
+    Some(jid::prepared_domain(address).ok()?.to_string().into())
+}

@@ -1,0 +1,92 @@
+//! Selects the stanzas of a delivery that a component must not receive (contract L2, G2).
+
+use switchyard_listener::{AccessRule, Decision, Delivery, Portion, Progress, Span, Stanza};
+
+use crate::stanzas::stanzas_in;
+
+/// The stanzas for which `is_rejected` holds.
+pub(super) fn select(
+    delivery: &Delivery,
+    is_rejected: impl FnMut(&Stanza) -> bool,
+) -> Vec<Portion> {
+    portions(
+        stanzas_in(&delivery.bytes)
+            .into_iter()
+            .filter(is_rejected)
+            .map(|it| it.span),
+    )
+}
+
+/// The stanzas whose sender `rule` denies. Consecutive stanzas of one sender share one decision.
+pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<Portion> {
+    let mut last = None;
+    select(delivery, |stanza| {
+        let from = stanza.sender_in(&delivery.bytes);
+        last.take_if(|(sender, _)| *sender != from);
+        last.get_or_insert_with(|| (from, rule.decide(from))).1 == Decision::Deny
+    })
+}
+
+/// Neighbours become one.
+fn portions(stanzas: impl Iterator<Item = Span>) -> Vec<Portion> {
+    let mut portions: Vec<Portion> = Vec::new();
+    for stanza in stanzas {
+        let (offset, bytes) = (stanza.start as usize, (stanza.end - stanza.start) as usize);
+        let last = portions.last_mut();
+        match last.filter(|last| last.offset + last.size.bytes == offset) {
+            Some(last) => {
+                last.size.stanzas += 1;
+                last.size.bytes += bytes;
+            }
+            None => portions.push(Portion {
+                offset,
+                size: Progress { stanzas: 1, bytes },
+            }),
+        }
+    }
+    portions
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use switchyard_listener::{
+        AccessClass, AccessClause, AccessPattern, AccessScope, JidPart, PartTest,
+    };
+
+    use super::*;
+
+    /// Everybody but bob.
+    fn rule() -> AccessRule {
+        let bob = vec![(JidPart::User, PartTest::is(JidPart::User, "bob").unwrap())];
+        let bob = AccessPattern::new(AccessScope::All, bob);
+        AccessRule::new(vec![
+            AccessClause {
+                class: AccessClass::Patterns([bob].into()),
+                decision: Decision::Deny,
+            },
+            AccessClause {
+                class: AccessClass::All,
+                decision: Decision::Allow,
+            },
+        ])
+    }
+
+    fn delivery(senders: &str) -> Delivery {
+        let stanza = |sender| format!("<message from='{sender}@a.example' to='b.example'/>");
+        let stanzas: Vec<String> = senders.split_whitespace().map(stanza).collect();
+        Delivery::reply(Bytes::from(stanzas.concat()), stanzas.len() as u32)
+    }
+
+    #[test]
+    fn contract_l2_each_stanza_of_a_run_is_let_in_or_denied_in_order() {
+        assert!(denied(&delivery("alice carol"), &rule()).is_empty());
+        let mut mixed = delivery("bob alice alice Bob bob carol");
+        let denied = mixed.take_out(&denied(&mixed, &rule()));
+        for (part, expected) in [(mixed, "alice alice carol"), (denied, "bob Bob bob")] {
+            let expected = delivery(expected);
+            assert_eq!(part.bytes, expected.bytes);
+            assert_eq!(part.count, expected.count);
+        }
+    }
+}

@@ -1,0 +1,394 @@
+//! Hands a batch to its target without waiting. Rejected stanzas go back to the caller, which bounces them.
+
+mod addresses;
+mod admission;
+
+use std::sync::Arc;
+
+use switchyard_listener::{
+    Delivery, Domain, LogLimit, Origin, Outbox, Portion, PushError, Sender, filter, for_servers,
+};
+
+pub(crate) use self::addresses::{canonical_sender, rewrite_addresses};
+use super::batch::Envelope;
+use super::metrics::RouterMetrics;
+use super::route::{ComponentTarget, Sink, Target, Targets};
+use super::undeliverable::Undeliverable;
+use super::uplinks::Uplink;
+use crate::federation::{Answering, Federation};
+use crate::metrics::Count;
+use crate::peer::{Lineup, Outcome, Parcel, SendError};
+use crate::trace::{Event, Step, Tracer};
+use crate::units;
+
+pub(crate) struct Egress {
+    pub(crate) metrics: RouterMetrics,
+    pub(crate) tracer: Arc<Tracer>,
+    /// The sender of replayed announcements. They belong to one instance, so they are never rerouted or bounced.
+    replayer: Arc<Sender>,
+    filter_log: LogLimit,
+}
+
+/// Why a target did not take a batch.
+pub(crate) enum Blocked {
+    Full(Box<Sink>),
+    /// The connection has ended, or its node is unreachable.
+    Gone,
+    /// The s2s stream is closing. A new one can start when this outbox has settled.
+    Reopening(Arc<Outbox>),
+}
+
+/// Stanzas to bounce.
+pub(super) type Rejections = Vec<(Delivery, Undeliverable)>;
+
+/// The error holds the stanzas that were neither sent nor rejected.
+pub(super) type Sent = Result<(), (Delivery, Blocked)>;
+
+impl Egress {
+    pub(super) fn new(tracer: Arc<Tracer>) -> Self {
+        Self {
+            metrics: RouterMetrics::default(),
+            tracer,
+            replayer: Sender::server(Arc::default(), false),
+            filter_log: LogLimit::default(),
+        }
+    }
+
+    /// Sends `delivery` to `target`, one of `targets`. A new s2s stream reports later failures to `returns`.
+    pub(super) fn try_send(
+        &self,
+        (targets, target): (&Targets, &Target),
+        envelope: &Envelope,
+        delivery: Delivery,
+        returns: &Arc<impl Answering>,
+        rejected: &mut Rejections,
+    ) -> Sent {
+        match target {
+            Target::Component(component) => match self.announce(targets, component) {
+                Ok(()) => {
+                    self.send_to_component(component, targets.lineup, envelope, delivery, rejected)
+                }
+                Err(blocked) => Err((delivery, blocked)),
+            },
+            Target::Uplink {
+                uplink,
+                sink: Some(sink),
+                ..
+            } => self.send_to_uplink(uplink, sink, envelope, delivery, rejected),
+            Target::Uplink { sink: None, .. } => Err((delivery, Blocked::Gone)),
+            Target::Server(federation) => {
+                self.send_to_server(federation, envelope, delivery, returns, rejected)
+            }
+        }
+    }
+
+    /// Sends `component` the announcements that it has not received.
+    pub(crate) fn announce(
+        &self,
+        targets: &Targets,
+        component: &ComponentTarget,
+    ) -> Result<(), Blocked> {
+        targets.announcements.iter().try_for_each(|announcements| {
+            announcements.replay(component.instance, |stanza| {
+                let origin = Some(Origin {
+                    sender: Arc::clone(&self.replayer),
+                    number: 0,
+                });
+                let delivery = Delivery {
+                    origin,
+                    ..Delivery::reply(stanza, 1)
+                };
+                let envelope = Envelope {
+                    needs_inspection: true,
+                    ..Envelope::new(announcements.domain.clone(), 0)
+                };
+                let mut rejected = Vec::new();
+                let sent = self.send_to_component(
+                    component,
+                    targets.lineup,
+                    &envelope,
+                    delivery,
+                    &mut rejected,
+                );
+                rejected
+                    .iter()
+                    .for_each(|(it, why)| self.discard(it, why.error().1));
+                sent.map_err(|(_, blocked)| blocked)
+            })
+        })
+    }
+
+    pub(super) fn is_announcement(&self, delivery: &Delivery) -> bool {
+        delivery
+            .origin
+            .as_ref()
+            .is_some_and(|it| Arc::ptr_eq(&it.sender, &self.replayer))
+    }
+
+    fn send_to_component(
+        &self,
+        component: &ComponentTarget,
+        lineup: Lineup,
+        envelope: &Envelope,
+        mut delivery: Delivery,
+        rejected: &mut Rejections,
+    ) -> Sent {
+        if component.is_internal
+            && delivery
+                .origin
+                .as_ref()
+                .is_some_and(|it| it.sender.is_outside)
+        {
+            rejected.push((delivery, Undeliverable::UnknownDomain));
+            return Ok(());
+        }
+        let Some(sink) = &component.sink else {
+            return Err((delivery, Blocked::Gone));
+        };
+        let mut reject = |delivery: &mut Delivery, portions: Vec<Portion>, why| {
+            if !portions.is_empty() {
+                rejected.push((delivery.take_out(&portions), why));
+            }
+        };
+        if envelope.needs_inspection {
+            let portions =
+                admission::select(&delivery, |it| filter::breaks_slixmpp(&delivery.bytes, it));
+            reject(&mut delivery, portions, Undeliverable::UnparsableSender);
+        }
+        // For a component on another node, that node applies the listener's rules.
+        if let Sink::Outbox(outbox) = sink {
+            let portions = denied(outbox, &delivery);
+            reject(&mut delivery, portions, Undeliverable::Denied);
+            let portions = self.filtered(outbox, &delivery);
+            reject(&mut delivery, portions, Undeliverable::Filtered);
+        }
+        self.push(sink, lineup, &envelope.to, delivery, &self.metrics.to_local)
+    }
+
+    fn send_to_uplink(
+        &self,
+        uplink: &Uplink,
+        sink: &Sink,
+        envelope: &Envelope,
+        mut delivery: Delivery,
+        rejected: &mut Rejections,
+    ) -> Sent {
+        let may_differ = envelope.needs_inspection || uplink.spelling != uplink.domain.as_str();
+        if may_differ && envelope.from.as_ref() == Some(&uplink.domain) {
+            delivery.bytes = rewrite_addresses(
+                &delivery.bytes,
+                |from| canonical_sender(from, &uplink.spelling),
+                |_| None,
+            );
+        }
+        rejected.extend(
+            delivery
+                .take_longer(uplink.max_stanza_size)
+                .map(|long| (long, Undeliverable::RemoteTooLong)),
+        );
+        self.push(
+            sink,
+            Lineup::default(),
+            &envelope.to,
+            delivery,
+            &self.metrics.to_remote,
+        )
+    }
+
+    fn send_to_server(
+        &self,
+        federation: &Arc<Federation>,
+        envelope: &Envelope,
+        mut delivery: Delivery,
+        returns: &Arc<impl Answering>,
+        rejected: &mut Rejections,
+    ) -> Sent {
+        let to = &envelope.to;
+        let Some(from) = envelope
+            .from
+            .as_ref()
+            .filter(|from| federation.admits_pair(from, to))
+        else {
+            rejected.push((delivery, Undeliverable::RemoteDenied));
+            return Ok(());
+        };
+        let outbox = match federation.outbox(from, to, returns) {
+            Ok(outbox) => outbox,
+            Err(failure) => {
+                rejected.push((delivery, failure.into()));
+                return Ok(());
+            }
+        };
+        let bytes = delivery.bytes.clone();
+        if envelope.needs_inspection {
+            delivery.bytes = addresses::for_stream(&bytes, from, to);
+        }
+        delivery.bytes = for_servers(&delivery.bytes).unwrap_or(delivery.bytes);
+        self.push_to_outbox(&outbox, delivery, &self.metrics.to_remote)
+            .map_err(|(delivery, blocked)| {
+                let blocked = if let Blocked::Gone = blocked {
+                    Blocked::Reopening(outbox)
+                } else {
+                    blocked
+                };
+                // The next attempt may go to a component, which needs the original bytes.
+                (Delivery { bytes, ..delivery }, blocked)
+            })
+    }
+
+    /// `local` counts the stanzas if the sink is on this node.
+    fn push(
+        &self,
+        sink: &Sink,
+        lineup: Lineup,
+        to: &Domain,
+        delivery: Delivery,
+        local: &Count,
+    ) -> Sent {
+        let (link, destination) = match sink {
+            _ if delivery.count == 0 => return Ok(()),
+            Sink::Outbox(outbox) => return self.push_to_outbox(outbox, delivery, local),
+            Sink::Link(link, destination) => (link, destination),
+        };
+        let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
+        match link.try_send(Parcel::new(
+            destination.clone(),
+            to.clone(),
+            lineup,
+            delivery,
+        )) {
+            Ok(()) => {
+                attempt
+                    .note(|| Event::new(Step::Forwarded, format!("to node {}", link.peer().name)));
+                self.metrics.to_peer.add(count.into());
+                Ok(())
+            }
+            Err(SendError::Full(parcel)) => {
+                Err((parcel.delivery, Blocked::Full(Box::new(sink.clone()))))
+            }
+            Err(SendError::Unreachable(parcel)) => Err((parcel.delivery, Blocked::Gone)),
+        }
+    }
+
+    fn push_to_outbox(&self, outbox: &Arc<Outbox>, delivery: Delivery, counter: &Count) -> Sent {
+        let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
+        match outbox.push(delivery) {
+            Ok(()) => {
+                attempt.note(|| queued(outbox));
+                counter.add(count.into());
+                Ok(())
+            }
+            Err(PushError::Full(delivery)) => Err((
+                delivery,
+                Blocked::Full(Box::new(Sink::Outbox(Arc::clone(outbox)))),
+            )),
+            Err(PushError::Closed(delivery)) => Err((delivery, Blocked::Gone)),
+        }
+    }
+
+    /// Queues a delivery from another node. That node bounces the stanzas which the listener's rules reject.
+    pub(super) fn accept_from_peer(&self, outbox: &Outbox, mut delivery: Delivery) -> Outcome {
+        for outcome in [Outcome::Denied, Outcome::Filtered] {
+            let is_filter = outcome == Outcome::Filtered;
+            let portions = if is_filter {
+                self.filtered(outbox, &delivery)
+            } else {
+                denied(outbox, &delivery)
+            };
+            if portions.is_empty() {
+                continue;
+            }
+            drop(delivery.take_out(&portions));
+            match &delivery.receipt {
+                _ if delivery.count == 0 => {
+                    delivery.refuse();
+                    return outcome;
+                }
+                Some(receipt) if is_filter => receipt.filtered(&portions),
+                Some(receipt) => receipt.denied(&portions),
+                None => {}
+            }
+        }
+        let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
+        let (delivery, outcome) = match outbox.push_from_peer(delivery) {
+            Ok(()) => {
+                attempt.note(|| queued(outbox));
+                self.metrics.from_peer.add(count.into());
+                return if outbox.is_congested() {
+                    Outcome::Congested
+                } else {
+                    Outcome::Accepted
+                };
+            }
+            Err(PushError::Full(delivery)) => (delivery, Outcome::Overloaded),
+            Err(PushError::Closed(delivery)) => (delivery, Outcome::NotHere),
+        };
+        delivery.refuse();
+        outcome
+    }
+
+    /// Queues replies for the connection that caused them. Its access rule applies (contract L2).
+    ///
+    /// # Errors
+    ///
+    /// Returns the replies if the connection has ended.
+    pub(super) fn reply_to(&self, outbox: &Outbox, mut replies: Delivery) -> Result<(), Delivery> {
+        let portions = denied(outbox, &replies);
+        if !portions.is_empty() {
+            self.discard(
+                &replies.take_out(&portions),
+                "the access rule denies the reply",
+            );
+        }
+        if replies.count == 0 {
+            return Ok(());
+        }
+        outbox.push_reply(replies)
+    }
+
+    /// Counts stanzas that are neither delivered nor bounced.
+    pub(crate) fn discard(&self, delivery: &Delivery, why: &str) {
+        self.metrics.dropped.add(delivery.count.into());
+        self.tracer.note(&delivery.bytes, delivery.count, || {
+            Event::new(Step::Dropped, why)
+        });
+    }
+
+    /// The stanzas that a `strict` listener filters. Counts and logs them.
+    fn filtered(&self, outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
+        if !outbox.is_strict() {
+            return Vec::new();
+        }
+        admission::select(delivery, |stanza| {
+            let Err(fault) = filter::check_strict(&delivery.bytes, stanza) else {
+                return false;
+            };
+            self.metrics.filtered.add(1);
+            if let Some(suppressed) = self.filter_log.admit() {
+                let from = String::from_utf8_lossy(stanza.sender_in(&delivery.bytes));
+                tracing::warn!(
+                    domain = outbox.meter().name(), %from, reason = %fault, suppressed,
+                    "Strict listener filtered a stanza"
+                );
+            }
+            true
+        })
+    }
+}
+
+fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
+    outbox
+        .access()
+        .map_or_else(Vec::new, |rule| admission::denied(delivery, &rule))
+}
+
+/// What a trace says of stanzas that `outbox` has taken.
+fn queued(outbox: &Outbox) -> Event {
+    const WORTH_SAYING: u64 = 64 * 1024;
+    let detail = match (outbox.meter().endpoint(), outbox.queued_bytes() as u64) {
+        (None, _) => "for a server that is being dialled".to_owned(),
+        (Some(to), ..WORTH_SAYING) => format!("for {}", to.address),
+        (Some(to), bytes) => format!("for {}, where {} wait", to.address, units::bytes(bytes)),
+    };
+    Event::new(Step::Queued, detail)
+}

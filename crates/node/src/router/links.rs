@@ -1,0 +1,107 @@
+//! Stanzas that links deliver or return.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use switchyard_listener::Delivery;
+use switchyard_registry::Incarnation;
+
+use super::batch::{Batch, Envelope};
+use super::dispatcher::Dispatcher;
+use super::switch::Switch;
+use super::uplinks::Uplink;
+use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
+use crate::trace::{Event, Step};
+
+impl LocalDelivery for Switch {
+    fn deliver(&self, to: &Destination, delivery: Delivery) -> Outcome {
+        let Some(outbox) = self.locals().outbox(to) else {
+            delivery.refuse();
+            return Outcome::NotHere;
+        };
+        if let Some(domain) = Uplink::domain_in(&to.name) {
+            self.dispatcher
+                .resolver
+                .uplinks
+                .note_sent(domain, &delivery.bytes);
+        }
+        self.dispatcher.egress.accept_from_peer(&outbox, delivery)
+    }
+
+    fn is_alive(&self, incarnation: Incarnation) -> bool {
+        // After the process was suspended, the lease is correct before the published incarnation is.
+        self.registry().lease_runs() && *self.incarnation.borrow() == Some(incarnation)
+    }
+
+    fn relieved(&self, to: &Destination) -> BoxFuture<'static, ()> {
+        let outbox = self.locals().outbox(to);
+        Box::pin(async move {
+            if let Some(outbox) = outbox {
+                outbox.wait_for_room(0).await;
+            }
+        })
+    }
+}
+
+impl Returns for Switch {
+    fn returned(&self, peer: &Peer, parcels: Vec<Parcel>, reason: ReturnReason) {
+        self.dispatcher.returned(peer, parcels, reason);
+    }
+}
+
+impl Returns for Arc<Dispatcher> {
+    /// Reroutes batches that provably were not delivered and that nothing has overtaken. Bounces the others.
+    fn returned(&self, peer: &Peer, parcels: Vec<Parcel>, reason: ReturnReason) {
+        let may_retry = matches!(
+            reason,
+            ReturnReason::Lost | ReturnReason::NotHere | ReturnReason::Unreachable
+        );
+        let mut failed = Vec::new();
+        for Parcel {
+            to,
+            domain,
+            delivery,
+            is_overtaken,
+            ..
+        } in parcels
+        {
+            let instance = (peer.incarnation, to.registration);
+            if reason == ReturnReason::Unreachable && self.egress.is_announcement(&delivery) {
+                // The instance gets all announcements again when its node is back.
+                for announcements in self.resolver.uplinks.announcements(domain.as_str()) {
+                    announcements.retain(|it| it != instance);
+                }
+            }
+            if !may_retry || is_overtaken {
+                failed.push(delivery);
+                continue;
+            }
+            let event = || {
+                Event::new(
+                    Step::Returned,
+                    format!("by the link to node {}: {reason}", peer.name),
+                )
+            };
+            self.egress
+                .tracer
+                .note(&delivery.bytes, delivery.count, event);
+            let ended = (reason != ReturnReason::Unreachable).then_some(instance);
+            if Uplink::domain_in(&to.name).is_some() {
+                self.recover(delivery)
+                    .for_each(|batch| self.take_back(batch, ended));
+            } else {
+                self.take_back(
+                    Batch {
+                        delivery,
+                        envelope: Envelope::new(domain, self.resolver.ticket()),
+                    },
+                    ended,
+                );
+            }
+        }
+        if !failed.is_empty() {
+            // A whole window can come back, and bouncing it must not block the link.
+            tokio::spawn(Self::clone(self).bounce_all(failed, reason.into()));
+        }
+    }
+}

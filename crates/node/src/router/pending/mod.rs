@@ -1,0 +1,10 @@
+//! Queues for stanzas whose receiver is slow, restarting or moving (contract D2, D4, P2). No I/O.
+
+mod lane;
+mod queue;
+mod queues;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use queues::{PendingQueues, QueueKey, QueueState, SlowInstance, Waiting, WaitingTotal};

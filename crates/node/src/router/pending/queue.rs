@@ -1,0 +1,109 @@
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use switchyard_listener::Timestamp;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::lane::Lane;
+use crate::peer::Instance;
+use crate::router::batch::Batch;
+use crate::router::route::Sink;
+
+/// What waits for one domain. Its senders take turns, so that one who has much waiting holds up no other.
+pub(super) struct Queue {
+    pub(super) since: Instant,
+    lanes: HashMap<SenderKey, Lane>,
+    /// Those that have something, the next one first.
+    turns: VecDeque<SenderKey>,
+    pub(super) bytes: usize,
+    pub(super) stanzas: u64,
+    /// Those that have refused stanzas for good, though the component table may still have them.
+    pub(super) ended: Vec<Instance>,
+    /// The full sink that the worker last waited for.
+    pub(super) blocked_on: Option<Sink>,
+    /// Wakes the worker.
+    pub(super) wake: Arc<Notify>,
+}
+
+/// Which connection has sent something: its address, which it keeps for as long as anything of it
+/// waits. None: replies, which are of no connection.
+pub(super) type SenderKey = Option<usize>;
+
+pub(super) fn sender_of(batch: &Batch) -> SenderKey {
+    let origin = batch.delivery.origin.as_ref()?;
+    Some(Arc::as_ptr(&origin.sender) as usize)
+}
+
+impl Queue {
+    /// An empty one, which begins now.
+    pub(super) fn new() -> Self {
+        Self {
+            since: Instant::now(),
+            lanes: HashMap::new(),
+            turns: VecDeque::new(),
+            bytes: 0,
+            stanzas: 0,
+            ended: Vec::new(),
+            blocked_on: None,
+            wake: Arc::default(),
+        }
+    }
+
+    /// Puts a batch into the lane of its sender by `put`.
+    pub(super) fn add(&mut self, batch: Batch, put: fn(&mut Lane, Batch)) {
+        let sender = sender_of(&batch);
+        self.bytes += batch.len();
+        self.stanzas += u64::from(batch.delivery.count);
+        let lane = self.lanes.entry(sender).or_default();
+        if lane.is_empty() {
+            self.turns.push_back(sender);
+        }
+        lane.bytes += batch.len();
+        put(lane, batch);
+    }
+
+    /// Takes out what is next.
+    pub(super) fn next(&mut self) -> Option<Batch> {
+        let sender = self.turns.pop_front()?;
+        let lane = self.lanes.get_mut(&sender)?;
+        let next = lane.pop();
+        lane.bytes -= next.as_ref().map_or(0, Batch::len);
+        match lane.is_empty() {
+            true => drop(self.lanes.remove(&sender)),
+            false => self.turns.push_back(sender),
+        }
+        if let Some(next) = &next {
+            self.bytes -= next.len();
+            self.stanzas -= u64::from(next.delivery.count);
+        }
+        next
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.turns.is_empty()
+    }
+
+    /// When the oldest stanza in it came to this node.
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        self.lanes
+            .values()
+            .filter_map(Lane::oldest)
+            .reduce(Timestamp::earlier)
+    }
+
+    /// The most bytes that one connection has in it, and its name.
+    pub(super) fn largest_sender(&self) -> Option<(usize, String)> {
+        let lane = self.lanes.values().max_by_key(|lane| lane.bytes)?;
+        Some((lane.bytes, lane.sender()?.to_owned()))
+    }
+
+    /// How many take turns.
+    pub(super) fn senders(&self) -> usize {
+        self.turns.len()
+    }
+
+    pub(super) fn lane(&self, sender: SenderKey) -> Option<&Lane> {
+        self.lanes.get(&sender)
+    }
+}

@@ -1,0 +1,402 @@
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use switchyard_listener::{Domain, Timestamp};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::lane::Lane;
+use super::queue::{Queue, SenderKey, sender_of};
+use crate::config::WaitingLimits;
+use crate::peer::{Instance, Lineup};
+use crate::router::batch::Batch;
+use crate::router::route::Sink;
+
+/// Each sender may queue this much for a domain even when its share is used up. The last quarter of the node's budget
+/// is kept for that (contract D4, G3).
+const RESERVE: usize = 64 * 1024;
+
+/// Starts the worker of a new queue, which the `Notify` wakes. Called with the queues locked.
+type StartWorker = Box<dyn Fn(QueueKey, Arc<Notify>) + Send + Sync>;
+
+/// One queue for each domain that cannot take its stanzas now, and one for each slow instance among several. While a
+/// queue exists, newer stanzas join it (contract D2).
+pub(crate) struct PendingQueues {
+    pub(crate) limits: WaitingLimits,
+    generation: AtomicU64,
+    inner: Mutex<Inner>,
+    /// Notified when there may be room again.
+    room: Notify,
+    start_worker: StartWorker,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct QueueKey {
+    pub(crate) domain: Domain,
+    /// `None` for the queue of the whole domain.
+    pub(crate) slow: Option<SlowInstance>,
+}
+
+/// One of several instances, with the set of instances under which it was chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct SlowInstance {
+    pub(crate) instance: Instance,
+    pub(crate) lineup: Lineup,
+}
+
+/// What routing needs to know about the queues of a domain.
+pub(crate) struct QueueState {
+    pub(crate) has_backlog: bool,
+    /// Instances that returned stanzas because they have ended. The table may still list them.
+    pub(crate) ended: Vec<Instance>,
+    pub(crate) slow: Vec<SlowInstance>,
+}
+
+/// What waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct WaitingTotal {
+    /// For how many domains.
+    pub(crate) domains: usize,
+    /// How many stanzas.
+    pub(crate) stanzas: u64,
+    /// Their bytes.
+    pub(crate) bytes: usize,
+}
+
+/// What waits for one domain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Waiting {
+    /// The domain.
+    pub(crate) domain: Domain,
+    /// How many stanzas.
+    pub(crate) stanzas: u64,
+    /// Their bytes.
+    pub(crate) bytes: usize,
+    /// Since when there has been something.
+    pub(crate) since: Instant,
+    /// When the oldest of them came to this node.
+    pub(crate) oldest: Option<Timestamp>,
+    /// The most bytes of them that one connection has sent, and its name.
+    pub(crate) largest_sender: Option<(usize, String)>,
+}
+
+#[derive(Default)]
+struct Inner {
+    queues: HashMap<QueueKey, Queue>,
+    /// The instances that have a queue of their own.
+    slow: HashMap<Domain, Vec<SlowInstance>>,
+    senders: HashMap<SenderKey, usize>,
+    bytes: usize,
+}
+
+impl From<Domain> for QueueKey {
+    fn from(domain: Domain) -> Self {
+        Self { domain, slow: None }
+    }
+}
+
+impl PendingQueues {
+    pub(crate) fn new(limits: WaitingLimits, start_worker: StartWorker) -> Self {
+        Self {
+            limits,
+            generation: AtomicU64::new(0),
+            inner: Mutex::default(),
+            room: Notify::new(),
+            start_worker,
+        }
+    }
+
+    /// Increases when a queue starts or ends, and when older batches return to one.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn contains(&self, key: &QueueKey) -> bool {
+        self.inner.lock().queues.contains_key(key)
+    }
+
+    pub(crate) fn has_backlog(&self, domain: &Domain) -> bool {
+        self.contains(&domain.clone().into())
+    }
+
+    pub(crate) fn state(&self, domain: &Domain) -> QueueState {
+        let inner = self.inner.lock();
+        let queue = inner.queues.get(&domain.clone().into());
+        QueueState {
+            has_backlog: queue.is_some(),
+            ended: queue.map(|it| it.ended.clone()).unwrap_or_default(),
+            slow: inner.slow.get(domain).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Appends a new batch. Returns it if there is no room.
+    #[must_use]
+    pub(crate) fn push(&self, key: &QueueKey, batch: Batch) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        if !inner.has_room(key, &batch, self.limits) {
+            return Some(batch);
+        }
+        // The instance's older batches may just have moved to the domain's queue.
+        let of_domain = QueueKey::from(key.domain.clone());
+        let key = if inner.queues.contains_key(&of_domain) {
+            &of_domain
+        } else {
+            key
+        };
+        if let Some(queue) = inner
+            .queues
+            .get(key)
+            .filter(|it| it.lane(sender_of(&batch)).is_none())
+        {
+            queue.wake.notify_one();
+        }
+        self.put(&mut inner, key, batch, Lane::push);
+        None
+    }
+
+    /// Inserts a returned batch ahead of newer ones. Batches in flight are bounded, so only replies can be refused.
+    #[must_use]
+    pub(crate) fn take_back(&self, batch: Batch, ended: Option<Instance>) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        if batch.delivery.is_reply() && !inner.takes_reply(&batch, self.limits) {
+            return Some(batch);
+        }
+        let key = QueueKey::from(batch.envelope.to.clone());
+        let queue = self.put(&mut inner, &key, batch, Lane::insert);
+        let ended = ended.filter(|it| !queue.ended.contains(it));
+        queue.ended.extend(ended);
+        self.changed(&inner, &key.domain);
+        None
+    }
+
+    /// Moves a popped batch to the queue of a slow instance. Returns it if the generation is no longer `seen`.
+    #[must_use]
+    pub(crate) fn divert(&self, slow: SlowInstance, batch: Batch, seen: u64) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        if self.generation() != seen {
+            return Some(batch);
+        }
+        let key = QueueKey {
+            domain: batch.envelope.to.clone(),
+            slow: Some(slow),
+        };
+        self.put(&mut inner, &key, batch, Lane::push);
+        None
+    }
+
+    /// Ends the queue of a slow instance and moves its batches to the queue of the domain.
+    pub(crate) fn dissolve(&self, key: &QueueKey) {
+        let mut inner = self.inner.lock();
+        let (mut queue, of_domain) = (inner.remove(key), key.domain.clone().into());
+        while let Some(batch) = queue.as_mut().and_then(Queue::next) {
+            inner.discount(&batch);
+            self.put(&mut inner, &of_domain, batch, Lane::put_back);
+        }
+        self.changed(&inner, &key.domain);
+        self.room.notify_waiters();
+    }
+
+    /// Takes the next batch. Senders take turns.
+    pub(crate) fn pop(&self, key: &QueueKey) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        let batch = inner.queues.get_mut(key)?.next()?;
+        inner.discount(&batch);
+        Some(batch)
+    }
+
+    /// A popped batch has left for good.
+    pub(crate) fn note_room(&self) {
+        self.room.notify_waiters();
+    }
+
+    /// Returns a popped batch, or a part of it. Gives the number of senders in the queue.
+    pub(crate) fn put_back(&self, key: &QueueKey, batch: Batch) -> usize {
+        self.put(&mut self.inner.lock(), key, batch, Lane::put_back)
+            .senders()
+    }
+
+    /// Ends the queue if it is empty.
+    pub(crate) fn end(&self, key: &QueueKey) -> bool {
+        let mut inner = self.inner.lock();
+        if !inner.queues.get(key).is_none_or(Queue::is_empty) {
+            return false;
+        }
+        inner.remove(key);
+        self.changed(&inner, &key.domain);
+        self.room.notify_waiters();
+        true
+    }
+
+    fn put<'a>(
+        &self,
+        inner: &'a mut Inner,
+        key: &QueueKey,
+        batch: Batch,
+        put: fn(&mut Lane, Batch),
+    ) -> &'a mut Queue {
+        inner.bytes += batch.len();
+        *inner.senders.entry(sender_of(&batch)).or_default() += batch.len();
+        let queue = inner.queues.entry(key.clone()).or_insert_with(|| {
+            let queue = Queue::new();
+            if let Some(slow) = key.slow {
+                inner.slow.entry(key.domain.clone()).or_default().push(slow);
+            }
+            self.generation.fetch_add(1, Ordering::Release);
+            (self.start_worker)(key.clone(), Arc::clone(&queue.wake));
+            queue
+        });
+        queue.add(batch, put);
+        queue
+    }
+
+    /// Invalidates cached routes and wakes the workers of `domain`.
+    fn changed(&self, inner: &Inner, domain: &Domain) {
+        self.generation.fetch_add(1, Ordering::Release);
+        let instances = inner
+            .slow
+            .get(domain)
+            .into_iter()
+            .flatten()
+            .copied()
+            .map(Some);
+        for slow in instances.chain([None]) {
+            if let Some(queue) = inner.queues.get(&QueueKey {
+                domain: domain.clone(),
+                slow,
+            }) {
+                queue.wake.notify_one();
+            }
+        }
+    }
+
+    /// Waits until [`Self::push`] would take `batch`.
+    pub(crate) async fn wait_for_room(&self, key: &QueueKey, batch: &Batch) {
+        loop {
+            let room = self.room.notified();
+            if self.inner.lock().has_room(key, batch, self.limits) {
+                return;
+            }
+            room.await;
+        }
+    }
+
+    /// If the sender of `batch` has used its share mostly on other queues: the age of its oldest batch in this one.
+    pub(crate) fn crowded_out_for(&self, key: &QueueKey, batch: &Batch) -> Option<Duration> {
+        let (inner, sender) = (self.inner.lock(), sender_of(batch));
+        let lane = inner.queues.get(key).and_then(|it| it.lane(sender));
+        let is_minor = lane.map_or(0, |it| it.bytes) < inner.senders.get(&sender)? / 2;
+        is_minor.then(|| {
+            lane.and_then(Lane::oldest)
+                .map_or(Duration::ZERO, Timestamp::elapsed)
+        })
+    }
+
+    pub(crate) fn note_blocked(&self, key: &QueueKey, sink: &Sink) {
+        if let Some(queue) = self.inner.lock().queues.get_mut(key) {
+            queue.blocked_on = Some(sink.clone());
+        }
+    }
+
+    /// Changes while the queue's receiver reads anything.
+    pub(crate) fn progress(&self, key: &QueueKey) -> Option<u64> {
+        let sink = self.inner.lock().queues.get(key)?.blocked_on.clone()?;
+        Some(sink.progress())
+    }
+
+    /// What waits for each domain at this moment, the largest queue first.
+    pub(crate) fn queues(&self) -> Vec<Waiting> {
+        let mut domains: HashMap<Domain, Waiting> = HashMap::new();
+        for (key, queue) in &self.inner.lock().queues {
+            let domain = domains.entry(key.domain.clone());
+            let waiting = domain.or_insert_with(|| Waiting {
+                domain: key.domain.clone(),
+                stanzas: 0,
+                bytes: 0,
+                since: queue.since,
+                oldest: None,
+                largest_sender: None,
+            });
+            waiting.stanzas += queue.stanzas;
+            waiting.bytes += queue.bytes;
+            waiting.largest_sender = waiting.largest_sender.take().max(queue.largest_sender());
+            waiting.since = waiting.since.min(queue.since);
+            waiting.oldest = waiting
+                .oldest
+                .into_iter()
+                .chain(queue.oldest())
+                .reduce(Timestamp::earlier);
+        }
+        let mut queues: Vec<_> = domains.into_values().collect();
+        queues.sort_by_key(|queue| Reverse(queue.bytes));
+        queues
+    }
+
+    /// What waits at this moment.
+    pub(crate) fn total(&self) -> WaitingTotal {
+        let inner = self.inner.lock();
+        let of_domains = inner.queues.keys().filter(|it| it.slow.is_none());
+        let domains = of_domains.map(|it| &it.domain).chain(inner.slow.keys());
+        WaitingTotal {
+            domains: domains.collect::<HashSet<_>>().len(),
+            stanzas: inner.queues.values().map(|queue| queue.stanzas).sum(),
+            bytes: inner.bytes,
+        }
+    }
+}
+
+impl Inner {
+    fn has_room(&self, key: &QueueKey, batch: &Batch, limits: WaitingLimits) -> bool {
+        let (queue, sender) = (self.queues.get(key), sender_of(batch));
+        let of_queue = queue.map_or(0, |it| it.bytes);
+        let of_sender = self.senders.get(&sender).copied().unwrap_or_default();
+        // One batch always fits, however long it is.
+        let fits = |used: usize, limit: usize| used == 0 || used + batch.len() <= limit;
+        // Shares shrink as the budget fills, so senders to dead receivers leave room for others.
+        let left = (limits.node / 4 * 3).saturating_sub(self.bytes);
+        let share = |limit: usize| limit.min(left / 2).max(RESERVE);
+        let has_share = if batch.delivery.is_reply() {
+            self.takes_reply(batch, limits)
+                && fits(of_queue, share((limits.node / 2 - of_sender) / 2))
+        } else {
+            let of_lane = queue
+                .and_then(|it| it.lane(sender))
+                .map_or(0, |it| it.bytes);
+            let eighth = limits.node / 8;
+            fits(of_sender, share(limits.sender))
+                || fits(of_lane, RESERVE)
+                    && of_sender < limits.sender + eighth
+                    && self.bytes < 7 * eighth
+        };
+        has_share && fits(of_queue, limits.domain) && fits(self.bytes, limits.node)
+    }
+
+    /// Replies may use half of the budget, so that components which ask and leave cannot fill it (contract G3).
+    fn takes_reply(&self, reply: &Batch, limits: WaitingLimits) -> bool {
+        self.senders.get(&None).copied().unwrap_or_default() + reply.len() <= limits.node / 2
+    }
+
+    fn discount(&mut self, batch: &Batch) {
+        let sender = sender_of(batch);
+        self.bytes -= batch.len();
+        if let Some(of_sender) = self.senders.get_mut(&sender) {
+            *of_sender -= batch.len();
+            if *of_sender == 0 {
+                self.senders.remove(&sender);
+            }
+        }
+    }
+
+    fn remove(&mut self, key: &QueueKey) -> Option<Queue> {
+        if let Some(slow) = self.slow.get_mut(&key.domain) {
+            slow.retain(|it| Some(*it) != key.slow);
+            if slow.is_empty() {
+                self.slow.remove(&key.domain);
+            }
+        }
+        self.queues.remove(key)
+    }
+}

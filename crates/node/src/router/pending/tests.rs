@@ -1,0 +1,262 @@
+//! Order, bounds and accounts of what waits, whatever comes back (contract D1, D2, D4, G3).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use switchyard_listener::{
+    CloseReason, Delivery, Domain, Origin, Outbox, OutboxLimits, Progress, Sender,
+};
+
+use super::{PendingQueues, QueueKey};
+use crate::config::WaitingLimits;
+use crate::router::batch::{Batch, Envelope};
+
+const LIMITS: WaitingLimits = WaitingLimits {
+    node: 4 * 1024 * 1024,
+    domain: 1024 * 1024,
+    sender: 768 * 1024,
+};
+
+#[derive(Debug, Clone)]
+enum Step {
+    /// A connection sends a run of so many bytes to a domain.
+    Send {
+        from: usize,
+        to: usize,
+        bytes: usize,
+    },
+    /// What is next for a domain is on its way, in so many parts if it has as many stanzas.
+    Pass { to: usize, parts: usize },
+    /// What is next for a domain is not taken.
+    Refuse { to: usize },
+    /// So many of those that are on their way arrive, in order.
+    Arrive { to: usize, count: usize },
+    /// The others come back, the last one first or the first one first.
+    Return { to: usize, is_reversed: bool },
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let bytes = prop_oneof![4 => 8..400_usize, 1 => 8..40_000_usize];
+    prop_oneof![
+        6 => (0..3_usize, 0..2_usize, bytes)
+            .prop_map(|(from, to, bytes)| Step::Send { from, to, bytes }),
+        4 => (0..2_usize, 1..4_usize).prop_map(|(to, parts)| Step::Pass { to, parts }),
+        1 => (0..2_usize).prop_map(|to| Step::Refuse { to }),
+        2 => (0..2_usize, 0..4_usize).prop_map(|(to, count)| Step::Arrive { to, count }),
+        1 => (0..2_usize, any::<bool>())
+            .prop_map(|(to, is_reversed)| Step::Return { to, is_reversed }),
+    ]
+}
+
+/// Connections that send, and two domains.
+struct World {
+    room: PendingQueues,
+    senders: Vec<Arc<Sender>>,
+    domains: [QueueKey; 2],
+    /// Of each domain.
+    on_their_way: [Vec<Delivery>; 2],
+    /// Sender and number of each run that has arrived, by domain.
+    arrived: [Vec<(u32, u32)>; 2],
+    sent: u64,
+}
+
+impl World {
+    fn new() -> Self {
+        Self {
+            room: PendingQueues::new(LIMITS, Box::new(|_, _| {})),
+            senders: (0..3).map(|_| new_sender()).collect(),
+            domains: ["a.example", "b.example"].map(domain),
+            on_their_way: Default::default(),
+            arrived: Default::default(),
+            sent: 0,
+        }
+    }
+
+    fn run(&mut self, step: &Step) {
+        match *step {
+            Step::Send { from, to, bytes } => {
+                let number = self.sent + 1;
+                let run = run(&self.senders[from], from as u32, number, bytes);
+                if push(&self.room, &self.domains[to], run) {
+                    self.sent = number;
+                }
+            }
+            Step::Pass { to, parts } => {
+                if let Some(run) = self.room.pop(&self.domains[to]) {
+                    self.on_their_way[to].extend(split(run.delivery, parts));
+                }
+            }
+            Step::Refuse { to } => {
+                if let Some(run) = self.room.pop(&self.domains[to]) {
+                    self.room.put_back(&self.domains[to], run);
+                }
+            }
+            Step::Arrive { to, count } => {
+                let count = count.min(self.on_their_way[to].len());
+                for run in self.on_their_way[to].drain(..count) {
+                    self.arrived[to].extend(read(&run.bytes));
+                }
+            }
+            Step::Return { to, is_reversed } => {
+                let mut back = std::mem::take(&mut self.on_their_way[to]);
+                if is_reversed {
+                    back.reverse();
+                }
+                for run in back {
+                    assert!(
+                        self.room
+                            .take_back(batch(&self.domains[to], run), None)
+                            .is_none()
+                    );
+                }
+            }
+        }
+    }
+}
+
+fn domain(name: &str) -> QueueKey {
+    Domain::prepare(name).expect("a domain").into()
+}
+
+fn batch(to: &QueueKey, delivery: Delivery) -> Batch {
+    Batch {
+        delivery,
+        envelope: Envelope::new(to.domain.clone(), 0),
+    }
+}
+
+fn push(queues: &PendingQueues, to: &QueueKey, delivery: Delivery) -> bool {
+    queues.push(to, batch(to, delivery)).is_none()
+}
+
+fn new_sender() -> Arc<Sender> {
+    let outbox = Outbox::new(OutboxLimits::default());
+    outbox.close(CloseReason::Ended);
+    Sender::new(Arc::new(outbox))
+}
+
+/// A run of one stanza, which begins with who sent it, its number and its length.
+fn run(sender: &Arc<Sender>, from: u32, number: u64, bytes: usize) -> Delivery {
+    let head = [from, number as u32, bytes.max(12) as u32];
+    let mut stanza: Vec<u8> = head.iter().flat_map(|part| part.to_be_bytes()).collect();
+    stanza.resize(bytes.max(12), 0);
+    Delivery {
+        bytes: Bytes::from(stanza),
+        count: 1,
+        origin: Some(Origin {
+            sender: Arc::clone(sender),
+            number: number * Origin::STEP,
+        }),
+        receipt: None,
+        since: switchyard_listener::Timestamp::now(),
+    }
+}
+
+/// The first stanzas of a run, each by itself, and the rest.
+fn split(mut rest: Delivery, parts: usize) -> Vec<Delivery> {
+    let mut all = Vec::new();
+    while all.len() + 1 < parts && rest.count > 1 {
+        let length = u32::from_be_bytes(rest.bytes[8..12].try_into().expect("four"));
+        all.push(rest.take_first(Progress {
+            stanzas: 1,
+            bytes: length as usize,
+        }));
+    }
+    all.push(rest);
+    all
+}
+
+/// The sender and the number of each stanza.
+fn read(mut stanzas: &[u8]) -> Vec<(u32, u32)> {
+    let mut all = Vec::new();
+    while let Some((head, _)) = stanzas.split_first_chunk::<12>() {
+        let part =
+            |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
+        all.push((part(0), part(4)));
+        stanzas = &stanzas[part(8) as usize..];
+    }
+    all
+}
+
+proptest! {
+    #[test]
+    fn contract_d1_d2_everything_arrives_once_and_in_order_whatever_comes_back(
+        steps in vec(step(), 1..200),
+    ) {
+        let mut world = World::new();
+        for step in &steps {
+            world.run(step);
+        }
+        for to in 0..2 {
+            world.run(&Step::Return { to, is_reversed: true });
+            while !world.room.end(&world.domains[to]) {
+                world.run(&Step::Pass { to, parts: 1 });
+            }
+            world.run(&Step::Arrive { to, count: usize::MAX });
+            for sender in 0..3 {
+                let numbers = world.arrived[to].iter().filter(|(from, _)| *from == sender);
+                prop_assert!(numbers.is_sorted_by(|a, b| a < b), "{:?}", world.arrived[to]);
+            }
+        }
+        let arrived = world.arrived.iter().map(Vec::len).sum::<usize>();
+        prop_assert_eq!(arrived as u64, world.sent);
+        prop_assert_eq!(world.room.total(), super::WaitingTotal::default());
+        // Everybody has the whole of his share again.
+        for sender in &world.senders {
+            let to = domain("last.example");
+            for (number, bytes) in [(1, LIMITS.sender - 12), (2, 12)] {
+                let run = run(sender, 0, number, bytes);
+                prop_assert!(push(&world.room, &to, run));
+            }
+            while world.room.pop(&to).is_some() {}
+            prop_assert!(world.room.end(&to));
+        }
+    }
+}
+
+#[test]
+fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
+    // The fewer they are, the more is left for whoever has to wait for a component that restarts.
+    for (greedy, modest) in [(5, 140), (8, 60)] {
+        let room = PendingQueues::new(LIMITS, Box::new(|_, _| {}));
+        for sender in 0..greedy {
+            let to = domain(&format!("slow{sender}.example"));
+            let sender = new_sender();
+            while push(&room, &to, run(&sender, 0, 1, 1000)) {}
+        }
+        let (sender, to) = (new_sender(), domain("restarting.example"));
+        let taken = (0..modest).take_while(|_| push(&room, &to, run(&sender, 0, 1, 1000)));
+        assert_eq!(taken.count(), modest, "beside {greedy} greedy ones");
+    }
+}
+
+#[test]
+fn contract_g3_askers_who_do_not_read_share_the_room_for_replies() {
+    let room = PendingQueues::new(LIMITS, Box::new(|_, _| {}));
+    let reply = || Delivery {
+        origin: None,
+        ..run(&new_sender(), 0, 0, 1000)
+    };
+    let deaf: Vec<QueueKey> = (0..5)
+        .map(|n| domain(&format!("deaf{n}.example")))
+        .collect();
+    for to in &deaf {
+        while push(&room, to, reply()) {}
+    }
+    assert!(room.total().bytes < LIMITS.node, "{:?}", room.total());
+    for _ in 0..8 {
+        assert!(push(&room, &domain("reads.example"), reply()));
+    }
+    // Whoever asks under ever new names, and goes, leaves half of the room to others.
+    for number in 0..LIMITS.node / 1000 {
+        let _ = push(&room, &domain(&format!("gone{number}.example")), reply());
+    }
+    assert!(room.take_back(batch(&deaf[0], reply()), None).is_some());
+    let sender = new_sender();
+    for number in 1..300 {
+        let to = domain("restarting.example");
+        assert!(push(&room, &to, run(&sender, 0, number, 1000)));
+    }
+}

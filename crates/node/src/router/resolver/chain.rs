@@ -1,0 +1,319 @@
+use std::sync::Arc;
+
+use switchyard_listener::Domain;
+use switchyard_registry::Registration;
+
+use crate::config::RoutingModule;
+use crate::router::components::Local;
+
+/// What the routing chain finds for a domain.
+#[derive(Debug)]
+pub(crate) enum Found {
+    /// A served host (contract H).
+    Entity,
+    /// A component on this node.
+    Local(Local),
+    /// Components on any node (contract R2). Never empty.
+    Instances(Arc<[Registration]>),
+}
+
+/// Those of `routes` that are not out. None: nobody is left.
+pub(crate) fn without(
+    routes: &Arc<[Registration]>,
+    is_out: impl Fn(&Registration) -> bool,
+) -> Option<Arc<[Registration]>> {
+    if !routes.iter().any(&is_out) {
+        return Some(Arc::clone(routes));
+    }
+    let left = routes.iter().filter(|route| !is_out(route));
+    let left: Arc<[Registration]> = left.cloned().collect();
+    Some(left).filter(|routes| !routes.is_empty())
+}
+
+/// What routing modules may ask. The node's live tables implement it; tests use maps.
+pub(crate) trait Directory {
+    /// Is `domain` one of `general.hosts`?
+    fn serves(&self, domain: &str) -> bool;
+
+    /// The component on this node that is reached at `domain`.
+    fn local(&self, domain: &str) -> Option<Local>;
+
+    /// The components on all nodes that are reached at `domain`; never an empty slice.
+    fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>>;
+}
+
+/// The ordered routing modules of `general.routing_modules` (contract R1): the first that takes a
+/// stanza decides where it goes.
+#[derive(Debug, Clone)]
+pub(crate) struct Chain {
+    modules: Vec<RoutingModule>,
+}
+
+impl Chain {
+    /// The chain of these modules, in this order.
+    pub(crate) fn new(modules: Vec<RoutingModule>) -> Self {
+        Self { modules }
+    }
+
+    /// Where stanzas for `to` go; `None` if no module takes them.
+    pub(crate) fn resolve(&self, to: &Domain, directory: &impl Directory) -> Option<Found> {
+        let directory = self.within_reach(directory);
+        self.modules
+            .iter()
+            .find_map(|module| run(*module, to, &directory))
+    }
+
+    /// The components that the modules of this chain find together. Those that have a domain by its name
+    /// and those that have it by a prefix are instances of one domain (contract R2, R4), whichever
+    /// module takes the stanza; a module that is missing leaves out its kind.
+    pub(crate) fn within_reach<'a, D: Directory>(&'a self, directory: &'a D) -> Reach<'a, D> {
+        Reach {
+            chain: self,
+            directory,
+        }
+    }
+
+    fn has(&self, module: RoutingModule) -> bool {
+        self.modules.contains(&module)
+    }
+
+    /// Whether components on other nodes can be reached at all: if not, a domain that this node
+    /// does not know is unknown, and there is nothing to confirm with the registry.
+    pub(crate) fn reaches_other_nodes(&self) -> bool {
+        self.modules.iter().any(|module| {
+            matches!(
+                module,
+                RoutingModule::External | RoutingModule::DynamicDomains
+            )
+        })
+    }
+
+    /// Whether the last module sends what nobody takes to servers of elsewhere (contract F1).
+    pub(crate) fn leads_out(&self) -> bool {
+        self.has(RoutingModule::S2s)
+    }
+
+    /// Whether a component may register the name of a served host: only where the external
+    /// modules are asked before the host's own entity (contract R1, S8).
+    pub(crate) fn components_supplant_hosts(&self) -> bool {
+        let first = |wanted: &[RoutingModule]| {
+            self.modules
+                .iter()
+                .position(|module| wanted.contains(module))
+        };
+        let external = first(&[RoutingModule::ExternalLocalnode, RoutingModule::External]);
+        let local = first(&[RoutingModule::Localdomain]);
+        match (external, local) {
+            (Some(external), Some(local)) => external < local,
+            (Some(_), None) => true,
+            (None, _) => false,
+        }
+    }
+}
+
+/// See [`Chain::within_reach`].
+pub(crate) struct Reach<'a, D> {
+    chain: &'a Chain,
+    directory: &'a D,
+}
+
+impl<D: Directory> Directory for Reach<'_, D> {
+    fn serves(&self, domain: &str) -> bool {
+        self.directory.serves(domain)
+    }
+
+    fn local(&self, domain: &str) -> Option<Local> {
+        let is_found = |local: &Local| match local.is_subdomain {
+            true => self.chain.has(RoutingModule::DynamicDomains),
+            false => {
+                self.chain.has(RoutingModule::ExternalLocalnode)
+                    || self.chain.has(RoutingModule::External)
+            }
+        };
+        self.directory.local(domain).filter(is_found)
+    }
+
+    fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
+        let is_found = |route: &Registration| match route.name.is_subdomain {
+            true => self.chain.has(RoutingModule::DynamicDomains),
+            false => self.chain.has(RoutingModule::External),
+        };
+        without(&self.directory.anywhere(domain)?, |route| !is_found(route))
+    }
+}
+
+/// Where `module` sends stanzas for `to`; `None`: the next module decides.
+fn run(module: RoutingModule, to: &Domain, directory: &impl Directory) -> Option<Found> {
+    let domain = to.as_str();
+    let on_this_node = || directory.local(domain).map(Found::Local);
+    let anywhere = || directory.anywhere(domain).map(Found::Instances);
+    match module {
+        // MongooseIM runs its filters here, of which Switchyard has none.
+        RoutingModule::Global => None,
+        RoutingModule::Localdomain => directory.serves(domain).then_some(Found::Entity),
+        RoutingModule::ExternalLocalnode => on_this_node(),
+        RoutingModule::External => anywhere(),
+        // Which kinds of names count is for the whole chain to say: see `Reach`.
+        RoutingModule::DynamicDomains => on_this_node().or_else(anywhere),
+        // The resolver tries remote servers after every other module.
+        RoutingModule::S2s => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use switchyard_listener::{Outbox, OutboxLimits};
+    use switchyard_registry::{DomainKey, Incarnation, Name, NodeId, RegistrationId};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Maps {
+        hosts: Vec<Domain>,
+        local: HashMap<String, Local>,
+        anywhere: HashMap<String, Vec<Registration>>,
+    }
+
+    impl Directory for Maps {
+        fn serves(&self, domain: &str) -> bool {
+            self.hosts.iter().any(|host| host.as_str() == domain)
+        }
+
+        fn local(&self, domain: &str) -> Option<Local> {
+            self.local.get(domain).cloned()
+        }
+
+        fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
+            let routes = self.anywhere.get(domain)?;
+            Some(routes.as_slice().into())
+        }
+    }
+
+    impl Maps {
+        /// On one more node.
+        fn with_remote(mut self, domain: &str, is_subdomain: bool) -> Self {
+            let routes = self.anywhere.entry(domain.into()).or_default();
+            routes.push(Registration {
+                node: NodeId(2 + routes.len() as u64),
+                incarnation: Incarnation(7),
+                id: RegistrationId(1),
+                name: Name {
+                    domain: DomainKey::prepared(domain),
+                    is_subdomain,
+                },
+                hidden: false,
+                internal: false,
+                hold_ms: 0,
+                exclusive: false,
+            });
+            self
+        }
+
+        fn with_local(mut self, domain: &str, is_subdomain: bool) -> Self {
+            let local = Local {
+                outbox: Arc::new(Outbox::new(OutboxLimits::default())),
+                registration: RegistrationId(1),
+                is_subdomain,
+            };
+            self.local.insert(domain.into(), local);
+            self
+        }
+
+        fn serving(mut self, host: &str) -> Self {
+            self.hosts.push(domain(host));
+            self
+        }
+    }
+
+    fn domain(name: &str) -> Domain {
+        Domain::prepare(name).unwrap()
+    }
+
+    fn default_chain() -> Chain {
+        use RoutingModule::*;
+        Chain::new(vec![
+            Global,
+            Localdomain,
+            ExternalLocalnode,
+            External,
+            DynamicDomains,
+            S2s,
+        ])
+    }
+
+    #[test]
+    fn contract_r1_the_order_of_the_modules_decides_who_serves_a_host() {
+        let maps = Maps::default()
+            .serving("example.org")
+            .with_remote("example.org", false);
+        let to = domain("example.org");
+        assert!(matches!(
+            default_chain().resolve(&to, &maps),
+            Some(Found::Entity)
+        ));
+        assert!(!default_chain().components_supplant_hosts());
+
+        let chain = Chain::new(vec![RoutingModule::External, RoutingModule::Localdomain]);
+        assert!(matches!(
+            chain.resolve(&to, &maps),
+            Some(Found::Instances(_))
+        ));
+        assert!(chain.components_supplant_hosts());
+    }
+
+    #[test]
+    fn contract_r1_a_chain_without_the_external_modules_reaches_no_component() {
+        let maps = Maps::default().with_remote("a.example", false);
+        let chain = Chain::new(vec![RoutingModule::Global, RoutingModule::Localdomain]);
+        assert!(chain.resolve(&domain("a.example"), &maps).is_none());
+        assert!(!chain.reaches_other_nodes());
+    }
+
+    #[test]
+    fn contract_r2_localnode_alone_does_not_find_components_of_other_nodes() {
+        let maps = Maps::default().with_remote("a.example", false);
+        let chain = Chain::new(vec![RoutingModule::ExternalLocalnode]);
+        assert!(chain.resolve(&domain("a.example"), &maps).is_none());
+        assert!(
+            default_chain()
+                .resolve(&domain("a.example"), &maps)
+                .is_some()
+        );
+    }
+
+    #[test]
+    fn contract_r4_who_has_a_domain_by_name_and_who_by_prefix_are_instances_of_one() {
+        use RoutingModule::*;
+        let domain = domain("chat.one.org");
+        let maps = Maps::default()
+            .with_remote("chat.one.org", false)
+            .with_remote("chat.one.org", true);
+        let instances = |modules: &[RoutingModule]| {
+            let place = Chain::new(modules.to_vec()).resolve(&domain, &maps);
+            match place {
+                Some(Found::Instances(routes)) => {
+                    routes.iter().map(|route| route.name.is_subdomain).collect()
+                }
+                _ => Vec::new(),
+            }
+        };
+        for both in [[External, DynamicDomains], [DynamicDomains, External]] {
+            assert_eq!(instances(&both), [false, true], "{both:?}");
+        }
+        assert_eq!(instances(&[External]), [false]);
+        assert_eq!(instances(&[DynamicDomains]), [true]);
+        assert_eq!(instances(&[ExternalLocalnode, DynamicDomains]), [true]);
+        assert!(instances(&[ExternalLocalnode]).is_empty());
+
+        // The one on the same node comes first, by whatever name it is there.
+        for is_subdomain in [false, true] {
+            let maps = Maps::default()
+                .with_remote("chat.one.org", !is_subdomain)
+                .with_local("chat.one.org", is_subdomain);
+            let place = default_chain().resolve(&domain, &maps);
+            assert!(matches!(place, Some(Found::Local(_))), "{is_subdomain}");
+        }
+    }
+}

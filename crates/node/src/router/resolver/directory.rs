@@ -1,0 +1,162 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::Domain;
+use switchyard_registry::{Name, Registration};
+use tokio::time::Instant;
+
+use super::chain::{Chain, Directory, Found, without};
+use crate::peer::{Destination, Instance};
+use crate::router::components::{Local, LocalComponents};
+use crate::router::route::Sink;
+use crate::router::topology::Topology;
+
+/// The domains of this cluster, as this node knows them without a quorum read.
+pub(crate) struct Domains {
+    /// `general.hosts`.
+    pub(crate) hosts: Arc<[Domain]>,
+    /// `general.routing_modules`.
+    pub(crate) chain: Chain,
+    /// `general.route_subdomains`.
+    pub(crate) route_subdomains: bool,
+    pub(crate) locals: LocalComponents,
+    pub(crate) topology: Arc<dyn Topology>,
+}
+
+/// The instances that can take stanzas. The table can still list instances that have ended.
+struct Available<'a> {
+    domains: &'a Domains,
+    ended: &'a [Instance],
+}
+
+impl Directory for Available<'_> {
+    fn serves(&self, domain: &str) -> bool {
+        self.domains.is_host(domain)
+    }
+
+    fn local(&self, domain: &str) -> Option<Local> {
+        self.domains.locals.at(domain)
+    }
+
+    fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
+        let topology = &self.domains.topology;
+        let own = topology.own_node();
+        let has_ended = |row: &Registration| {
+            self.ended.contains(&(row.incarnation, row.id))
+                || row.node == own && self.local(domain).is_none()
+        };
+        let rows = without(&topology.lookup(domain)?, has_ended)?;
+        if rows.len() == 1 {
+            return Some(rows);
+        }
+        // An unreachable instance counts only if no instance is reachable.
+        without(&rows, |row| !self.domains.is_connected(row)).or(Some(rows))
+    }
+}
+
+impl Domains {
+    /// Runs the routing chain, ignoring the `ended` instances.
+    pub(super) fn find(&self, domain: &Domain, ended: &[Instance]) -> Option<Found> {
+        self.chain.resolve(
+            domain,
+            &Available {
+                domains: self,
+                ended,
+            },
+        )
+    }
+
+    /// The available instances on all nodes.
+    pub(super) fn rows(&self, domain: &Domain, ended: &[Instance]) -> Arc<[Registration]> {
+        let available = Available {
+            domains: self,
+            ended,
+        };
+        self.chain
+            .within_reach(&available)
+            .anywhere(domain.as_str())
+            .unwrap_or_default()
+    }
+
+    pub(super) fn is_connected(&self, row: &Registration) -> bool {
+        row.node == self.topology.own_node()
+            || self.topology.link(row).is_some_and(|link| link.is_open())
+    }
+
+    /// The outbox or link that leads to the connection of `row`.
+    pub(super) fn sink(&self, row: &Registration) -> Option<Sink> {
+        let to = Destination::of(row);
+        if row.node == self.topology.own_node() {
+            return self.locals.outbox(&to).map(Sink::Outbox);
+        }
+        Some(Sink::Link(self.topology.link(row)?, to))
+    }
+
+    /// Whether an open link carries batches for any of `names`.
+    pub(super) fn is_in_flight(&self, names: &[Name]) -> bool {
+        self.topology
+            .busy_links()
+            .iter()
+            .any(|link| link.is_open() && link.has_some_for(names))
+    }
+
+    /// When the component of `domain` left, and its `hold` (contract P1, P2). While the table still lists the component,
+    /// `noticed` is the time. `None` if no component is expected.
+    pub(super) fn absence(&self, domain: &Domain, noticed: Instant) -> Option<(Instant, Duration)> {
+        let listed = self.hold(domain).map(|hold| (noticed, hold));
+        listed.or_else(|| self.topology.absence(domain))
+    }
+
+    /// The longest `hold` among the listed instances.
+    pub(super) fn hold(&self, domain: &Domain) -> Option<Duration> {
+        let rows = self.topology.lookup(domain.as_str())?;
+        Some(Duration::from_millis(
+            rows.iter().map(|row| row.hold_ms).max()?.into(),
+        ))
+    }
+
+    pub(crate) fn is_host(&self, domain: &str) -> bool {
+        self.hosts.iter().any(|host| host.as_str() == domain)
+    }
+
+    /// Whether `domain` is a served host, or a component has it or is expected to.
+    pub(crate) fn contains(&self, domain: &Domain) -> bool {
+        self.is_host(domain.as_str())
+            || self.locals.at(domain.as_str()).is_some()
+            || self.absence(domain, Instant::now()).is_some()
+    }
+
+    /// Whether `domain` is a subdomain that s2s must treat as ours (contract F7).
+    pub(crate) fn is_below_host(&self, domain: &Domain) -> bool {
+        let is_below = |host: &Domain| {
+            domain
+                .as_str()
+                .strip_suffix(host.as_str())
+                .is_some_and(|prefix| prefix.ends_with('.'))
+        };
+        !self.route_subdomains && self.hosts.iter().any(is_below)
+    }
+
+    /// Whether `domain` is ours and may use s2s (contract F2).
+    pub(crate) fn is_federated(&self, domain: &Domain) -> bool {
+        match self.find(domain, &[]) {
+            Some(Found::Entity) => true,
+            Some(Found::Local(local)) => local.outbox.is_federated(),
+            Some(Found::Instances(rows)) => rows.iter().any(|row| !row.internal),
+            None => self.absence(domain, Instant::now()).is_some(),
+        }
+    }
+
+    /// Why stanzas for `domain` are queued, for a trace.
+    pub(crate) fn why_queued(&self, domain: &Domain) -> String {
+        let why = match self.find(domain, &[]) {
+            None if self.contains(domain) => "is away",
+            None => "has no open route yet",
+            Some(Found::Instances(rows)) if !rows.iter().any(|row| self.is_connected(row)) => {
+                "is on an unreachable node"
+            }
+            Some(_) => "has not read earlier stanzas",
+        };
+        format!("{domain} {why}")
+    }
+}

@@ -1,0 +1,140 @@
+//! Routes to domains outside the cluster: the sender's uplink first, then s2s (contract U2, F1).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::{Domain, Sender};
+use switchyard_registry::Registration;
+use tokio::time::Instant;
+
+use super::directory::Domains;
+use crate::peer::Instance;
+use crate::router::batch::Envelope;
+use crate::router::route::{Route, Target, Targets, Wait};
+use crate::router::undeliverable::Undeliverable;
+use crate::router::uplinks::{Uplink, UplinkGroup, Uplinks};
+
+/// How long stanzas wait for a connection. An uplink moves to another node within a lease (contract U1).
+const HOLD: Duration = Duration::from_secs(30);
+
+/// The way out for a batch.
+pub(super) enum Exit {
+    Uplinks(Arc<UplinkGroup>),
+    S2s(Route),
+}
+
+/// # Errors
+///
+/// When the batch may not leave the cluster.
+pub(super) fn exit(
+    domains: &Domains,
+    uplinks: &Uplinks,
+    envelope: &Envelope,
+    sender: Option<&Sender>,
+) -> Result<Exit, Undeliverable> {
+    let from = envelope.from.as_ref().ok_or(Undeliverable::UnknownDomain)?;
+    // Stanzas from one remote server never go to another (contract F3).
+    if domains.contains(&envelope.to) || sender.is_some_and(|it| it.is_outside) {
+        return Err(Undeliverable::UnknownDomain);
+    }
+    let on_behalf =
+        || trusted_uplinks(domains, uplinks, sender?).filter(|_| !domains.contains(from));
+    if let Some(group) = uplinks.of(from).or_else(on_behalf) {
+        return Ok(Exit::Uplinks(group));
+    }
+    let may_dial = domains.chain.leads_out() && !domains.is_below_host(&envelope.to);
+    let federation = domains
+        .topology
+        .federation()
+        .filter(|_| may_dial)
+        .ok_or(Undeliverable::UnknownDomain)?;
+    if !domains.is_federated(from) || sender.is_some_and(|it| !it.outbox.is_federated()) {
+        return Err(Undeliverable::RemoteDenied);
+    }
+    Ok(Exit::S2s(Route::Send(Targets::single(
+        Target::Server(Arc::clone(federation)),
+        HOLD,
+    ))))
+}
+
+/// The uplinks of the sending component, if they all have `check_from = false`.
+fn trusted_uplinks(
+    domains: &Domains,
+    uplinks: &Uplinks,
+    sender: &Sender,
+) -> Option<Arc<UplinkGroup>> {
+    let name = sender.meter.name()?;
+    let is_served_by_sender = |domain: &String| {
+        domains
+            .locals
+            .at(domain)
+            .is_some_and(|it| Arc::ptr_eq(&it.outbox, &sender.outbox))
+    };
+    let as_prefix = domains
+        .hosts
+        .iter()
+        .map(|host| format!("{name}.{host}"))
+        .filter(is_served_by_sender);
+    let mut groups = as_prefix
+        .chain([name.to_owned()])
+        .filter_map(|it| uplinks.of(&Domain::prepare(&it).ok()?));
+    groups.find(|group| group.all.iter().all(|uplink| !uplink.check_from))
+}
+
+/// Keeps to the connection in use while it is open. Switches only when nothing can come back from it (contract D2).
+pub(super) fn through_uplinks(
+    domains: &Domains,
+    group: &UplinkGroup,
+    ended: &[Instance],
+    now: Instant,
+) -> Route {
+    let topology = &domains.topology;
+    let connection = |row: &Registration| (row.incarnation, row.id);
+    // The row of a connection that is still being dialled is hidden.
+    let listed = |uplink: &Arc<Uplink>| {
+        let rows = topology.lookup(uplink.name.domain.as_str())?;
+        Some((
+            Arc::clone(uplink),
+            rows.iter().find(|row| !row.hidden)?.clone(),
+        ))
+    };
+    let mut open: Vec<_> = group.all.iter().filter_map(listed).collect();
+    if open.is_empty() {
+        let left_at = group
+            .all
+            .iter()
+            .map(|it| topology.left_at(it.name.domain.as_str()))
+            .max();
+        return match left_at.map(|at| at + HOLD).filter(|until| now < *until) {
+            Some(until) => Route::Queue(Wait::Absent(until)),
+            None => Route::Bounce(Undeliverable::UplinkDown),
+        };
+    }
+    open.retain(|(_, row)| !ended.contains(&connection(row)));
+    let in_use = *group.in_use.lock();
+    let current = open.iter().find(|(_, row)| in_use == Some(connection(row)));
+    let Some((uplink, row)) = current.or_else(|| open.first()) else {
+        return Route::Queue(Wait::Absent(now + HOLD));
+    };
+    if current.is_none() {
+        let names: Vec<_> = group.all.iter().map(|it| it.name.clone()).collect();
+        let leaving = names
+            .iter()
+            .find_map(|name| domains.locals.leaving(name.domain.as_str()));
+        if leaving.is_some()
+            || topology
+                .busy_links()
+                .iter()
+                .any(|link| link.has_some_for(&names))
+        {
+            return Route::Queue(Wait::InFlight(leaving));
+        }
+        *group.in_use.lock() = Some(connection(row));
+    }
+    let target = Target::Uplink {
+        uplink: Arc::clone(uplink),
+        connection: connection(row),
+        sink: domains.sink(row),
+    };
+    Route::Send(Targets::single(target, HOLD))
+}

@@ -1,0 +1,129 @@
+//! The resolver's decision for a batch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::Outbox;
+use switchyard_registry::NodeId;
+use tokio::time::Instant;
+
+use super::undeliverable::Undeliverable;
+use super::uplinks::{Announcements, Uplink};
+use crate::federation::Federation;
+use crate::peer::{Destination, Instance, Lineup, Link};
+
+#[derive(Clone)]
+pub(crate) enum Route {
+    /// The router itself responds (contract H).
+    Entity,
+    Send(Arc<Targets>),
+    Queue(Wait),
+    Bounce(Undeliverable),
+}
+
+/// What a queued batch waits for.
+#[derive(Clone)]
+pub(crate) enum Wait {
+    /// Older batches for the domain are queued.
+    Backlog,
+    /// A quorum read must show that no component has the domain (contract R7).
+    Confirmation,
+    /// Older batches can still come back, from this outbox or else from a link (contract D2).
+    InFlight(Option<Arc<Outbox>>),
+    /// The same, and the domain has no new instance yet. Its `hold` starts afterwards.
+    Leaving(Option<Arc<Outbox>>),
+    /// The component or uplink may return until then.
+    Absent(Instant),
+}
+
+/// The connections that can take a batch. Only a component with several instances has more than one.
+pub(crate) struct Targets {
+    pub(crate) all: Vec<Target>,
+    pub(crate) lineup: Lineup,
+    /// How long batches wait for a target that cannot be reached.
+    pub(crate) hold: Duration,
+    /// What uplink servers announced to the domain. Each instance receives it before any other stanza (contract U5).
+    pub(crate) announcements: Vec<Arc<Announcements>>,
+}
+
+pub(crate) enum Target {
+    Component(ComponentTarget),
+    Uplink {
+        uplink: Arc<Uplink>,
+        connection: Instance,
+        sink: Option<Sink>,
+    },
+    /// The s2s stream for the batch's pair of domains.
+    Server(Arc<Federation>),
+}
+
+pub(crate) struct ComponentTarget {
+    pub(crate) node: NodeId,
+    pub(crate) instance: Instance,
+    /// Its listener has `s2s = false`.
+    pub(crate) is_internal: bool,
+    /// `None` if the connection or the link has ended.
+    pub(crate) sink: Option<Sink>,
+}
+
+/// A bounded queue that leads to one connection.
+#[derive(Clone)]
+pub(crate) enum Sink {
+    Outbox(Arc<Outbox>),
+    Link(Arc<Link>, Destination),
+}
+
+impl Targets {
+    pub(crate) fn single(target: Target, hold: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            all: vec![target],
+            lineup: Lineup::default(),
+            hold,
+            announcements: Vec::new(),
+        })
+    }
+
+    pub(crate) fn components(&self) -> impl Iterator<Item = &ComponentTarget> {
+        self.all.iter().filter_map(Target::component)
+    }
+}
+
+impl Target {
+    pub(crate) fn component(&self) -> Option<&ComponentTarget> {
+        match self {
+            Self::Component(component) => Some(component),
+            Self::Uplink { .. } | Self::Server(_) => None,
+        }
+    }
+}
+
+impl Route {
+    /// The uplink connection that the route leads to.
+    pub(crate) fn uplink(&self) -> Option<Instance> {
+        match self {
+            Self::Send(targets) => match targets.all[..] {
+                [Target::Uplink { connection, .. }] => Some(connection),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}
+
+impl Sink {
+    /// Waits until a batch of `bytes` is worth another try.
+    pub(crate) async fn wait_for_room(&self, bytes: usize) {
+        match self {
+            Self::Outbox(outbox) => outbox.wait_for_room(bytes).await,
+            Self::Link(link, to) => link.wait_for_room(to).await,
+        }
+    }
+
+    /// Changes whenever the receiver reads something.
+    pub(crate) fn progress(&self) -> u64 {
+        match self {
+            Self::Outbox(outbox) => outbox.meter().bytes_out(),
+            Self::Link(link, to) => link.progress(to),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The routes that one connection uses, with the stanzas it is coalescing for each.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use switchyard_listener::{Domain, jid};
+
+use crate::router::batch::Envelope;
+use crate::router::dispatcher::Generation;
+use crate::router::route::{Route, Wait};
+
+/// A connection caches up to `MAX_NAMES` spellings, or `MIN_NAMES` when the node has `NODE_NAMES` in all.
+const MIN_NAMES: usize = 32;
+const MAX_NAMES: usize = 4096;
+const NODE_NAMES: usize = 32 * 1024;
+/// Longer spellings are prepared on each use.
+const MAX_SPELLING: usize = 255;
+
+pub(super) struct RouteCache {
+    pub(super) entries: Vec<Entry>,
+    /// Indexes into `entries`, by each spelling of the destination domain.
+    names: HashMap<Box<[u8]>, usize>,
+    on_node: Arc<AtomicUsize>,
+}
+
+pub(super) struct Entry {
+    pub(super) envelope: Envelope,
+    /// The source domain as written, if the route depends on it.
+    pub(super) source: Option<Box<[u8]>>,
+    pub(super) route: Route,
+    /// When the route was resolved.
+    pub(super) generation: Generation,
+    /// Stanzas being coalesced, by target.
+    pub(super) buffers: Vec<Buffer>,
+}
+
+#[derive(Default)]
+pub(super) struct Buffer {
+    pub(super) bytes: Vec<u8>,
+    pub(super) count: u32,
+}
+
+impl RouteCache {
+    pub(super) fn new(on_node: Arc<AtomicUsize>) -> Self {
+        Self {
+            entries: Vec::new(),
+            names: HashMap::new(),
+            on_node,
+        }
+    }
+
+    pub(super) fn find(&self, spelling: &[u8]) -> Option<usize> {
+        self.names.get(spelling).copied()
+    }
+
+    /// The entry for `spelling`, which a new domain gets without a valid route. `None` if it is not a domain.
+    pub(super) fn insert(&mut self, spelling: &[u8], generation: Generation) -> Option<usize> {
+        let domain: Domain = jid::prepared_domain(spelling).ok()?;
+        let before = self.names.len();
+        let index = *self
+            .names
+            .entry(domain.as_str().as_bytes().into())
+            .or_insert(self.entries.len());
+        if index == self.entries.len() {
+            let route = Route::Queue(Wait::Confirmation);
+            self.entries.push(Entry {
+                envelope: Envelope::new(domain, 0),
+                source: None,
+                route,
+                generation,
+                buffers: Vec::new(),
+            });
+        }
+        if spelling.len() <= MAX_SPELLING {
+            self.names.insert(spelling.into(), index);
+        }
+        self.on_node
+            .fetch_add(self.names.len() - before, Ordering::Relaxed);
+        Some(index)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.names.len() >= MAX_NAMES
+            || self.names.len() >= MIN_NAMES && self.on_node.load(Ordering::Relaxed) >= NODE_NAMES
+    }
+}
+
+impl Drop for RouteCache {
+    fn drop(&mut self) {
+        self.on_node.fetch_sub(self.names.len(), Ordering::Relaxed);
+    }
+}
+
+impl Entry {
+    /// Whether the route holds at `generation` for a stanza from the domain `source`. A bounce is never reused, because
+    /// each stanza needs its own confirmation (contract R7).
+    pub(super) fn is_valid<'a>(
+        &self,
+        generation: Generation,
+        source: impl FnOnce() -> &'a [u8],
+    ) -> bool {
+        self.generation == generation
+            && matches!(
+                self.route,
+                Route::Send(_) | Route::Entity | Route::Queue(Wait::Backlog)
+            )
+            && self.source.as_deref().is_none_or(|it| it == source())
+    }
+}

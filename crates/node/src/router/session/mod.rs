@@ -1,0 +1,441 @@
+//! Routes the stanzas of one connection.
+//!
+//! Adjacent stanzas with one route travel as a slice of the read buffer. When a burst alternates between destinations,
+//! the session copies the stanzas into one buffer per target, so that each receiver costs one write for many stanzas.
+
+mod backpressure;
+mod cache;
+mod context;
+mod entity;
+mod focus;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use switchyard_listener::{
+    Delivery, Origin, RouteSession, Sender, Stanza, StanzaBatch, Timestamp, filter, jid,
+};
+use tokio::time::timeout;
+
+use self::backpressure::{Backpressure, wait_for_sink};
+use self::cache::{Buffer, RouteCache};
+pub(crate) use self::context::Context;
+use self::focus::Focus;
+use super::balance::choose;
+use super::batch::{Batch, domain_of};
+use super::dispatcher::Refusal;
+use super::egress::Blocked;
+use super::pending::QueueKey;
+use super::route::{Route, Wait};
+use super::undeliverable::Undeliverable;
+
+/// How long a sender waits for a quorum read. After that its stanzas queue, and it goes on with other domains.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(100);
+/// Coalescing starts when one read brings this many stanzas, and applies to runs shorter than `SHORT_RUN` bytes.
+const BURST: usize = 16;
+const SHORT_RUN: usize = 8 * 1024;
+/// Coalesced stanzas are sent when the input is drained, or at any of these limits.
+const MAX_DELAY: Duration = Duration::from_millis(10);
+const MAX_TARGET_BYTES: usize = 48 * 1024;
+const MAX_SESSION_BYTES: usize = 1024 * 1024;
+const MAX_NODE_BYTES: usize = 8 * 1024 * 1024;
+/// For [`Focus`], all domains behind uplinks are one receiver.
+const UPLINK: usize = usize::MAX;
+
+pub(crate) struct Session {
+    context: Arc<Context>,
+    sender: Arc<Sender>,
+    cache: RouteCache,
+    focus: Focus,
+    backpressure: Backpressure,
+    /// The number of the last batch, see [`Origin`].
+    sent: u64,
+    /// When the oldest stanza that is not routed yet was read.
+    read_at: Timestamp,
+    /// The quorum-read ticket of the current read.
+    ticket: u64,
+    /// The session has waited for a quorum read since then.
+    has_confirmed: bool,
+    /// The cache entries with buffered stanzas, in order of first use.
+    dirty: Vec<usize>,
+    /// Bytes counted in [`Context::buffered`].
+    buffered: usize,
+}
+
+/// Adjacent stanzas for one target.
+struct Run {
+    len: usize,
+    target: usize,
+    needs_inspection: bool,
+}
+
+impl Session {
+    pub(super) fn new(context: Arc<Context>, sender: Arc<Sender>) -> Self {
+        Self {
+            cache: RouteCache::new(Arc::clone(&context.cached)),
+            context,
+            sender,
+            focus: Focus::default(),
+            backpressure: Backpressure::default(),
+            sent: 0,
+            read_at: Timestamp::now(),
+            ticket: 0,
+            has_confirmed: false,
+            dirty: Vec::new(),
+            buffered: 0,
+        }
+    }
+
+    /// The cache entry with a valid route for `stanza`.
+    fn cached(&self, to: &[u8], bytes: &[u8], stanza: &Stanza) -> Option<usize> {
+        let (slot, generation) = (self.cache.find(to)?, self.context.dispatcher.generation());
+        self.cache.entries[slot]
+            .is_valid(generation, || domain_of(stanza.sender_in(bytes)))
+            .then_some(slot)
+    }
+
+    /// Resolves the route between two domains as written, and returns its cache entry.
+    async fn resolve(&mut self, from: &[u8], to: &[u8]) -> Option<usize> {
+        if self.cache.is_full() {
+            self.flush_all().await;
+            self.cache = RouteCache::new(Arc::clone(&self.context.cached));
+        }
+        let slot = self
+            .cache
+            .find(to)
+            .or_else(|| self.cache.insert(to, self.context.dispatcher.generation()))?;
+        self.flush_entry(slot).await;
+        let (dispatcher, entry) = (&self.context.dispatcher, &mut self.cache.entries[slot]);
+        entry.envelope.ticket = self.ticket;
+        loop {
+            entry.generation = dispatcher.generation();
+            let is_ours = dispatcher.resolver.domains.contains(&entry.envelope.to);
+            // An s2s stream for one local domain can carry stanzas for another, whose policy may differ.
+            let policy = dispatcher
+                .resolver
+                .domains
+                .topology
+                .federation()
+                .filter(|it| self.sender.is_outside && it.has_policy_per_host());
+            entry.source = (!is_ours || policy.is_some()).then(|| from.into());
+            let source = entry
+                .source
+                .as_ref()
+                .and_then(|it| jid::prepared_domain(it).ok());
+            let is_denied = policy
+                .zip(source.as_ref())
+                .is_some_and(|(it, remote)| !it.admits_pair(&entry.envelope.to, remote));
+            entry.envelope.from = source.filter(|_| !is_ours);
+            entry.route = if is_denied {
+                Route::Bounce(Undeliverable::RemoteDenied)
+            } else {
+                dispatcher.route(&entry.envelope, Some(&self.sender))
+            };
+            if !matches!(entry.route, Route::Queue(Wait::Confirmation))
+                || std::mem::replace(&mut self.has_confirmed, true)
+            {
+                return Some(slot);
+            }
+            // The next round finds the outcome, if there is one.
+            let _outcome = timeout(CONFIRM_TIMEOUT, dispatcher.confirm()).await;
+        }
+    }
+
+    /// The longest run at the start of `stanzas`. The first stanza is for `to`, which has the cache entry `slot`.
+    fn run(&self, slot: usize, to: &[u8], bytes: &[u8], stanzas: &[Stanza]) -> Run {
+        let entry = &self.cache.entries[slot];
+        let target_of = |stanza| match &entry.route {
+            Route::Send(targets) => choose(targets, &entry.envelope.to, bytes, stanza),
+            _ => 0,
+        };
+        let (target, uplink) = (target_of(&stanzas[0]), entry.route.uplink());
+        let shares_route = |before: &Stanza, stanza: &Stanza| {
+            let is_same_source = || {
+                entry
+                    .source
+                    .as_deref()
+                    .is_none_or(|it| it == domain_of(stanza.sender_in(bytes)))
+            };
+            let recipient = stanza.recipient_in(bytes);
+            if recipient == before.recipient_in(bytes) {
+                return is_same_source();
+            }
+            let other = domain_of(recipient);
+            if other == to {
+                return is_same_source();
+            }
+            // One uplink carries all remote domains, in the order in which they were sent.
+            uplink.is_some()
+                && self
+                    .cache
+                    .find(other)
+                    .map(|it| &self.cache.entries[it])
+                    .is_some_and(|it| {
+                        it.generation == entry.generation
+                            && it.route.uplink() == uplink
+                            && it.source == entry.source
+                    })
+                && is_same_source()
+        };
+        let pairs = stanzas.iter().zip(&stanzas[1..]);
+        let len = 1 + pairs
+            .take_while(|(before, it)| {
+                before.span.end == it.span.start
+                    && shares_route(before, it)
+                    && target_of(it) == target
+            })
+            .count();
+        let is_respelled = entry.envelope.from.as_ref().is_some_and(|from| {
+            entry.source.as_deref() != Some(from.as_str().as_bytes())
+                || to != entry.envelope.to.as_str().as_bytes()
+        });
+        let needs_inspection = is_respelled
+            || stanzas[..len]
+                .iter()
+                .any(|it| filter::breaks_slixmpp(bytes, it));
+        Run {
+            len,
+            target,
+            needs_inspection,
+        }
+    }
+
+    fn delivery(&mut self, bytes: Bytes, count: u32) -> Delivery {
+        self.sent += Origin::STEP;
+        let origin = Some(Origin {
+            sender: Arc::clone(&self.sender),
+            number: self.sent,
+        });
+        Delivery {
+            bytes,
+            count,
+            origin,
+            receipt: None,
+            since: self.read_at,
+        }
+    }
+
+    /// Appends a run to the buffer of its target. True when that buffer is full.
+    fn coalesce(&mut self, slot: usize, run: &Run, bytes: &[u8]) -> bool {
+        let buffers = &mut self.cache.entries[slot].buffers;
+        if buffers.is_empty() {
+            self.dirty.push(slot);
+        }
+        if buffers.len() <= run.target {
+            buffers.resize_with(run.target + 1, Buffer::default);
+        }
+        let buffer = &mut buffers[run.target];
+        buffer.bytes.extend_from_slice(bytes);
+        buffer.count += run.len as u32;
+        buffer.bytes.len() >= MAX_TARGET_BYTES
+    }
+
+    async fn flush_entry(&mut self, slot: usize) {
+        let buffers = std::mem::take(&mut self.cache.entries[slot].buffers);
+        for (target, buffer) in buffers
+            .into_iter()
+            .enumerate()
+            .filter(|(_, it)| it.count > 0)
+        {
+            let delivery = self.delivery(buffer.bytes.into_boxed_slice().into(), buffer.count);
+            if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
+                self.retry_or_queue(slot, delivery, refusal).await;
+            }
+        }
+    }
+
+    async fn flush_all(&mut self) {
+        for slot in std::mem::take(&mut self.dirty) {
+            self.flush_entry(slot).await;
+        }
+        self.context
+            .buffered
+            .fetch_sub(std::mem::take(&mut self.buffered), Ordering::Relaxed);
+    }
+
+    /// Sends `delivery` by the cached route of `slot`, if that is still valid.
+    fn try_send(
+        &self,
+        slot: usize,
+        target: usize,
+        delivery: Delivery,
+    ) -> Result<(), (Delivery, Refusal)> {
+        let (dispatcher, entry) = (&self.context.dispatcher, &self.cache.entries[slot]);
+        match &entry.route {
+            Route::Send(targets) if entry.generation == dispatcher.generation() => {
+                dispatcher.send(targets, target, entry.generation, &entry.envelope, delivery)
+            }
+            Route::Bounce(why) => {
+                dispatcher.bounce(&delivery, *why);
+                Ok(())
+            }
+            _ => Err((delivery, Refusal::Stale)),
+        }
+    }
+
+    /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked before it queues.
+    async fn retry_or_queue(&mut self, slot: usize, delivery: Delivery, mut refusal: Refusal) {
+        let (context, entry) = (&*self.context, &self.cache.entries[slot]);
+        let (dispatcher, is_uplink) = (&context.dispatcher, entry.route.uplink().is_some());
+        let is_exclusive = self.focus.is_exclusive(
+            if is_uplink { UPLINK } else { slot },
+            dispatcher.pending.limits.sender / 2,
+        );
+        let mut batch = Batch {
+            delivery,
+            envelope: entry.envelope.clone(),
+        };
+        batch.envelope.ticket = self.ticket;
+        while let Refusal::Blocked(Blocked::Full(sink)) = &refusal
+            && is_exclusive
+            && wait_for_sink(context, &self.sender, sink, &batch).await
+        {
+            (batch.delivery, refusal) = match self.try_send(slot, 0, batch.delivery) {
+                Ok(()) => return,
+                Err(refused) => refused,
+            };
+        }
+        let batches = if is_uplink {
+            dispatcher.recover(batch.delivery).collect()
+        } else {
+            vec![batch]
+        };
+        let slow = if let Refusal::Slow(slow) = refusal {
+            Some(slow)
+        } else {
+            None
+        };
+        let is_stale = matches!((&refusal, &entry.route), (Refusal::Stale, Route::Send(_)));
+        for batch in batches {
+            let unsent = if is_stale {
+                dispatcher.try_route(batch)
+            } else {
+                Some(batch)
+            };
+            if let Some(batch) = unsent {
+                let key = QueueKey {
+                    domain: batch.envelope.to.clone(),
+                    slow,
+                };
+                self.backpressure
+                    .enqueue(context, &self.sender, key, batch, is_exclusive)
+                    .await;
+            }
+        }
+    }
+}
+
+// The slow paths are boxed, so that an idle connection keeps no memory for them.
+impl RouteSession for Session {
+    async fn route(&mut self, batch: StanzaBatch<'_>) {
+        self.feed(batch).await;
+        self.flush().await;
+    }
+
+    async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
+        let now = Timestamp::now();
+        if self.dirty.is_empty() {
+            self.read_at = now;
+        }
+        (self.ticket, self.has_confirmed) = (self.context.dispatcher.resolver.ticket(), false);
+        let (mut rest, mut buffered) = (stanzas, 0);
+        while let Some(first) = rest.first() {
+            let to = domain_of(first.recipient_in(bytes));
+            let slot = match self.cached(to, bytes, first) {
+                None => Box::pin(self.resolve(domain_of(first.sender_in(bytes)), to)).await,
+                cached => cached,
+            };
+            let Some(slot) = slot else {
+                let delivery = self.delivery(bytes.slice_ref(first.span.of(bytes)), 1);
+                self.context
+                    .dispatcher
+                    .bounce(&delivery, Undeliverable::UnknownDomain);
+                rest = &rest[1..];
+                continue;
+            };
+            let run = self.run(slot, to, bytes, rest);
+            let members;
+            (members, rest) = rest.split_at(run.len);
+            let range = first.span.start as usize..members[run.len - 1].span.end as usize;
+            let entry = &mut self.cache.entries[slot];
+            entry.envelope.needs_inspection &= !entry.buffers.is_empty();
+            entry.envelope.needs_inspection |= run.needs_inspection;
+            let is_uplink = entry.route.uplink().is_some();
+            if let Route::Send(_) | Route::Queue(_) = entry.route {
+                self.focus
+                    .note(if is_uplink { UPLINK } else { slot }, range.len(), now);
+            }
+            let is_burst =
+                !self.dirty.is_empty() || stanzas.len() >= BURST && run.len < stanzas.len();
+            match entry.route {
+                Route::Send(_) if is_burst && !is_uplink && range.len() < SHORT_RUN => {
+                    buffered += range.len();
+                    if self.coalesce(slot, &run, &bytes[range]) {
+                        self.flush().await;
+                    }
+                }
+                Route::Entity => {
+                    self.flush().await;
+                    let host = &self.cache.entries[slot].envelope.to;
+                    Box::pin(entity::respond(
+                        &self.context,
+                        &self.sender,
+                        host,
+                        bytes,
+                        members,
+                    ))
+                    .await;
+                }
+                _ => {
+                    if range.len() >= SHORT_RUN {
+                        self.flush().await;
+                    }
+                    let delivery = self.delivery(bytes.slice(range), run.len as u32);
+                    if let Err((delivery, refusal)) = self.try_send(slot, run.target, delivery) {
+                        Box::pin(self.retry_or_queue(slot, delivery, refusal)).await;
+                    }
+                }
+            }
+        }
+        if self.is_buffering() {
+            self.buffered += buffered;
+            let on_node = self.context.buffered.fetch_add(buffered, Ordering::Relaxed);
+            if self.buffered >= MAX_SESSION_BYTES
+                || on_node >= MAX_NODE_BYTES
+                || self.read_at.until(now) >= MAX_DELAY
+            {
+                self.flush().await;
+            }
+        }
+    }
+
+    fn is_buffering(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    async fn flush(&mut self) {
+        if self.is_buffering() {
+            Box::pin(self.flush_all()).await;
+        }
+    }
+
+    fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
+        self.context
+            .dispatcher
+            .resolver
+            .domains
+            .topology
+            .is_last_node()
+            .then(|| self.sender.until_answered())
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.context
+            .buffered
+            .fetch_sub(self.buffered, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,306 @@
+//! Drains one pending queue: sends its batches in order, or bounces them when their `hold` expires (contract P2).
+
+mod blockers;
+mod timers;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use switchyard_listener::Delivery;
+use tokio::sync::Notify;
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
+
+use self::blockers::{Blocker, Blockers};
+use self::timers::Timers;
+use super::balance::choose;
+use super::batch::{Batch, Envelope, split};
+use super::dispatcher::{Dispatcher, Generation, Refusal};
+use super::egress::Blocked;
+use super::pending::{PendingQueues, QueueKey, SlowInstance};
+use super::resolver::{REPLY_HOLD, Request, Resolver};
+use super::route::{Route, Target, Targets, Wait};
+use super::undeliverable::Undeliverable;
+use crate::config::WaitingLimits;
+use crate::meters::Meters;
+
+/// The debounce doubles with each wakeup that brings no progress.
+const MIN_DEBOUNCE: Duration = Duration::from_millis(1);
+const MAX_DEBOUNCE: Duration = Duration::from_millis(32);
+
+/// A dispatcher that starts a worker task for each queue.
+pub(super) fn start(
+    resolver: Resolver,
+    limits: WaitingLimits,
+    meters: Arc<Meters>,
+) -> Arc<Dispatcher> {
+    Arc::new_cyclic(|dispatcher: &Weak<Dispatcher>| {
+        let dispatcher = Weak::clone(dispatcher);
+        let start_worker = move |key, wake| {
+            if let Some(dispatcher) = dispatcher.upgrade() {
+                tokio::spawn(
+                    Worker {
+                        dispatcher,
+                        key,
+                        timers: Timers::default(),
+                    }
+                    .run(wake),
+                );
+            }
+        };
+        Dispatcher::new(
+            resolver,
+            PendingQueues::new(limits, Box::new(start_worker)),
+            meters,
+        )
+    })
+}
+
+struct Worker {
+    dispatcher: Arc<Dispatcher>,
+    key: QueueKey,
+    timers: Timers,
+}
+
+/// What to do about stanzas that stay in the queue.
+enum Next {
+    Retry,
+    Confirm,
+    Wait(Blocker),
+    /// The slow instance no longer has these conversations.
+    Dissolve,
+}
+
+type Step = Result<(), (Delivery, Next)>;
+
+impl Worker {
+    async fn run(mut self, wake: Arc<Notify>) {
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let Dispatcher {
+            resolver, pending, ..
+        } = &*dispatcher;
+        let (mut blockers, mut debounce) = (Blockers::new(resolver), MIN_DEBOUNCE);
+        while !pending.end(&self.key) {
+            consume_budget().await;
+            let seen = dispatcher.generation();
+            let Some(Batch { delivery, envelope }) = pending.pop(&self.key) else {
+                continue;
+            };
+            let Err((delivery, next)) = self.step(&envelope, delivery, seen) else {
+                pending.note_room();
+                (blockers, debounce) = (Blockers::new(resolver), MIN_DEBOUNCE);
+                continue;
+            };
+            // Senders to a component share its route. Senders to a remote domain may each have their own.
+            let blocks_all = envelope.from.is_none()
+                && !delivery.is_reply()
+                && !matches!(next, Next::Wait(Blocker::UnreadBounces(_)));
+            let senders = pending.put_back(&self.key, Batch { delivery, envelope });
+            match next {
+                Next::Dissolve => return pending.dissolve(&self.key),
+                Next::Retry => {}
+                Next::Confirm => drop(dispatcher.confirm().await),
+                Next::Wait(blocker) => {
+                    blockers.all.push(blocker);
+                    if !blocks_all && blockers.all.len() < senders {
+                        continue;
+                    }
+                    blockers.wait(resolver, &wake, debounce).await;
+                    debounce = (debounce * 2).min(MAX_DEBOUNCE);
+                }
+            }
+            blockers = Blockers::new(resolver);
+        }
+    }
+
+    /// Routes one batch, which was popped at generation `seen`.
+    fn step(&mut self, envelope: &Envelope, delivery: Delivery, seen: Generation) -> Step {
+        let now = Instant::now();
+        let route = self.dispatcher.resolver.resolve(&Request {
+            envelope,
+            sender: delivery.origin.as_ref().map(|it| &*it.sender),
+            queue: &self.dispatcher.pending.state(&envelope.to),
+            now,
+            absent_since: self.timers.absent_since,
+            closed_at: self.timers.closed_at(now),
+        });
+        // An older batch may have returned to the queue.
+        if self.dispatcher.pending.generation() != seen.queues {
+            return Err((delivery, Next::Retry));
+        }
+        if let Some(slow) = self.key.slow {
+            return self.send_to_slow(slow, &route, envelope, delivery);
+        }
+        let mut unavailable = Undeliverable::PeerUnreachable;
+        if envelope.from.is_none() {
+            self.timers.on_route(&route, now);
+            unavailable = Undeliverable::Away;
+        }
+        match route {
+            Route::Send(targets) => self.distribute(&targets, envelope, delivery, seen),
+            Route::Entity => self.bounce(delivery, Undeliverable::UnknownDomain),
+            Route::Bounce(why) => self.bounce(delivery, why),
+            Route::Queue(Wait::Backlog) => Err((delivery, Next::Retry)),
+            Route::Queue(Wait::Confirmation) if self.is_closing() && envelope.from.is_none() => {
+                self.bounce(delivery, unavailable)
+            }
+            Route::Queue(Wait::Confirmation) => Err((delivery, Next::Confirm)),
+            Route::Queue(Wait::Absent(until)) => {
+                self.wait(delivery, Blocker::Until(until), unavailable)
+            }
+            Route::Queue(Wait::InFlight(outbox) | Wait::Leaving(outbox)) => self.wait(
+                delivery,
+                outbox.map_or(Blocker::InFlight, Blocker::Unsettled),
+                unavailable,
+            ),
+        }
+    }
+
+    /// Sends each conversation to its own instance (contract R2).
+    fn distribute(
+        &mut self,
+        targets: &Targets,
+        envelope: &Envelope,
+        delivery: Delivery,
+        seen: Generation,
+    ) -> Step {
+        if targets.all.len() == 1 {
+            return self.send(targets, 0, envelope, delivery, seen);
+        }
+        let bytes = delivery.bytes.clone();
+        let mut parts = split(delivery, |stanza| {
+            choose(targets, &envelope.to, &bytes, stanza)
+        })
+        .into_iter();
+        let sent =
+            parts.try_for_each(|(index, part)| self.send(targets, index, envelope, part, seen));
+        for (_, delivery) in parts.rev() {
+            self.dispatcher.pending.put_back(
+                &self.key,
+                Batch {
+                    delivery,
+                    envelope: envelope.clone(),
+                },
+            );
+        }
+        sent
+    }
+
+    fn send(
+        &mut self,
+        targets: &Targets,
+        index: usize,
+        envelope: &Envelope,
+        delivery: Delivery,
+        seen: Generation,
+    ) -> Step {
+        let sent = self
+            .dispatcher
+            .send(targets, index, seen, envelope, delivery);
+        if !matches!(
+            sent,
+            Err((_, Refusal::Blocked(Blocked::Gone) | Refusal::Stale))
+        ) {
+            self.timers.on_reachable();
+        }
+        let Err((delivery, refusal)) = sent else {
+            return Ok(());
+        };
+        match refusal {
+            Refusal::Stale => Err((delivery, Next::Retry)),
+            Refusal::Slow(_) if self.is_closing() => {
+                self.bounce(delivery, Undeliverable::Overloaded)
+            }
+            Refusal::Slow(slow) => {
+                let batch = Batch {
+                    delivery,
+                    envelope: envelope.clone(),
+                };
+                self.dispatcher
+                    .pending
+                    .divert(slow, batch, seen.queues)
+                    .map_or(Ok(()), |batch| Err((batch.delivery, Next::Retry)))
+            }
+            Refusal::Blocked(Blocked::Full(sink)) => {
+                let blocker = Blocker::Full(sink, delivery.bytes.len());
+                self.wait(delivery, blocker, Undeliverable::Overloaded)
+            }
+            Refusal::Blocked(Blocked::Reopening(outbox)) => self.wait(
+                delivery,
+                Blocker::Unsettled(outbox),
+                Undeliverable::PeerUnreachable,
+            ),
+            Refusal::Blocked(Blocked::Gone) => {
+                let hold = if delivery.is_reply() {
+                    REPLY_HOLD.max(targets.hold)
+                } else {
+                    targets.hold
+                };
+                match self.timers.on_unreachable(hold, Instant::now()) {
+                    Some(until) => self.wait(
+                        delivery,
+                        Blocker::Until(until),
+                        Undeliverable::PeerUnreachable,
+                    ),
+                    None => self.bounce(delivery, Undeliverable::PeerUnreachable),
+                }
+            }
+        }
+    }
+
+    fn send_to_slow(
+        &self,
+        slow: SlowInstance,
+        route: &Route,
+        envelope: &Envelope,
+        delivery: Delivery,
+    ) -> Step {
+        let is_it = |target: &&Target| {
+            target
+                .component()
+                .is_some_and(|it| it.instance == slow.instance)
+        };
+        if let Route::Send(targets) = route
+            && let Some(target) = targets.all.iter().find(is_it)
+        {
+            return match self.dispatcher.send_to(targets, target, envelope, delivery) {
+                Ok(()) => Ok(()),
+                Err((delivery, Blocked::Full(sink))) => {
+                    let blocker = Blocker::Full(sink, delivery.bytes.len());
+                    self.wait(delivery, blocker, Undeliverable::Overloaded)
+                }
+                Err((delivery, _)) => Err((delivery, Next::Dissolve)),
+            };
+        }
+        Err((delivery, Next::Dissolve))
+    }
+
+    /// Waits for `blocker`. A node that is about to exit bounces with `why` instead, but keeps trying replies.
+    fn wait(&self, delivery: Delivery, blocker: Blocker, why: Undeliverable) -> Step {
+        if self.is_closing() && !delivery.is_reply() {
+            return self.bounce(delivery, why);
+        }
+        if let Blocker::Full(sink, _) = &blocker {
+            self.dispatcher.pending.note_blocked(&self.key, sink);
+        }
+        Err((delivery, Next::Wait(blocker)))
+    }
+
+    /// Bounces are longer than their stanzas, so they are built only as fast as the sender reads them (contract G3).
+    fn bounce(&self, delivery: Delivery, why: Undeliverable) -> Step {
+        let outbox = delivery.origin.as_ref().map(|it| &it.sender.outbox);
+        if let Some(outbox) = outbox
+            .filter(|it| it.is_overfull() && !self.is_closing())
+            .cloned()
+        {
+            return Err((delivery, Next::Wait(Blocker::UnreadBounces(outbox))));
+        }
+        self.dispatcher.bounce(&delivery, why);
+        Ok(())
+    }
+
+    fn is_closing(&self) -> bool {
+        self.dispatcher.is_closing.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,281 @@
+//! Routes the stanzas that the server of an uplink sends.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use switchyard_listener::{
+    Delivery, Domain, HostRouter, LogLimit, Outbox, RouteSession, Sender, Stanza, StanzaBatch,
+    StanzaCondition, StanzaKind, error_reply, jid,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::replay;
+use crate::router::{
+    Announcement, Announcements, Dispatcher, Session, Switch, Undeliverable, Uplink,
+    canonical_sender, domain_of, rewrite_addresses,
+};
+use crate::trace::{Event, Step};
+
+pub(super) struct HostSession {
+    dispatcher: Arc<Dispatcher>,
+    uplink: Arc<Uplink>,
+    outbox: Arc<Outbox>,
+    session: Session,
+    /// Present if the server is ejabberd, see [`Announcements`].
+    reconnect: Option<CancellationToken>,
+    announced: HashMap<Domain, Arc<Announcements>>,
+    log: LogLimit,
+}
+
+/// What to do with a stanza from the server.
+enum Action {
+    Route,
+    Announce(Domain, Announcement),
+    TrackPresence(Arc<Announcements>),
+    /// The cluster has no uplink to this server for the recipient's domain.
+    Unroutable,
+    /// The sender's domain belongs to this cluster.
+    Forged,
+}
+
+impl HostSession {
+    pub(super) fn new(
+        switch: &Switch,
+        uplink: &Arc<Uplink>,
+        outbox: &Arc<Outbox>,
+        reconnect: Option<CancellationToken>,
+    ) -> Self {
+        Self {
+            dispatcher: Arc::clone(&switch.dispatcher),
+            uplink: Arc::clone(uplink),
+            outbox: Arc::clone(outbox),
+            session: switch.open_session(Sender::server(Arc::clone(outbox.meter()), false)),
+            reconnect,
+            announced: HashMap::new(),
+            log: LogLimit::default(),
+        }
+    }
+
+    /// `checked` is the last sender domain that was found to be remote.
+    fn classify<'a>(&self, bytes: &'a [u8], stanza: &Stanza, checked: &mut &'a [u8]) -> Action {
+        let resolver = &self.dispatcher.resolver;
+        let (from, to) = (
+            domain_of(stanza.sender_in(bytes)),
+            stanza.recipient_in(bytes),
+        );
+        let sibling;
+        let mut domain = &self.uplink.domain;
+        if domain_of(to) != self.uplink.spelling.as_bytes() {
+            // With `global_routes`, ejabberd uses any connection of a listener for all of its domains.
+            let shares_server = |to: &Domain| {
+                resolver
+                    .uplinks
+                    .of(to)
+                    .is_some_and(|it| it.all.iter().any(|it| it.server == self.uplink.server))
+            };
+            let Some(found) = jid::prepared_domain(to)
+                .ok()
+                .filter(|to| to == domain || shares_server(to))
+            else {
+                return Action::Unroutable;
+            };
+            sibling = found;
+            domain = &sibling;
+        }
+        if from != *checked {
+            let Some(remote) = jid::prepared_domain(from)
+                .ok()
+                .filter(|it| !resolver.domains.contains(it))
+            else {
+                return Action::Forged;
+            };
+            resolver.note_remote(&remote);
+            *checked = from;
+        }
+        if stanza.kind != StanzaKind::Presence {
+            return Announcement::parse(bytes, stanza)
+                .map_or(Action::Route, |it| Action::Announce(domain.clone(), it));
+        }
+        let is_tracked = |it: &&Arc<Announcements>| {
+            jid::is_domain(to)
+                && matches!(&*stanza.type_in(bytes), "" | "unavailable")
+                && it.tracks_presence()
+        };
+        self.announced
+            .get(domain)
+            .filter(is_tracked)
+            .cloned()
+            .map_or(Action::Route, Action::TrackPresence)
+    }
+
+    /// Carries out `action`. True if that is the stanza's outcome, false if it must still be routed.
+    fn intercept(&mut self, action: Action, bytes: &[u8], stanza: &Stanza) -> bool {
+        let is_stored = match action {
+            Action::Route => false,
+            Action::Announce(domain, announcement) => {
+                for earlier in self
+                    .dispatcher
+                    .resolver
+                    .uplinks
+                    .announcements(domain.as_str())
+                {
+                    earlier.supersede(&announcement);
+                }
+                self.announcements(domain)
+                    .store(announcement, stanza.span.of(bytes))
+            }
+            Action::TrackPresence(announcements) => {
+                self.track_presence(&announcements, bytes, stanza)
+            }
+            Action::Unroutable => {
+                let (condition, text) = Undeliverable::UnknownDomain.error();
+                self.refuse(bytes, stanza, condition, text);
+                return true;
+            }
+            Action::Forged => {
+                self.refuse(
+                    bytes,
+                    stanza,
+                    StanzaCondition::NotAllowed,
+                    "the sender's domain belongs to the component router",
+                );
+                return true;
+            }
+        };
+        if is_stored {
+            let stored = || Event::new(Step::Handled, "stored for the component's instances");
+            self.dispatcher
+                .egress
+                .tracer
+                .note_framed(bytes, std::slice::from_ref(stanza), stored);
+        }
+        is_stored
+    }
+
+    fn announcements(&mut self, domain: Domain) -> &Announcements {
+        self.announced.entry(domain).or_insert_with_key(|domain| {
+            let announcements =
+                Arc::new(Announcements::new(domain.clone(), self.reconnect.clone()));
+            replay::start(&self.dispatcher, &announcements);
+            announcements
+        })
+    }
+
+    /// Stores a user's presence. True if no instance is connected, so that the next one gets the stored copy.
+    fn track_presence(&self, announcements: &Announcements, bytes: &[u8], stanza: &Stanza) -> bool {
+        let (
+            Dispatcher {
+                resolver,
+                egress,
+                pending,
+                ..
+            },
+            domain,
+        ) = (&*self.dispatcher, &announcements.domain);
+        let targets = resolver.instances(domain);
+        for component in targets.components() {
+            // Instances take their snapshot first, or they would get this stanza twice. The replay task retries a full one.
+            let _blocked = egress.announce(&targets, component);
+        }
+        let is_stored = announcements.store_presence(bytes, stanza);
+        if !is_stored && let Some(suppressed) = self.log.admit() {
+            tracing::warn!(%domain, suppressed, "Uplink presence cache is full");
+        }
+        is_stored
+            && targets.all.is_empty()
+            && resolver.instances(domain).all.is_empty()
+            && !pending.has_backlog(domain)
+    }
+
+    /// Bounces a stanza on this connection. Routing the bounce by its addresses would not reach the server.
+    fn refuse(&self, bytes: &[u8], stanza: &Stanza, condition: StanzaCondition, text: &str) {
+        let egress = &self.dispatcher.egress;
+        self.outbox.meter().count_refused("invalid", 1);
+        egress
+            .tracer
+            .note_framed(bytes, std::slice::from_ref(stanza), || {
+                Event::refused(condition, text)
+            });
+        if let Some(suppressed) = self.log.admit() {
+            let [from, to] =
+                [stanza.sender_in(bytes), stanza.recipient_in(bytes)].map(String::from_utf8_lossy);
+            tracing::warn!(domain = %self.uplink.domain, %from, %to, reason = text, suppressed, "Uplink server sent an unroutable stanza");
+        }
+        let mut bounce = BytesMut::new();
+        error_reply(bytes, stanza, condition, Some(text), &mut bounce);
+        // ejabberd accepts each domain that it routes to a connection. Prosody ends the stream for any but its own.
+        let sender = |from: &[u8]| {
+            canonical_sender(from, &self.uplink.spelling).filter(|_| self.reconnect.is_none())
+        };
+        let bounce = rewrite_addresses(&bounce.freeze(), sender, |_| None);
+        if (1..=self.uplink.max_stanza_size).contains(&bounce.len())
+            && self.outbox.push_reply(Delivery::reply(bounce, 1)).is_ok()
+        {
+            let is_forged = condition == StanzaCondition::NotAllowed;
+            egress.metrics.bounced(
+                if is_forged {
+                    Undeliverable::Denied
+                } else {
+                    Undeliverable::UnknownDomain
+                },
+                1,
+            );
+        } else {
+            egress.metrics.dropped.add(1);
+        }
+    }
+}
+
+impl RouteSession for HostSession {
+    async fn route(&mut self, batch: StanzaBatch<'_>) {
+        self.feed(batch).await;
+        self.flush().await;
+    }
+
+    async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
+        let (mut start, mut checked) = (0, &[][..]);
+        for (index, stanza) in stanzas.iter().enumerate() {
+            let action = self.classify(bytes, stanza, &mut checked);
+            if !matches!(action, Action::Route) {
+                self.session
+                    .route(StanzaBatch {
+                        bytes,
+                        stanzas: &stanzas[start..index],
+                    })
+                    .await;
+                start = index + usize::from(self.intercept(action, bytes, stanza));
+            }
+        }
+        self.session
+            .feed(StanzaBatch {
+                bytes,
+                stanzas: &stanzas[start..],
+            })
+            .await;
+    }
+
+    fn is_buffering(&self) -> bool {
+        self.session.is_buffering()
+    }
+
+    async fn flush(&mut self) {
+        self.session.flush().await;
+    }
+
+    fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
+        self.session.until_answered()
+    }
+}
+
+impl HostRouter for HostSession {
+    fn reply(&self, reply: Delivery) {
+        self.dispatcher.reply(None, reply);
+    }
+}
+
+impl Drop for HostSession {
+    fn drop(&mut self) {
+        self.announced.values().for_each(|it| it.close());
+    }
+}
