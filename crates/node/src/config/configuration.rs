@@ -5,13 +5,13 @@ use switchyard_listener::{DomainPatterns, ListenerConfig};
 use switchyard_registry::{DomainKey, Name};
 
 use super::reading::{FromFiles, Snapshot};
+use super::waiting::WaitingLimits;
 use super::{
     Api, COMPONENT_KEYS, Cluster, ComponentListener, Disco, GENERAL_KEYS, General, Http, Log, Node,
     Registry, ServerListener, Uplink,
 };
 use crate::expiry::CertificateFile;
 use crate::federation::{Reach, Settings};
-use super::waiting::WaitingLimits;
 
 /// A whole configuration, validated.
 #[derive(Debug, Clone)]

@@ -2,8 +2,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dashmap::mapref::entry::Entry;
-use switchyard_listener::{CloseReason, Delivery, Outbox, Pace, StreamEnd};
+use switchyard_listener::{CloseReason, Delivery, Outbox, Pace, Stanza, StreamEnd, jid};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::common::{Common, Own, PATIENCE, busy, stopping, too_slow};
@@ -20,6 +21,9 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// Takes back what could not be written to a server.
 pub(crate) trait Answering: Send + Sync + 'static {
+    /// Routes a bounce that the server wrote on our stream.
+    fn route_bounce(self: &Arc<Self>, bounce: Delivery);
+
     /// Answers all of it.
     fn answer(
         self: Arc<Self>,
@@ -124,13 +128,16 @@ impl<A: Answering> Driver<A> {
             write_timeout: WRITE_TIMEOUT,
             idle: settings.stream_timeout,
         };
-        let running = established.limit_stanzas(settings.max_stanza_size).run(
-            Arc::clone(&stream.outbox),
-            Arc::clone(&common.metrics),
-            pace,
-            self.refuse(),
-            stream.generation.abandon.child_token(),
-        );
+        let running = established
+            .on_bounce(self.route_bounces())
+            .limit_stanzas(settings.max_stanza_size)
+            .run(
+                Arc::clone(&stream.outbox),
+                Arc::clone(&common.metrics),
+                pace,
+                self.refuse(),
+                stream.generation.abandon.child_token(),
+            );
         let mut running = pin!(running);
         let end = tokio::select! {
             end = &mut running => end,
@@ -141,6 +148,18 @@ impl<A: Answering> Driver<A> {
         };
         tracing::info!(%own, %remote, reason = end.reason, "Stream to a remote domain has ended");
         Ok(end)
+    }
+
+    /// Routes the server's bounces if they are between the two domains of the stream.
+    fn route_bounces(&self) -> impl Fn(Bytes, &Stanza) + Send + Sync + use<A> {
+        let (Pair { own, remote }, answering) = (self.pair.clone(), Arc::clone(&self.answering));
+        move |bytes, stanza| {
+            let [from, to] =
+                [stanza.sender_in(&bytes), stanza.recipient_in(&bytes)].map(jid::prepared_domain);
+            if from.as_ref() == Ok(&remote) && to.as_ref() == Ok(&own) {
+                answering.route_bounce(Delivery::reply(bytes, 1));
+            }
+        }
     }
 
     /// What answers stanzas that the server does not take for their length.

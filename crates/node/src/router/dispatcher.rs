@@ -310,6 +310,10 @@ impl Dispatcher {
 }
 
 impl Answering for Dispatcher {
+    fn route_bounce(self: &Arc<Self>, bounce: Delivery) {
+        self.reply(None, bounce);
+    }
+
     async fn answer(self: Arc<Self>, deliveries: Vec<Delivery>, why: FailureKind) {
         self.bounce_all(deliveries, why.into()).await;
     }

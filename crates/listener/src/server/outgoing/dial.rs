@@ -168,6 +168,7 @@ impl Dial {
                 framer: conversation.framer,
                 buffer: conversation.buffer,
                 offers,
+                on_bounce: None,
             }),
             _ => Err(DialError::Lost("it answers what was not asked".to_owned())),
         }

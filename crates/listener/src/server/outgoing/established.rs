@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncWriteExt;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -15,8 +15,8 @@ use crate::port::ListenerMetrics;
 use crate::server::proof::Proof;
 use crate::server::words::{ACKS, END};
 use crate::wire::{Longest, ReadBuffer, ReadHalf, Transport, WriteHalf, Writer, closing};
-use crate::xmpp::xml::{Framer, Outcome};
-use crate::xmpp::{Farewell, Tree};
+use crate::xmpp::xml::{Framer, Limits, Outcome};
+use crate::xmpp::{Farewell, SenderRule, Stanza, Tree};
 
 /// Bytes that are read at once: a server that has been dialled says little.
 const PORTION: usize = 4096;
@@ -32,7 +32,10 @@ pub struct Established {
     pub(super) buffer: ReadBuffer,
     pub(super) offers: Offers,
     pub(super) proof: Proof,
+    pub(super) on_bounce: Option<OnBounce>,
 }
+
+type OnBounce = Box<dyn Fn(Bytes, &Stanza) + Send + Sync>;
 
 /// How long a server may take to read what is left when a stream is closed.
 const LAST_WRITES: Duration = Duration::from_secs(10);
@@ -92,6 +95,19 @@ impl Established {
         self
     }
 
+    /// Passes each valid error stanza that the server writes on this stream to `route`, which must check its domains.
+    /// ejabberd bounces stanzas that it cannot decode this way instead of on its own stream.
+    #[must_use]
+    pub fn on_bounce(mut self, route: impl Fn(Bytes, &Stanza) + Send + Sync + 'static) -> Self {
+        self.framer = self.framer.lenient();
+        self.framer.limits = Limits {
+            features: true,
+            ..Limits::routed()
+        };
+        self.on_bounce = Some(Box::new(route));
+        self
+    }
+
     /// Writes what `outbox` holds until the server ends the stream, `abandon` is cancelled, nothing was to be written for
     /// long, or the outbox is closed: then the rest of it is written first, as far as the server takes it in ten seconds.
     /// The outbox is closed in the end. What is longer than the server takes (XEP-0478) goes to `refuse`.
@@ -124,6 +140,7 @@ impl Established {
             socket: reading,
             framer: self.framer,
             buffer: self.buffer,
+            on_bounce: self.on_bounce,
             kept: kept.clone().unwrap_or_else(unacknowledged),
         };
         // What is written behind the end is lost.
@@ -222,6 +239,7 @@ struct Listening {
     framer: Framer,
     buffer: ReadBuffer,
     kept: Arc<Unacknowledged>,
+    on_bounce: Option<OnBounce>,
 }
 
 impl Listening {
@@ -264,7 +282,13 @@ impl Listening {
             let bytes = self.buffer.split_to(progress.consumed);
             if let Some(element) = elements.pop() {
                 let mut alone = BytesMut::new();
-                self.framer.rewrite(&bytes, &element, &mut alone);
+                let stanza = self.framer.rewrite(&bytes, &element, &mut alone);
+                if let Some(route) = &self.on_bounce
+                    && element.type_in(&bytes) == "error"
+                    && SenderRule::of_server().check(&bytes, &element).is_ok()
+                {
+                    route(alone.split().freeze(), &stanza);
+                }
                 let heard = Tree::read(&alone).unwrap_or_default();
                 if element.is_stream_error() {
                     return heard.error_words();

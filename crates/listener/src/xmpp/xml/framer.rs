@@ -27,7 +27,7 @@ use super::{Limits, rewriting};
 /// - After [`Outcome::End`] or an error the stream is over. Another call gives the same again.
 #[derive(Debug)]
 pub struct Framer {
-    limits: Limits,
+    pub(crate) limits: Limits,
     header: HeaderReader,
     scope: Scope,
     element: Element,

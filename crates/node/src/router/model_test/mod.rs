@@ -1,0 +1,222 @@
+//! The router against slow, absent and moving receivers, with simulated time and no sockets.
+//!
+//! `ROUTER_SEEDS=N` runs more seeds.
+
+mod cluster;
+mod world;
+
+use std::collections::HashMap;
+use std::iter::repeat_n;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::time::sleep;
+
+use self::world::{NODES, SENDERS, SHARE, UPLINK, World};
+
+/// The domain with several instances. The others have one at a time.
+const SHARED: &str = "shared.test";
+const NAMES: [&str; 4] = ["a.test", "b.test", SHARED, UPLINK];
+const DESTINATIONS: [&str; 6] = [
+    "a.test",
+    "b.test",
+    SHARED,
+    SHARED,
+    "remote1.test",
+    "remote2.test",
+];
+
+async fn step(world: &mut World, rng: &mut Rng) {
+    let peer = rng.u64(1..NODES);
+    let receiver = rng.usize(world.receivers.len().saturating_sub(8)..world.receivers.len());
+    match rng.u8(..100) {
+        0..20 => {
+            let burst: Vec<_> = (0..rng.usize(1..30))
+                .map(|_| (rng.usize(..6), rng.choice(DESTINATIONS).unwrap()))
+                .collect();
+            world.send(rng.usize(..SENDERS), rng.usize(..300), burst);
+        }
+        20..35 => world.transmit(peer),
+        35..50 => world.read(receiver),
+        50..60 => drop(world.cluster.apply()),
+        60..66 => {
+            let (name, node) = (rng.choice(NAMES).unwrap(), rng.u64(..NODES));
+            for index in 0..world.receivers.len() {
+                let row = &world.receivers[index].row;
+                if row.name.domain.as_str() == name && (name != SHARED || row.node.0 == node) {
+                    world.disconnect(index);
+                }
+            }
+            world.connect(name, node);
+        }
+        66..68 => world.disconnect(receiver),
+        68..70 => world.receivers[receiver].is_stalled ^= true,
+        70..72 => world.cut(peer),
+        72..76 => world.heal(peer),
+        76 => world.restart_node(peer),
+        77..80 => world.read_bounces(),
+        80..82 => sleep(Duration::from_millis(rng.u64(..3000))).await,
+        _ => sleep(Duration::from_millis(rng.u64(1..20))).await,
+    }
+}
+
+fn check(world: &World) {
+    for (id, stanza) in world.stanzas.iter().enumerate() {
+        assert_eq!(stanza.outcomes.len(), 1, "stanza {id}: {stanza:?}");
+        let is_remote = stanza.to.starts_with("remote");
+        let is_unknown = stanza.outcomes[0] == "remote-server-not-found";
+        assert_eq!(
+            is_unknown,
+            is_remote && stanza.sender != 0,
+            "stanza {id}: {stanza:?}"
+        );
+    }
+    let mut latest = HashMap::new();
+    for &(id, receiver) in &world.deliveries {
+        let (stanza, name) = (
+            &world.stanzas[id],
+            world.receivers[receiver].row.name.domain.as_str(),
+        );
+        assert_eq!(
+            name,
+            if stanza.to.starts_with("remote") {
+                UPLINK
+            } else {
+                &stanza.to
+            }
+        );
+        // With several instances, order holds for each conversation on each connection.
+        let conversation = (name == SHARED).then_some((stanza.user, receiver));
+        let before = latest.insert((stanza.sender, &stanza.to, conversation), id);
+        assert!(
+            before < Some(id),
+            "stanza {id} after {before:?}: {stanza:?}"
+        );
+    }
+}
+
+#[test]
+fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
+    let seeds = std::env::var("ROUTER_SEEDS").map_or(60, |it| it.parse().unwrap());
+    let (mut sent, mut delivered) = (0, 0);
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build();
+        runtime.unwrap().block_on(async {
+            let (mut world, mut rng) = (World::new(), Rng::with_seed(seed));
+            for name in NAMES {
+                world.connect(name, rng.u64(..NODES));
+            }
+            for _ in 0..400 {
+                step(&mut world, &mut rng).await;
+            }
+            (1..NODES).for_each(|node| world.heal(node));
+            world
+                .receivers
+                .iter_mut()
+                .for_each(|it| it.is_stalled = false);
+            world.settle(|_| true).await;
+            check(&world);
+            assert_eq!(world.dispatcher.pending.total().bytes, 0);
+            sent += world.stanzas.len();
+            delivered += world.deliveries.len();
+        });
+    }
+    assert!(delivered > sent / 2, "{delivered} of {sent} were delivered");
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_d4_a_sender_with_a_full_share_reaches_a_healthy_receiver_that_moves() {
+    let mut world = World::new();
+    for (name, node) in [("a.test", 0), ("b.test", 1)] {
+        let stalled = world.connect(name, node);
+        world.receivers[stalled].is_stalled = true;
+    }
+    for node in [0, 1, 2, 0] {
+        let healthy = world.connect("healthy.test", node);
+        for _ in 0..SHARE / 4000 {
+            world.send(
+                1,
+                1000,
+                repeat_n([(0, "a.test"), (0, "b.test"), (0, "healthy.test")], 8).flatten(),
+            );
+        }
+        world.settle(|it| it.to == "healthy.test").await;
+        world.disconnect(healthy);
+    }
+    let (healthy, stalled): (Vec<_>, Vec<_>) =
+        world.stanzas.iter().partition(|it| it.to == "healthy.test");
+    assert!(
+        stalled
+            .iter()
+            .any(|it| it.outcomes == ["resource-constraint"])
+    );
+    assert_eq!(
+        healthy
+            .iter()
+            .filter(|it| it.outcomes != ["delivered"])
+            .count(),
+        0
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_r6_r7_known_remote_domains_need_no_quorum() {
+    let mut world = World::new();
+    world.connect(UPLINK, 1);
+    let domains: Vec<_> = (0..200).map(|it| format!("remote{it}.test")).collect();
+    let reads = |world: &World| world.dispatcher.egress.metrics.confirmations.get();
+    for round in 0..3 {
+        world.send(0, 0, domains.iter().map(|it| (0, &**it)));
+        world.settle(|_| true).await;
+        assert_eq!(
+            (reads(&world), world.deliveries.len()),
+            (1, 200 * (round + 1))
+        );
+        world.cluster.has_no_quorum.store(true, Ordering::Relaxed);
+        world.dispatcher.resolver.invalidate();
+    }
+    // The table overrides what the node knew, and a new name still needs quorum.
+    let component = world.connect("remote0.test", 2);
+    world.cluster.apply();
+    world.send(0, 0, [(0, "remote0.test"), (0, "new.test")]);
+    world.settle(|_| true).await;
+    assert_eq!(world.deliveries.last(), Some(&(600, component)));
+    assert_eq!(world.stanzas[601].outcomes, ["remote-server-timeout"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_d4_a_sender_waits_for_a_hung_receiver_only_once() {
+    let mut world = World::new();
+    let hung = world.connect("a.test", 0);
+    world.receivers[hung].is_stalled = true;
+    world.connect("b.test", 0);
+    for is_first in [true, false] {
+        let start = tokio::time::Instant::now();
+        (0..3).for_each(|_| world.send(1, 4000, repeat_n((0, "a.test"), 70)));
+        world.send(1, 0, [(0, "b.test")]);
+        world.settle(|it| it.to == "b.test").await;
+        assert_eq!(start.elapsed() >= Duration::from_secs(10), is_first);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_g3_expired_stanzas_stay_queued_until_the_sender_reads_its_bounces() {
+    let mut world = World::new();
+    let absent = world.connect("a.test", 1);
+    world.disconnect(absent);
+    (0..15).for_each(|_| world.send(1, 0, repeat_n((0, "a.test"), 100)));
+    sleep(10 * cluster::HOLD).await;
+    assert!((500..1500).contains(&world.dispatcher.pending.total().stanzas));
+    world.settle(|_| true).await;
+    assert!(
+        world
+            .stanzas
+            .iter()
+            .all(|it| it.outcomes == ["remote-server-timeout"])
+    );
+}
