@@ -15,6 +15,7 @@ mod entity;
 mod expiry;
 mod faults;
 mod federation;
+mod filtering;
 #[path = "../../golden/mod.rs"]
 mod golden;
 mod install;
@@ -34,5 +35,6 @@ mod routing;
 mod steering;
 mod unwritten;
 mod upgrade;
+mod uplink_sessions;
 mod uplinks;
 mod zombies;

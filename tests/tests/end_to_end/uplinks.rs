@@ -25,7 +25,7 @@ fn start(count: usize, host: &Host, cluster_keys: &str) -> Result<Cluster> {
 }
 
 /// The index of the node that has the connection.
-fn holder(cluster: &Cluster) -> Result<usize> {
+pub(crate) fn holder(cluster: &Cluster) -> Result<usize> {
     eventually("a node with the uplink", PATIENCE, || {
         let asked = (0..cluster.len()).find(|i| cluster[*i].pid().is_some());
         let status = cluster[asked.context("no node")?].query(&["s2s", "status"])?;
@@ -216,6 +216,7 @@ fn contract_u4_while_no_component_is_there_users_are_told_to_wait() -> Result<()
         let astray = format!("<message from='{USER}' to='other.host.test' id='1'/>");
         let forged = format!("<message from='other.host.test' to='{GATEWAY}' id='2'/>");
         host.send(GATEWAY, &(astray + &forged))?;
+        expect_error("1", "remote-server-not-found")?;
         expect_error("2", "not-allowed")?;
         host.send_message(USER, GATEWAY, "still")?;
         expect_error("still", "remote-server-timeout")?;

@@ -3,6 +3,7 @@
 mod faults;
 mod fixture;
 mod incoming;
+mod losses;
 mod outgoing;
 mod two_clusters;
 mod unusual_peers;
