@@ -210,18 +210,20 @@ impl Dispatcher {
         match delivery.receipt.take().map(Receipt::lost) {
             // The sending node still has them.
             Some(true) => return,
-            Some(false) => {
-                let number =
-                    (self.departed_batches.fetch_add(1, Ordering::Relaxed) + 1) * Origin::STEP;
-                delivery.origin = Some(Origin {
-                    sender: Arc::clone(&self.departed),
-                    number,
-                });
-            }
+            Some(false) => self.adopt(&mut delivery),
             None => {}
         }
         self.recover(delivery)
             .for_each(|batch| self.take_back(batch, None));
+    }
+
+    /// Makes this node responsible for a delivery from another node.
+    pub(super) fn adopt(&self, delivery: &mut Delivery) {
+        let number = (self.departed_batches.fetch_add(1, Ordering::Relaxed) + 1) * Origin::STEP;
+        delivery.origin = Some(Origin {
+            sender: Arc::clone(&self.departed),
+            number,
+        });
     }
 
     /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance that refused it.

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use switchyard_listener::Delivery;
+use switchyard_listener::{Delivery, Outbox};
 use switchyard_registry::Incarnation;
 
 use super::batch::{Batch, Envelope};
 use super::dispatcher::Dispatcher;
 use super::switch::Switch;
+use super::undeliverable::Undeliverable;
 use super::uplinks::Uplink;
 use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
 use crate::trace::{Event, Step};
@@ -24,6 +25,9 @@ impl LocalDelivery for Switch {
                 .resolver
                 .uplinks
                 .note_sent(domain, &delivery.bytes);
+        }
+        if to.is_from_version_1() {
+            return accept_from_version_1(&self.dispatcher, &outbox, delivery);
         }
         self.dispatcher.egress.accept_from_peer(&outbox, delivery)
     }
@@ -41,6 +45,47 @@ impl LocalDelivery for Switch {
             }
         })
     }
+}
+
+/// A node of cluster version 1 cannot read a partial reject, so this node takes over such a delivery and its bounces.
+fn accept_from_version_1(
+    dispatcher: &Arc<Dispatcher>,
+    outbox: &Outbox,
+    mut delivery: Delivery,
+) -> Outcome {
+    let mut rejected = Vec::new();
+    dispatcher
+        .egress
+        .screen(outbox, &mut delivery, &mut rejected);
+    match rejected[..] {
+        [] => return dispatcher.egress.accept_from_peer(outbox, delivery),
+        [(_, Undeliverable::Denied)] if delivery.count == 0 => {
+            delivery.refuse();
+            return Outcome::Denied;
+        }
+        _ => {}
+    }
+    let receipt = delivery.receipt.take();
+    dispatcher.adopt(&mut delivery);
+    let outcome = if delivery.count == 0 {
+        Outcome::Accepted
+    } else {
+        dispatcher.egress.accept_from_peer(outbox, delivery)
+    };
+    match receipt {
+        Some(receipt) if matches!(outcome, Outcome::Accepted | Outcome::Congested) => {
+            receipt.written();
+            rejected
+                .iter()
+                .for_each(|(it, why)| dispatcher.bounce(it, *why));
+        }
+        receipt => Delivery {
+            receipt,
+            ..Delivery::reply(Default::default(), 0)
+        }
+        .refuse(),
+    }
+    outcome
 }
 
 impl Returns for Switch {

@@ -145,24 +145,42 @@ impl Egress {
         let Some(sink) = &component.sink else {
             return Err((delivery, Blocked::Gone));
         };
-        let mut reject = |delivery: &mut Delivery, portions: Vec<Portion>, why| {
-            if !portions.is_empty() {
-                rejected.push((delivery.take_out(&portions), why));
-            }
-        };
         if envelope.needs_inspection {
             let portions =
                 admission::select(&delivery, |it| filter::breaks_slixmpp(&delivery.bytes, it));
-            reject(&mut delivery, portions, Undeliverable::UnparsableSender);
+            reject(
+                &mut delivery,
+                &portions,
+                Undeliverable::UnparsableSender,
+                rejected,
+            );
         }
         // For a component on another node, that node applies the listener's rules.
         if let Sink::Outbox(outbox) = sink {
-            let portions = denied(outbox, &delivery);
-            reject(&mut delivery, portions, Undeliverable::Denied);
-            let portions = self.filtered(outbox, &delivery);
-            reject(&mut delivery, portions, Undeliverable::Filtered);
+            self.screen(outbox, &mut delivery, rejected);
         }
         self.push(sink, lineup, &envelope.to, delivery, &self.metrics.to_local)
+    }
+
+    /// Removes the stanzas that the listener of `outbox` denies or filters.
+    pub(super) fn screen(
+        &self,
+        outbox: &Outbox,
+        delivery: &mut Delivery,
+        rejected: &mut Rejections,
+    ) {
+        reject(
+            delivery,
+            &denied(outbox, delivery),
+            Undeliverable::Denied,
+            rejected,
+        );
+        reject(
+            delivery,
+            &self.filtered(outbox, delivery),
+            Undeliverable::Filtered,
+            rejected,
+        );
     }
 
     fn send_to_uplink(
@@ -373,6 +391,17 @@ impl Egress {
             }
             true
         })
+    }
+}
+
+fn reject(
+    delivery: &mut Delivery,
+    portions: &[Portion],
+    why: Undeliverable,
+    rejected: &mut Rejections,
+) {
+    if !portions.is_empty() {
+        rejected.push((delivery.take_out(portions), why));
     }
 }
 

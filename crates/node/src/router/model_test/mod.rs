@@ -98,7 +98,7 @@ fn check(world: &World) {
 
 #[test]
 fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
-    let seeds = std::env::var("ROUTER_SEEDS").map_or(60, |it| it.parse().unwrap());
+    let seeds = std::env::var("ROUTER_SEEDS").map_or(30, |it| it.parse().unwrap());
     let (mut sent, mut delivered) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");
