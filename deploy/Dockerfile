@@ -1,6 +1,6 @@
-# One static binary and nothing else. Built by deploy/build-image, which lays out the context:
+# One static binary and a CA bundle. Built by deploy/build-image, which lays out the context:
 #
-#   root/    the binary, /tmp, and /etc/switchyard: mount the directory of switchyard.toml there
+#   root/    the binary, the CA bundle, /tmp, and /etc/switchyard: mount the directory of switchyard.toml there
 #   state/   empty: becomes /var/lib/switchyard, owned by the user below
 FROM scratch
 

@@ -9,7 +9,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          description: "Start it. The last line of its log says why it ended."
+          description: "Start the node. The last line of its log says why it exited."
 
       - alert: SwitchyardNoQuorum
         expr: switchyard_raft_has_quorum == 0
@@ -17,8 +17,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} reaches no majority of the voters"
-          description: "No component can register there. switchyard cluster status names the silent nodes: start them, or mend the network. If they are lost for good, see switchyard cluster recover."
+          summary: "{{ $labels.instance }} has no quorum"
+          description: "No component can register there. switchyard cluster status lists the unreachable nodes: start them, or fix the network. If they are permanently lost, see switchyard cluster recover."
 
       - alert: SwitchyardNodeNotReady
         expr: switchyard_ready == 0 unless switchyard_raft_has_quorum == 0
@@ -26,16 +26,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} takes no components"
-          description: "Its /readyz says why. If it was drained, switchyard cluster undrain ends that."
+          summary: "{{ $labels.instance }} is not ready to accept components"
+          description: "Its /readyz says why. If the node was drained, run switchyard cluster undrain."
 
       - alert: SwitchyardFrequentElections
         expr: changes(switchyard_raft_term[15m]) > 4
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has seen many elections"
-          description: "Look for a slow disk, a starved machine or a network that drops."
+          summary: "{{ $labels.instance }} has seen frequent leader elections"
+          description: "Look for a slow disk, CPU starvation or packet loss."
 
       - alert: SwitchyardLinkDown
         expr: switchyard_link_open == 0
@@ -43,8 +43,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Stanzas do not get from {{ $labels.instance }} to {{ $labels.peer }}"
-          description: "The log of both says why: the network, or a certificate."
+          summary: "The peer link is down from {{ $labels.instance }} to {{ $labels.peer }}"
+          description: "Check the logs of both nodes for network or certificate errors."
 
       - alert: SwitchyardSlowDisk
         expr: histogram_quantile(0.99, rate(switchyard_raft_fsync_duration_seconds_bucket[5m])) > 0.5
@@ -61,7 +61,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} sees configurations that differ where they must agree"
+          summary: "{{ $labels.instance }} found settings that differ between nodes and must match"
           description: "switchyard cluster status names the keys and the nodes."
 
       - alert: SwitchyardReloadRefused
@@ -69,24 +69,41 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has refused its configuration file"
-          description: "It runs with the old one, and may not start again. Its log names the mistake."
+          summary: "{{ $labels.instance }} could not reload its configuration file"
+          description: "The node uses the previous configuration and may fail to restart. Its log names the error."
 
-      - alert: SwitchyardCertificateExpiresSoon
-        expr: switchyard_certificate_expiry_timestamp_seconds - time() >= 7 * 86400 < 30 * 86400
+      - alert: SwitchyardCertificateChangeRejected
+        expr: switchyard_certificate_changes_rejected > 0
+        for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days"
-          description: "Renew the certificate of {{ $labels.subject }} ({{ $labels.key }}), then send SIGHUP."
+          summary: "{{ $labels.instance }} cannot load changed TLS files"
+          description: "The node still uses the previous files and would fail to restart. Its log names the file and the error."
+
+      # The thresholds are 30 and 7 days, scaled down in proportion for a lifetime below 120 days.
+      # "unless" keeps both rules working for older nodes, which do not export the lifetime.
+      - alert: SwitchyardCertificateExpiresSoon
+        expr: |
+          (switchyard_certificate_expiry_timestamp_seconds - time() >= 7 * 86400
+            or switchyard_certificate_expiry_timestamp_seconds - time() >= switchyard_certificate_lifetime_seconds * 7 / 120
+          ) < 30 * 86400
+          unless switchyard_certificate_expiry_timestamp_seconds - time() >= switchyard_certificate_lifetime_seconds / 4
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Renew the certificate of {{ $labels.subject }} ({{ $labels.key }}). The node loads the new files automatically."
 
       - alert: SwitchyardCertificateExpiresThisWeek
-        expr: switchyard_certificate_expiry_timestamp_seconds - time() >= 0 < 7 * 86400
+        expr: |
+          switchyard_certificate_expiry_timestamp_seconds - time() >= 0 < 7 * 86400
+          unless switchyard_certificate_expiry_timestamp_seconds - time() >= switchyard_certificate_lifetime_seconds * 7 / 120
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 7 days"
-          description: "Renew the certificate of {{ $labels.subject }} ({{ $labels.key }}), then send SIGHUP."
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Renew the certificate of {{ $labels.subject }} ({{ $labels.key }}). The node loads the new files automatically."
 
       - alert: SwitchyardCertificateExpired
         expr: switchyard_certificate_expiry_timestamp_seconds < time()
@@ -94,7 +111,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} has expired"
-          description: "New connections fail. Renew the certificate of {{ $labels.subject }} ({{ $labels.key }}), then send SIGHUP."
+          description: "New connections fail. Renew the certificate of {{ $labels.subject }} ({{ $labels.key }}). The node loads the new files automatically."
 
       - alert: SwitchyardTlsHandshakesFail
         expr: rate(switchyard_tls_handshake_failures_total[5m]) > 0
@@ -103,7 +120,7 @@ groups:
           severity: warning
         annotations:
           summary: "TLS keeps failing at {{ $labels.listener }} of {{ $labels.instance }}"
-          description: "The certificate of a component may have expired. The log says whose."
+          description: "The certificate of a component may have expired. The log names the certificate."
 
       - alert: SwitchyardHandshakesFail
         expr: rate(switchyard_auth_failures_total[5m]) > 0
@@ -111,7 +128,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Secrets keep being wrong at {{ $labels.listener }} of {{ $labels.instance }}"
+          summary: "Component authentication keeps failing at {{ $labels.listener }} of {{ $labels.instance }}"
           description: "The log names the domain and the address. If other nodes accept the component, this node has the wrong secret."
 
       - alert: SwitchyardComponentSlow
@@ -120,8 +137,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.domain }} on {{ $labels.instance }} does not read what is sent to it"
-          description: "switchyard top shows what waits. Look at the component, or end its connection with switchyard components disconnect {{ $labels.domain }}."
+          summary: "{{ $labels.domain }} on {{ $labels.instance }} is reading its stanzas too slowly"
+          description: "switchyard top shows its queue. Check the component, or disconnect it with switchyard components disconnect {{ $labels.domain }}."
 
       - alert: SwitchyardComponentFlooding
         expr: max_over_time(switchyard_component_flooding[1m]) == 1
@@ -129,7 +146,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.domain }} on {{ $labels.instance }} floods"
+          summary: "{{ $labels.domain }} on {{ $labels.instance }} is flooding"
           description: "switchyard trace --from {{ $labels.domain }} shows what it sends. A shaper at its listener slows it down."
 
       - alert: SwitchyardComponentsFight
@@ -138,8 +155,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Components on {{ $labels.instance }} keep taking a name from each other"
-          description: "The log names it. Stop the second copy."
+          summary: "Components on {{ $labels.instance }} keep replacing each other on one domain"
+          description: "The log names the domain. Stop the duplicate component."
 
       - alert: SwitchyardStanzasBounce
         expr: rate(switchyard_stanzas_bounced_total{reason!~"denied|remote_denied|unknown_domain|remote_unknown"}[5m]) > 1
@@ -147,8 +164,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} answers stanzas with errors: {{ $labels.reason }}"
-          description: "switchyard top shows whose they are, switchyard s2s status what is wrong with other servers."
+          summary: "{{ $labels.instance }} is bouncing stanzas: {{ $labels.reason }}"
+          description: "switchyard top shows the senders; switchyard s2s status shows failing remote servers."
 
       - alert: SwitchyardSlowDelivery
         expr: histogram_quantile(0.99, rate(switchyard_delivery_duration_seconds_bucket[5m])) > 1
@@ -157,7 +174,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stanzas take more than a second on {{ $labels.instance }}"
-          description: "switchyard top shows for whom they wait."
+          description: "switchyard top shows which receivers have queues."
 
       - alert: SwitchyardOutOfFiles
         expr: process_open_fds / process_max_fds > 0.6 and switchyard_ready
@@ -166,4 +183,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is running out of open files"
-          description: "A part of the limit is kept from components, who may soon have to wait. Raise it (LimitNOFILE)."
+          description: "Components may use only part of the limit, so new connections may soon wait. Raise the limit (LimitNOFILE)."

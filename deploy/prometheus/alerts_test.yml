@@ -18,7 +18,7 @@ tests:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "critical"}
             exp_annotations:
               summary: "bad cannot be scraped"
-              description: "Start it. The last line of its log says why it ended."
+              description: "Start the node. The last line of its log says why it exited."
 
   - interval: 1m
     input_series:
@@ -32,8 +32,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "critical"}
             exp_annotations:
-              summary: "bad reaches no majority of the voters"
-              description: "No component can register there. switchyard cluster status names the silent nodes: start them, or mend the network. If they are lost for good, see switchyard cluster recover."
+              summary: "bad has no quorum"
+              description: "No component can register there. switchyard cluster status lists the unreachable nodes: start them, or fix the network. If they are permanently lost, see switchyard cluster recover."
 
   - interval: 1m
     input_series:
@@ -51,8 +51,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
             exp_annotations:
-              summary: "bad takes no components"
-              description: "Its /readyz says why. If it was drained, switchyard cluster undrain ends that."
+              summary: "bad is not ready to accept components"
+              description: "Its /readyz says why. If the node was drained, run switchyard cluster undrain."
 
   - interval: 1m
     input_series:
@@ -66,8 +66,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
             exp_annotations:
-              summary: "bad has seen many elections"
-              description: "Look for a slow disk, a starved machine or a network that drops."
+              summary: "bad has seen frequent leader elections"
+              description: "Look for a slow disk, CPU starvation or packet loss."
 
   - interval: 1m
     input_series:
@@ -81,8 +81,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", peer: "node2", severity: "critical"}
             exp_annotations:
-              summary: "Stanzas do not get from bad to node2"
-              description: "The log of both says why: the network, or a certificate."
+              summary: "The peer link is down from bad to node2"
+              description: "Check the logs of both nodes for network or certificate errors."
 
   - interval: 1m
     input_series:
@@ -119,7 +119,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
             exp_annotations:
-              summary: "bad sees configurations that differ where they must agree"
+              summary: "bad found settings that differ between nodes and must match"
               description: "switchyard cluster status names the keys and the nodes."
 
   - interval: 1m
@@ -134,8 +134,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
             exp_annotations:
-              summary: "bad has refused its configuration file"
-              description: "It runs with the old one, and may not start again. Its log names the mistake."
+              summary: "bad could not reload its configuration file"
+              description: "The node uses the previous configuration and may fail to restart. Its log names the error."
 
   - interval: 1m
     input_series:
@@ -149,8 +149,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", key: "cluster.tls.certfile", file: "/etc/switchyard/node.pem", subject: "node1", severity: "warning"}
             exp_annotations:
-              summary: "/etc/switchyard/node.pem on bad expires within 30 days"
-              description: "Renew the certificate of node1 (cluster.tls.certfile), then send SIGHUP."
+              summary: "/etc/switchyard/node.pem on bad expires in 28d 23h 40m 0s"
+              description: "Renew the certificate of node1 (cluster.tls.certfile). The node loads the new files automatically."
 
   - interval: 1m
     input_series:
@@ -164,8 +164,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", key: "cluster.tls.certfile", file: "/etc/switchyard/node.pem", subject: "node1", severity: "critical"}
             exp_annotations:
-              summary: "/etc/switchyard/node.pem on bad expires within 7 days"
-              description: "Renew the certificate of node1 (cluster.tls.certfile), then send SIGHUP."
+              summary: "/etc/switchyard/node.pem on bad expires in 5d 23h 40m 0s"
+              description: "Renew the certificate of node1 (cluster.tls.certfile). The node loads the new files automatically."
 
   - interval: 1m
     input_series:
@@ -180,7 +180,7 @@ tests:
           - exp_labels: {job: "switchyard", instance: "bad", key: "cluster.tls.certfile", file: "/etc/switchyard/node.pem", subject: "node1", severity: "critical"}
             exp_annotations:
               summary: "/etc/switchyard/node.pem on bad has expired"
-              description: "New connections fail. Renew the certificate of node1 (cluster.tls.certfile), then send SIGHUP."
+              description: "New connections fail. Renew the certificate of node1 (cluster.tls.certfile). The node loads the new files automatically."
 
   - interval: 1m
     input_series:
@@ -195,7 +195,7 @@ tests:
           - exp_labels: {job: "switchyard", instance: "bad", listener: "0.0.0.0:8888", severity: "warning"}
             exp_annotations:
               summary: "TLS keeps failing at 0.0.0.0:8888 of bad"
-              description: "The certificate of a component may have expired. The log says whose."
+              description: "The certificate of a component may have expired. The log names the certificate."
 
   - interval: 1m
     input_series:
@@ -209,7 +209,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", listener: "0.0.0.0:8888", severity: "warning"}
             exp_annotations:
-              summary: "Secrets keep being wrong at 0.0.0.0:8888 of bad"
+              summary: "Component authentication keeps failing at 0.0.0.0:8888 of bad"
               description: "The log names the domain and the address. If other nodes accept the component, this node has the wrong secret."
 
   - interval: 1m
@@ -224,8 +224,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", domain: "gateway.example", severity: "warning"}
             exp_annotations:
-              summary: "gateway.example on bad does not read what is sent to it"
-              description: "switchyard top shows what waits. Look at the component, or end its connection with switchyard components disconnect gateway.example."
+              summary: "gateway.example on bad is reading its stanzas too slowly"
+              description: "switchyard top shows its queue. Check the component, or disconnect it with switchyard components disconnect gateway.example."
 
   - interval: 1m
     input_series:
@@ -239,7 +239,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", domain: "gateway.example", severity: "warning"}
             exp_annotations:
-              summary: "gateway.example on bad floods"
+              summary: "gateway.example on bad is flooding"
               description: "switchyard trace --from gateway.example shows what it sends. A shaper at its listener slows it down."
 
   - interval: 1m
@@ -254,8 +254,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
             exp_annotations:
-              summary: "Components on bad keep taking a name from each other"
-              description: "The log names it. Stop the second copy."
+              summary: "Components on bad keep replacing each other on one domain"
+              description: "The log names the domain. Stop the duplicate component."
 
   - interval: 1m
     input_series:
@@ -269,8 +269,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: "switchyard", instance: "bad", reason: "overloaded", severity: "warning"}
             exp_annotations:
-              summary: "bad answers stanzas with errors: overloaded"
-              description: "switchyard top shows whose they are, switchyard s2s status what is wrong with other servers."
+              summary: "bad is bouncing stanzas: overloaded"
+              description: "switchyard top shows the senders; switchyard s2s status shows failing remote servers."
 
   - interval: 1m
     input_series:
@@ -293,7 +293,7 @@ tests:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
             exp_annotations:
               summary: "Stanzas take more than a second on bad"
-              description: "switchyard top shows for whom they wait."
+              description: "switchyard top shows which receivers have queues."
 
   - interval: 1m
     input_series:
@@ -316,4 +316,58 @@ tests:
           - exp_labels: {job: "switchyard", instance: "bad", severity: "warning"}
             exp_annotations:
               summary: "bad is running out of open files"
-              description: "A part of the limit is kept from components, who may soon have to wait. Raise it (LimitNOFILE)."
+              description: "Components may use only part of the limit, so new connections may soon wait. Raise the limit (LimitNOFILE)."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_certificate_changes_rejected{instance="bad"}
+        values: "1x20"
+      - series: switchyard_certificate_changes_rejected{instance="good"}
+        values: "0x17 1x2"
+    alert_rule_test:
+      - alertname: SwitchyardCertificateChangeRejected
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad cannot load changed TLS files"
+              description: "The node still uses the previous files and would fail to restart. Its log names the file and the error."
+
+  # Short-lived certificates are healthy with a third of their lifetime left.
+  - interval: 1m
+    input_series:
+      - series: switchyard_certificate_expiry_timestamp_seconds{instance="good-45", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "1296000"
+      - series: switchyard_certificate_lifetime_seconds{instance="good-45", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "3888000"
+      - series: switchyard_certificate_expiry_timestamp_seconds{instance="good-6", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "172800"
+      - series: switchyard_certificate_lifetime_seconds{instance="good-6", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "518400"
+      - series: switchyard_certificate_expiry_timestamp_seconds{instance="good-365", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "2678400"
+      - series: switchyard_certificate_lifetime_seconds{instance="good-365", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "31536000"
+      - series: switchyard_certificate_expiry_timestamp_seconds{instance="late", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "86400"
+      - series: switchyard_certificate_lifetime_seconds{instance="late", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "518400"
+      - series: switchyard_certificate_expiry_timestamp_seconds{instance="urgent", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "172800"
+      - series: switchyard_certificate_lifetime_seconds{instance="urgent", key="s2s.certfiles", file="a.pem", subject="a"}
+        values: "3888000"
+    alert_rule_test:
+      - alertname: SwitchyardCertificateExpiresSoon
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: {instance: "late", key: "s2s.certfiles", file: "a.pem", subject: "a", severity: "warning"}
+            exp_annotations:
+              summary: "a.pem on late expires in 1d 0h 0m 0s"
+              description: "Renew the certificate of a (s2s.certfiles). The node loads the new files automatically."
+      - alertname: SwitchyardCertificateExpiresThisWeek
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: {instance: "urgent", key: "s2s.certfiles", file: "a.pem", subject: "a", severity: "critical"}
+            exp_annotations:
+              summary: "a.pem on urgent expires in 2d 0h 0m 0s"
+              description: "Renew the certificate of a (s2s.certfiles). The node loads the new files automatically."

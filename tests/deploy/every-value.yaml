@@ -13,7 +13,13 @@ extraConfig: |
 extraEnv: [{name: ON_NO_QUORUM, value: accept_local}]
 extraVolumes: [{name: tls, secret: {secretName: tls}}]
 extraVolumeMounts: [{name: tls, mountPath: /tls}]
-service: {type: LoadBalancer, port: 5347, annotations: {team: chat}, extraPorts: [{name: s2s, port: 5269}]}
+service: {type: LoadBalancer, port: 5347, annotations: {team: chat}, extraPorts: [{name: gateways, port: 8889}]}
+s2s:
+  enabled: true
+  existingSecret: public
+  extraConfig: default_policy = "deny"
+  containerPort: 5270
+  service: {type: NodePort, port: 5271, externalTrafficPolicy: Cluster, annotations: {team: chat}}
 persistence: {size: 2Gi, storageClass: fast}
 resources: {limits: {memory: 2Gi}}
 podAnnotations: {prometheus.io/port: "7391"}

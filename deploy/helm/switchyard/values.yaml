@@ -33,13 +33,30 @@ extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# What components connect to.
+# The Service for components. Their port is unencrypted by default: keep it off the Internet.
 service:
   type: ClusterIP
   port: 8888
   annotations: {}
-  # For ports that extraConfig opens, such as {name: s2s, port: 5269}.
+  # More component ports that extraConfig opens, such as {name: gateways, port: 8889}.
   extraPorts: []
+
+# Federation. It has its own Service, so that publishing it does not publish the component port.
+s2s:
+  enabled: false
+  # A kubernetes.io/tls Secret for the components' domains, such as one from cert-manager. The chart then writes [s2s]
+  # and [[listen.s2s]], and renewals need no restart. Without one, write both sections in the top-level extraConfig.
+  existingSecret: ""
+  # More keys of that [s2s] section, as TOML, such as: default_policy = "deny"
+  extraConfig: ""
+  # The port of [[listen.s2s]].
+  containerPort: 5269
+  service:
+    type: LoadBalancer
+    port: 5269
+    # Local preserves the addresses of remote servers, which the per-address limits and the log use.
+    externalTrafficPolicy: Local
+    annotations: {}
 
 persistence:
   size: 1Gi

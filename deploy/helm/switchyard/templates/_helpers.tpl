@@ -26,7 +26,7 @@ labels:
 {{- fail (printf "cluster.founders cannot change: leave it at %d" $before) -}}
 {{- end -}}
 {{- if lt $replicas $founders -}}
-{{- fail (printf "replicaCount must be at least %d, the number of founders" $founders) -}}
+{{- fail (printf "replicaCount must be at least %d, the number of initial members (cluster.founders)" $founders) -}}
 {{- end -}}
 {{- $founders -}}
 {{- end -}}
@@ -68,6 +68,15 @@ cacertfile = "ca.pem"
 [http]
 listen = "0.0.0.0:7391"
 
+{{ if and (.Values.s2s).enabled (.Values.s2s).existingSecret -}}
+[s2s]
+certfiles = ["s2s.pem"]
+{{ .Values.s2s.extraConfig }}
+
+[[listen.s2s]]
+port = {{ .Values.s2s.containerPort }}
+
+{{ end -}}
 [[listen.component]]
 port = 8888
 password_file = "components.secret"

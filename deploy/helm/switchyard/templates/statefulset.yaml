@@ -68,6 +68,9 @@ spec:
             - {name: components, containerPort: 8888}
             - {name: peers, containerPort: 7371}
             - {name: http, containerPort: 7391}
+            {{- if (.Values.s2s).enabled }}
+            - {name: s2s, containerPort: {{ .Values.s2s.containerPort }}}
+            {{- end }}
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 2
@@ -112,6 +115,11 @@ spec:
               - secret:
                   name: {{ .Values.components.existingSecret | default (print $name "-components") | quote }}
                   items: [{key: password, path: components.secret}]
+              {{- if and (.Values.s2s).enabled (.Values.s2s).existingSecret }}
+              - secret:
+                  name: {{ quote .Values.s2s.existingSecret }}
+                  items: [{key: tls.crt, path: s2s.pem}, {key: tls.key, path: s2s.key}]
+              {{- end }}
         - {name: tmp, emptyDir: {}}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
