@@ -59,6 +59,9 @@ pub(crate) fn set_options(socket: &TcpStream, write_timeout: Duration) -> io::Re
         socket.set_tcp_user_timeout(Some(write_timeout))?;
         socket.set_tcp_notsent_lowat(NOT_SENT)?;
     }
+    // Elsewhere the writer's own timer enforces it.
+    #[cfg(not(target_os = "linux"))]
+    let _ = write_timeout;
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 pub(crate) mod closing;
 mod conversation;
 mod dial_error;
+mod hangup;
 mod read_buffer;
 mod reader;
 mod session;

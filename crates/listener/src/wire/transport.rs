@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::error::Elapsed;
@@ -15,6 +14,7 @@ use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
+use super::hangup::is_closed;
 use super::tls_failure::TlsFailure;
 use super::tls_halves::{Socket, TlsReadHalf, TlsWriteHalf, counted, halves};
 use crate::meter::Meter;
@@ -140,10 +140,4 @@ pub(super) fn is_hung_up(half: &WriteHalf) -> bool {
         Either::Left(half) => is_closed(half.as_ref()),
         Either::Right(half) => half.ask_tcp(is_closed),
     }
-}
-
-/// Asks the system itself: the runtime may not have heard of it yet.
-fn is_closed(socket: &TcpStream) -> bool {
-    let mut asked = [PollFd::new(socket, PollFlags::RDHUP)];
-    matches!(poll(&mut asked, Some(&Timespec::default())), Ok(1..))
 }

@@ -2,6 +2,7 @@ use std::fmt;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+#[cfg(target_os = "linux")]
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use rustix::process::{Resource, getrlimit};
@@ -11,6 +12,12 @@ use rustix::process::{Resource, getrlimit};
 pub(super) struct Process;
 
 impl Collector for Process {
+    #[cfg(not(target_os = "linux"))]
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        encode_max_fds(encoder)
+    }
+
+    #[cfg(target_os = "linux")]
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let process = procfs::process::Process::myself();
         let Ok((stat, files)) = process.and_then(|it| Ok((it.stat()?, it.fd_count()))) else {
@@ -49,16 +56,20 @@ impl Collector for Process {
                 "Open file descriptors",
                 files.ok().map(|files| files as u64),
             ),
-            (
-                "process_max_fds",
-                "Limit of open file descriptors",
-                getrlimit(Resource::Nofile).current,
-            ),
         ] {
             if let Some(value) = value {
                 encode(name, help, &ConstGauge::new(value))?;
             }
         }
-        Ok(())
+        encode_max_fds(encoder)
     }
+}
+
+/// The only one that needs no `/proc`.
+fn encode_max_fds(mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+    let Some(limit) = getrlimit(Resource::Nofile).current else {
+        return Ok(());
+    };
+    let (metric, help) = (ConstGauge::new(limit), "Limit of open file descriptors");
+    metric.encode(encoder.encode_descriptor("process_max_fds", help, None, metric.metric_type())?)
 }
