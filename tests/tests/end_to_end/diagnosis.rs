@@ -113,7 +113,7 @@ fn contract_a5_s11_of_a_component_that_was_given_up_it_is_said_where_and_why() -
             format!("<message from='a.example' to='hung.example'><body>{padding}</body></message>");
         let mut sender = cluster[0].connect("a.example")?;
         sender.send(&message.repeat(300))?;
-        cluster[1].wait_for_log("WARN Component disconnected since it reads nothing")?;
+        cluster[1].wait_for_log("WARN Component disconnected because it stopped reading")?;
         let gone = row(
             &cluster[0],
             "hung.example",

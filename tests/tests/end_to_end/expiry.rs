@@ -23,7 +23,7 @@ fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed
         let node = &cluster[0];
         let named = "subject=\"old.example\" not_after=2021-01-01T00:00:00Z";
         node.wait_for_log(&format!(
-            "ERROR Certificate has expired: renew it, then reload key=listen.component.tls.certfile file={old} {named}"
+            "ERROR Certificate has expired: renew it key=listen.component.tls.certfile file={old} {named}"
         ))?;
         has_metric(node, "listen.component.tls.certfile", YEAR_2021)?;
         has_metric(node, "api.tls.cacertfile", "subject=\"ca\"")?;

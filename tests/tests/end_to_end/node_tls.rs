@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::{Result, ensure};
-use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http};
+use anyhow::{Context, Result, ensure};
+use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http, switchyard, tls};
 
 /// Has `switchyard cluster certs` make certificates of these nodes in `dir`.
 pub(crate) fn make_certificates(dir: &Path, nodes: &[&str]) -> Result<String> {
@@ -96,17 +97,17 @@ fn contract_a2_other_certificates_and_plain_text_are_refused_on_both_sides() -> 
     let refusals: [(&str, &str, &str); 3] = [
         (
             "another authority",
-            "its certificate was issued by an authority that is not trusted here",
-            "its certificate was issued by an authority that is not trusted here",
+            "certificate was issued by a CA that is not trusted here",
+            "certificate was issued by a CA that is not trusted here",
         ),
         (
             "another name",
-            "its certificate is that of node9, localhost, not of node2",
+            "certificate is for node9, localhost, not for node2",
             "has another list of cluster.members",
         ),
         (
             "plain text",
-            "it does not speak TLS",
+            "the peer does not speak TLS",
             "if it speaks TLS, [cluster.tls] is missing here",
         ),
     ];
@@ -155,4 +156,44 @@ fn contract_a2_a_node_does_not_start_with_the_certificate_of_another() -> Result
         "{output:?}"
     );
     Ok(())
+}
+
+#[test]
+fn the_manual_starts_three_nodes_with_tls() -> Result<()> {
+    let page = include_str!("../../../docs/operations/tls.md");
+    let mut blocks = page
+        .split("```sh\n")
+        .skip(1)
+        .filter_map(|block| block.split("```").next());
+    let script = blocks.next().context("the page has no commands")?;
+    Cluster::prepare(3)?.run(|cluster| {
+        let mut script = format!("set -e\nswitchyard() {{ \"$0\" \"$@\"; }}\n{script}");
+        for (node, n) in cluster.iter().zip(1..) {
+            script = script.replace(
+                &format!("127.0.0.1:737{n}"),
+                &node.config().peers.to_string(),
+            );
+        }
+        let output = Command::new("sh")
+            .args(["-c", &script])
+            .arg(switchyard()?)
+            .current_dir(cluster.dir())
+            .output()?;
+        ensure!(output.status.success(), "{output:?}");
+        for (node, n) in cluster.iter().zip(1..) {
+            let config = node.config();
+            edit(node, |text| {
+                text.replace(&format!("127.0.0.1:737{n}"), &config.peers.to_string())
+                    .replace(&format!("127.0.0.1:738{n}"), &config.api.to_string())
+                    .replace(&format!("127.0.0.1:739{n}"), &config.http.to_string())
+                    .replace(
+                        &format!("= 888{n}"),
+                        &format!("= {}", config.components[0].port()),
+                    )
+            })?;
+        }
+        cluster.start_all()?;
+        let expected = tls::certificate(&certificates_of(cluster).join("node2.pem"))?;
+        tls::presents(cluster[1].config().peers, "node2", &expected)
+    })
 }

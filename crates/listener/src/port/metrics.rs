@@ -40,12 +40,12 @@ listener_metrics! {
         accepted, "connections_accepted", "Connections accepted";
         accept_errors, "accept_errors", "Connections that the system failed to accept";
         full, "accept_pauses",
-            "Connections that had to wait because there were as many components as there may be";
+            "Connections that had to wait because the connection limit was reached";
         proxy_refused, "proxy_headers_refused",
-            "Connections without a valid PROXY protocol header where one must be";
+            "Connections without a valid PROXY protocol header on a port that requires one";
         auth_failures, "auth_failures", "Streams ended with not-authorized";
         refusals_delayed, "auth_failures_delayed",
-            "Such streams whose end was held back because their source had failed often";
+            "Authentication failures whose reply was delayed after repeated failures from the same source";
         tls_handshake_failures, "tls_handshake_failures",
             "Connections that ended because TLS could not be negotiated";
         stanzas_in, "stanzas_in", "Stanzas read from components";
@@ -53,20 +53,20 @@ listener_metrics! {
         stanzas_out, "stanzas_out", "Stanzas written to components";
         bytes_out, "bytes_out", "Bytes written to components";
         stanza_errors, "stanzas_invalid",
-            "Stanzas that failed validation and were answered with an error";
+            "Stanzas that failed validation and were bounced";
         // Errors and results (contract V5), or the sender had gone.
         faults_unanswered, "stanzas_invalid_unanswered",
-            "Stanzas that failed validation and could not be answered";
+            "Stanzas that failed validation and could not be bounced";
         undelivered, "stanzas_undelivered",
             "Stanzas queued for a component when its connection ended";
     }
     /// Values of the moment: name, help, how to read it.
     GAUGES {
         // Without those that wait for room.
-        connections, "connections", "Connections there are now";
+        connections, "connections", "Open connections";
         components, "components", "Components connected to this node now";
         paused, "shaper_paused_connections",
-            "Connections that are not read now because of the shaper";
+            "Connections currently paused by the shaper";
     }
 }
 

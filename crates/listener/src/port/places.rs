@@ -176,8 +176,7 @@ impl Places {
                 %listener,
                 components,
                 suppressed,
-                "As many connections as the limit of open files allows: further ones wait until \
-                 one ends"
+                "Open file limit reached: further connections wait until one ends"
             );
         }
     }

@@ -41,9 +41,7 @@ const MOST_INTERMEDIATES: usize = 4;
 
 /// More certificates than [`MOST_INTERMEDIATES`].
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error(
-    "it shows {0} certificates beside its own, and {MOST_INTERMEDIATES} are enough: those that lead to its authority"
-)]
+#[error("the peer sent {0} intermediate certificates; the limit is {MOST_INTERMEDIATES}")]
 struct LongChain(usize);
 
 /// Refuses to look for a way through `intermediates` if they are very many. For every verifier of ours, before it

@@ -11,17 +11,17 @@ pub fn explain(error: &Error) -> String {
             other.0.to_string()
         }
         Error::InvalidCertificate(error) => {
-            format!("its certificate {}", fault_by_rustls(error))
+            format!("the peer's certificate {}", fault_by_rustls(error))
         }
         Error::InvalidCertRevocationList(_) => {
-            "the list in crl_files that its certificate needs cannot be verified".to_owned()
+            "the CRL in crl_files for the peer's certificate cannot be verified".to_owned()
         }
-        Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        Error::NoCertificatesPresented => "the peer presented no certificate".to_owned(),
         Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon) => {
             "the peer offers no supported key exchange group (X25519, P-256 or P-384)".to_owned()
         }
         Error::PeerIncompatible(_) => {
-            "it speaks no version or cipher of TLS that is spoken here".to_owned()
+            "the peer supports none of the TLS versions, cipher suites or signature algorithms enabled here".to_owned()
         }
         Error::AlertReceived(alert) => explain_alert(*alert),
         other => other.to_string(),
@@ -36,50 +36,50 @@ pub(super) const fn fault_of_certificate(error: &webpki::Error) -> &'static str 
              (openssl x509 -req ... -extfile FILE)"
         }
         webpki::Error::CaUsedAsEndEntity => {
-            "is that of an authority (CA:TRUE): let the authority issue one for each component or \
+            "is a CA certificate (CA:TRUE): issue a separate one for each component or \
              node (basicConstraints = CA:FALSE)"
         }
         webpki::Error::EndEntityUsedAsCa => {
-            "was issued by one that is no authority's (basicConstraints = CA:TRUE is missing there)"
+            "has an issuer that is not a CA (it lacks basicConstraints = CA:TRUE)"
         }
         webpki::Error::UnsupportedCriticalExtension => {
             "has a critical extension that is not supported here: issue one without it"
         }
         webpki::Error::PathLenConstraintViolated | webpki::Error::NameConstraintViolation => {
-            "is one that its authority may not issue: see the constraints of the authority's own"
+            "violates a name or path length constraint of its CA"
         }
-        _ => "is not as RFC 5280 has it (openssl x509 -text shows it)",
+        _ => "does not conform to RFC 5280 (inspect it with openssl x509 -text)",
     }
 }
 
 fn fault_by_rustls(error: &CertificateError) -> &'static str {
     match error {
         CertificateError::UnknownIssuer => {
-            "was issued by an authority that is not trusted here: see cacertfile"
+            "was issued by a CA that is not trusted here: see cacertfile"
         }
         CertificateError::BadSignature => {
-            "is not signed by the authority that it names, or its key is another one: see \
+            "has an invalid signature or does not match the peer's key: see \
              cacertfile"
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired: renew it, or set the clocks"
+            "has expired: renew it, or check the clocks"
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet: are the clocks right?"
+            "is not valid yet: check the clocks"
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "is for other names than the domain"
+            "is not valid for the domain"
         }
         CertificateError::Revoked => "is revoked",
         CertificateError::UnknownRevocationStatus => {
-            "is in the scope of no list in crl_files: its authority's is missing there"
+            "has an unknown revocation status: add the CRL of its CA to crl_files"
         }
         CertificateError::ExpiredRevocationList
         | CertificateError::ExpiredRevocationListContext { .. } => {
-            "needs a list in crl_files that has expired: renew the list"
+            "cannot be checked because a CRL in crl_files has expired: renew the CRL"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for this use: its extended key usage, if it has one, must name clientAuth for \
+            "is not valid for this purpose: its extended key usage, if it has one, must name clientAuth for \
              a client, and serverAuth for a server"
         }
         CertificateError::UnhandledCriticalExtension => {
@@ -87,8 +87,8 @@ fn fault_by_rustls(error: &CertificateError) -> &'static str {
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "has a key or a signature of a kind that is not supported: RSA from 2048 to 8192 bits, \
-             ECDSA on P-256 or P-384, and Ed25519, with SHA-256 or better, are"
+            "or one of its issuers uses an unsupported algorithm, such as P-521 or SHA-1 \
+             (supported: RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, Ed25519)"
         }
         CertificateError::BadEncoding => "is malformed",
         CertificateError::Other(other) => match other.0.downcast_ref() {
@@ -101,17 +101,17 @@ fn fault_by_rustls(error: &CertificateError) -> &'static str {
 
 fn explain_alert(alert: AlertDescription) -> String {
     let words = match alert {
-        AlertDescription::UnknownCA => {
-            "it does not trust the authority of the certificate shown to it"
+        AlertDescription::UnknownCA => "the peer does not trust the CA of our certificate",
+        AlertDescription::CertificateRequired => {
+            "the peer requires a client certificate, and none was sent"
         }
-        AlertDescription::CertificateRequired => "it wants a certificate, and none was shown",
-        AlertDescription::CertificateExpired => "it finds the certificate shown to it expired",
-        AlertDescription::CertificateRevoked => "it finds the certificate shown to it revoked",
+        AlertDescription::CertificateExpired => "the peer rejected our certificate as expired",
+        AlertDescription::CertificateRevoked => "the peer rejected our certificate as revoked",
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::AccessDenied => {
-            "it refuses the certificate shown to it, whose name is another than it expects perhaps"
+            "the peer rejected our certificate: check that it has the name that the peer expects"
         }
         AlertDescription::ProtocolVersion => {
             "the peer supports none of the TLS versions enabled here"
@@ -121,7 +121,7 @@ fn explain_alert(alert: AlertDescription) -> String {
             "the peer found no common cipher suite, curve or signature algorithm; a likely cause is a \
              certificate or key exchange on P-521 or Ed448, which are not supported here"
         }
-        other => return format!("it ended the TLS handshake: {other:?}"),
+        other => return format!("the peer aborted the TLS handshake: {other:?}"),
     };
     words.to_owned()
 }

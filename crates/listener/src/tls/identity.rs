@@ -23,7 +23,7 @@ pub enum CertificateError {
     #[error("{0}")]
     Malformed(String),
     /// There is none.
-    #[error("no certificate is in it: expected a PEM section CERTIFICATE")]
+    #[error("the file contains no certificate: expected a PEM section CERTIFICATE")]
     Missing,
     /// The own one is of a version before 3. OpenSSL makes and takes such, rustls does not.
     #[error("the certificate {}", fault_of_certificate(&webpki::Error::UnsupportedCertVersion))]
@@ -44,8 +44,7 @@ pub enum IdentityError {
     Mismatch,
     /// The key is of another kind.
     #[error(
-        "the key is of a kind that is not supported: RSA from 2048 to 8192 bits, ECDSA on P-256 or \
-         P-384, and Ed25519 are"
+        "the key type is not supported: use RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519"
     )]
     UnsupportedKey,
 }

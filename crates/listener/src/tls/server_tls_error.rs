@@ -6,8 +6,7 @@ pub enum ServerTlsError {
     Clients(String),
     /// No cipher suite is left for the versions and the kind of key.
     #[error(
-        "none of the cipher suites can be used with the certificate's key ({0}) in the versions \
-         of TLS that are spoken"
+        "none of the cipher suites can be used with the certificate's key ({0}) in the enabled TLS versions"
     )]
     NoUsableCipher(String),
     /// rustls refuses it.

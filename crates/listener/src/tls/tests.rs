@@ -119,11 +119,15 @@ fn contract_g3_a_long_chain_is_not_looked_at() {
             .unwrap_or_default()
     };
     assert!(
-        refusal(5).contains("it shows 5 certificates"),
+        refusal(5).contains("5 intermediate certificates"),
         "{}",
         refusal(5)
     );
-    assert!(!refusal(4).contains("it shows"), "{}", refusal(4));
+    assert!(
+        !refusal(4).contains("intermediate certificates"),
+        "{}",
+        refusal(4)
+    );
 }
 
 #[test]
@@ -156,7 +160,7 @@ fn what_is_wrong_with_a_clients_certificate_is_said_in_words() {
         ),
     ] {
         let words = explain(&error);
-        assert!(words.starts_with("it"), "{words}");
+        assert!(words.starts_with("the peer"), "{words}");
         assert!(words.contains(expected), "{words}");
         let is_debug_text = |word: &&str| format!("{error:?}").contains(*word) && word.len() > 5;
         assert_eq!(words.split(' ').find(is_debug_text), None, "{words}");

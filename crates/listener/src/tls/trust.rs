@@ -25,10 +25,10 @@ pub enum TrustError {
     #[error("{0}")]
     Malformed(String),
     /// There is no certificate.
-    #[error("no certificate of an authority is in it: expected a PEM section CERTIFICATE")]
+    #[error("the file contains no CA certificate: expected a PEM section CERTIFICATE")]
     NoCertificate,
     /// There is no revocation list.
-    #[error("no revocation list is in it: expected a PEM section X509 CRL, or DER")]
+    #[error("the file contains no revocation list: expected a PEM section X509 CRL, or DER")]
     NoRevocationList,
 }
 

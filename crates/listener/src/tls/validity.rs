@@ -18,7 +18,7 @@ impl Validity {
         const DAY: u64 = 24 * 3600;
         let now = now.as_secs();
         if now < self.not_before {
-            return Some("the certificate is not valid yet: is the clock right?".to_owned());
+            return Some("the certificate is not valid yet: check the clock".to_owned());
         }
         let Some(left) = self.not_after.checked_sub(now) else {
             return Some(

@@ -71,12 +71,12 @@ fn describe(remotes: &RemotesResponse) -> String {
         let seconds = stream.retry_ms.div_ceil(1000);
         let retry = match (stream.state.as_str(), stream.direction.as_str()) {
             ("failed", "uplink") => format!(" (the node tries again in {seconds} s)"),
-            (_, "uplink") => " (the connection before this one)".to_owned(),
+            (_, "uplink") => " (previous connection)".to_owned(),
             ("failed", _) if seconds > 0 => {
                 format!(" (the next stanza after {seconds} s tries again)")
             }
             ("failed", _) => " (the next stanza tries again)".to_owned(),
-            _ => " (the attempt before this one)".to_owned(),
+            _ => " (previous attempt)".to_owned(),
         };
         let Remote {
             own,
@@ -91,7 +91,10 @@ fn describe(remotes: &RemotesResponse) -> String {
         shown += &format!("and {} more: see --domain and --node\n", remotes.omitted);
     }
     if !remotes.silent.is_empty() {
-        shown += &format!("{}: no word of its streams\n", remotes.silent.join(", "));
+        shown += &format!(
+            "{}: did not report its streams\n",
+            remotes.silent.join(", ")
+        );
     }
     shown
 }
@@ -108,7 +111,7 @@ fn table(streams: &[Remote]) -> Table<8> {
             match stream.direction.as_str() {
                 "to" => format!("from {}", stream.own),
                 "uplink" => format!("uplink of {}", stream.own),
-                _ => format!("its own, {}", stream.address),
+                _ => format!("inbound, {}", stream.address),
             },
             stream.node.clone(),
             stream.state.clone(),
@@ -140,11 +143,7 @@ fn test(args: &S2sTestArgs) -> Result<(), Failure> {
     });
     match tested? {
         true => Ok(()),
-        false => Err(anyhow!(
-            "{} is not reached, or does not find its way back",
-            args.domain
-        )
-        .into()),
+        false => Err(anyhow!("the federation test with {} failed", args.domain).into()),
     }
 }
 
@@ -202,9 +201,9 @@ mod tests {
         let expected = "\
 REMOTE       STREAM                    NODE   STATE   SECONDS  PROOF     STANZAS  WAITING
 far.example  from bot.example          node1  failed  1        -         0        0 B
-far.example  its own, 192.0.2.7:40000  node1  open    1        dialback  -        -
+far.example  inbound, 192.0.2.7:40000  node1  open    1        dialback  -        -
 bot.example to far.example at node1: DNS says nothing (the next stanza after 3 s tries again)
-node2: no word of its streams
+node2: did not report its streams
 ";
         assert_eq!(describe(&remotes()), expected);
         let none = describe(&RemotesResponse::default());

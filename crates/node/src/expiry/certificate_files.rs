@@ -55,11 +55,11 @@ fn log(certificate: &CertificateFile, now: u64) {
     match certificate.days_left(now) {
         Some(within_days) => tracing::warn!(
             within_days, %key, %file, subject, %not_after,
-            "Certificate expires soon: renew it, then reload"
+            "Certificate expires soon: renew it"
         ),
         None => tracing::error!(
             %key, %file, subject, %not_after,
-            "Certificate has expired: renew it, then reload"
+            "Certificate has expired: renew it"
         ),
     }
 }

@@ -111,7 +111,8 @@ impl Checkup {
 
     async fn run(&self) {
         let Ok(settings) = self.common.settings() else {
-            let why = "there is no federation here: the configuration has neither [s2s] nor [[listen.s2s]]";
+            let why =
+                "federation is disabled: the configuration has neither [s2s] nor [[listen.s2s]]";
             return self
                 .fail("policy", Failure::new(FailureKind::Forbidden, why))
                 .await;
@@ -159,7 +160,7 @@ impl Checkup {
         match own.targets().await {
             Ok(found) if found.targets.is_empty() => self.fail(BACK, names::not_offered()).await,
             Ok(found) => {
-                self.tell(BACK, format!("DNS leads to {}", described(&found.targets)))
+                self.tell(BACK, format!("DNS points to {}", described(&found.targets)))
                     .await
             }
             Err(failure) => self.fail(BACK, failure).await,
@@ -185,7 +186,8 @@ impl Checkup {
         })?;
         let peer = socket.peer_addr().map(|peer| peer.to_string());
         let peer = peer.unwrap_or_else(|_| target.host.clone());
-        self.tell("connection", format!("{peer} accepts")).await;
+        self.tell("connection", format!("connected to {peer}"))
+            .await;
         let spoken = dialler.spoken(mode, &dialler.settings.tls.wanted);
         let spoken = spoken.map_err(|failure| ("TLS", at(failure)))?;
         let dialled = spoken
@@ -212,7 +214,7 @@ impl Checkup {
         let own = &self.own;
         self.tell(
             "authentication",
-            format!("it believes by {proof} that this is {own}"),
+            format!("authenticated as {own} by {proof}"),
         )
         .await;
         self.end(established).await;
@@ -221,21 +223,19 @@ impl Checkup {
 
     fn secured(&self, settings: &Settings, established: &Established) -> String {
         let Some(version) = established.tls_version() else {
-            return "none: whoever is on the way can read what is written".to_owned();
+            return "none: the stream is not encrypted".to_owned();
         };
         let remote = &self.remote;
         let certificate = match &settings.tls.wanted {
-            Wanted::Proof(_) => format!("its certificate proves {remote}"),
+            Wanted::Proof(_) => format!("the certificate is valid for {remote}"),
             Wanted::ProofOrSelfSigned(proof) => {
                 match proof.check(&established.certificates(), remote.as_str()) {
-                    Ok(()) => format!("its certificate proves {remote}"),
-                    Err(_) => {
-                        "its certificate is self-signed, and verify_mode lets it pass".to_owned()
-                    }
+                    Ok(()) => format!("the certificate is valid for {remote}"),
+                    Err(_) => "the certificate is self-signed, which verify_mode allows".to_owned(),
                 }
             }
             Wanted::Any => {
-                "its certificate is not looked at: see s2s.outgoing.tls.verify_mode".to_owned()
+                "the certificate is not verified: see s2s.outgoing.tls.verify_mode".to_owned()
             }
         };
         format!("version {version}, {certificate}")

@@ -74,8 +74,8 @@ impl Common {
             keys,
             names: Names::default(),
             streams: DashMap::default(),
-            dialled: Crowd::of("servers that are dialled", dialled),
-            reached: Crowd::of("servers that are written to", connections - dialled),
+            dialled: Crowd::of("outgoing s2s connection attempts", dialled),
+            reached: Crowd::of("outgoing s2s streams", connections - dialled),
             outboxes: Arc::default(),
             metrics: Arc::default(),
             meters,
@@ -87,7 +87,7 @@ impl Common {
 
     /// How servers are dealt with now.
     pub(super) fn settings(&self) -> Result<Arc<Settings>, Failure> {
-        let off = || Failure::new(FailureKind::Refused, "there is no federation");
+        let off = || Failure::new(FailureKind::Refused, "federation is disabled");
         self.settings.load_full().ok_or_else(off)
     }
 
@@ -112,20 +112,23 @@ impl Common {
 }
 
 pub(super) fn too_slow() -> Failure {
-    Failure::new(FailureKind::Timeout, "its server was not reached in time")
+    Failure::new(
+        FailureKind::Timeout,
+        "timed out connecting to the remote server",
+    )
 }
 
 /// Others have to be reached, and it has taken long enough.
 pub(super) fn busy() -> Failure {
     Failure::new(
         FailureKind::Busy,
-        "too many servers are being dialled, and this took longest",
+        "too many outgoing connection attempts: the oldest was cancelled",
     )
 }
 
 pub(super) fn stopping() -> Failure {
     Failure::new(
         FailureKind::Timeout,
-        "this node stops, and its server was not reached before",
+        "this node shut down before it reached the remote server",
     )
 }

@@ -61,7 +61,10 @@ impl Dialler<'_> {
     pub(super) async fn open(&self, secret: &DialbackSecret) -> Result<Established, Failure> {
         match self.run(&Errand::Write(secret)).await? {
             Done::Open(established) => Ok(*established),
-            Done::Answered(_) => Err(Failure::new(FailureKind::Refused, "it answers too much")),
+            Done::Answered(_) => Err(Failure::new(
+                FailureKind::Refused,
+                "the server sent an unexpected reply",
+            )),
         }
     }
 
@@ -70,7 +73,10 @@ impl Dialler<'_> {
     pub(super) async fn ask(&self, claim: &Claim) -> Result<Verdict, Failure> {
         match self.run(&Errand::Ask(claim)).await? {
             Done::Answered(verdict) => Ok(verdict),
-            Done::Open(_) => Err(Failure::new(FailureKind::Refused, "it answers too much")),
+            Done::Open(_) => Err(Failure::new(
+                FailureKind::Refused,
+                "the server sent an unexpected reply",
+            )),
         }
     }
 
@@ -232,7 +238,12 @@ impl Dialler<'_> {
         if mode == TlsMode::Tls {
             client.alpn_protocols = vec![b"xmpp-server".to_vec()];
         }
-        let unnamed = || Failure::new(FailureKind::Unknown, "it is no name that TLS could have");
+        let unnamed = || {
+            Failure::new(
+                FailureKind::Unknown,
+                "the domain is not a valid TLS server name",
+            )
+        };
         Ok(Dial {
             own: self.own.clone(),
             remote: self.remote.clone(),

@@ -21,7 +21,7 @@ where
 {
     let (mut ended, end) = oneshot::channel();
     let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.with_context(|| format!("no runtime for the {name}"))?;
+    let runtime = runtime.with_context(|| format!("cannot start the runtime for the {name}"))?;
     let run = move || {
         let outcome = runtime.block_on(async {
             tokio::select! {
@@ -37,6 +37,6 @@ where
         }
     };
     let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
-    thread.with_context(|| format!("no thread for the {name}"))?;
+    thread.with_context(|| format!("cannot start the thread for the {name}"))?;
     end.await.with_context(|| format!("the {name} panicked"))?
 }

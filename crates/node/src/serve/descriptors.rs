@@ -54,7 +54,7 @@ impl Budget {
         tracing::info!(
             open_files = limit,
             connections,
-            "Connections that components may have in all"
+            "Total connection limit for components"
         );
         let listeners = config.listeners.iter();
         let wanted = listeners.filter_map(|listener| listener.config.max_connections);

@@ -98,6 +98,6 @@ pub(crate) fn registry_settings(config: &Config) -> switchyard_registry::Config 
 /// What this life of the node makes its dialback keys with.
 fn fresh_secret() -> anyhow::Result<NodeSecret> {
     let mut secret = [0; 32];
-    getrandom::fill(&mut secret).context("no random numbers from the system")?;
+    getrandom::fill(&mut secret).context("cannot get random numbers from the operating system")?;
     Ok(NodeSecret::new(&secret))
 }

@@ -99,7 +99,7 @@ impl Node {
             routing.clone(),
             routing,
         )
-        .context("no random numbers from the system")?;
+        .context("cannot get random numbers from the operating system")?;
         let peers = Arc::new(peers);
         switch.connect(Arc::clone(&peers));
         let components = ComponentPorts::new(switch.clone(), &budget);
@@ -279,11 +279,11 @@ impl Node {
         let outcome = tokio::select! {
             // First: what has failed makes joining fail as well, in vaguer words.
             biased;
-            reason = registry.failed() => Err(anyhow!("the node cannot go on: {reason}")),
+            reason = registry.failed() => Err(anyhow!("the node cannot continue: {reason}")),
             refused = refused => Err(refused.into()),
             () = drained => Ok(()),
             Some(ended) = self.tasks.servers.join_next() => {
-                ended.context("a server panicked")?.and(Err(anyhow!("a server ended by itself")))
+                ended.context("a server panicked")?.and(Err(anyhow!("a server task exited unexpectedly")))
             }
         };
         outcome.map_err(|error| match registry.was_removed() {

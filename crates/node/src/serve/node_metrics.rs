@@ -26,7 +26,7 @@ const LARGEST: usize = 20;
 pub(super) fn all(switch: &Switch, registry: &Registry, peers: &Arc<Peers>) -> Metrics {
     let mut metrics = Metrics::new();
     let node = Info::new([("name", registry.name().to_owned())]);
-    metrics.register("node", "What this node is called", node);
+    metrics.register("node", "Name of this node", node);
     add_raft(&mut metrics, registry);
     stanzas(&mut metrics, switch);
     names(&mut metrics, switch, registry);
@@ -45,7 +45,7 @@ pub(super) fn listeners(metrics: &mut Metrics, ports: &Arc<ComponentPorts>) {
     let outboxes = Arc::clone(ports.outboxes());
     metrics.gauge(
         "outbox_bytes",
-        "Memory that what waits for the components of this node is counted with",
+        "Memory used by stanzas queued for the components of this node",
         move || outboxes.held() as u64,
     );
     let ports = Arc::clone(ports);
@@ -60,7 +60,7 @@ pub(super) fn listeners(metrics: &mut Metrics, ports: &Arc<ComponentPorts>) {
 /// The metrics of streams to and from servers of elsewhere.
 pub(super) fn remotes(metrics: &mut Metrics, federation: &Arc<Federation>) {
     let streams = Arc::clone(federation);
-    let help = "Streams to and from servers of elsewhere: that are open, being connected, or failed lately";
+    let help = "Streams to and from remote servers: open, connecting or recently failed";
     metrics.gauges("remote_streams", help, "state", move || {
         let status = streams.status();
         let count = |phase: &Phase| {
@@ -75,7 +75,7 @@ pub(super) fn remotes(metrics: &mut Metrics, federation: &Arc<Federation>) {
             .collect()
     });
     let waiting = Arc::clone(federation);
-    let help = "Bytes that wait to be written to the server of a remote domain: the largest queues";
+    let help = "Bytes queued for a remote domain (largest queues only)";
     metrics.gauges("remote_waiting_bytes", help, "domain", move || {
         let mut queues = HashMap::<_, u64>::new();
         for stream in waiting.status() {
@@ -94,7 +94,7 @@ pub(super) fn remotes(metrics: &mut Metrics, federation: &Arc<Federation>) {
 /// The metrics of servers that take the cluster for their component.
 pub(super) fn uplinks(metrics: &mut Metrics, uplinks: &Arc<Connections>) {
     let uplinks = Arc::clone(uplinks);
-    let help = "Uplinks by what this node has of them: all nodes together should have each of them open once";
+    let help = "Uplinks by their state on this node; each should be open on exactly one node";
     metrics.gauges("uplinks", help, "state", move || {
         let status = uplinks.status();
         let count = |phase: &uplink::Phase| status.iter().filter(|it| it.phase == *phase).count();
@@ -107,7 +107,7 @@ pub(super) fn uplinks(metrics: &mut Metrics, uplinks: &Arc<Connections>) {
 
 /// What `/readyz` says.
 pub(super) fn readiness(metrics: &mut Metrics, state: ServiceState) {
-    let help = "1 while components may be sent to this node, as /readyz says";
+    let help = "1 while this node is ready to accept components, as reported by /readyz";
     metrics.gauge("ready", help, move || state.readiness().is_ready().into());
 }
 
@@ -140,13 +140,13 @@ pub(super) fn certificates(metrics: &mut Metrics, certificates: &CertificateFile
 
 pub(super) fn api(metrics: &mut Metrics, gate: &Arc<Gate>) {
     let refusing = Arc::clone(gate);
-    let help = "Calls of the API that were refused, for who made them or for their number";
+    let help = "API calls refused by access control or by a quota";
     metrics.counters("api_refused", help, "reason", move || refusing.refused());
     let calling = Arc::clone(gate);
-    let help = "Calls of the API that are under way, watches and unread answers included";
+    let help = "API calls in progress, including watches and unread responses";
     metrics.gauge("api_calls", help, move || calling.calls() as u64);
     let answering = Arc::clone(gate);
-    let help = "Bytes of the API's answers that wait to be sent";
+    let help = "Bytes of API responses waiting to be sent";
     metrics.gauge("api_unsent_bytes", help, move || answering.unsent() as u64);
 }
 
@@ -177,12 +177,12 @@ fn stanzas(metrics: &mut Metrics, switch: &Switch) {
     );
     count(
         "stanzas_dropped",
-        "Undeliverable stanzas that must not be answered",
+        "Undeliverable stanzas that were dropped because they must not be bounced",
         |m| &m.dropped,
     );
     count(
         "stanzas_to_remote",
-        "Stanzas handed to streams to servers of elsewhere",
+        "Stanzas queued for remote servers",
         |m| &m.to_remote,
     );
     count(
@@ -196,21 +196,19 @@ fn stanzas(metrics: &mut Metrics, switch: &Switch) {
     };
     waits(
         "waiting_stanzas",
-        "Stanzas that wait for components that cannot take them now",
+        "Stanzas in pending queues for absent or slow components",
         |crowd| crowd.stanzas,
     );
-    waits("waiting_bytes", "Bytes of these stanzas", |crowd| {
+    waits("waiting_bytes", "Bytes in pending queues", |crowd| {
         crowd.bytes as u64
     });
-    waits(
-        "waiting_domains",
-        "Domains for which stanzas wait",
-        |crowd| crowd.domains as u64,
-    );
+    waits("waiting_domains", "Domains with a pending queue", |crowd| {
+        crowd.domains as u64
+    });
     let waiting = switch.clone();
     metrics.gauges(
         "waiting_seconds",
-        "For how long stanzas have been waiting for a component without a break: the largest queues",
+        "Time since a domain's pending queue was last empty (largest queues only)",
         "domain",
         move || {
             let queues = waiting.queues().into_iter().take(LARGEST);
@@ -247,7 +245,7 @@ fn stanzas(metrics: &mut Metrics, switch: &Switch) {
     };
     metrics.counters(
         "stanzas_bounced",
-        "Stanzas answered with an error",
+        "Stanzas bounced to their sender",
         "reason",
         bounces,
     );
@@ -269,7 +267,7 @@ fn names(metrics: &mut Metrics, switch: &Switch, registry: &Registry) {
     let incarnation = registry.incarnation();
     metrics.gauge(
         "incarnation",
-        "Log index of this node's present life; 0: not joined",
+        "Raft log index of this node's current incarnation; 0: not joined",
         move || incarnation.borrow().map_or(0, |incarnation| incarnation.0),
     );
     let routes = Arc::clone(registry.routes());
@@ -298,28 +296,28 @@ fn links(metrics: &mut Metrics, peers: &Arc<Peers>) {
     );
     by_peer(
         "link_parcels",
-        "Runs of stanzas that a peer has not taken yet",
+        "Stanza batches that a peer has not accepted yet",
         |link| link.parcels as u64,
     );
     by_peer(
         "link_bytes",
-        "Bytes that a peer has not taken yet",
+        "Bytes that a peer has not accepted yet",
         |link| link.bytes as u64,
     );
     by_peer(
         "link_held_parcels",
-        "Runs of stanzas that a peer has taken and not written to components yet",
+        "Stanza batches that a peer has accepted and not written to components yet",
         |link| link.held_parcels as u64,
     );
     by_peer(
         "link_held_bytes",
-        "Bytes that a peer has taken and not written to components yet, kept for its death",
+        "Bytes that a peer has accepted and not written to components yet, kept in case the peer fails",
         |link| link.held_bytes as u64,
     );
     let counters = Arc::clone(peers);
     metrics.counter(
         "links_opened",
-        "Links opened to peers, again included",
+        "Peer links opened, including reconnects",
         move || counters.counters().opened.get(),
     );
     let mut traffic = |name, help, read: fn(&LinkCounters) -> &Count| {
@@ -328,18 +326,22 @@ fn links(metrics: &mut Metrics, peers: &Arc<Peers>) {
     };
     traffic(
         "link_stanzas_sent",
-        "Stanzas sent to peers, again included",
+        "Stanzas sent to peers, including retransmissions",
         |c| &c.sent.stanzas,
     );
-    traffic("link_bytes_sent", "Bytes of these", |c| &c.sent.bytes);
+    traffic("link_bytes_sent", "Bytes of stanzas sent to peers", |c| {
+        &c.sent.bytes
+    });
     traffic(
         "link_stanzas_received",
-        "Stanzas from peers, again included",
+        "Stanzas from peers, including retransmissions",
         |c| &c.received.stanzas,
     );
-    traffic("link_bytes_received", "Bytes of these", |c| {
-        &c.received.bytes
-    });
+    traffic(
+        "link_bytes_received",
+        "Bytes of stanzas received from peers",
+        |c| &c.received.bytes,
+    );
     let counters = Arc::clone(peers);
     let returned = move || {
         let of = |reason| counters.counters().returned[reason as usize].get();
@@ -348,6 +350,6 @@ fn links(metrics: &mut Metrics, peers: &Arc<Peers>) {
             .map(|&reason| (reason.to_string(), of(reason)))
             .collect()
     };
-    let help = "Stanzas that links brought back, to be sent elsewhere or answered";
+    let help = "Stanzas returned by peer links, to be rerouted or bounced";
     metrics.counters("link_stanzas_returned", help, "reason", returned);
 }

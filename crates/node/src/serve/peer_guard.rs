@@ -36,16 +36,14 @@ async fn pass(State(gate): State<PeerGate>, request: Request, next: Next) -> Res
     if LARGE.iter().any(|service| path.starts_with(service)) {
         return match gate.comes_to_know(&caller).await {
             true => next.run(request).await,
-            false => Status::unavailable(
-                "the certificate is that of no member, as far as this node knows",
-            )
-            .into_http(),
+            false => Status::unavailable("the certificate belongs to no member known to this node")
+                .into_http(),
         };
     }
     let (head, body) = request.into_parts();
     let mut answer = match timeout(LONGEST, to_bytes(body, MOST)).await {
         Ok(Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
-        _ => Status::resource_exhausted("a stranger has to be brief").into_http(),
+        _ => Status::resource_exhausted("non-member request too large or too slow").into_http(),
     };
     answer.extensions_mut().insert(Stranger);
     answer

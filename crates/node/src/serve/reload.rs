@@ -168,7 +168,7 @@ impl Reloader {
             let error = anyhow::Error::from(error);
             match holder {
                 Some(holder) => anyhow!(
-                    "{error:#}: the listener on {holder} holds the port, perhaps: reload without \
+                    "{error:#}: the listener on {holder} may hold the port: reload without \
                      it first, then with the one on {address}"
                 ),
                 None => error,

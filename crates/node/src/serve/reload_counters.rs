@@ -66,7 +66,7 @@ impl ReloadCounters {
             help,
             self.rejected_certificates.clone(),
         );
-        let help = "Times that the configuration was read again";
+        let help = "Configuration reloads, by outcome";
         metrics.register("config_reloads", help, self.reloads.clone());
         let help = "0 if the last reload was refused: the node runs with an older configuration than its file";
         metrics.register(

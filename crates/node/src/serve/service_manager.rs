@@ -64,7 +64,7 @@ impl ServiceManager {
     /// Says that the node ends. The reason stays in `systemctl status`.
     pub(super) fn stopping(outcome: &anyhow::Result<()>) {
         let status = match outcome {
-            Ok(()) => "told to stop".to_owned(),
+            Ok(()) => "shutdown requested".to_owned(),
             // A second line would be another message, and these may be the words of a peer.
             Err(error) => error.to_string().replace(char::is_control, " "),
         };

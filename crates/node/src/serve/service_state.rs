@@ -35,7 +35,7 @@ impl ServiceState {
             Condition::check(
                 "joined",
                 joined,
-                "the node has not joined, or its lease has run out",
+                "the node has not joined, or its lease has expired",
             ),
             Condition::check("quorum", has_quorum, "no majority of the voters answers"),
             Condition::check("serving", !stopping, "the node is stopping"),

@@ -36,7 +36,7 @@ impl TlsDialer {
         if let Some(suppressed) = self.log.admit() {
             let PeerAddress { address, name } = peer;
             let expected = name.as_deref();
-            tracing::warn!(%address, expected, reason, suppressed, "No TLS with a peer");
+            tracing::warn!(%address, expected, reason, suppressed, "TLS handshake with a peer failed");
         }
     }
 }

@@ -9,7 +9,7 @@ pub(crate) fn explain(error: &io::Error) -> String {
     match tls {
         Some(error) => explain_tls(error),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "it closed the connection during the TLS handshake".to_owned()
+            "the peer closed the connection during the TLS handshake".to_owned()
         }
         None => error.to_string(),
     }
@@ -19,10 +19,10 @@ fn explain_tls(error: &Error) -> String {
     let words = match error {
         Error::InvalidCertificate(error) => return explain_certificate(error),
         Error::AlertReceived(AlertDescription::UnknownCA) => {
-            "it does not trust the authority of the certificate shown to it: see its cacertfile"
+            "the peer does not trust the CA of our certificate: see its cacertfile"
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "it does not speak TLS: is TLS configured there?"
+            "the peer does not speak TLS: check its TLS configuration"
         }
         other => return explain_generally(other),
     };
@@ -32,18 +32,18 @@ fn explain_tls(error: &Error) -> String {
 fn explain_certificate(error: &CertificateError) -> String {
     let words = match error {
         CertificateError::UnknownIssuer => {
-            "its certificate was issued by an authority that is not trusted here: see cacertfile \
-             (of a client: --cacert)"
+            "the peer's certificate was issued by a CA that is not trusted here: see cacertfile \
+             (on the command line: --cacert)"
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "its certificate is for other hosts than the one that was asked for: see --api, and \
+            "the peer's certificate is not valid for the requested host: see --api, and \
              the names in the certificate (switchyard cluster certs --host)"
         }
         CertificateError::ApplicationVerificationFailure => {
-            "its certificate is another than the one in the configuration file"
+            "the peer's certificate differs from the one in the configuration file"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "its certificate is not for this use: the extended key usage of a node must have both \
+            "the peer's certificate is not valid for this purpose: the extended key usage of a node must have both \
              serverAuth and clientAuth"
         }
         other => return explain_generally(&Error::InvalidCertificate(other.clone())),

@@ -140,7 +140,7 @@ impl Port {
                 None
             }
             Err(_) => {
-                self.warn(Some(address), "the TLS handshake was not over in time");
+                self.warn(Some(address), "the TLS handshake timed out");
                 None
             }
         }

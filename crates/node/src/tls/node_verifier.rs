@@ -26,7 +26,7 @@ pub(super) struct NodeVerifier {
 /// A certificate that is fine, but another node's.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "its certificate is that of {found}, not of {expected}: see cluster.members, cluster.seeds and \
+    "the peer's certificate is for {found}, not for {expected}: see cluster.members, cluster.seeds and \
      the certificate"
 )]
 pub(super) struct WrongName {
@@ -36,7 +36,7 @@ pub(super) struct WrongName {
 
 /// A certificate that names no node.
 #[derive(Debug, thiserror::Error)]
-#[error("its certificate has no DNS name, which must be its node.name")]
+#[error("the peer's certificate has no DNS name, which must be its node.name")]
 struct NoName;
 
 impl NodeVerifier {

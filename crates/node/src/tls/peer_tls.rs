@@ -30,7 +30,7 @@ pub(crate) struct PeerTls {
 
 /// Why there is no TLS between nodes.
 #[derive(Debug, thiserror::Error)]
-#[error("no TLS with these certificates: {0}")]
+#[error("cannot set up TLS with these certificates: {0}")]
 pub(crate) struct PeerTlsError(String);
 
 impl PeerTls {

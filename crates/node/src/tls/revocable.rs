@@ -48,7 +48,7 @@ async fn until_refused(
                 let reason = explain(&io::Error::other(error));
                 tracing::warn!(
                     reason,
-                    "Connection ended: a reload has changed who is trusted"
+                    "Connection closed: the peer's certificate is no longer trusted"
                 );
                 return io::Error::new(io::ErrorKind::PermissionDenied, reason);
             }

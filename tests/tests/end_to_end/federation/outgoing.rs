@@ -202,7 +202,7 @@ fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Res
             );
             let why = status["streams"][0]["failure"].as_str();
             ensure!(
-                why.is_some_and(|why| why.contains("dialback key invalid")),
+                why.is_some_and(|why| why.contains("dialback key was rejected")),
                 "{status}"
             );
         }

@@ -75,7 +75,7 @@ impl EventKind {
             Self::Connected => "Component connected",
             Self::Disconnected => "Component disconnected",
             Self::StreamFailed => "Component disconnected for an error in its stream",
-            Self::Stuck => "Component disconnected since it reads nothing",
+            Self::Stuck => "Component disconnected because it stopped reading",
             Self::HandshakeFailed => "Handshake failed",
             Self::ProxyRefused => "PROXY protocol header refused",
             Self::StreamRefused => "Stream refused",

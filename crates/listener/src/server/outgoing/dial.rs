@@ -66,7 +66,9 @@ pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict
     let _unheard = conversation.write(crate::server::words::END).await;
     match step {
         Step::Answered(verdict) => Ok(verdict),
-        _ => Err(DialError::Lost("it answers what was not asked".to_owned())),
+        _ => Err(DialError::Lost(
+            "the server sent an unexpected reply".to_owned(),
+        )),
     }
 }
 
@@ -114,7 +116,8 @@ async fn converse(
                 }
                 Step::StartTls => {
                     // What was read before TLS is forgotten: anybody may have written it.
-                    let lost = || DialError::Lost("while TLS began".to_owned());
+                    let lost =
+                        || DialError::Lost("the connection was lost during STARTTLS".to_owned());
                     let socket = conversation.transport.into_tcp().ok_or_else(lost)?;
                     let transport = start_tls(socket, dial).await?;
                     conversation = Conversation::new(transport, limits(), dial.patience());
@@ -170,7 +173,9 @@ impl Dial {
                 offers,
                 on_bounce: None,
             }),
-            _ => Err(DialError::Lost("it answers what was not asked".to_owned())),
+            _ => Err(DialError::Lost(
+                "the server sent an unexpected reply".to_owned(),
+            )),
         }
     }
 

@@ -116,7 +116,7 @@ impl Outgoing {
     pub fn header(&mut self, header: &StreamHeader) -> Result<Step, DialError> {
         let is_server = header.content_namespace.as_deref() == Some(SERVER);
         if header.namespace.as_deref() != Some(STREAMS) || !is_server {
-            let what = "what answers there is no XMPP server for other servers";
+            let what = "the port is not an XMPP server-to-server port";
             return Err(DialError::Lost(what.to_owned()));
         }
         self.id = header.id.clone().unwrap_or_default();
@@ -127,7 +127,9 @@ impl Outgoing {
         // It is of the time before there were features, and knows no TLS.
         match self.in_tls || self.mode == TlsMode::StartTls {
             true => self.prove(),
-            false => Err(DialError::Tls("it offers none".to_owned())),
+            false => Err(DialError::Tls(
+                "the server does not offer STARTTLS".to_owned(),
+            )),
         }
     }
 
@@ -140,7 +142,7 @@ impl Outgoing {
             Awaited::Features if element.is("features", STREAMS) => self.features(element),
             Awaited::Proceed if element.is("proceed", TLS) => Ok(Step::StartTls),
             Awaited::Proceed if element.is("failure", TLS) => {
-                Err(DialError::Tls("it does not want to begin".to_owned()))
+                Err(DialError::Tls("the server refused STARTTLS".to_owned()))
             }
             Awaited::Success if element.is("success", SASL) => {
                 self.is_authenticated = true;
@@ -164,7 +166,7 @@ impl Outgoing {
     /// What it means that the server says nothing more.
     pub(super) fn explain(&self, error: DialError) -> DialError {
         match self.awaited {
-            Awaited::Proceed => DialError::Tls(format!("it does not begin with it: {error}")),
+            Awaited::Proceed => DialError::Tls(format!("no reply to STARTTLS: {error}")),
             _ => error,
         }
     }
@@ -199,7 +201,9 @@ impl Outgoing {
     /// Claims `own` by a key, or asks about that of somebody else.
     fn prove(&mut self) -> Result<Step, DialError> {
         if self.id.is_empty() {
-            return Err(DialError::Lost("its stream has no id".to_owned()));
+            return Err(DialError::Lost(
+                "the server's stream header has no id".to_owned(),
+            ));
         }
         self.awaited = Awaited::Verdict;
         let mut out = BytesMut::new();
@@ -232,7 +236,7 @@ impl Outgoing {
             Purpose::Write(_) if element.is("result", DIALBACK) => match kind {
                 Some("valid") => Ok(Step::Open(self.offers, Proof::Dialback)),
                 Some("invalid") => Err(refused(
-                    "it finds the dialback key invalid: does DNS lead it to this cluster?",
+                    "the dialback key was rejected: check that the DNS records of our domain point to this cluster",
                 )),
                 Some("error") => Err(refused(&element.error_words())),
                 _ => Ok(Step::Wait),

@@ -79,7 +79,7 @@ impl Workshop {
             let waiting = Arc::clone(&waiting);
             let thread = thread::Builder::new().name("tls-handshakes".to_owned());
             if let Err(error) = thread.spawn(move || run(&waiting)) {
-                tracing::error!(%error, "No thread for TLS handshakes");
+                tracing::error!(%error, "Cannot start a thread for TLS handshakes");
             }
         }
         Self {
