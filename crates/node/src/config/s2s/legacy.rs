@@ -132,5 +132,5 @@ pub(super) fn read_certificates<'a>(
 
 fn read_certfile(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Identity> {
     let file = FileOfKey::read(section, "certfile", inputs)?;
-    identity_of(section, &file, &file, None, AcceptVersion1::Never)
+    identity_of(section, &file, &file, None, AcceptVersion1::WithWarning)
 }

@@ -118,7 +118,7 @@ fn read_tls(
     inputs: &mut DefaultHasher,
 ) -> Option<ServerPort> {
     let own = if section.value("certfile").is_some() {
-        Some(read_identity(section, AcceptVersion1::Never, inputs))
+        Some(read_identity(section, AcceptVersion1::WithWarning, inputs))
     } else {
         section.skip(
             &["keyfile", "password"],

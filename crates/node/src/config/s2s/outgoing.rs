@@ -190,7 +190,11 @@ pub(in crate::config) fn read_tls(
         section.error_at_key("ciphers", "s2s.ciphers is also set: keep only one of them");
     }
     let own = match section.value("certfile").is_some() {
-        true => Some(read_identity(&mut section, AcceptVersion1::Never, inputs)),
+        true => Some(read_identity(
+            &mut section,
+            AcceptVersion1::WithWarning,
+            inputs,
+        )),
         false => {
             section.skip(
                 &["keyfile", "password"],

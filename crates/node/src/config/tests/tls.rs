@@ -65,6 +65,8 @@ fn contract_l_a_certificate_of_x509_version_1_is_served_with_a_warning() {
     let warnings = load(&TLS.replacen("gateway.pem", "gateway-v1.pem", 1)).warnings;
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].contains("issue version 3"), "{warnings:?}");
+    let s2s = "[[listen.s2s]]\nport = 1\ntls = {certfile = 'gateway-v1.pem', keyfile = 'gateway-sec1.key'}";
+    assert!(load(s2s).warnings.concat().contains("issue version 3"));
     // Nodes and clients of the API verify by rustls.
     let files = "certfile = \"gateway-v1.pem\"\nkeyfile = \"gateway-sec1.key\"";
     for section in ["cluster", "api"] {
