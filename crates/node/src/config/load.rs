@@ -129,7 +129,9 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     let general = root.section("general").map(General::read);
     // A file that is empty, as one that is being written may be for a moment, is no configuration:
     // a reload would close every port.
-    let may_lack_name = root.has("listen") && !root.has("cluster");
+    let is_complete =
+        root.has("listen") || (served.is_none() && mongooseim::is_mongooseim_file(&mut root));
+    let may_lack_name = is_complete && !root.has("cluster");
     let node = Node::read(&mut root, may_lack_name);
     let name = root.section("node").and_then(|mut node| node.value("name"));
     let is_shared = name.is_some_and(Value::has_variables);

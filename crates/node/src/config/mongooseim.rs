@@ -28,6 +28,14 @@ const FILTERS: [&str; 2] = ["mod_domain_isolation", "mod_external_filter"];
 
 const SHOW_HIDDEN: &str = "users_can_see_hidden_services";
 
+/// Whether the file has settings that only MongooseIM uses.
+pub(super) fn is_mongooseim_file(root: &mut Section<'_>) -> bool {
+    SECTIONS.iter().any(|name| root.has(name))
+        || root
+            .section_or_empty("general")
+            .has("default_server_domain")
+}
+
 /// Returns `modules.mod_disco` of `parent`, and skips all other modules.
 pub(super) fn disco_module<'a>(parent: &mut Section<'a>) -> Option<Section<'a>> {
     let mut modules = parent.section("modules")?;

@@ -339,3 +339,11 @@ fn contract_a4_changed_s2s_keys_are_applied_or_need_a_restart() {
         assert!(!new.servers[0].config.reuse_port);
     }
 }
+
+#[test]
+fn contract_l1_a_file_without_listeners_needs_no_node_name() {
+    assert_warns(
+        &super::load("general.default_server_domain = 'a'"),
+        "no component can connect",
+    );
+}
