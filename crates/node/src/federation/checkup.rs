@@ -117,8 +117,8 @@ impl Checkup {
                 .fail("policy", Failure::new(FailureKind::Forbidden, why))
                 .await;
         };
-        if !settings.policy.admits(&self.remote) {
-            let why = "s2s.host_policy or s2s.default_policy denies it";
+        if !settings.policy.admits_pair(&self.own, &self.remote) {
+            let why = "s2s.host_policy, s2s.default_policy or host_config.s2s denies it";
             return self
                 .fail("policy", Failure::new(FailureKind::Forbidden, why))
                 .await;

@@ -211,7 +211,7 @@ fn contract_l_mistakes_about_tls_are_named_with_file_and_remedy() {
             "\"gateway.pem\"",
             "\"gateway-pkcs8.key\"",
             "8: ",
-            "gateway-pkcs8.key: no certificate is in it",
+            "gateway-pkcs8.key: the file contains no certificate",
         ),
         (
             "\"gateway-encrypted.key\"",
@@ -259,7 +259,7 @@ fn contract_l_mistakes_about_tls_are_named_with_file_and_remedy() {
             "keep_secrets = false",
             "crl_files = [\"gateway.pem\"]",
             "18: ",
-            "gateway.pem: no revocation list is in it",
+            "gateway.pem: the file contains no revocation list",
         ),
         ("\"selfsigned_peer\"", "\"self\"", "11: ", "no such value"),
         (
