@@ -87,15 +87,26 @@ impl Renewal {
         renewal
     }
 
+    fn renewed(&self, file: &Path, changes: &[FileChange]) -> Result<Config, String> {
+        let config =
+            config::renew(file, &self.config, changes).map_err(|error| error.to_string())?;
+        // A missing `domain_certfile` is only a warning, and an s2s port without a certificate is left out.
+        if config.ports().count() != self.config.ports().count() {
+            let reason = "an added or missing certificate would open or close an s2s port: send SIGHUP to apply that";
+            return Err(reason.to_owned());
+        }
+        Ok(config)
+    }
+
     /// Bisects on failure, so that one broken pair does not hold back the other certificates.
     fn apply(&mut self, file: &Path, changes: &[FileChange]) {
-        match (config::renew(file, &self.config, changes), changes) {
+        match (self.renewed(file, changes), changes) {
             (Ok(config), _) => {
                 self.config = config;
                 self.applied.extend_from_slice(changes);
             }
             (Err(error), [change]) => {
-                let reason = error.to_string().replace('\n', "; ");
+                let reason = error.replace('\n', "; ");
                 self.rejected.push((change.clone(), reason));
             }
             (Err(_), _) => {
