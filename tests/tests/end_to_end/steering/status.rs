@@ -58,7 +58,7 @@ fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_me
         cluster[1].reload(|text| text.replace("password = \"hunter2\"", "pasword = 1"))?;
         cluster[2].reload(|text| text.replace("ruoter.example", SERVED_HOST))?;
         let refused = "node2: its last reload was refused";
-        let pending = "node3: its file has changed in general.hosts, which needs a restart";
+        let pending = "node3: its configuration changed in general.hosts, which needs a restart";
         wait_for_status(&cluster[0], 1, &[hosts, password, refused, pending])?;
 
         // The same in other words is no difference.

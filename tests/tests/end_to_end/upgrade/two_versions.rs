@@ -159,7 +159,10 @@ fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path)
                 scene.receive(gateway, PATIENCE)?;
                 loop {
                     let is_last = scene.stop.load(Ordering::Relaxed);
-                    let gateway = Component::connect(address, GATEWAY)?;
+                    // A handshake can be refused during an election.
+                    let gateway = eventually("the gateway to reconnect", PATIENCE, || {
+                        Component::connect(address, GATEWAY)
+                    })?;
                     scene.receive(gateway, Duration::from_millis(500))?;
                     if is_last {
                         return Ok(());
