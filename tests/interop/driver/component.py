@@ -24,16 +24,19 @@ class Component:
     async def connect(self, address, secret):
         self.address, self.secret = address, secret
         self.reader, self.writer = await asyncio.open_connection(*address)
-        self.parser = ET.XMLPullParser(("start", "end", "comment", "pi"))
-        self.depth = 0
-        self.stream = None
-        self.ended = None
-        self.send(f"<stream:stream xmlns='{ACCEPT}' xmlns:stream='{STREAMS}' to='{self.domain}'>")
+        self.open_stream(f"xmlns='{ACCEPT}'")
         self.task = asyncio.create_task(self.read())
         await self.until(lambda: self.stream is not None)
         digest = hashlib.sha1((self.stream.get("id") + secret).encode()).hexdigest()
         self.send(f"<handshake>{digest}</handshake>")
         await self.receive(lambda element: element.tag == f"{{{ACCEPT}}}handshake")
+
+    def open_stream(self, attributes):
+        self.parser = ET.XMLPullParser(("start", "end", "comment", "pi"))
+        self.depth = 0
+        self.stream = None
+        self.ended = None
+        self.send(f"<stream:stream {attributes} xmlns:stream='{STREAMS}' to='{self.domain}'>")
 
     async def close(self):
         self.send("</stream:stream>")

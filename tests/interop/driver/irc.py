@@ -14,8 +14,8 @@ CHANNEL = "#switchyard"
 class Server:
     """Debian's ngircd on an address of the loopback network that nobody else uses."""
 
-    def __init__(self, scratch):
-        self.address = free_address()
+    def __init__(self, scratch, address=None):
+        self.address = address or free_address()
         self.config = scratch / "ngircd.conf"
         self.log = scratch / "ngircd.log"
         self.process = None

@@ -30,12 +30,12 @@ class Report:
         if code != 0 and not failed or passed + failed == 0:
             self.fail(client, "its program", code)
 
-    async def check(self, client, what, coroutine):
+    async def check(self, client, what, coroutine, seconds=PATIENCE):
         """Waits for it. Whether it came to its end without an exception."""
         try:
-            await asyncio.wait_for(coroutine, PATIENCE)
+            await asyncio.wait_for(coroutine, seconds)
         except asyncio.TimeoutError:
-            self.fail(client, what, f"nothing within {PATIENCE} s")
+            self.fail(client, what, f"nothing within {seconds} s")
         except Exception as error:
             self.fail(client, what, repr(error))
         else:

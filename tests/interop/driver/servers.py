@@ -8,7 +8,7 @@ import subprocess
 import time
 
 PASSWORD = "open sesame"
-STARTS_SECONDS = 30
+STARTS_SECONDS = 120
 DNS = "192.0.2.53"
 
 PROSODY = """
@@ -39,7 +39,7 @@ s2s_use_starttls: required
 auth_password_format: scram
 listen:
   - {{port: 5222, ip: "{address}", module: ejabberd_c2s, access: all, starttls: true}}
-  - {{port: 5269, ip: "{address}", module: ejabberd_s2s_in}}
+  - {{port: 5269, ip: "{address}", module: ejabberd_s2s_in, max_stanza_size: 524288}}
 modules:
   mod_disco: {{}}
   mod_ping: {{}}
@@ -154,12 +154,13 @@ def prosody(directory, domain, address, secure=True, before="", after=""):
     return program
 
 
-def ejabberd(directory, domain, address, listeners=""):
+def ejabberd(directory, domain, address, listeners="", after=""):
+    """`after`: more modules, then more top-level options. The s2s size limit is that of Debian's configuration."""
     home = directory / "ejabberd"
     for folder in (home, home / "logs", home / "spool"):
         folder.mkdir(exist_ok=True)
     text = EJABBERD.format(dir=directory, domain=domain, address=address)
-    (home / "ejabberd.yml").write_text(text.replace("\nmodules:\n", f"\n{listeners}modules:\n"))
+    (home / "ejabberd.yml").write_text(text.replace("\nmodules:\n", f"\n{listeners}modules:\n") + after)
     (home / "ejabberdctl.cfg").write_text("ERL_EPMD_ADDRESS=127.0.0.1\n")
     (home / "inetrc").write_text("{lookup,[file,native]}.\n")
     run("chown", "-R", "ejabberd", home)
