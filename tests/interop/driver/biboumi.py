@@ -21,6 +21,7 @@ class Biboumi:
     reconnects = "the library"
     shutdown = "Stream error received from the XMPP server: .*shutting down"
     refused = "Stream error received from the XMPP server: .*check the secret"
+    strict = False
     packages = ("biboumi", "ngircd")
 
     def make_ready(self, scratch):

@@ -15,7 +15,7 @@ CLIENTS = (
         reconnects="the application", shutdown="system-shutdown", refused="not-authorized"),
     Echo(
         "tokio-xmpp", lambda _: [packages.cargo_binary("echo")],
-        reconnects="the application", shutdown="", refused="ComponentFail"),
+        reconnects="the application", shutdown="", refused="ComponentFail", strict=True),
     Echo(
         "twisted", lambda _: [packages.python(), ECHO / "twisted_echo.py"],
         reconnects="the library", shutdown="StreamError.*system-shutdown", refused="StreamError.*not-authorized"),

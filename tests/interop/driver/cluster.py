@@ -19,6 +19,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[3]
 NODES = (1, 2, 3)
 READY_SECONDS = 60
 STOP_SECONDS = 30
+STRICT_ADDRESS = "127.0.0.2"
 
 
 class Node:
@@ -33,9 +34,18 @@ class Node:
         self.config.write_text(text)
         self.log = directory / f"node{number}.log"
         self.component = ("127.0.0.1", int(re.search(r"(?m)^port = (\d+)$", text)[1]))
+        self.strict = (STRICT_ADDRESS, self.component[1])
         self.http = re.search(r'(?ms)^\[http\].*?^listen = "(.*?)"$', text)[1]
         self.api = re.search(r'(?ms)^\[api\].*?^listen = "(.*?)"$', text)[1]
         self.process = None
+
+    def add_strict_listener(self):
+        address, port = self.strict
+        listener = f'[[listen.component]]\nport = {port}\nip_address = "{address}"\npassword = "secret"\nstrict = true'
+        self.config.write_text(f"{self.config.read_text()}\n{listener}\n")
+
+    def address_for(self, client):
+        return self.strict if client.strict else self.component
 
     def start(self):
         with self.log.open("ab") as log:
@@ -98,12 +108,15 @@ def choose_ports():
 
 
 @contextlib.contextmanager
-def cluster(binary):
+def cluster(binary, strict=False):
+    """With `strict`, each node has a second component listener with `strict = true`."""
     with tempfile.TemporaryDirectory(prefix="switchyard-interop-") as directory:
         renumber = choose_ports()
         nodes = [Node(number, pathlib.Path(directory), renumber, binary) for number in NODES]
         try:
             for node in nodes:
+                if strict:
+                    node.add_strict_listener()
                 node.start()
             for node in nodes:
                 node.wait_ready()

@@ -33,6 +33,8 @@ class Echo:
     # Characters of a text that it cannot read.
     unreadable: str = ""
     long_text: str = LONG
+    # Whether it needs a listener with `strict = true`.
+    strict: bool = False
     command: list = None
     process: asyncio.subprocess.Process = None
     stderr: typing.Any = None
@@ -98,6 +100,7 @@ class Echo:
             ("an iq get is answered with its payload", talk.iq),
             ("its own iq get is answered", talk.question_answered),
             ("a domain that nobody has", talk.question_bounced),
+            ("keeps its stream after unusual addresses and payloads", talk.unusual),
         )
 
 
@@ -137,6 +140,16 @@ class Talk:
         answer = await self.say("get", "iq", "type='get'", self.payload)
         expect(answer.get("type"), "result")
         self.expect_payload(answer)
+
+    async def unusual(self):
+        """The library may ignore these or reply to them, but it must handle the next stanza."""
+        thumbnail = f"<x xmlns='my_app:image' uri='data:image/png;base64,{'A' * 9000}'/>"
+        for nickname, kind, content in (("Anna 🌻", "chat", ""), ("𠮷田", "chat", thumbnail), ("Ben", "sms", "")):
+            addresses = f"from='room@{self.peer.domain}/{nickname}' to='{self.it}'"
+            self.peer.send(f"<presence {addresses}/>")
+            self.peer.send(f"<message {addresses} id='unusual' type='{kind}'><body>Hello</body>{content}</message>")
+            self.peer.send(f"<iq {addresses} id='unusual' type='get'>{self.payload}</iq>")
+        await self.iq()
 
     async def question_answered(self):
         await self.question(self.peer.domain, "result")

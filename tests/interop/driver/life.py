@@ -76,12 +76,12 @@ async def restart(present, node, peer, report, how):
 
 
 async def arrive(client, node):
-    await client.start(node.component)
+    await client.start(node.address_for(client))
     await client.connected()
 
 
 async def back(client, node):
-    await client.ready_to_return(node.component)
+    await client.ready_to_return(node.address_for(client))
     await client.connected()
 
 
