@@ -1,3 +1,5 @@
+//! Constructing, splitting and timing deliveries.
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,46 +8,11 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::sleep;
 
 use super::close_reason::CloseReason;
-use super::queue::Outbox;
-use super::receipt::{Portion, Progress, Receipt};
-use crate::meter::{Backlog, Meter, Timestamp};
+use super::queue::{Delivery, Origin, Outbox, Sender};
+use super::receipt::{Portion, Progress};
+use crate::meter::{Meter, Timestamp};
 use crate::settings::OutboxLimits;
 use crate::xmpp::xml::{Framer, Limits};
-
-/// Whole stanzas on their way to one component: a run that came from one connection.
-pub struct Delivery {
-    /// The stanzas, adjacent, self-contained (contract X5), ready to be written.
-    pub bytes: Bytes,
-    /// How many stanzas `bytes` holds.
-    pub count: u32,
-    /// The connection that sent them, if it is on this node.
-    pub origin: Option<Origin>,
-    /// For what came from another node: tells it what became of the stanzas.
-    pub receipt: Option<Receipt>,
-    /// When the stanzas came to this node, or were made here.
-    pub since: Timestamp,
-}
-
-/// A connection of this node as one that sends. It is held by each delivery from it that has no outcome yet.
-#[derive(Debug)]
-pub struct Sender {
-    /// Error replies go there. Closed: they are routed as other stanzas are, by their address.
-    pub outbox: Arc<Outbox>,
-    /// What becomes of its stanzas is counted there.
-    pub meter: Arc<Meter>,
-    /// It is a server of elsewhere (contract F2).
-    pub is_outside: bool,
-}
-
-/// Where a run of stanzas came from.
-#[derive(Clone)]
-pub struct Origin {
-    /// The connection that sent it.
-    pub sender: Arc<Sender>,
-    /// Counts the runs that the connection has sent, in steps of [`Self::STEP`]: a larger number is later. Those
-    /// between are for the parts of a run that is split.
-    pub number: u64,
-}
 
 impl Origin {
     /// More than a run has stanzas.
@@ -87,9 +54,6 @@ impl Sender {
     }
 }
 
-/// What a stanza is counted with beyond its bytes: an error reply to it has so many more, roughly.
-const ANSWER: usize = 256;
-
 impl Delivery {
     /// Replies, `count` of them: they come from no component.
     #[must_use]
@@ -100,16 +64,6 @@ impl Delivery {
             origin: None,
             receipt: None,
             since: Timestamp::now(),
-        }
-    }
-
-    /// What it amounts to while it waits.
-    #[must_use]
-    pub fn backlog(&self) -> Backlog {
-        Backlog {
-            stanzas: self.count.into(),
-            bytes: self.bytes.len() as u64,
-            oldest: Some(self.since),
         }
     }
 
@@ -132,30 +86,6 @@ impl Delivery {
                 );
             }
         }
-    }
-
-    /// Whether these are replies, which come from no component and are never answered.
-    #[must_use]
-    pub fn is_reply(&self) -> bool {
-        self.origin.is_none() && self.receipt.is_none()
-    }
-
-    /// The bytes, if they are replies: else 0.
-    pub(crate) fn reply_bytes(&self) -> usize {
-        match self.is_reply() {
-            true => self.bytes.len(),
-            false => 0,
-        }
-    }
-
-    /// What it counts with where memory is bounded: should it come back, each stanza becomes an error
-    /// reply.
-    pub(crate) fn cost(&self) -> usize {
-        let answers = match self.reply_bytes() {
-            0 => ANSWER * self.count as usize,
-            _ => 0,
-        };
-        self.bytes.len() + answers
     }
 
     /// Takes `portions`, ascending, out of it. They have the same origin, and no receipt.

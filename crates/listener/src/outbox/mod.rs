@@ -1,6 +1,6 @@
 //! What waits to be written to a component.
 //!
-//! - `queue`: the [`Outbox`]; `delivery`: what is put into it; `write_batch`: what its writer takes out
+//! - `queue`: the [`Outbox`] and its entries; `delivery`: splits entries; `write_batch`: what its writer takes out
 //! - `receipt`: tells who sent a delivery from afar what became of it
 //! - `unacknowledged`: what a server that was written to has not acknowledged
 //! - `account`: what all outboxes of a node may hold together
@@ -18,8 +18,8 @@ pub use account::OutboxAccount;
 pub(crate) use account::Share;
 pub use close_reason::CloseReason;
 pub use compactor::Compactor;
-pub use delivery::{Delivery, Origin, Sender};
-pub use queue::{Outbox, PushError};
+pub(crate) use queue::Sink;
+pub use queue::{Delivery, Origin, Outbox, PushError, Sender};
 pub use receipt::{Consignor, Portion, Progress, Receipt};
 pub(crate) use unacknowledged::Unacknowledged;
 pub(crate) use write_batch::{MAX_SLICES, Revoked, Unwritten, WriteBatch};

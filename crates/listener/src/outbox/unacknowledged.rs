@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::account::{OutboxAccount, Share};
 use super::compactor::Compactor;
-use super::delivery::Delivery;
+use super::queue::Delivery;
 use super::receipt::Progress;
 use crate::xmpp::xml::{Framer, Limits};
 

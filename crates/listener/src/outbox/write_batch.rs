@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Buf;
 
-use super::delivery::Delivery;
+use super::queue::{Delivery, Sink};
 use super::receipt::{Consignor, Progress, Receipt};
 use super::unacknowledged::Unacknowledged;
 use crate::meter::Backlog;
@@ -69,27 +69,9 @@ impl WriteBatch {
         self.deliveries.is_empty()
     }
 
-    pub(crate) fn has_room(&self) -> bool {
-        self.bytes < MAX_BYTES && self.deliveries.len() < MAX_SLICES
-    }
-
     /// True when what was written so far ends with a whole delivery.
     pub(crate) fn is_at_boundary(&self) -> bool {
         self.offset == 0
-    }
-
-    pub(crate) fn push(&mut self, mut delivery: Delivery) {
-        if self.longest > 0
-            && let Some(long) = delivery.take_longer(self.longest)
-        {
-            self.too_long.push(long);
-            if delivery.count == 0 {
-                return;
-            }
-        }
-        self.bytes += delivery.bytes.len();
-        self.receipts += usize::from(delivery.receipt.is_some());
-        self.deliveries.push_back(delivery);
     }
 
     /// Gives what was put into it and is longer than the other side takes.
@@ -267,6 +249,26 @@ impl WriteBatch {
         self.receipts -= usize::from(first.receipt.is_some());
         self.progress = Progress::default();
         Some(first)
+    }
+}
+
+impl Sink for WriteBatch {
+    fn has_room(&self) -> bool {
+        self.bytes < MAX_BYTES && self.deliveries.len() < MAX_SLICES
+    }
+
+    fn push(&mut self, mut delivery: Delivery) {
+        if self.longest > 0
+            && let Some(long) = delivery.take_longer(self.longest)
+        {
+            self.too_long.push(long);
+            if delivery.count == 0 {
+                return;
+            }
+        }
+        self.bytes += delivery.bytes.len();
+        self.receipts += usize::from(delivery.receipt.is_some());
+        self.deliveries.push_back(delivery);
     }
 }
 

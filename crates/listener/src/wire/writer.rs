@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::transport::{WriteHalf, bytes_taken, is_hung_up};
 use crate::guard::is_turn_over;
 use crate::outbox::{
-    CloseReason, Delivery, MAX_SLICES, Outbox, Revoked, Unacknowledged, Unwritten, WriteBatch,
+    CloseReason, Delivery, MAX_SLICES, Outbox, Revoked, Sink, Unacknowledged, Unwritten, WriteBatch,
 };
 use crate::port::ListenerMetrics;
 
@@ -231,7 +231,7 @@ impl Writer {
         let mut patience = pin!(async { sleep(self.write_timeout).await });
         let writing = poll_fn(|cx| match poll_write_valid(cx, socket, batch) {
             Poll::Pending => {
-                self.outbox.note_stalled(batch);
+                self.outbox.note_stalled(batch.backlog());
                 patience
                     .as_mut()
                     .poll(cx)

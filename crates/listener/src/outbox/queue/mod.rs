@@ -1,3 +1,5 @@
+//! The outbox and its entries. The types are mutually recursive: a delivery refers to its sender's outbox.
+
 #[cfg(test)]
 mod tests;
 
@@ -10,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -17,9 +20,8 @@ use tokio::time::sleep;
 use super::account::{OutboxAccount, Share};
 use super::close_reason::CloseReason;
 use super::compactor::Compactor;
-use super::delivery::Delivery;
-use super::write_batch::WriteBatch;
-use crate::meter::{Backlog, Meter};
+use super::receipt::Receipt;
+use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, LiveConfig, OutboxLimits};
 
 /// Once this much is queued, small deliveries are copied, so that memory stays in proportion to the
@@ -31,6 +33,9 @@ const COMPACT_BEHIND: usize = 4;
 const IDLE_CAPACITY: usize = 16;
 /// How often a large delivery looks whether it fits into what all outboxes together may hold.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// What a stanza is counted with beyond its bytes: an error reply to it has so many more, roughly.
+const ANSWER: usize = 256;
 
 /// The bounded queue between everybody who sends to one component and its one writer.
 ///
@@ -76,6 +81,47 @@ struct State {
     compactor: Compactor,
 }
 
+/// Whole stanzas on their way to one component: a run that came from one connection.
+pub struct Delivery {
+    /// The stanzas, adjacent, self-contained (contract X5), ready to be written.
+    pub bytes: Bytes,
+    /// How many stanzas `bytes` holds.
+    pub count: u32,
+    /// The connection that sent them, if it is on this node.
+    pub origin: Option<Origin>,
+    /// For what came from another node: tells it what became of the stanzas.
+    pub receipt: Option<Receipt>,
+    /// When the stanzas came to this node, or were made here.
+    pub since: Timestamp,
+}
+
+/// A connection of this node as one that sends. It is held by each delivery from it that has no outcome yet.
+#[derive(Debug)]
+pub struct Sender {
+    /// Error replies go there. Closed: they are routed as other stanzas are, by their address.
+    pub outbox: Arc<Outbox>,
+    /// What becomes of its stanzas is counted there.
+    pub meter: Arc<Meter>,
+    /// It is a server of elsewhere (contract F2).
+    pub is_outside: bool,
+}
+
+/// Where a run of stanzas came from.
+#[derive(Clone)]
+pub struct Origin {
+    /// The connection that sent it.
+    pub sender: Arc<Sender>,
+    /// Counts the runs that the connection has sent, in steps of [`Self::STEP`]: a larger number is later. Those
+    /// between are for the parts of a run that is split.
+    pub number: u64,
+}
+
+/// Receives the deliveries that a writer takes from an outbox.
+pub(crate) trait Sink {
+    fn has_room(&self) -> bool;
+    fn push(&mut self, delivery: Delivery);
+}
+
 /// A delivery that an outbox did not take, given back.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
@@ -93,6 +139,44 @@ enum Way {
     Local,
     Peer,
     Reply,
+}
+
+// === impl Delivery ===
+
+impl Delivery {
+    /// What it amounts to while it waits.
+    #[must_use]
+    pub fn backlog(&self) -> Backlog {
+        Backlog {
+            stanzas: self.count.into(),
+            bytes: self.bytes.len() as u64,
+            oldest: Some(self.since),
+        }
+    }
+
+    /// Whether these are replies, which come from no component and are never answered.
+    #[must_use]
+    pub fn is_reply(&self) -> bool {
+        self.origin.is_none() && self.receipt.is_none()
+    }
+
+    /// The bytes, if they are replies: else 0.
+    fn reply_bytes(&self) -> usize {
+        match self.is_reply() {
+            true => self.bytes.len(),
+            false => 0,
+        }
+    }
+
+    /// What it counts with where memory is bounded: should it come back, each stanza becomes an error
+    /// reply.
+    fn cost(&self) -> usize {
+        let answers = match self.reply_bytes() {
+            0 => ANSWER * self.count as usize,
+            _ => 0,
+        };
+        self.bytes.len() + answers
+    }
 }
 
 // === impl PushError ===
@@ -352,9 +436,9 @@ impl Outbox {
         state.stalled + state.queue.iter().map(Delivery::backlog).sum()
     }
 
-    /// The socket takes no more of `batch` now.
-    pub(crate) fn note_stalled(&self, batch: &WriteBatch) {
-        self.state.lock().stalled = batch.backlog();
+    /// Records what the writer still holds when the socket is full.
+    pub(crate) fn note_stalled(&self, unwritten: Backlog) {
+        self.state.lock().stalled = unwritten;
     }
 
     /// What its connection has carried.
@@ -365,7 +449,7 @@ impl Outbox {
 
     /// Moves what is queued into `batch`, as much as it takes. False when the outbox is closed and
     /// empty: there will never be more. There is one writer: a second waiter would displace it.
-    pub(crate) async fn take_into(&self, batch: &mut WriteBatch) -> bool {
+    pub(crate) async fn take_into(&self, batch: &mut impl Sink) -> bool {
         poll_fn(|cx| self.poll_take_into(cx.waker(), batch)).await
     }
 
@@ -397,7 +481,7 @@ impl Outbox {
         Ok(())
     }
 
-    pub(crate) fn poll_take_into(&self, writer: &Waker, batch: &mut WriteBatch) -> Poll<bool> {
+    pub(crate) fn poll_take_into(&self, writer: &Waker, batch: &mut impl Sink) -> Poll<bool> {
         let relieved = {
             let mut state = self.state.lock();
             state.stalled = Backlog::default();
@@ -467,7 +551,7 @@ impl State {
         self.queue.push_back(delivery);
     }
 
-    fn take_into(&mut self, batch: &mut WriteBatch) {
+    fn take_into(&mut self, batch: &mut impl Sink) {
         let before = self.cost;
         while batch.has_room()
             && let Some(delivery) = self.queue.pop_front()

@@ -7,8 +7,8 @@ use futures::FutureExt;
 use proptest::prelude::*;
 
 use super::*;
+use crate::outbox::WriteBatch;
 use crate::outbox::receipt::{Consignor, Portion, Progress, Receipt};
-use crate::outbox::{Origin, Sender};
 
 const LIMITS: OutboxLimits = OutboxLimits {
     soft: 400,
