@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
@@ -15,8 +15,8 @@ use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
-    Conversation, DialError, Patience, ReadEnd, Reader, Shaper, Transport, WriteHalf, Writer,
-    closing,
+    Conversation, DialError, Flush, LateInput, Patience, ReadEnd, Reader, Shaper, Transport,
+    Writer, WriterTask, close_stream,
 };
 use crate::xmpp::xml::Limits;
 use crate::xmpp::{Farewell, SenderRule};
@@ -122,8 +122,7 @@ impl HostStream {
             kept: None,
             longest: None,
         };
-        let writer = writer.run(abandon.clone());
-        let mut writer = tokio::spawn(FairShare::new(Box::pin(writer)));
+        let writer = WriterTask::spawn(writer, abandon.clone());
         let host = Host {
             rule: SenderRule::of_server(),
             session,
@@ -147,15 +146,7 @@ impl HostStream {
             () = stop.cancelled() => None,
         };
         outbox.close(CloseReason::Ended);
-        let mut finishing = pin!(async {
-            match timeout(LAST_WRITES, &mut writer).await {
-                Ok(finished) => finished,
-                Err(_) => {
-                    abandon.cancel();
-                    writer.await
-                }
-            }
-        });
+        let mut finishing = pin!(writer.finish(Flush::Within(LAST_WRITES)));
         // While the server reads what is left, it goes on to write.
         let (ended, finished) = match ended {
             Some(ended) => (Some(ended), None),
@@ -180,36 +171,19 @@ impl HostStream {
             None => finishing.await,
         };
         let reason = reason(&reader.party, &end);
-        let (mut unwritten, mut intact) = (Vec::new(), None);
-        if let Ok(finished) = finished {
-            unwritten = finished.unwritten;
-            intact = finished.is_intact.then_some(finished.socket);
-        }
-        unwritten.extend(outbox.finish());
-        give_back(&outbox, unwritten, router, &metrics).await;
-        part(reader, &end, intact).await;
+        let mut finished = finished.unwrap_or_default();
+        finished.unwritten.extend(outbox.finish());
+        give_back(&outbox, finished.unwritten, router, &metrics).await;
+        let farewell = Farewell {
+            bytes: b"</stream:stream>".as_slice().into(),
+            error: None,
+        };
+        let late = match end {
+            ReadEnd::Stopped => LateInput::Route,
+            _ => LateInput::Discard,
+        };
+        close_stream(reader, finished.socket, &farewell, late).await;
         reason
-    }
-}
-
-/// Ends the connection. What the server has sent before it knew is still routed.
-async fn part<S: HostRouter>(
-    reader: Box<Reader<Host<S>>>,
-    end: &ReadEnd,
-    writing: Option<WriteHalf>,
-) {
-    let farewell = Farewell {
-        bytes: b"</stream:stream>".as_slice().into(),
-        error: None,
-    };
-    match end {
-        ReadEnd::Stopped => {
-            if let Some(writing) = writing {
-                closing::say(writing, &farewell).await;
-            }
-            FairShare::new(Box::pin(reader.run_for(closing::DRAIN_TIMEOUT))).await;
-        }
-        _ => closing::part(reader.socket, writing, &farewell).await,
     }
 }
 

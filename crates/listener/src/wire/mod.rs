@@ -4,11 +4,13 @@
 //! - `read_buffer`: what has arrived; `shaper`: how fast it is read; `unfinished`: half of a large stanza
 //! - `conversation`: how both sides agree on a stream that was opened from here; `dial_error`: why they do not
 //! - `reader`: finds the stanzas in it; `writer`: writes what an outbox holds; `closing`: the last bytes
+//! - `lifecycle`: starts, flushes and closes a stream of any protocol
 
 pub(crate) mod closing;
 mod conversation;
 mod dial_error;
 mod hangup;
+mod lifecycle;
 mod read_buffer;
 mod reader;
 mod session;
@@ -21,10 +23,11 @@ mod writer;
 
 pub(crate) use conversation::{Conversation, Patience};
 pub use dial_error::DialError;
+pub(crate) use lifecycle::{Flush, LateInput, WriterTask, close_stream};
 pub(crate) use read_buffer::ReadBuffer;
 pub(crate) use reader::{Party, ReadEnd, Reader, note_stream_error};
 pub use session::RouteSession;
 pub(crate) use shaper::Shaper;
 pub(crate) use tls_failure::TlsFailure;
 pub(crate) use transport::{ReadHalf, Transport, WriteHalf};
-pub(crate) use writer::{Finished, Longest, Writer};
+pub(crate) use writer::{Longest, Writer};

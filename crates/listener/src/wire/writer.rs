@@ -51,12 +51,12 @@ pub(crate) struct Longest {
 }
 
 /// What a writer leaves behind.
+#[derive(Default)]
 pub(crate) struct Finished {
-    pub(crate) socket: WriteHalf,
+    /// The socket, if it is still writable and the output ends between two stanzas.
+    pub(crate) socket: Option<WriteHalf>,
     /// Stanzas that the component has not got. The outbox may hold more.
     pub(crate) unwritten: Vec<Delivery>,
-    /// What was written ends between two stanzas and more can be written.
-    pub(crate) is_intact: bool,
     /// Nothing was taken for too long.
     pub(crate) is_stuck: bool,
 }
@@ -105,9 +105,8 @@ impl Writer {
         deliveries.retain(|delivery| delivery.count > 0);
         self.count(u64::from(written), 0);
         Finished {
-            socket: self.socket,
+            socket: is_intact.then_some(self.socket),
             unwritten: deliveries,
-            is_intact,
             is_stuck,
         }
     }

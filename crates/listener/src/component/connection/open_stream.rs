@@ -4,8 +4,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::speaker::Speaker;
@@ -16,7 +15,10 @@ use crate::component::router::{RouteSession, Router};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::{EventKind, Gauge};
-use crate::wire::{Finished, ReadEnd, ReadHalf, Reader, Transport, WriteHalf, Writer, closing};
+use crate::wire::{
+    Flush, LateInput, ReadEnd, ReadHalf, Reader, Transport, WriteHalf, Writer, WriterTask,
+    close_stream, closing,
+};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Component, Farewell, SenderRule, StreamError};
 
@@ -43,22 +45,20 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let _components = Gauge::new(&shared.port.metrics.components);
         self.log(EventKind::Connected, Some(&component.domain), "");
         let stop = shared.port.stop.token.child_token();
-        let abandon = CancellationToken::new();
-        let writer = self.writer(writing, &outbox).run(abandon.clone());
-        let writer = tokio::spawn(FairShare::new(Box::pin(writer)));
+        let writer = WriterTask::spawn(self.writer(writing, &outbox), CancellationToken::new());
         let reader = self.reader(reading, component, &outbox);
         let mut reading = FairShare::new(Box::pin(reader.run(stop.clone())));
 
         let (ended, reason) = self.until_end(&mut reading, &outbox, &authenticated).await;
         stop.cancel();
         if let Some((_, ReadEnd::Lost(_))) = ended {
-            abandon.cancel();
+            writer.abandon();
         }
         // Stanzas that are being routed when the connection ends are routed to their end. Unless
         // the outbox is closed already, it stays open for the answers to them.
         let (ended, (writing, is_stuck)) = if ended.is_none() && outbox.close_reason().is_some() {
             self.unregister(component).await;
-            tokio::join!(reading, self.leave(&outbox, reason, writer, &abandon))
+            tokio::join!(reading, self.leave(&outbox, reason, writer))
         } else {
             let reading = async {
                 match ended {
@@ -71,7 +71,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 // On the heap, as the reading itself: an open stream keeps no room for it.
                 ended = FairShare::new(Box::pin(Self::hear_out(ended, &outbox))).await;
             }
-            (ended, self.leave(&outbox, reason, writer, &abandon).await)
+            (ended, self.leave(&outbox, reason, writer).await)
         };
         let (reader, read_end) = ended;
         // Whoever is told to go has written more before it knew.
@@ -89,14 +89,12 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let lost = read_end.lost();
         let farewell = self.farewell(read_end, &outbox);
         self.note_end(component, &outbox, &farewell, lost, is_stuck);
-        if has_more {
-            if let Some(writing) = writing {
-                closing::say(writing, &farewell).await;
-            }
-            FairShare::new(Box::pin(reader.run_for(closing::DRAIN_TIMEOUT))).await;
+        let late = if has_more {
+            LateInput::Route
         } else {
-            closing::part(reader.socket, writing, &farewell).await;
-        }
+            LateInput::Discard
+        };
+        close_stream(reader, writing, &farewell, late).await;
     }
 
     /// Tells operators why the stream has ended.
@@ -192,8 +190,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         &self,
         outbox: &Arc<Outbox>,
         reason: CloseReason,
-        mut writer: JoinHandle<Finished>,
-        abandon: &CancellationToken,
+        writer: WriterTask,
     ) -> (Option<WriteHalf>, bool) {
         outbox.close(reason);
         // What it does not take at once is for its successor, which waits for it.
@@ -203,27 +200,13 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             }
             _ => self.config.flush_timeout,
         };
-        let finished = match timeout(patience, &mut writer).await {
-            Ok(finished) => finished,
-            Err(_) => {
-                abandon.cancel();
-                writer.await
-            }
-        };
-        let mut finished = match finished {
-            Ok(finished) => finished,
-            Err(error) => {
-                tracing::error!(%error, "Writer failed");
-                self.give_back(outbox, outbox.finish()).await;
-                return (None, false);
-            }
-        };
+        let mut finished = writer
+            .finish(Flush::Within(patience))
+            .await
+            .unwrap_or_default();
         finished.unwritten.extend(outbox.finish());
         self.give_back(outbox, finished.unwritten).await;
-        (
-            finished.is_intact.then_some(finished.socket),
-            finished.is_stuck,
-        )
+        (finished.socket, finished.is_stuck)
     }
 
     fn farewell(&mut self, read_end: ReadEnd, outbox: &Outbox) -> Farewell {

@@ -13,13 +13,15 @@ use super::stay::Stay;
 use super::stream::Incoming;
 use super::visitor::{Judge, Visitor};
 use crate::guard::{FairShare, Guest};
-use crate::outbox::{CloseReason, Outbox};
+use crate::outbox::Outbox;
 use crate::port::{Event, EventKind, ListenerMetrics, Negotiating, Port, proxy_source};
 use crate::server::server_router::ServerRouter;
 use crate::server::visit::Visit;
 use crate::settings::ListenerConfig;
 use crate::tls::TlsMode;
-use crate::wire::{ReadEnd, Reader, Shaper, Transport, Writer, closing};
+use crate::wire::{
+    Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer, WriterTask, close_stream, closing,
+};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Domain, StreamError, StreamId};
 
@@ -159,7 +161,7 @@ impl<F: ServerRouter> Connection<F> {
             kept: None,
             longest: None,
         };
-        let writer = tokio::spawn(FairShare::new(Box::pin(writer.run(abandon.clone()))));
+        let writer = WriterTask::spawn(writer, abandon);
         let stream = Incoming::new(Arc::clone(&self.config), StreamId::random().ok()?, in_tls);
         let judge = Judge {
             federation: Arc::clone(&self.federation),
@@ -195,19 +197,21 @@ impl<F: ServerRouter> Connection<F> {
         };
         drop(talking);
         if let ReadEnd::Lost(_) = end {
-            abandon.cancel();
+            writer.abandon();
         }
-        outbox.close(CloseReason::Ended);
-        let finished = writer.await.ok()?;
+        let mut writing = writer.finish(Flush::All).await?.socket;
         let is_secured = matches!(end, ReadEnd::StartTls);
         let is_stopped = matches!(end, ReadEnd::Stopped);
         // What was sent ahead was sent in plain text, by anybody on the way perhaps (RFC 6120 §5.4.2.3).
         let ahead = reader.buffer.as_slice();
-        if is_secured && finished.is_intact && ahead.iter().all(u8::is_ascii_whitespace) {
+        if is_secured
+            && ahead.iter().all(u8::is_ascii_whitespace)
+            && let Some(writing) = writing.take()
+        {
             let own = reader.party.stream.own().cloned();
             let transport = Transport {
                 reading: reader.socket,
-                writing: finished.socket,
+                writing,
             };
             let socket = transport.into_tcp()?;
             return Some(Secured { socket, own });
@@ -224,17 +228,14 @@ impl<F: ServerRouter> Connection<F> {
             .concat()
             .into();
         self.port.metrics.count_farewell(&farewell);
-        if !finished.is_intact {
-            return None;
+        let late = if is_stopped && !is_counting {
+            LateInput::Route
+        } else {
+            LateInput::Discard
+        };
+        if writing.is_some() {
+            close_stream(reader, writing, &farewell, late).await;
         }
-        if is_stopped && !is_counting {
-            // Whoever is told to go has written more before it knew.
-            closing::say(finished.socket, &farewell).await;
-            FairShare::new(Box::pin(reader.run_for(closing::DRAIN_TIMEOUT))).await;
-            return None;
-        }
-        let (reading, writing) = (reader.socket, finished.socket);
-        closing::close(Transport { reading, writing }, &farewell).await;
         None
     }
 

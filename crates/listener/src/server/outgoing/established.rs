@@ -14,7 +14,9 @@ use crate::outbox::{CloseReason, Delivery, Outbox, Unacknowledged};
 use crate::port::ListenerMetrics;
 use crate::server::proof::Proof;
 use crate::server::words::{ACKS, END};
-use crate::wire::{Longest, ReadBuffer, ReadHalf, Transport, WriteHalf, Writer, closing};
+use crate::wire::{
+    Flush, Longest, ReadBuffer, ReadHalf, Transport, WriteHalf, Writer, WriterTask, closing,
+};
 use crate::xmpp::xml::{Framer, Limits, Outcome};
 use crate::xmpp::{Farewell, SenderRule, Stanza, Tree};
 
@@ -164,9 +166,7 @@ impl Established {
                 refuse: Box::new(refuse),
             }),
         };
-        let writing = writer.run(abandon.clone());
-        let writing = FairShare::new(Box::pin(async { Some(writing.await) }));
-        let mut writer = tokio::spawn(writing);
+        let mut writer = WriterTask::spawn(writer, abandon);
         let kept = Arc::clone(&listener.kept);
         // When nothing more is put into the outbox, the rest has so much time.
         let closing = async {
@@ -179,7 +179,7 @@ impl Established {
         };
         let mut is_slow = false;
         let reason = tokio::select! {
-            finished = &mut writer => Err(finished),
+            finished = writer.join() => Err(finished),
             reason = FairShare::new(Box::pin(listener.until_end())) => Ok(reason),
             () = kept.is_silent_for(write_timeout) => {
                 is_slow = true;
@@ -191,17 +191,9 @@ impl Established {
             }
         };
         let (finished, reason) = match reason {
-            Ok(reason) => {
-                abandon.cancel();
-                (writer.await, reason)
-            }
+            Ok(reason) => (writer.finish(Flush::Nothing).await, reason),
             Err(finished) => (finished, "all is written".to_owned()),
         };
-        let finished = finished.unwrap_or_else(|error| {
-            tracing::error!(%error, "Writer failed");
-            outbox.close(CloseReason::Ended);
-            None
-        });
         let Some(finished) = finished else {
             return StreamEnd {
                 reason,
@@ -212,10 +204,9 @@ impl Established {
             true => "it takes nothing".to_owned(),
             false => reason,
         };
-        let writing = finished.is_intact.then_some(finished.socket);
         StreamEnd {
             unwritten: finished.unwritten,
-            unacknowledged: listener.part(writing).await,
+            unacknowledged: listener.part(finished.socket).await,
             is_stuck: finished.is_stuck || is_slow,
             reason,
         }
