@@ -52,10 +52,10 @@ async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: A
     let source = tracing::field::Empty;
     let span = tracing::debug_span!("component", %peer, source, connection = %id);
     let _connections = Gauge::new(&shared.port.metrics.connections);
-    async {
-        tracing::debug!("Connection accepted");
-        connection.run(socket, guest, negotiating).await;
-    }
-    .instrument(span.or_current())
-    .await;
+    let span = span.or_current();
+    span.in_scope(|| tracing::debug!("Connection accepted"));
+    connection
+        .run(socket, guest, negotiating)
+        .instrument(span)
+        .await;
 }

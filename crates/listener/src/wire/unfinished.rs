@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// A large stanza that has not arrived completely: thousands of connections could each send half of one
-/// and leave it at that (contract G3).
+/// and leave it at that (contract G3). The timers are boxed to keep idle connections small.
 #[derive(Debug)]
 pub(crate) struct Unfinished {
     account: Arc<OutboxAccount>,
@@ -46,7 +46,7 @@ impl Unfinished {
     /// Ready when more of it may be read: at once unless the node holds as much as it may.
     pub(crate) async fn wait_for_room(&self) {
         while self.since.is_some() && self.account.is_full() {
-            sleep(LOOK_AGAIN).await;
+            Box::pin(sleep(LOOK_AGAIN)).await;
         }
     }
 
@@ -55,9 +55,9 @@ impl Unfinished {
         let Some(since) = self.since else {
             return pending().await;
         };
-        sleep_until(since + PATIENCE).await;
+        Box::pin(sleep_until(since + PATIENCE)).await;
         while !self.account.is_strained() {
-            sleep(LOOK_AGAIN).await;
+            Box::pin(sleep(LOOK_AGAIN)).await;
         }
     }
 }

@@ -90,8 +90,8 @@ impl Writer {
         };
         if let Err(error) = outcome {
             tracing::debug!(%error, "Component cannot be written to");
-            is_intact &=
-                matches!(error, WriteError::Abandoned) && self.flush_last(&mut batch).await;
+            is_intact &= matches!(error, WriteError::Abandoned)
+                && Box::pin(self.flush_last(&mut batch)).await;
         }
         self.outbox.close(CloseReason::Ended);
         if let Some(observer) = self.outbox.meter().observer() {
@@ -118,6 +118,7 @@ impl Writer {
         matches!(timeout(LAST_FLUSH, self.flush(batch)).await, Ok(Ok(())))
     }
 
+    /// Futures that components rarely need are boxed to keep idle connections small.
     async fn write_all(
         &mut self,
         batch: &mut WriteBatch,
@@ -160,7 +161,7 @@ impl Writer {
             let is_quiet = last_write.is_none_or(|it| it.elapsed() > QUIET);
             if is_quiet && is_hung_up(&self.socket) {
                 tokio::select! {
-                    tried = self.try_out() => tried?,
+                    tried = Box::pin(self.try_out()) => tried?,
                     () = &mut abandoned => return Err(WriteError::Abandoned),
                 }
             }
@@ -179,7 +180,7 @@ impl Writer {
             last_write = Some(Instant::now());
             if let Some(kept) = self.kept.clone() {
                 tokio::select! {
-                    room = self.ask(&kept) => room?,
+                    room = Box::pin(self.ask(&kept)) => room?,
                     () = &mut abandoned => return Err(WriteError::Abandoned),
                 }
             }

@@ -109,7 +109,21 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         guest: Guest,
         negotiating: Negotiating,
     ) {
-        // On the heap for as long as it takes: an open connection keeps no room for it.
+        // Boxed so that the negotiation state is freed once the stream is open.
+        let Some((open, transport, _place)) = Box::pin(self.open(socket, guest, negotiating)).await
+        else {
+            return;
+        };
+        self.serve(&open, transport).await;
+    }
+
+    /// Authenticates and registers the component, or closes the connection.
+    async fn open(
+        &mut self,
+        socket: TcpStream,
+        guest: Guest,
+        negotiating: Negotiating,
+    ) -> Option<(Box<Open>, Transport, Place)> {
         let introducing = Box::pin(self.introduce(socket, &guest));
         let introduced = tokio::select! {
             biased;
@@ -120,19 +134,17 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             }
         };
         drop((guest, negotiating));
-        let Some(introduced) = introduced else {
-            return;
-        };
         let Introduced {
             authenticated,
             mut transport,
-            place: _place,
-        } = introduced;
+            place,
+        } = introduced?;
         match Box::pin(self.register(authenticated, &mut transport)).await {
-            Ok(open) => self.serve(open, transport).await,
+            Ok(open) => Some((Box::new(open), transport, place)),
             Err(failure) => {
                 let kind = EventKind::StreamRefused;
                 self.refuse(transport, failure, kind).await;
+                None
             }
         }
     }

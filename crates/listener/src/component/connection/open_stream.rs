@@ -31,10 +31,13 @@ const STANDSTILL: Duration = Duration::from_secs(2);
 /// has ended.
 const SUCCESSION: Duration = Duration::from_millis(200);
 
+/// A reader that has stopped, and the cause.
+type Ended<S> = (Box<Reader<Speaker<S>>>, ReadEnd);
+
 impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// Routes what the component sends and writes what is for it, until the stream or the connection
     /// ends, and ends both.
-    pub(super) async fn serve(mut self: Box<Self>, open: Open, transport: Transport) {
+    pub(super) async fn serve(&mut self, open: &Open, transport: Transport) {
         let Open {
             authenticated,
             outbox,
@@ -45,12 +48,26 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let _components = Gauge::new(&shared.port.metrics.components);
         self.log(EventKind::Connected, Some(&component.domain), "");
         let stop = shared.port.stop.token.child_token();
-        let writer = WriterTask::spawn(self.writer(writing, &outbox), CancellationToken::new());
-        let reader = self.reader(reading, component, &outbox);
+        let writer = WriterTask::spawn(self.writer(writing, outbox), CancellationToken::new());
+        let reader = self.reader(reading, component, outbox);
         let mut reading = FairShare::new(Box::pin(reader.run(stop.clone())));
 
-        let (ended, reason) = self.until_end(&mut reading, &outbox, &authenticated).await;
+        let (ended, reason) = self.until_end(&mut reading, outbox, authenticated).await;
         stop.cancel();
+        // Boxed so that an open stream reserves no memory for closing.
+        Box::pin(self.close(component, outbox, writer, reading, ended, reason)).await;
+    }
+
+    /// Unregisters the component and closes its stream. `ended` is the result of `reading`, if that has completed.
+    async fn close(
+        &mut self,
+        component: &Component,
+        outbox: &Arc<Outbox>,
+        writer: WriterTask,
+        reading: impl Future<Output = Ended<Q::Session>>,
+        ended: Option<Ended<Q::Session>>,
+        reason: CloseReason,
+    ) {
         if let Some((_, ReadEnd::Lost(_))) = ended {
             writer.abandon();
         }
@@ -58,7 +75,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         // the outbox is closed already, it stays open for the answers to them.
         let (ended, (writing, is_stuck)) = if ended.is_none() && outbox.close_reason().is_some() {
             self.unregister(component).await;
-            tokio::join!(reading, self.leave(&outbox, reason, writer))
+            tokio::join!(reading, self.leave(outbox, reason, writer))
         } else {
             let reading = async {
                 match ended {
@@ -68,10 +85,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             };
             let (mut ended, ()) = tokio::join!(reading, self.unregister(component));
             if reason == CloseReason::SystemShutdown {
-                // On the heap, as the reading itself: an open stream keeps no room for it.
-                ended = FairShare::new(Box::pin(Self::hear_out(ended, &outbox))).await;
+                ended = FairShare::new(Box::pin(Self::hear_out(ended, outbox))).await;
             }
-            (ended, self.leave(&outbox, reason, writer).await)
+            (ended, self.leave(outbox, reason, writer).await)
         };
         let (reader, read_end) = ended;
         // Whoever is told to go has written more before it knew.
@@ -87,8 +103,8 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let is_stuck = is_stuck
             || matches!(&read_end, ReadEnd::Lost(error) if error.kind() == ErrorKind::TimedOut);
         let lost = read_end.lost();
-        let farewell = self.farewell(read_end, &outbox);
-        self.note_end(component, &outbox, &farewell, lost, is_stuck);
+        let farewell = self.farewell(read_end, outbox);
+        self.note_end(component, outbox, &farewell, lost, is_stuck);
         let late = if has_more {
             LateInput::Route
         } else {
@@ -128,10 +144,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
 
     /// Lets a component whose node stops write on until it pauses, and waits for the answers, if it could hear them
     /// nowhere else (contract D1).
-    async fn hear_out(
-        (reader, end): (Box<Reader<Speaker<Q::Session>>>, ReadEnd),
-        outbox: &Outbox,
-    ) -> (Box<Reader<Speaker<Q::Session>>>, ReadEnd) {
+    async fn hear_out((reader, end): Ended<Q::Session>, outbox: &Outbox) -> Ended<Q::Session> {
         if !matches!(end, ReadEnd::Stopped) || reader.party.session.until_answered().is_none() {
             return (reader, end);
         }
