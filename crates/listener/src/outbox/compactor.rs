@@ -1,7 +1,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// Longer runs of bytes are left where they are.
-const COPIED_BELOW: usize = 4 * 1024;
+pub(super) const COPIED_BELOW: usize = 4 * 1024;
 /// What copies are allocated in.
 const CHUNK: usize = 16 * 1024;
 

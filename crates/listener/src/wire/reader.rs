@@ -477,8 +477,11 @@ impl<P: Party> Reader<P> {
         self.count_invalid(buffer, stanza, fault);
         let mut reply = BytesMut::with_capacity(REPLY);
         let text = Some(&*fault.text);
+        // The copy drops spare capacity, which the outbox budget does not count.
         let answered = error_reply(buffer, stanza, fault.condition, text, &mut reply)
-            && self.party.answer(Delivery::reply(reply.freeze(), 1));
+            && self
+                .party
+                .answer(Delivery::reply(Bytes::copy_from_slice(&reply), 1));
         let count = if answered {
             &self.metrics.stanza_errors
         } else {

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::account::{OutboxAccount, Share};
 use super::close_reason::CloseReason;
-use super::compactor::Compactor;
+use super::compactor::{COPIED_BELOW, Compactor};
 use super::receipt::Receipt;
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, LiveConfig, OutboxLimits};
@@ -34,8 +34,14 @@ const IDLE_CAPACITY: usize = 16;
 /// How often a large delivery looks whether it fits into what all outboxes together may hold.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// What a stanza is counted with beyond its bytes: an error reply to it has so many more, roughly.
+/// Shorter slices leave too much of a 64 KiB read buffer unused to wait in a stalled outbox.
+const UNSHARE_BELOW: usize = 56 * 1024;
+/// A draining queue releases unused capacity above this many deliveries.
+const SHRINK_ABOVE: usize = 1024;
+/// Bytes charged per stanza beyond its length: about what a bounce adds. This also covers its queue slot.
 const ANSWER: usize = 256;
+/// Bytes charged for the queue slot of a reply. The queue grows by doubling.
+const SLOT: usize = 2 * size_of::<Delivery>();
 
 /// The bounded queue between everybody who sends to one component and its one writer.
 ///
@@ -74,6 +80,8 @@ struct State {
     taken: usize,
     /// What the writer still had of that when the socket last took no more.
     stalled: Backlog,
+    /// False before the writer starts and while the socket is full.
+    is_draining: bool,
     share: Share,
     closed: Option<CloseReason>,
     /// The writer, if it waits for something to write.
@@ -171,11 +179,11 @@ impl Delivery {
     /// What it counts with where memory is bounded: should it come back, each stanza becomes an error
     /// reply.
     fn cost(&self) -> usize {
-        let answers = match self.reply_bytes() {
+        let overhead = match self.reply_bytes() {
             0 => ANSWER * self.count as usize,
-            _ => 0,
+            _ => SLOT,
         };
-        self.bytes.len() + answers
+        self.bytes.len() + overhead
     }
 }
 
@@ -213,6 +221,7 @@ impl Outbox {
                 cost: 0,
                 taken: 0,
                 stalled: Backlog::default(),
+                is_draining: false,
                 share: Share::new(Arc::clone(&account)),
                 closed: None,
                 writer: None,
@@ -438,7 +447,9 @@ impl Outbox {
 
     /// Records what the writer still holds when the socket is full.
     pub(crate) fn note_stalled(&self, unwritten: Backlog) {
-        self.state.lock().stalled = unwritten;
+        let mut state = self.state.lock();
+        state.stalled = unwritten;
+        state.is_draining = false;
     }
 
     /// What its connection has carried.
@@ -485,6 +496,7 @@ impl Outbox {
         let relieved = {
             let mut state = self.state.lock();
             state.stalled = Backlog::default();
+            state.is_draining = true;
             if state.queue.is_empty() {
                 state.taken = 0;
                 state.share.set(0);
@@ -541,8 +553,12 @@ impl fmt::Debug for Outbox {
 
 impl State {
     fn push(&mut self, mut delivery: Delivery) {
-        if self.bytes >= COMPACT_FROM || self.queue.len() >= COMPACT_BEHIND {
+        let length = delivery.bytes.len();
+        let is_backlogged = self.bytes >= COMPACT_FROM || self.queue.len() >= COMPACT_BEHIND;
+        if is_backlogged && length < COPIED_BELOW {
             delivery.bytes = self.compactor.compact(delivery.bytes);
+        } else if !self.is_draining && length < UNSHARE_BELOW && !delivery.bytes.is_unique() {
+            delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
         }
         self.bytes += delivery.bytes.len();
         self.replies += delivery.reply_bytes();
@@ -566,6 +582,8 @@ impl State {
         if self.queue.is_empty() {
             self.compactor.shrink();
             self.queue.shrink_to(IDLE_CAPACITY);
+        } else if self.queue.capacity() > SHRINK_ABOVE.max(4 * self.queue.len()) {
+            self.queue.shrink_to(2 * self.queue.len());
         }
     }
 }

@@ -412,6 +412,34 @@ fn small_deliveries_do_not_keep_large_buffers_alive() {
     assert_eq!(numbers_of(&outbox.finish()), (0..2000).collect::<Vec<_>>());
 }
 
+#[test]
+fn only_a_draining_outbox_shares_read_buffers() {
+    for (length, is_stalled) in [(100, true), (5000, true), (40_000, true), (5000, false)] {
+        let outbox = Outbox::new(OutboxLimits::default());
+        outbox.take_into(&mut WriteBatch::default()).now_or_never();
+        if is_stalled {
+            outbox.note_stalled(Backlog::default());
+        }
+        let buffer = Bytes::from(vec![b' '; 64 * 1024]);
+        outbox
+            .push(Delivery::reply(buffer.slice(..length), 1))
+            .unwrap();
+        assert_eq!(buffer.is_unique(), is_stalled, "{length}");
+    }
+}
+
+#[test]
+fn the_budget_counts_the_queue_slots_of_replies() {
+    let outbox = Outbox::new(OutboxLimits::default());
+    for number in 0..3000 {
+        outbox
+            .push_reply(Delivery::reply(run(number, 1).bytes, 1))
+            .unwrap();
+    }
+    let slots = outbox.state.lock().queue.capacity() * size_of::<Delivery>();
+    assert!(outbox.account.held() >= outbox.queued_bytes() + slots);
+}
+
 fn futures_test_waker() -> (Waker, Arc<std::sync::atomic::AtomicUsize>) {
     struct Count(Arc<std::sync::atomic::AtomicUsize>);
     impl std::task::Wake for Count {
