@@ -31,5 +31,4 @@ pub(crate) use keys::Keys;
 pub(crate) use policy::Policy;
 pub(crate) use reach::Reach;
 pub(crate) use settings::{Address, Settings};
-pub(crate) use status::{Phase, StreamStatus};
 pub(crate) use streams::Federation;

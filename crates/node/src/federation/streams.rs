@@ -16,8 +16,8 @@ use super::failure::{Failure, FailureKind};
 use super::keys::Keys;
 use super::settings::Settings;
 use super::state::{Pair, State};
-use super::status::StreamStatus;
-use crate::meters::{Kind, Meters};
+use super::status;
+use crate::meters::{Kind, Meters, StreamStatus};
 
 /// Keys that are asked about at the same time.
 const ASKED: usize = 256;
@@ -142,10 +142,10 @@ impl Federation {
             .common
             .streams
             .iter()
-            .map(|it| StreamStatus::of_ours(it.key(), it.value()));
+            .map(|it| status::outgoing(it.key(), it.value()));
         let mut found: Vec<_> = to.collect();
         let from = self.visits();
-        found.extend(from.iter().flat_map(|visit| StreamStatus::of_theirs(visit)));
+        found.extend(from.iter().flat_map(|visit| status::incoming(visit)));
         found
     }
 

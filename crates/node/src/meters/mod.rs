@@ -4,6 +4,7 @@
 //! - `panel`: [`Meters`], all of a node; `metered`: one connection; `probe`: what sees its stanzas
 //! - `window`: rates; `trend`: when somebody is slow or floods, pure; `complaints`: what the log says of it
 //! - `bounces`: for whom stanzas were not delivered; `departures`: who has gone, and why
+//! - `stream_status`: the state of s2s streams and uplinks
 //! - `export`: what Prometheus is told
 
 mod bounces;
@@ -13,6 +14,7 @@ mod export;
 mod metered;
 mod panel;
 mod probe;
+mod stream_status;
 mod trend;
 mod window;
 
@@ -21,3 +23,4 @@ pub(crate) use departures::Departure;
 pub(crate) use metered::{Measurable, Reading};
 pub(crate) use panel::Meters;
 pub(crate) use probe::Kind;
+pub(crate) use stream_status::{Endpoints, Phase, StreamStatus};

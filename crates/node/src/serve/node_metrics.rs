@@ -12,12 +12,13 @@ use super::component_ports::ComponentPorts;
 use super::service_state::ServiceState;
 use crate::api_access::Gate;
 use crate::expiry::{CertificateFile, CertificateFiles};
-use crate::federation::{Federation, Phase};
+use crate::federation::Federation;
+use crate::meters::{Phase, StreamStatus};
 use crate::metrics::{Count, Metrics, add_listeners, add_raft};
 use crate::peer::{LinkCounters, LinkStatus, Peers, ReturnReason};
 use crate::router::WaitingTotal;
 use crate::router::{RouterMetrics, Switch};
-use crate::uplink::{self, Connections};
+use crate::uplink::Connections;
 
 /// So many domains have a value of their own.
 const LARGEST: usize = 20;
@@ -62,24 +63,17 @@ pub(super) fn remotes(metrics: &mut Metrics, federation: &Arc<Federation>) {
     let streams = Arc::clone(federation);
     let help = "Streams to and from remote servers: open, connecting or recently failed";
     metrics.gauges("remote_streams", help, "state", move || {
-        let status = streams.status();
-        let count = |phase: &Phase| {
-            status
-                .iter()
-                .filter(|stream| stream.phase == *phase)
-                .count()
-        };
-        let phases = Phase::VARIANTS.iter();
-        phases
-            .map(|phase| (phase.to_string(), count(phase) as u64))
-            .collect()
+        count_by_phase(
+            &streams.status(),
+            &[Phase::Open, Phase::Connecting, Phase::Failed],
+        )
     });
     let waiting = Arc::clone(federation);
     let help = "Bytes queued for a remote domain (largest queues only)";
     metrics.gauges("remote_waiting_bytes", help, "domain", move || {
         let mut queues = HashMap::<_, u64>::new();
         for stream in waiting.status() {
-            *queues.entry(stream.remote).or_default() += stream.waiting_bytes;
+            *queues.entry(stream.endpoints.domain().clone()).or_default() += stream.waiting_bytes;
         }
         let mut queues: Vec<_> = queues.into_iter().filter(|(_, bytes)| *bytes > 0).collect();
         queues.sort_by_key(|(_, bytes)| Reverse(*bytes));
@@ -96,13 +90,22 @@ pub(super) fn uplinks(metrics: &mut Metrics, uplinks: &Arc<Connections>) {
     let uplinks = Arc::clone(uplinks);
     let help = "Uplinks by their state on this node; each should be open on exactly one node";
     metrics.gauges("uplinks", help, "state", move || {
-        let status = uplinks.status();
-        let count = |phase: &uplink::Phase| status.iter().filter(|it| it.phase == *phase).count();
-        let phases = uplink::Phase::VARIANTS.iter();
-        phases
-            .map(|phase| (phase.to_string(), count(phase) as u64))
-            .collect()
+        let phases = [
+            Phase::Standby,
+            Phase::Connecting,
+            Phase::Open,
+            Phase::Failed,
+        ];
+        count_by_phase(&uplinks.status(), &phases)
     });
+}
+
+fn count_by_phase(streams: &[StreamStatus], phases: &[Phase]) -> Vec<(String, u64)> {
+    let count = |phase| streams.iter().filter(|it| it.phase == phase).count() as u64;
+    phases
+        .iter()
+        .map(|&phase| (phase.to_string(), count(phase)))
+        .collect()
 }
 
 /// What `/readyz` says.

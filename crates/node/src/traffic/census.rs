@@ -194,13 +194,8 @@ impl Census {
             self.federation
                 .status()
                 .into_iter()
-                .filter_map(rows::of_failed_stream),
-        );
-        found.extend(
-            self.uplinks
-                .status()
-                .into_iter()
-                .filter_map(rows::of_missing_uplink),
+                .chain(self.uplinks.status())
+                .filter_map(rows::of_missing_stream),
         );
         found.extend(
             self.switch

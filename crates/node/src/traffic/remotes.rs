@@ -3,15 +3,21 @@
 use switchyard_listener::Domain;
 
 use super::proto::{Remote, TestStep};
-use crate::federation::{Step, StreamStatus};
+use crate::federation::Step;
+use crate::meters::{Endpoints, StreamStatus};
 use crate::units::millis;
-use crate::uplink::UplinkStatus;
 
 pub(super) fn remote(stream: StreamStatus, node: &str) -> Remote {
+    let (own, domain) = stream.endpoints.names();
+    let (direction, address) = match stream.endpoints {
+        Endpoints::Outgoing { .. } => ("to", String::new()),
+        Endpoints::Incoming { address, .. } => ("from", address),
+        Endpoints::Uplink { .. } => ("uplink", String::new()),
+    };
     Remote {
-        domain: stream.remote.to_string(),
-        direction: if stream.own.is_some() { "to" } else { "from" }.to_owned(),
-        own: stream.own.map(|own| own.to_string()).unwrap_or_default(),
+        domain,
+        direction: direction.to_owned(),
+        own,
         node: node.to_owned(),
         state: stream.phase.to_string(),
         state_ms: millis(stream.lasts),
@@ -19,27 +25,11 @@ pub(super) fn remote(stream: StreamStatus, node: &str) -> Remote {
             .proof
             .map(|proof| proof.to_string())
             .unwrap_or_default(),
-        address: stream.peer.unwrap_or_default(),
+        address,
         stanzas: stream.written,
         waiting_bytes: stream.waiting_bytes,
         failure: stream.failure.unwrap_or_default(),
         retry_ms: stream.retry_in.map(millis).unwrap_or_default(),
-    }
-}
-
-pub(super) fn of_uplink(uplink: UplinkStatus, node: &str) -> Remote {
-    Remote {
-        domain: uplink.server,
-        direction: "uplink".to_owned(),
-        own: uplink.domain.to_string(),
-        node: node.to_owned(),
-        state: uplink.phase.to_string(),
-        state_ms: millis(uplink.lasts),
-        stanzas: uplink.written,
-        waiting_bytes: uplink.waiting_bytes,
-        failure: uplink.failure.unwrap_or_default(),
-        retry_ms: uplink.retry_in.map(millis).unwrap_or_default(),
-        ..Remote::default()
     }
 }
 

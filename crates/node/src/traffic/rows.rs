@@ -8,11 +8,9 @@ use switchyard_listener::Holdup;
 use tokio::time::Instant;
 
 use super::proto::Connection;
-use crate::federation::{self, StreamStatus};
-use crate::meters::{Bounced, Departure, Kind, Reading};
+use crate::meters::{Bounced, Departure, Endpoints, Kind, Phase, Reading, StreamStatus};
 use crate::router::Waiting;
 use crate::units::{bytes, count, duration, millis};
-use crate::uplink::{self, UplinkStatus};
 
 /// The kind of a row that stands for no connection.
 pub(super) const DOMAIN: &str = "domain";
@@ -118,31 +116,24 @@ fn state_of(reading: &Reading) -> (State, String) {
     )
 }
 
-pub(super) fn of_failed_stream(stream: StreamStatus) -> Option<Connection> {
+pub(super) fn of_missing_stream(stream: StreamStatus) -> Option<Connection> {
     // A failure is remembered until the next stanza for that server, which may never come.
     const LATELY: Duration = Duration::from_secs(60);
-    (stream.phase == federation::Phase::Failed && stream.lasts < LATELY).then(|| Connection {
-        kind: Kind::S2sOut.to_string(),
-        name: stream.remote.to_string(),
-        own: stream.own.map(|own| own.to_string()).unwrap_or_default(),
-        state: State::Down.to_string(),
-        why: stream.failure.unwrap_or_default(),
-        ..Connection::default()
-    })
-}
-
-pub(super) fn of_missing_uplink(uplink: UplinkStatus) -> Option<Connection> {
-    let state = match uplink.phase {
-        uplink::Phase::Failed => State::Down,
-        uplink::Phase::Connecting => State::Connecting,
-        uplink::Phase::Open | uplink::Phase::Standby => return None,
+    let (kind, state) = match (&stream.endpoints, stream.phase) {
+        (Endpoints::Outgoing { .. }, Phase::Failed) if stream.lasts < LATELY => {
+            (Kind::S2sOut, State::Down)
+        }
+        (Endpoints::Uplink { .. }, Phase::Failed) => (Kind::Uplink, State::Down),
+        (Endpoints::Uplink { .. }, Phase::Connecting) => (Kind::Uplink, State::Connecting),
+        _ => return None,
     };
+    let (own, name) = stream.endpoints.names();
     Some(Connection {
-        kind: Kind::Uplink.to_string(),
-        name: uplink.server,
-        own: uplink.domain.to_string(),
+        kind: kind.to_string(),
+        name,
+        own,
         state: state.to_string(),
-        why: uplink.failure.unwrap_or_default(),
+        why: stream.failure.unwrap_or_default(),
         ..Connection::default()
     })
 }

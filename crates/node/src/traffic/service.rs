@@ -21,13 +21,14 @@ use super::proto::{
     Queue, Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep, TraceRequest,
     WaitingRequest, WaitingResponse,
 };
-use super::remotes::{described, of_uplink, remote, through_uplink};
+use super::remotes::{described, remote, through_uplink};
 use crate::api_access::Role;
 use crate::federation::Federation;
+use crate::meters::Phase;
 use crate::router::Switch;
 use crate::trace::Clearance;
 use crate::units::millis;
-use crate::uplink::{self, Connections, UplinkStatus};
+use crate::uplink::Connections;
 
 /// Queues in an answer.
 const MOST_QUEUES: usize = 1000;
@@ -118,15 +119,15 @@ impl TrafficService {
     fn own_remotes(&self, request: &RemotesRequest) -> Result<Vec<Remote>, Status> {
         let domain = request.domain.as_deref().map(prepared).transpose()?;
         let streams = self.federation.status().into_iter();
-        let streams =
-            streams.filter(|stream| domain.as_ref().is_none_or(|it| *it == stream.remote));
-        let node = self.registry.name();
-        let is_about = |it: &UplinkStatus| domain.as_ref().is_none_or(|own| *own == it.domain);
-        let uplinks = self.uplinks.status().into_iter();
-        let uplinks = uplinks.filter(|it| it.phase != uplink::Phase::Standby && is_about(it));
         Ok(streams
-            .map(|stream| remote(stream, node))
-            .chain(uplinks.map(|it| of_uplink(it, node)))
+            .chain(self.uplinks.status())
+            .filter(|stream| stream.phase != Phase::Standby)
+            .filter(|stream| {
+                domain
+                    .as_ref()
+                    .is_none_or(|it| it == stream.endpoints.domain())
+            })
+            .map(|stream| remote(stream, self.registry.name()))
             .collect())
     }
 

@@ -7,9 +7,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::driver::{ClientTls, Driver};
-use super::status::{Progress, UplinkStatus};
+use super::status::Progress;
 use crate::config;
 use crate::config::FromFiles;
+use crate::meters::StreamStatus;
 use crate::router::{Switch, Uplink};
 
 /// The connections to servers whose component the cluster is. Each node is ready to have any of them.
@@ -124,7 +125,7 @@ impl Connections {
     }
 
     /// How it is with each of them.
-    pub(crate) fn status(&self) -> Vec<UplinkStatus> {
+    pub(crate) fn status(&self) -> Vec<StreamStatus> {
         let driven = self.driven.lock();
         let status = |it: &Driven| {
             let Uplink { server, domain, .. } = &*it.uplink;

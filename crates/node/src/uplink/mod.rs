@@ -10,4 +10,3 @@ mod status;
 mod turn;
 
 pub(crate) use connections::Connections;
-pub(crate) use status::{Phase, UplinkStatus};

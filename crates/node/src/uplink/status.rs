@@ -5,42 +5,13 @@ use parking_lot::Mutex;
 use switchyard_listener::{Domain, Outbox};
 use tokio::time::Instant;
 
+use crate::meters::{Endpoints, Phase, StreamStatus};
+
 /// A connection that has lasted for so long works. One that ends sooner may have been thrown out by another component of that
 /// name, which would go on for ever.
 pub(super) const LASTING: Duration = Duration::from_secs(60);
 
-/// How it is with an uplink at this node, for operators.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UplinkStatus {
-    /// `HOST:PORT`
-    pub(crate) server: String,
-    /// Whose component the cluster is there.
-    pub(crate) domain: Domain,
-    pub(crate) phase: Phase,
-    /// For how long it has been so.
-    pub(crate) lasts: Duration,
-    /// Stanzas that were written on the connection.
-    pub(crate) written: u64,
-    /// Bytes that wait to be written.
-    pub(crate) waiting_bytes: u64,
-    /// Why there is none, or why the one before ended if this one is new.
-    pub(crate) failure: Option<String>,
-    /// When this node tries again.
-    pub(crate) retry_in: Option<Duration>,
-}
-
-/// What this node has of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::VariantArray)]
-#[strum(serialize_all = "snake_case")]
-pub(crate) enum Phase {
-    /// Another node has it, or may have it.
-    Standby,
-    Connecting,
-    Open,
-    Failed,
-}
-
-/// The same, as it changes.
+/// The state of an uplink on this node.
 #[derive(Debug)]
 pub(super) struct Progress(Mutex<Now>);
 
@@ -89,22 +60,20 @@ impl Progress {
         now.retry_at = Some(Instant::now() + pause);
     }
 
-    pub(super) fn status(&self, server: &str, domain: &Domain) -> UplinkStatus {
+    pub(super) fn status(&self, server: &str, domain: &Domain) -> StreamStatus {
         let now = self.0.lock();
-        let outbox = now.outbox.as_ref();
+        let endpoints = Endpoints::Uplink {
+            own: domain.clone(),
+            server: server.to_owned(),
+        };
         let lasts = now.since.elapsed();
         let is_settled = now.phase == Phase::Open && lasts >= LASTING;
-        UplinkStatus {
-            server: server.to_owned(),
-            domain: domain.clone(),
-            phase: now.phase,
-            lasts,
-            written: outbox.map_or(0, |outbox| outbox.meter().stanzas_out()),
-            waiting_bytes: outbox.map_or(0, |outbox| outbox.queued_bytes() as u64),
+        StreamStatus {
             failure: now.failure.clone().filter(|_| !is_settled),
             retry_in: now
                 .retry_at
                 .map(|at| at.saturating_duration_since(Instant::now())),
+            ..StreamStatus::new(endpoints, now.phase, lasts, now.outbox.as_deref())
         }
     }
 }

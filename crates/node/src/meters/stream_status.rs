@@ -1,0 +1,83 @@
+//! The status of an s2s stream or an uplink, as the API and the metrics report it.
+
+use std::time::Duration;
+
+use switchyard_listener::{Domain, Outbox, Proof};
+
+/// The status of a stream to or from a remote server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StreamStatus {
+    pub(crate) endpoints: Endpoints,
+    pub(crate) phase: Phase,
+    /// Time spent in this phase.
+    pub(crate) lasts: Duration,
+    /// How the sending domain of an s2s stream was authenticated.
+    pub(crate) proof: Option<Proof>,
+    /// Stanzas written.
+    pub(crate) written: u64,
+    /// Bytes in the outbox.
+    pub(crate) waiting_bytes: u64,
+    /// The last failure.
+    pub(crate) failure: Option<String>,
+    /// Time until the next connection attempt is allowed.
+    pub(crate) retry_in: Option<Duration>,
+}
+
+/// The kind of a stream and what it connects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Endpoints {
+    Outgoing { own: Domain, remote: Domain },
+    Incoming { remote: Domain, address: String },
+    Uplink { own: Domain, server: String },
+}
+
+/// The connection state on this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Phase {
+    /// Another node holds the uplink, or may hold it.
+    Standby,
+    Connecting,
+    Open,
+    Failed,
+}
+
+impl StreamStatus {
+    /// A status without a proof or a failure.
+    pub(crate) fn new(
+        endpoints: Endpoints,
+        phase: Phase,
+        lasts: Duration,
+        outbox: Option<&Outbox>,
+    ) -> Self {
+        Self {
+            endpoints,
+            phase,
+            lasts,
+            proof: None,
+            written: outbox.map_or(0, |outbox| outbox.meter().stanzas_out()),
+            waiting_bytes: outbox.map_or(0, |outbox| outbox.queued_bytes() as u64),
+            failure: None,
+            retry_in: None,
+        }
+    }
+}
+
+impl Endpoints {
+    /// The domain by which operators select the stream.
+    pub(crate) fn domain(&self) -> &Domain {
+        match self {
+            Self::Outgoing { remote, .. } | Self::Incoming { remote, .. } => remote,
+            Self::Uplink { own, .. } => own,
+        }
+    }
+
+    /// The local and the remote name. An incoming stream serves every local domain, so its local name is empty.
+    pub(crate) fn names(&self) -> (String, String) {
+        match self {
+            Self::Outgoing { own, remote } => (own.to_string(), remote.to_string()),
+            Self::Incoming { remote, .. } => (String::new(), remote.to_string()),
+            Self::Uplink { own, server } => (own.to_string(), server.clone()),
+        }
+    }
+}
