@@ -36,6 +36,9 @@ pub(crate) struct Share {
 // === impl OutboxAccount ===
 
 impl OutboxAccount {
+    /// The default budget: 256 MiB.
+    pub const DEFAULT_BYTES: usize = 256 * 1024 * 1024;
+
     /// For outboxes that may hold `most` bytes together: so much from senders of their own node and
     /// in replies, and as much again from other nodes, which hear later that they should hold back.
     #[must_use]
@@ -86,7 +89,7 @@ impl OutboxAccount {
 impl Default for OutboxAccount {
     /// 256 MiB.
     fn default() -> Self {
-        Self::new(256 * 1024 * 1024)
+        Self::new(Self::DEFAULT_BYTES)
     }
 }
 

@@ -121,12 +121,19 @@ impl Changes {
     }
 
     fn add_node(&mut self, old: &Node, new: &Node) {
-        let Node { name, data_dir } = new;
+        let Node {
+            name,
+            data_dir,
+            max_outbox_bytes,
+        } = new;
         if *name != old.name {
             self.pending.push("node.name".to_owned());
         }
         if *data_dir != old.data_dir {
             self.pending.push("node.data_dir".to_owned());
+        }
+        if *max_outbox_bytes != old.max_outbox_bytes {
+            self.pending.push("node.max_outbox_bytes".to_owned());
         }
     }
 
@@ -261,6 +268,12 @@ mod tests {
                 "api; http",
             ),
             ("[node]", "[node]\ndata_dir = \"/srv\"", "", "node.data_dir"),
+            (
+                "[node]",
+                "[node]\nmax_outbox_bytes = 8388608",
+                "",
+                "node.max_outbox_bytes",
+            ),
             (
                 "hosts = [\"example.org\"]\n[node]\nname = \"n\"",
                 "routing_modules = [\"mongoose_router_external\"]\n[node]\nname = \"m\"\n[cluster]\n\

@@ -1,6 +1,9 @@
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use super::reading::{Parsed, Section, Value, string, text};
+use switchyard_listener::OutboxAccount;
+
+use super::reading::{Parsed, Section, Value, integer, string, text};
 
 /// The name of a node on its own that is given none. The same on every machine: the data directory
 /// remembers it, and host names change.
@@ -12,6 +15,9 @@ const DEFAULT_DATA_DIR: &str = "/var/lib/switchyard";
 /// Longest name of a node or cluster.
 const MAX_NAME_LEN: usize = 63;
 
+/// The smallest budget holds a few stanzas of the default maximum size.
+const OUTBOX_BYTES: RangeInclusive<u64> = 4 * 1024 * 1024..=1 << 40;
+
 /// `[node]`: who this node is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
@@ -20,6 +26,8 @@ pub(crate) struct Node {
     /// Where the Raft log, snapshots and the node's identity are kept; one that is given as a
     /// relative path is found from the directory of the file.
     pub(crate) data_dir: PathBuf,
+    /// The memory budget shared by component, s2s and uplink outboxes.
+    pub(crate) max_outbox_bytes: usize,
 }
 
 impl Node {
@@ -39,6 +47,7 @@ impl Node {
             return Some(Self {
                 name: DEFAULT_NAME.to_owned(),
                 data_dir: DEFAULT_DATA_DIR.into(),
+                max_outbox_bytes: OutboxAccount::DEFAULT_BYTES,
             });
         };
         let name = match may_lack_name && !section.has("name") {
@@ -50,11 +59,15 @@ impl Node {
             false => section.required("name", name),
         };
         let data_dir = section.optional("data_dir", text);
+        let max_outbox_bytes = section.optional("max_outbox_bytes", integer(OUTBOX_BYTES));
         let directory = section.directory();
         section.finish();
         Some(Self {
             name: name?,
             data_dir: directory.join(data_dir.as_deref().unwrap_or(DEFAULT_DATA_DIR)),
+            max_outbox_bytes: max_outbox_bytes.map_or(OutboxAccount::DEFAULT_BYTES, |bytes| {
+                usize::try_from(bytes).unwrap_or(usize::MAX)
+            }),
         })
     }
 }

@@ -65,7 +65,12 @@ impl Source for Own {
 
 impl Common {
     /// With at most `connections`.
-    pub(super) fn new(keys: Keys, connections: usize, meters: Arc<Meters>) -> Self {
+    pub(super) fn new(
+        keys: Keys,
+        connections: usize,
+        meters: Arc<Meters>,
+        outboxes: Arc<OutboxAccount>,
+    ) -> Self {
         let dialled = (connections / 2).min(DIALLED);
         let stop = CancellationToken::new();
         Self {
@@ -76,7 +81,7 @@ impl Common {
             streams: DashMap::default(),
             dialled: Crowd::of("outgoing s2s connection attempts", dialled),
             reached: Crowd::of("outgoing s2s streams", connections - dialled),
-            outboxes: Arc::default(),
+            outboxes,
             metrics: Arc::default(),
             meters,
             log: LogLimit::default(),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use dashmap::mapref::entry::Entry;
 use parking_lot::Mutex;
-use switchyard_listener::{Claim, CloseReason, Crowd, Domain, Meter, Outbox, Verdict, Visit};
+use switchyard_listener::{
+    Claim, CloseReason, Crowd, Domain, Meter, Outbox, OutboxAccount, Verdict, Visit,
+};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -47,9 +49,10 @@ impl Federation {
         keys: Keys,
         connections: usize,
         meters: Arc<Meters>,
+        outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
         let federation = Self {
-            common: Arc::new(Common::new(keys, connections, meters)),
+            common: Arc::new(Common::new(keys, connections, meters, outboxes)),
             asking: Crowd::new("servers whose dialback keys are verified", ASKED),
             visits: Mutex::default(),
         };

@@ -21,7 +21,7 @@ pub(super) struct ComponentPorts {
     servers: Arc<Crowd>,
     /// The connections to any of them that are not authenticated.
     strangers: Arc<Crowd>,
-    /// What waits for the components of all of them.
+    /// The node's outbox budget.
     outboxes: Arc<OutboxAccount>,
     /// Those that accept connections, unless the node is drained.
     open: Mutex<Vec<ListenerHandle>>,
@@ -31,7 +31,7 @@ pub(super) struct ComponentPorts {
 
 impl ComponentPorts {
     /// None yet; together they may have as many connections as `budget` says.
-    pub(super) fn new(switch: Switch, budget: &Budget) -> Self {
+    pub(super) fn new(switch: Switch, budget: &Budget, outboxes: Arc<OutboxAccount>) -> Self {
         Self {
             switch: Arc::new(switch),
             serving: TaskTracker::new(),
@@ -39,7 +39,7 @@ impl ComponentPorts {
             components: Arc::clone(&budget.components),
             servers: Arc::clone(&budget.servers),
             strangers: Arc::clone(&budget.strangers),
-            outboxes: Arc::default(),
+            outboxes,
             open: Mutex::default(),
         }
     }
@@ -61,7 +61,7 @@ impl ComponentPorts {
             .spawn(listener.serve(Arc::clone(&switch), switch, stop));
     }
 
-    /// What waits for components.
+    /// The node's outbox budget.
     pub(super) fn outboxes(&self) -> &Arc<OutboxAccount> {
         &self.outboxes
     }

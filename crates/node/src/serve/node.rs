@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use switchyard_listener::Domain;
+use switchyard_listener::OutboxAccount;
 use switchyard_registry::{DomainKey, LONGEST_QUESTION, PeerServices, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -84,11 +85,13 @@ impl Node {
         let budget = Budget::new(&config);
         let keys = Keys::new(registry.clone());
         let meters = Arc::default();
+        let outboxes = Arc::new(OutboxAccount::new(config.node.max_outbox_bytes));
         let federation = Federation::new(
             config.federation(),
             keys,
             budget.dialled,
             Arc::clone(&meters),
+            Arc::clone(&outboxes),
         );
         let switching = settings::switch(&config, Arc::clone(&federation), Arc::clone(&meters));
         let switch = Switch::new(switching, registry.clone(), entity);
@@ -102,9 +105,9 @@ impl Node {
         .context("cannot get random numbers from the operating system")?;
         let peers = Arc::new(peers);
         switch.connect(Arc::clone(&peers));
-        let components = ComponentPorts::new(switch.clone(), &budget);
+        let components = ComponentPorts::new(switch.clone(), &budget, Arc::clone(&outboxes));
         let components = Arc::new(components);
-        let uplinks = Connections::new(switch.clone(), registry.clone());
+        let uplinks = Connections::new(switch.clone(), registry.clone(), outboxes);
         uplinks.set(&config.uplinks);
         let reloader = Reloader {
             file: file.to_owned(),

@@ -46,7 +46,7 @@ pub(super) fn listeners(metrics: &mut Metrics, ports: &Arc<ComponentPorts>) {
     let outboxes = Arc::clone(ports.outboxes());
     metrics.gauge(
         "outbox_bytes",
-        "Memory used by stanzas queued for the components of this node",
+        "Memory used by stanzas in the component, s2s and uplink outboxes of this node",
         move || outboxes.held() as u64,
     );
     let ports = Arc::clone(ports);

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchyard_listener::{Domain, ListenerMetrics};
+use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
 use switchyard_registry::Registry;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -18,6 +18,7 @@ pub(crate) struct Connections {
     switch: Switch,
     registry: Registry,
     metrics: Arc<ListenerMetrics>,
+    outboxes: Arc<OutboxAccount>,
     tasks: TaskTracker,
     stop: Mutex<CancellationToken>,
     driven: Mutex<Vec<Driven>>,
@@ -35,11 +36,16 @@ struct Driven {
 
 impl Connections {
     /// None yet.
-    pub(crate) fn new(switch: Switch, registry: Registry) -> Arc<Self> {
+    pub(crate) fn new(
+        switch: Switch,
+        registry: Registry,
+        outboxes: Arc<OutboxAccount>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             switch,
             registry,
             metrics: Arc::default(),
+            outboxes,
             tasks: TaskTracker::new(),
             stop: Mutex::default(),
             driven: Mutex::default(),
@@ -114,6 +120,7 @@ impl Connections {
             switch: self.switch.clone(),
             registry: self.registry.clone(),
             metrics: Arc::clone(&self.metrics),
+            outboxes: Arc::clone(&self.outboxes),
             settings: settings.value.clone(),
             tls: Arc::clone(&driven.tls),
             uplink: Arc::clone(&driven.uplink),

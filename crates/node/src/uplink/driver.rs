@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::{
-    DialError, HostDial, HostStream, Joining, ListenerMetrics, Outbox, OutboxLimits,
+    DialError, HostDial, HostStream, Joining, ListenerMetrics, Outbox, OutboxAccount, OutboxLimits,
 };
 use switchyard_registry::{Incarnation, Registry};
 use tokio::net::TcpStream;
@@ -37,6 +37,7 @@ pub(super) struct Driver {
     pub(super) switch: Switch,
     pub(super) registry: Registry,
     pub(super) metrics: Arc<ListenerMetrics>,
+    pub(super) outboxes: Arc<OutboxAccount>,
     pub(super) settings: config::Uplink,
     pub(super) tls: ClientTls,
     pub(super) uplink: Arc<Uplink>,
@@ -124,7 +125,10 @@ impl Driver {
             () = self.stop.cancelled() => return Ok(()),
             () = self.lapse(own) => return Err(Failure::Lapsed),
         };
-        let outbox = Arc::new(Outbox::new(OutboxLimits::default()));
+        let outbox = Arc::new(Outbox::within(
+            OutboxLimits::default(),
+            Arc::clone(&self.outboxes),
+        ));
         match turn.open(&outbox).await {
             Ok(open) => self.hold(stream, open, outbox, own).await,
             Err(error) => {

@@ -355,3 +355,14 @@ fn contract_l1_a_file_of_mongooseim_works_with_a_warning_for_what_has_no_use() {
         "127.0.0.1:8888"
     );
 }
+
+#[test]
+fn the_outbox_budget_has_a_default_and_a_minimum() {
+    let with = |value| NODE1.replace("[node]", &format!("[node]\nmax_outbox_bytes = {value}"));
+    assert_eq!(load(NODE1).config.node.max_outbox_bytes, 256 << 20);
+    assert_eq!(load(&with("4194304")).config.node.max_outbox_bytes, 4 << 20);
+    for invalid in ["4194303", "-1", "true"] {
+        let errors = errors(&with(invalid));
+        assert!(errors.contains("node.max_outbox_bytes"), "{errors}");
+    }
+}
