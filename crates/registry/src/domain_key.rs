@@ -26,7 +26,7 @@ impl DomainKey {
     #[must_use]
     pub fn prepared(domain: impl Into<Arc<str>>) -> Self {
         let key = domain.into();
-        debug_assert!(is_bounded(&key), "{key:?} is no domain");
+        debug_assert!(is_bounded(&key), "{key:?} is not a valid domain");
         Self(key)
     }
 

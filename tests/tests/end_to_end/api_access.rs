@@ -55,11 +55,11 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
         let (own, operator) = (certificate("node1"), certificate("operator"));
         let by_own = ["--cert", &own[0], "--key", &own[1]];
         for (command, credentials, refusal) in [
-            (list, &[][..], Some("show a token, or a client certificate")),
+            (list, &[][..], Some("pass a token or a client certificate")),
             (
                 list,
                 &["--token-file", &second],
-                Some("the token is not one of this node's"),
+                Some("the token is not valid on this node"),
             ),
             (list, &["--token-file", &first], None),
             (

@@ -120,7 +120,7 @@ fn contract_a5_s11_of_a_component_that_was_given_up_it_is_said_where_and_why() -
             &json!({"kind": "domain", "node": "node2"}),
         )?;
         ensure!(
-            gone["why"].to_string().contains("ago: it took no byte"),
+            gone["why"].to_string().contains("ago: it read nothing"),
             "{gone}"
         );
         Ok(())
@@ -143,7 +143,7 @@ fn contract_a5_who_floods_is_named_with_what_holds_it_back() -> Result<()> {
         ensure!(
             flooder["why"]
                 .to_string()
-                .contains("its shaper holds it back"),
+                .contains("throttled by its shaper"),
             "{flooder}"
         );
         metric(
@@ -217,7 +217,7 @@ fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> 
 
         // The node that is asked dies, and the next one goes on.
         cluster[0].kill();
-        trace.wait_for("asking again")?;
+        trace.wait_for("missing: reconnecting")?;
         trace.wait_for("tracing on node2, node3;")?;
         cluster[0].start()?;
         trace.wait_for("tracing on node1, node2, node3;")?;
@@ -265,7 +265,7 @@ fn contract_a5_a_trace_says_why_a_stanza_waits_and_why_it_comes_back() -> Result
         ensure!(
             silent.code == 0
                 && silent.stdout.is_empty()
-                && silent.stderr.contains("no such stanza"),
+                && silent.stderr.contains("no matching stanza"),
             "{silent:?}"
         );
         Ok(())

@@ -281,7 +281,7 @@ async fn dashboard(api: SocketAddr, watches: usize, components: usize) -> Result
             Ok(watch) => open.push(watch.into_inner()),
             Err(status) => {
                 ensure!(status.code() == Code::ResourceExhausted, "{status}");
-                ensure!(status.message().contains("under way"), "{status}");
+                ensure!(status.message().contains("in progress"), "{status}");
                 return Ok(());
             }
         }

@@ -45,7 +45,7 @@ pub(crate) async fn give_back(
         router.undelivered(some);
     }));
     if let Err(error) = tokio::spawn(answering).await {
-        tracing::error!(%error, "Answering for undelivered stanzas failed");
+        tracing::error!(%error, "Bouncing undelivered stanzas failed");
     }
 }
 

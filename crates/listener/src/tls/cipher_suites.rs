@@ -64,8 +64,7 @@ pub enum CipherError {
     Unknown(String),
     /// OpenSSL's language of sets: what it means changes with the version of OpenSSL.
     #[error(
-        "\"{0}\" is an expression of OpenSSL for a set of suites, which is not supported; \
-         name some of {all}",
+        "\"{0}\" is an unsupported OpenSSL cipher expression; choose from {all}",
         all = names()
     )]
     Expression(String),

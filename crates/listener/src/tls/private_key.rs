@@ -26,8 +26,8 @@ pub enum KeyError {
     Malformed(String),
     /// There is none.
     #[error(
-        "no private key is in it: expected a PEM section PRIVATE KEY, ENCRYPTED PRIVATE KEY, \
-         RSA PRIVATE KEY or EC PRIVATE KEY"
+        "the file contains no private key: expected a PEM section PRIVATE KEY, ENCRYPTED PRIVATE \
+         KEY, RSA PRIVATE KEY or EC PRIVATE KEY"
     )]
     Missing,
     /// It is encrypted.
@@ -37,7 +37,7 @@ pub enum KeyError {
     #[error("the key is encrypted with an algorithm that is not supported; convert it: {CONVERT}")]
     UnsupportedEncryption,
     /// It does not open with the password.
-    #[error("the password does not open the key")]
+    #[error("the password does not decrypt the key")]
     WrongPassword,
 }
 

@@ -47,12 +47,12 @@ fn contract_l_a_key_that_cannot_be_used_is_refused_with_the_remedy() {
         (
             ENCRYPTED,
             Some("hunter3"),
-            "the password does not open the key",
+            "the password does not decrypt the key",
         ),
         (
             SCRYPT,
             Some("hunter3"),
-            "the password does not open the key",
+            "the password does not decrypt the key",
         ),
         (
             LEGACY,
@@ -65,8 +65,8 @@ fn contract_l_a_key_that_cannot_be_used_is_refused_with_the_remedy() {
             "openssl pkcs8 -topk8 -v2 aes-256-cbc",
         ),
         (OTHER, None, "does not belong to the first certificate"),
-        (CERTIFICATE, None, "no private key is in it"),
-        (b"", None, "no private key is in it"),
+        (CERTIFICATE, None, "the file contains no private key"),
+        (b"", None, "the file contains no private key"),
         (
             b"-----BEGIN PRIVATE KEY-----\nMIGH",
             None,

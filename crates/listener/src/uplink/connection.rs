@@ -192,9 +192,9 @@ fn reason<S>(host: &Host<S>, end: &ReadEnd) -> String {
         return format!("the server ended the stream: {words}");
     }
     match end {
-        ReadEnd::Stopped => "closed from here".to_owned(),
+        ReadEnd::Stopped => "closed by this node".to_owned(),
         ReadEnd::Lost(error) => format!("the connection was lost: {error}"),
-        ReadEnd::Xml(error) => format!("the server sent what is no XMPP: {error}"),
+        ReadEnd::Xml(error) => format!("the server sent invalid XMPP: {error}"),
         ReadEnd::Refused(error) => error.to_string(),
         ReadEnd::Ended | ReadEnd::StartTls | ReadEnd::Restart => {
             "the server ended the stream".to_owned()

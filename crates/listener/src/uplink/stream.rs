@@ -41,7 +41,7 @@ impl Joining {
     pub fn header(&self, header: &StreamHeader) -> Result<Bytes, DialError> {
         let is_for_components = header.content_namespace.as_deref() == Some(COMPONENT_ACCEPT);
         if header.namespace.as_deref() != Some(STREAMS) || !is_for_components {
-            let what = "what answers there is no port for components (XEP-0114)";
+            let what = "the address is not a component port (XEP-0114)";
             return Err(DialError::Lost(what.to_owned()));
         }
         let id = header.id.as_deref().unwrap_or_default();
@@ -66,18 +66,19 @@ impl Joining {
         let advice = match () {
             () if says("not-authorized") => {
                 format!(
-                    "the server has another password for {domain}, or, if it is ejabberd, no such component"
+                    "the server has a different password for {domain} or, on ejabberd, no such \
+                     component"
                 )
             }
             () if says("conflict") => format!(
-                "{domain} is connected to the server already: by another program, by a node that is not in this \
-                 [cluster], or by an old connection that hangs (against that: component_conflict_resolve = \"kick_old\" \
-                 in Prosody)"
+                "{domain} is connected to the server already: by another program, by a node that \
+                 is not in this [cluster], or by a stale connection (to replace those, set \
+                 component_conflict_resolve = \"kick_old\" in Prosody)"
             ),
             () if says("host-unknown") => {
                 format!("the server has no component {domain}: declare it there")
             }
-            () => "it is in the log of the server, perhaps".to_owned(),
+            () => "see the server's log".to_owned(),
         };
         let words = element.error_words();
         Err(DialError::Refused(format!("{words} ({advice})")))
@@ -120,10 +121,10 @@ mod tests {
         let heard = |element: &str| joining().accepted(&Tree::read(element.as_bytes()).unwrap());
         assert_eq!(heard("<handshake/>"), Ok(()));
         for (condition, advice) in [
-            ("not-authorized", "another password"),
+            ("not-authorized", "a different password"),
             ("conflict", "kick_old"),
             ("host-unknown", "declare it"),
-            ("undefined-condition", "the log of the server"),
+            ("undefined-condition", "the server's log"),
         ] {
             let error = heard(&format!(
                 "<error><{condition} xmlns='{CONDITIONS}'/></error>"

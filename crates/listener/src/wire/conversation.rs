@@ -72,12 +72,16 @@ impl Conversation {
     async fn read(&mut self) -> Result<(), DialError> {
         let left = MOST - self.heard;
         if left == 0 {
-            return Err(DialError::Refused("it says too much".to_owned()));
+            return Err(DialError::Refused(
+                "it sent too much data during negotiation".to_owned(),
+            ));
         }
         let reading = self.buffer.read_from(&mut self.transport.reading, left);
         let read = timeout_at(self.patience.until(), reading).await;
         match read.map_err(|_| DialError::TimedOut)? {
-            Ok(0) => Err(DialError::Lost("it says nothing more".to_owned())),
+            Ok(0) => Err(DialError::Lost(
+                "it closed the connection during negotiation".to_owned(),
+            )),
             Ok(read) => {
                 self.heard += read;
                 Ok(())
@@ -110,7 +114,8 @@ impl Conversation {
             if let Some(element) = elements.first() {
                 let mut alone = BytesMut::new();
                 self.framer.rewrite(&bytes, element, &mut alone);
-                let unread = || DialError::Refused("it says what cannot be read".to_owned());
+                let unread =
+                    || DialError::Refused("it sent an element that cannot be parsed".to_owned());
                 return Tree::read(&alone).ok_or_else(unread);
             }
             match progress.outcome {

@@ -5,12 +5,12 @@ pub enum DialError {
     #[error("no connection: {0}")]
     Lost(String),
     /// TLS was not agreed on, or the certificate proves another domain.
-    #[error("no TLS with the server: {0}")]
+    #[error("TLS with the server failed: {0}")]
     Tls(String),
     /// The server does not believe who dials, or does not want him.
-    #[error("the server refuses us: {0}")]
+    #[error("the server refused the stream: {0}")]
     Refused(String),
     /// It took too long.
-    #[error("the server answers too slowly")]
+    #[error("timed out waiting for the server")]
     TimedOut,
 }

@@ -122,7 +122,7 @@ impl ReadEnd {
     pub(crate) fn lost(&self) -> Option<String> {
         match self {
             Self::Lost(error) => Some(format!("connection lost: {error}")),
-            Self::Stopped => Some("connection lost: it could not be written to".to_owned()),
+            Self::Stopped => Some("connection lost: a write failed".to_owned()),
             _ => None,
         }
     }
@@ -587,7 +587,7 @@ fn too_slow() -> XmlError {
 fn flooded() -> StreamError {
     StreamError::new(
         StreamCondition::PolicyViolation,
-        "Too many bytes before it is known who sends them",
+        "Too many bytes before authentication",
     )
 }
 

@@ -12,17 +12,17 @@ pub(crate) enum TlsFailure {
     #[error("the connection was lost: {0}")]
     Lost(io::Error),
     /// What arrived is no TLS: XML or HTTP in plain text, for example.
-    #[error("what arrived is not TLS")]
+    #[error("the data received is not TLS")]
     NotTls(TcpStream),
     /// The two sides do not come together: no common version or cipher suite, a certificate that
     /// one of them refuses.
     #[error("{}", explain(.0))]
     Refused(rustls::Error, TcpStream),
     /// The listener ends.
-    #[error("the listener stops")]
+    #[error("the listener is stopping")]
     Stopped,
     /// It has taken longer than `state_timeout`.
-    #[error("it has taken too long")]
+    #[error("the handshake timed out")]
     TimedOut,
 }
 

@@ -63,13 +63,13 @@ pub(crate) struct Finished {
 
 #[derive(Debug, thiserror::Error)]
 enum WriteError {
-    #[error("the connection is given up")]
+    #[error("the connection was aborted")]
     Abandoned,
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Revoked(#[from] Revoked),
-    #[error("the component took no byte for too long")]
+    #[error("the component stopped reading")]
     TimedOut,
 }
 

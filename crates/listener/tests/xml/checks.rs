@@ -23,7 +23,7 @@ pub(crate) fn rxml(parse: &mut dyn FnMut(&[u8]) -> Option<Vec<Seen>>) -> Parser<
         // It lets an element declare a prefix twice, and any prefix be bound to the namespace of xmlns.
         accepts_too_much: |error, at| {
             let of_declaration =
-                error.text.contains("there twice") || error.text.contains("declaration");
+                error.text.contains("a duplicate attribute") || error.text.contains("declaration");
             of_declaration && at.starts_with(b"xmlns")
         },
     }

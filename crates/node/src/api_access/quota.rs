@@ -91,21 +91,21 @@ pub(super) struct Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Excess {
     #[error(
-        "{CALLS_OF_CONNECTION} calls are under way on this connection, as many as there may be: end \
-         some, or read their answers"
+        "{CALLS_OF_CONNECTION} calls are in progress on this connection, which is the limit: \
+         cancel some, or read their responses"
     )]
     OfConnection,
     #[error(
-        "{CALLS_OF_CALLER} calls of yours are under way, as many as one caller may have: end some, or \
-         read their answers"
+        "{CALLS_OF_CALLER} calls are in progress, which is the limit for one caller: cancel \
+         some, or read their responses"
     )]
     OfCaller,
     #[error(
-        "{CALLS} calls are under way, as many as this node answers at once: ask another node, or try \
-         again later"
+        "{CALLS} calls are in progress, which is the limit for this node: use another node, or \
+         try again later"
     )]
     InAll,
-    #[error("{PAGES} pages of yours wait to be read, as many as one caller may have: read them")]
+    #[error("{PAGES} pages are unread, which is the limit for one caller: read them")]
     Pages,
 }
 

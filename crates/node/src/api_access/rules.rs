@@ -28,11 +28,11 @@ pub(crate) struct CertificateRoles {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denial {
     #[error(
-        "the API of this node is not for everybody: show a token, or a client certificate \
+        "the API of this node requires authentication: pass a token or a client certificate \
          (--token-file, or --cert and --key)"
     )]
     NoCredentials,
-    #[error("the token is not one of this node's")]
+    #[error("the token is not valid on this node")]
     WrongToken,
     #[error("this needs the role \"admin\", and the caller has \"read\"")]
     NeedsAdmin,

@@ -37,9 +37,9 @@ pub(super) fn run(args: &CertsArgs) -> anyhow::Result<()> {
         );
     }
     text.push_str(
-        "\nThis authority is for tests and small clusters: whoever has ca.key can make himself a \
-         node of\nthe cluster. Keep it off the nodes, give each node its own files and ca.pem \
-         alone, and make new\ncertificates before these expire.\n",
+        "\nThis CA is for tests and small clusters: anyone who has ca.key can add a node to\nthe \
+         cluster. Keep it off the nodes, give each node only its own files and ca.pem, and issue \
+         new\ncertificates before these expire.\n",
     );
     print(&text)
 }

@@ -20,7 +20,7 @@ pub(super) fn why_not_writable(directory: &Path) -> Option<String> {
     Some(match is_there {
         true => format!("{directory} cannot be written by this user: {error}"),
         false => format!(
-            "{directory} is not there, and this user cannot make it in {}: {error}",
+            "{directory} does not exist, and this user cannot create it in {}: {error}",
             nearest.display()
         ),
     })
@@ -53,6 +53,6 @@ mod tests {
         let why = why_not_writable(dir.path()).unwrap();
         assert!(why.contains("cannot be written by this user"), "{why}");
         let why = why_not_writable(&dir.path().join("a")).unwrap();
-        assert!(why.contains("cannot make it in"), "{why}");
+        assert!(why.contains("cannot create it in"), "{why}");
     }
 }

@@ -133,7 +133,7 @@ impl Entity {
         if wanted.is_unsupported {
             return Answer::Error(
                 StanzaCondition::FeatureNotImplemented,
-                "pages follow each other forwards: ask with <max/> and <after/>",
+                "only forward paging is supported: use <max/> and <after/>",
             );
         }
         let variant = Variant {

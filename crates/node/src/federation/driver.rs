@@ -84,7 +84,7 @@ impl<A: Answering> Driver<A> {
         if end.is_stuck {
             return Some(Failure::new(
                 FailureKind::Timeout,
-                "its server takes nothing",
+                "its server stopped reading",
             ));
         }
         let has_more = !end.unwritten.is_empty() || stream.outbox.queued_bytes() > 0;

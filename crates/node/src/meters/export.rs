@@ -21,27 +21,27 @@ type Read = fn(&Reading) -> f64;
 const BY_COMPONENT: [(&str, &str, Read); 7] = [
     (
         "component_received_stanzas_per_second",
-        "Stanzas read from a component: the busiest",
+        "Stanzas read from a component (busiest components only)",
         |it| it.rates.stanzas_in,
     ),
     (
         "component_sent_stanzas_per_second",
-        "Stanzas written to a component: the busiest",
+        "Stanzas written to a component (busiest components only)",
         |it| it.rates.stanzas_out,
     ),
     (
         "component_refused_stanzas_per_second",
-        "Stanzas from a component that are not delivered: those with the most",
+        "Undelivered stanzas from a component (highest counts only)",
         |it| it.rates.refused,
     ),
     (
         "component_waiting_bytes",
-        "Bytes in the outbox of a component: the fullest",
+        "Bytes in the outbox of a component (fullest outboxes only)",
         |it| it.backlog.bytes as f64,
     ),
     (
         "component_oldest_waiting_seconds",
-        "Age of the oldest stanza in the outbox of a component: the slowest",
+        "Age of the oldest stanza in the outbox of a component (slowest components only)",
         |it| {
             it.backlog
                 .oldest
@@ -59,14 +59,12 @@ const BY_COMPONENT: [(&str, &str, Read); 7] = [
 impl Meters {
     /// Adds the busiest and the slowest components, and how long delivery takes.
     pub(crate) fn export(self: &Arc<Self>, metrics: &mut Metrics) {
-        let help = "From when this node has read a stanza until it knows that it is written to its destination";
+        let help = "Time from reading a stanza until its write to the destination is confirmed";
         metrics.register("delivery_duration_seconds", help, self.delivery_times());
         let tracer = Arc::clone(self.tracer());
-        metrics.gauge(
-            "traces",
-            "Traces that are looking at the stanzas of this node",
-            move || tracer.len() as u64,
-        );
+        metrics.gauge("traces", "Active traces on this node", move || {
+            tracer.len() as u64
+        });
         let last = Arc::new(Mutex::new(None::<(Instant, _)>));
         for (index, (name, help, _)) in BY_COMPONENT.into_iter().enumerate() {
             let (meters, last) = (Arc::clone(self), Arc::clone(&last));

@@ -20,38 +20,38 @@ pub(crate) enum Column {
     /// Trouble first, then the busiest
     #[default]
     State,
-    /// Stanzas read from it in a second
+    /// Stanzas read from it per second
     #[value(alias = "in/s")]
     In,
-    /// Stanzas written to it in a second
+    /// Stanzas written to it per second
     #[value(alias = "out/s")]
     Out,
-    /// Bytes read from it in a second
+    /// Bytes read from it per second
     #[value(alias = "in-b/s")]
     BytesIn,
-    /// Bytes written to it in a second
+    /// Bytes written to it per second
     #[value(alias = "out-b/s")]
     BytesOut,
-    /// Bytes that wait to be written to it
+    /// Bytes queued for it
     Waiting,
-    /// The age of the oldest stanza that waits
+    /// The age of the oldest queued stanza
     Oldest,
-    /// Stanzas from it or for it that are not delivered, in a second
+    /// Stanzas from it or for it that are not delivered, per second
     #[value(alias = "err/s")]
     Errors,
     /// Stanzas from it that were not delivered
     Refused,
     /// Stanzas for it that were not delivered
     Bounced,
-    /// For how long it has held up its senders
+    /// How long it has blocked its senders
     HeldUp,
-    /// For how long it has been connected
+    /// How long it has been connected
     Age,
-    /// The version of TLS
+    /// The TLS version
     Tls,
     /// The address of the other end
     Address,
-    /// The reason of its state
+    /// The reason for its state
     Why,
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
         ),
         ("waiting", waiting(it)),
         (
-            "held up",
+            "blocked",
             format!("its senders for {senders} in all, itself for {itself}"),
         ),
         ("refused", reasons("from it", &it.refused)),

@@ -36,7 +36,7 @@ impl NodeRow {
             (_, None) if is_down(node) => (Level::Problem, "down"),
             (false, _) => (Level::Problem, "waiting"),
             (true, _) if node.drained => (Level::Warning, "drained"),
-            (true, None) => (Level::Warning, "no figures"),
+            (true, None) => (Level::Warning, "no stats"),
             (true, Some(_)) => (Level::Ok, "up"),
         };
         let figure = |of: fn(&NodeTraffic) -> String| traffic.map_or_else(|| "?".to_owned(), of);

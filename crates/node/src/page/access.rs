@@ -17,8 +17,8 @@ pub(super) enum Refusal {
     #[error("The page is turned off: see page in [http].")]
     Off,
     #[error(
-        "The page is served on loopback alone. Use a tunnel (ssh -L, kubectl port-forward), or show it to \
-         everybody who reaches this port with page = \"public\" in [http]."
+        "The page is served only on loopback. Use a tunnel (ssh -L, kubectl port-forward), or \
+         show it to everybody who reaches this port with page = \"public\" in [http]."
     )]
     NotLocal,
     #[error(

@@ -40,7 +40,7 @@ pub(crate) struct StreamId {
 /// Why a hello is refused. The codes are part of the protocol: see `link.proto`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("incarnation {expected} of this node is over, it is now in {actual}")]
+    #[error("incarnation {expected} of this node has ended; the current one is {actual}")]
     IncarnationOver {
         expected: Incarnation,
         actual: Incarnation,
@@ -54,9 +54,9 @@ pub(crate) enum Refusal {
     #[error("this node speaks versions {first} to {last} of the protocol, the sender only others",
         first = VERSIONS.start(), last = VERSIONS.end())]
     Version,
-    #[error("this node is of cluster {ours:?}, the sender of {theirs:?}")]
+    #[error("this node belongs to cluster {ours:?}, the sender to {theirs:?}")]
     WrongCluster { ours: String, theirs: String },
-    #[error("this node is of another cluster that is also called {0:?}")]
+    #[error("this node belongs to another cluster that is also called {0:?}")]
     WrongClusterId(String),
     #[error("this is node {actual}, not {expected}")]
     WrongNode { expected: NodeId, actual: NodeId },

@@ -21,8 +21,8 @@ impl Switch {
             return match self.domains().is_federated(&wanted) {
                 true => Ok(wanted),
                 false => Err(format!(
-                    "{wanted} is not here: neither is it in general.hosts, nor is a component of that name connected whose \
-                     listener lets it talk with others"
+                    "{wanted} is not a local domain: it is neither in general.hosts nor a \
+                     connected component whose listener allows federation"
                 )),
             };
         }
@@ -31,7 +31,7 @@ impl Switch {
         let host = self.hosts().first().cloned();
         let any = host.or_else(|| Domain::prepare(federated.next()?.name.domain.as_ref()).ok());
         any.ok_or_else(|| {
-            "there is no domain here that could write: connect a component first".to_owned()
+            "there is no local domain to send from: connect a component first".to_owned()
         })
     }
 }

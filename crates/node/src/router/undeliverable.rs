@@ -85,7 +85,7 @@ impl Undeliverable {
                 BadRequest,
                 "component libraries cannot parse the \"from\" of this request: use an address without emoji or recent Unicode characters",
             ),
-            Self::Overloaded => (ResourceConstraint, "the component takes stanzas too slowly"),
+            Self::Overloaded => (ResourceConstraint, "the component reads stanzas too slowly"),
             Self::PeerGone => (
                 RemoteServerTimeout,
                 "the component's node went away before it took the stanza",
@@ -96,19 +96,19 @@ impl Undeliverable {
             ),
             Self::RegistryUnavailable => (
                 RemoteServerTimeout,
-                "no cluster quorum: nobody can tell who serves this domain",
+                "no cluster quorum: the route to this domain is unknown",
             ),
             Self::RemoteBusy => (
                 ResourceConstraint,
-                "too many remote servers are being looked for: try again later",
+                "too many remote connection attempts: try again later",
             ),
             Self::RemoteDenied => (
                 NotAllowed,
-                "this server does not write to the remote domain",
+                "federation with the remote domain is not allowed",
             ),
             Self::RemoteDns => (
                 RemoteServerTimeout,
-                "the DNS gives no answer about the remote domain",
+                "the DNS lookup of the remote domain failed",
             ),
             Self::RemoteRefused => (
                 RemoteServerTimeout,
@@ -116,7 +116,7 @@ impl Undeliverable {
             ),
             Self::RemoteTimeout => (
                 RemoteServerTimeout,
-                "the remote server does not take messages in time",
+                "the remote server reads stanzas too slowly",
             ),
             Self::RemoteTls => (
                 RemoteServerTimeout,
@@ -124,15 +124,15 @@ impl Undeliverable {
             ),
             Self::RemoteTooLong => (
                 PolicyViolation,
-                "the message is longer than the remote server takes",
+                "the stanza exceeds the size limit of the remote server",
             ),
             Self::RemoteUnconfirmed => (
                 RemoteServerTimeout,
-                "the remote server may not have got the message: the connection broke",
+                "the remote server may not have received the message: the connection broke",
             ),
             Self::RemoteUnknown => (
                 RemoteServerNotFound,
-                "the remote domain does not exist, or takes no messages from others",
+                "the remote domain does not exist, or does not federate",
             ),
             Self::RemoteUnreachable => (RemoteServerTimeout, "the remote server does not answer"),
             Self::UplinkDown => (

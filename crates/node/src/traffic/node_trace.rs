@@ -18,7 +18,7 @@ pub(super) type Steps = BoxStream<'static, Result<TraceResponse, Status>>;
 pub(super) fn filter(request: &TraceRequest) -> Result<Filter, Status> {
     let address = |key, text: &Option<String>| {
         let parsed = text.as_deref().map(str::parse::<Address>).transpose();
-        parsed.map_err(|error| Status::invalid_argument(format!("{key} is no JID: {error}")))
+        parsed.map_err(|error| Status::invalid_argument(format!("{key} is not a JID: {error}")))
     };
     Ok(Filter {
         from: address("from", &request.from)?,
@@ -33,11 +33,7 @@ pub(super) fn own_steps(trace: Trace, node: String) -> Steps {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let report = move |_| {
-        let ended = || {
-            Status::aborted(
-                "this trace was the oldest of too many, and has made room for a new one",
-            )
-        };
+        let ended = || Status::aborted("too many traces: this one, the oldest, was stopped");
         let (seen, omitted) = trace.take().ok_or_else(ended)?;
         Ok(TraceResponse {
             steps: seen.into_iter().map(|it| step(it, &node)).collect(),

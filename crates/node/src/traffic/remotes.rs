@@ -42,11 +42,11 @@ pub(super) fn through_uplink(
     let failed = connected.is_err();
     let (text, remedy) = match connected {
         Ok(server) => (
-            format!("{server}, whose component {own} is, takes what is for {remote}"),
+            format!("stanzas from {own} to {remote} use the uplink to {server}"),
             String::new(),
         ),
         Err(servers) => (
-            format!("no node is connected to {servers}, whose component {own} is"),
+            format!("no node is connected to {servers}, the uplink server of {own}"),
             "\"switchyard s2s status\" says why".to_owned(),
         ),
     };

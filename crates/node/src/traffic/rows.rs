@@ -43,8 +43,8 @@ pub(super) fn of_reading(reading: &Reading) -> Connection {
     let (counts, endpoint) = (meter.counts(), meter.endpoint());
     let (state, why) = match (&endpoint, who.kind) {
         (Some(_), _) => state_of(reading),
-        (None, Kind::Link) => (State::Down, "the node is not reached".to_owned()),
-        (None, _) => (State::Connecting, "the server is being dialled".to_owned()),
+        (None, Kind::Link) => (State::Down, "the node is unreachable".to_owned()),
+        (None, _) => (State::Connecting, "connecting to the server".to_owned()),
     };
     Connection {
         kind: who.kind.to_string(),
@@ -89,7 +89,7 @@ pub(super) fn of_reading(reading: &Reading) -> Connection {
 fn state_of(reading: &Reading) -> (State, String) {
     let rates = &reading.rates;
     let slow = reading.slow_rate.map(|rate| match rate {
-        0 => (State::Slow, "has taken nothing since".to_owned()),
+        0 => (State::Slow, "has stopped reading".to_owned()),
         rate => (State::Slow, format!("reads {}/s", bytes(rate))),
     });
     let floods = reading.floods_since.map(|_| {
@@ -104,7 +104,7 @@ fn state_of(reading: &Reading) -> (State, String) {
         .holdup()
         .filter(|_| rates.is_held())
         .map(|why| match why {
-            Holdup::Shaper => "its shaper holds it back".to_owned(),
+            Holdup::Shaper => "throttled by its shaper".to_owned(),
             Holdup::Replies => "does not read its errors".to_owned(),
             Holdup::Receiver(domain) => format!("waits for {domain}"),
         });

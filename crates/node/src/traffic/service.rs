@@ -189,7 +189,7 @@ impl TrafficService {
                 certificate,
                 from = request.from,
                 to = request.to,
-                "An administrator traces payloads"
+                "An administrator started a trace with payloads"
             );
         }
         Ok(Response::new(ClusterTrace::start(
@@ -322,7 +322,7 @@ impl Traffic for TrafficService {
     ) -> Result<Response<Self::TestStream>, Status> {
         if self.scope == Scope::Node {
             return Err(Status::permission_denied(
-                "this is for operators: ask at api.listen",
+                "this call is available only at api.listen",
             ));
         }
         let request = request.into_inner();

@@ -52,7 +52,7 @@ enum Failure {
     Turn(#[from] TurnError),
     #[error("{0}")]
     Dial(#[from] DialError),
-    #[error("this node has left the cluster for a moment")]
+    #[error("this node is rejoining the cluster")]
     Lapsed,
     #[error("reconnecting so that the server repeats its delegation queries")]
     Renegotiating,

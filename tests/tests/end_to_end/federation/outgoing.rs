@@ -220,7 +220,7 @@ fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Res
         let tested =
             cluster[1].switchyard(&["s2s", "test", "friend.test", "--from", "nobody.test"])?;
         ensure!(
-            tested.code == 1 && tested.stderr.contains("nobody.test is not here"),
+            tested.code == 1 && tested.stderr.contains("nobody.test is not a local domain"),
             "{tested:?}"
         );
         Ok(())

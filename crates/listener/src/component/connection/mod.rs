@@ -223,7 +223,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         match taken {
             Ok(Some(place)) => Ok(place),
             Ok(None) | Err(_) => {
-                let full = "as many components are connected as there may be".to_owned();
+                let full = "the connection limit for components is reached".to_owned();
                 let refused = self
                     .stream
                     .registered(Err(RegisterError::Unavailable(full)));

@@ -128,7 +128,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let (kind, why) = match outbox.close_reason() {
             Some(CloseReason::Disconnected) => (EventKind::Disconnected, said),
             _ if farewell.is_fault() => (EventKind::StreamFailed, said),
-            _ if is_stuck => (EventKind::Stuck, "it took no byte within write_timeout"),
+            _ if is_stuck => (EventKind::Stuck, "it read nothing within write_timeout"),
             _ => (EventKind::Disconnected, said),
         };
         self.log(kind, Some(&component.domain), why);

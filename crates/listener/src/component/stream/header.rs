@@ -111,7 +111,7 @@ pub(super) fn knows_features(version: Option<&str>) -> bool {
 fn check_prefix(domain: Domain, hosts: &[Domain]) -> Result<Domain, StreamError> {
     match hosts {
         [first, ..] if hosts.iter().all(|host| domain.under(host).is_none()) => {
-            let text = format!("\"{domain}.{first}\" is no domain");
+            let text = format!("\"{domain}.{first}\" is not a valid domain");
             Err(StreamError::new(StreamCondition::HostUnknown, text))
         }
         _ => Ok(domain),

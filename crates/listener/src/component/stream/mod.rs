@@ -218,7 +218,7 @@ impl Stream {
             XmlErrorKind::LooksLike(Protocol::Tls) => {
                 let here = match self.tls_on_offer() {
                     Some(_) => "on this port TLS begins after <starttls/>",
-                    None if self.in_tls => "TLS has begun already",
+                    None if self.in_tls => "TLS is already active",
                     None => "this port speaks XMPP without TLS",
                 };
                 format!("{error}: {here}")
@@ -253,7 +253,7 @@ impl Stream {
             ),
             _ => StreamError::new(
                 StreamCondition::ConnectionTimeout,
-                "The negotiation has taken too long",
+                "Stream negotiation timed out",
             ),
         };
         self.fail(error)

@@ -37,16 +37,16 @@ pub(crate) struct ProxyHeader {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProxyFault {
     /// Something else came first.
-    #[error("this port expects a header of the PROXY protocol first, as a load balancer sends it")]
+    #[error("this port requires a PROXY protocol header: connect through the load balancer")]
     Missing,
     /// More bytes than a header may have.
-    #[error("the header of the PROXY protocol is too long")]
+    #[error("the PROXY protocol header is too long")]
     TooLong,
     /// Text that does not keep to version 1.
-    #[error("a malformed header of the PROXY protocol, version 1")]
+    #[error("malformed PROXY protocol header, version 1")]
     V1,
     /// Bytes that do not keep to version 2.
-    #[error("a malformed header of the PROXY protocol, version 2")]
+    #[error("malformed PROXY protocol header, version 2")]
     V2,
 }
 

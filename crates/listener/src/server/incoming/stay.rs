@@ -49,7 +49,7 @@ impl Stay {
                 return too_many();
             }
             visit.is_unwelcome().await;
-            let text = "Servers of this domain are not let in any more";
+            let text = "Federation with this domain is no longer allowed";
             StreamError::new(StreamCondition::PolicyViolation, text)
         };
         tokio::select! {
@@ -68,7 +68,7 @@ async fn prove(until: &mut Instant, visit: &Visit, port: &Port) -> Result<(), St
             () = sleep_until(*until) => {}
         }
         if !visit.is_busy() {
-            let text = "No domain was proven in time";
+            let text = "Authentication timed out";
             return Err(StreamError::new(StreamCondition::ConnectionTimeout, text));
         }
         *until = Instant::now() + port.config.load().state_timeout;
@@ -78,6 +78,6 @@ async fn prove(until: &mut Instant, visit: &Visit, port: &Port) -> Result<(), St
 fn too_many() -> StreamError {
     StreamError::new(
         StreamCondition::ResourceConstraint,
-        "As many servers are connected as there may be, and others wait",
+        "The connection limit for servers is reached",
     )
 }

@@ -117,7 +117,7 @@ impl Incoming {
             self.is_authenticated && old.is_some() && new != old
         };
         if is_another(&own, &self.own) || is_another(&remote, &self.remote) {
-            let text = "A new stream on the same connection is between the same domains (RFC 6120 section 4.3.3)";
+            let text = "A restarted stream must use the same domains (RFC 6120 section 4.3.3)";
             return Err(StreamError::new(StreamCondition::InvalidFrom, text));
         }
         (self.own, self.remote) = (own, remote);
@@ -297,7 +297,7 @@ fn addresses(element: &Tree) -> Result<[Domain; 2], StreamError> {
     let domain = |name: &str| {
         let value = element.attribute(name).unwrap_or_default();
         Domain::of_address(value).map_err(|error| {
-            let text = format!("The attribute {name} of an element of dialback: {error}");
+            let text = format!("The attribute {name} of a dialback element is invalid: {error}");
             StreamError::new(StreamCondition::ImproperAddressing, text)
         })
     };

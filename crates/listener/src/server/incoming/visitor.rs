@@ -77,7 +77,7 @@ impl<F: ServerRouter> Judge<F> {
     fn flaw(&self) -> Option<&str> {
         let look = || {
             if self.certificates.is_empty() {
-                return Some("it shows no certificate".to_owned());
+                return Some("it presented no certificate".to_owned());
             }
             let Some(rules) = self.rules() else {
                 return Some("this port is not for servers".to_owned());
@@ -93,7 +93,8 @@ impl<F: ServerRouter> Judge<F> {
         if !self.federation.admits(&claim.from) {
             self.refuse(
                 &claim.from,
-                "the domain is not let in: it is one of this cluster, or s2s.host_policy denies it",
+                "the domain is not allowed: it belongs to this cluster, or s2s.host_policy \
+                 denies it",
             );
             return Err(Verdict::Error(StanzaCondition::PolicyViolation));
         }
@@ -113,15 +114,15 @@ impl<F: ServerRouter> Judge<F> {
         if !self.rules().is_some_and(|rules| rules.dialback) {
             self.refuse(
                 &claim.from,
-                &format!("{reason}, and dialback proves nothing here"),
+                &format!("{reason}, and dialback is not accepted here"),
             );
             return Err(Verdict::Error(StanzaCondition::NotAuthorized));
         }
         let verdict = self.federation.verify(claim, self.peer.ip()).await;
         let said = match verdict {
             Verdict::Valid => return Ok(Proof::Dialback),
-            Verdict::Invalid => "the server of the domain has not made the dialback key",
-            Verdict::Error(_) => "the server of the domain cannot be asked",
+            Verdict::Invalid => "the authoritative server rejected the dialback key",
+            Verdict::Error(_) => "the authoritative server is unreachable",
         };
         self.refuse(&claim.from, &format!("{reason}, and {said}"));
         Err(verdict)
@@ -195,7 +196,7 @@ impl<F: ServerRouter> Visitor<F> {
                     .own()
                     .is_some_and(|own| !federation.admits_pair(own, remote))
             {
-                let text = "Servers of this domain are not let in";
+                let text = "Federation with this domain is not allowed";
                 return Err(StreamError::new(StreamCondition::PolicyViolation, text));
             }
             is_proven = self.judge.check_certificate(remote).is_ok();
@@ -296,11 +297,11 @@ impl<F: ServerRouter> Visitor<F> {
         match self.visit.is_empty() {
             true => StreamError::new(
                 StreamCondition::NotAuthorized,
-                "No domain is proven on this stream: no stanza is taken",
+                "Authenticate a domain before sending stanzas",
             ),
             false => StreamError::new(
                 StreamCondition::InvalidFrom,
-                "The domain of a stanza's from is not proven on this stream",
+                "The sender domain is not authenticated on this stream",
             ),
         }
     }
@@ -349,7 +350,7 @@ impl<F: ServerRouter> Party for Visitor<F> {
         let heard = match Tree::read(&alone) {
             Some(element) => self.stream.hear(&element),
             None => {
-                let text = "An element that cannot be read";
+                let text = "An element cannot be parsed";
                 Err(StreamError::new(StreamCondition::BadFormat, text))
             }
         };

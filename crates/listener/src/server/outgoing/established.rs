@@ -187,12 +187,12 @@ impl Established {
             }
             () = closing => {
                 is_slow = true;
-                Ok("it takes too little".to_owned())
+                Ok("it reads too slowly".to_owned())
             }
         };
         let (finished, reason) = match reason {
             Ok(reason) => (writer.finish(Flush::Nothing).await, reason),
-            Err(finished) => (finished, "all is written".to_owned()),
+            Err(finished) => (finished, "all stanzas were sent".to_owned()),
         };
         let Some(finished) = finished else {
             return StreamEnd {
@@ -201,7 +201,7 @@ impl Established {
             };
         };
         let reason = match finished.is_stuck {
-            true => "it takes nothing".to_owned(),
+            true => "it stopped reading".to_owned(),
             false => reason,
         };
         StreamEnd {

@@ -103,7 +103,7 @@ impl Wrong {
 
     const fn text(self) -> &'static str {
         match self {
-            Self::AttributeTwice => "an attribute that is there twice",
+            Self::AttributeTwice => "a duplicate attribute",
             Self::AttributeUnquoted => "an attribute value without quotes",
             Self::AttributeWithoutSpace => "no white space before an attribute",
             Self::AttributeWithoutValue => "an attribute without a value",
@@ -137,7 +137,7 @@ impl Wrong {
                 "this is not XML but looks like TLS, which this port does not speak"
             }
             Self::Mismatch => "an end tag that does not match the open element",
-            Self::Name => "no name where one must be",
+            Self::Name => "a missing element or attribute name",
             Self::NameCharacter => "a character that XML does not allow in names",
             Self::NamespaceDeclaration => "a namespace declaration that is not allowed",
             Self::NotXml => "this is not XML",

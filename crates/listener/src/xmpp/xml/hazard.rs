@@ -83,20 +83,20 @@ impl Hazard {
                  which receivers may enforce"
             }
             Self::LikeFrom => {
-                "beside \"from\", an attribute or prefix of the stanza is called like it: receivers \
-                 may take that for the sender"
+                "beside \"from\", an attribute or prefix of the stanza has that name: receivers \
+                 may mistake it for the sender"
             }
             Self::LikeId => {
-                "beside \"id\", an attribute or prefix of the stanza is called like it: receivers \
-                 may take that for the id"
+                "beside \"id\", an attribute or prefix of the stanza has that name: receivers \
+                 may mistake it for the id"
             }
             Self::LikeTo => {
-                "beside \"to\", an attribute or prefix of the stanza is called like it: receivers \
-                 may take that for the addressee"
+                "beside \"to\", an attribute or prefix of the stanza has that name: receivers \
+                 may mistake it for the addressee"
             }
             Self::LikeType => {
-                "beside \"type\", an attribute or prefix of the stanza is called like it: receivers \
-                 may take that for the type"
+                "beside \"type\", an attribute or prefix of the stanza has that name: receivers \
+                 may mistake it for the type"
             }
             Self::LongName => "a name is longer than 1000 bytes, which receivers may refuse",
             Self::LongValue => {
@@ -119,7 +119,8 @@ impl Hazard {
                 "xml:space is neither \"default\" nor \"preserve\", which receivers may refuse"
             }
             Self::TwiceInContent => {
-                "an attribute is there in two content namespaces, which are one on a component's stream"
+                "an attribute is duplicated in two content namespaces that component streams \
+                 treat as one"
             }
         }
     }

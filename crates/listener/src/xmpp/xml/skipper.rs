@@ -181,7 +181,7 @@ fn add(hash: u32, byte: u8) -> u32 {
 fn malformed() -> XmlError {
     XmlError {
         kind: XmlErrorKind::NotWellFormed,
-        text: "a stanza that exceeds a bound is not well-formed either".into(),
+        text: "a stanza exceeds a limit and is not well-formed".into(),
         at: 0,
     }
 }

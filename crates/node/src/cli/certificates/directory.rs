@@ -34,7 +34,7 @@ impl CertificateDirectory {
     /// The directory at `path`, which is made, for its owner alone, if it is not there.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.with_context(|| format!("cannot make {}", path.display()))?;
+        made.with_context(|| format!("cannot create {}", path.display()))?;
         let path = fs::canonicalize(path);
         Ok(Self {
             path: path.context("cannot find the directory")?,
@@ -81,12 +81,15 @@ impl CertificateDirectory {
     fn check_names(&self, nodes: &[String], hosts: &[String]) -> Result<()> {
         for node in nodes {
             let is_taken = [AUTHORITY, OPERATOR].contains(&&**node) || LOCAL.contains(&&**node);
-            ensure!(!is_taken, "no node can be called {node} here");
+            ensure!(!is_taken, "{node} cannot be used as a node name here");
         }
         for host in hosts {
             let is_node = nodes.contains(host) || self.certificate(host).exists();
             if is_node && nodes != std::slice::from_ref(host) {
-                bail!("--host {host} is the name of a node: its certificate is for it alone");
+                bail!(
+                    "--host {host} is the name of a node: only that node's certificate may \
+                       carry it"
+                );
             }
         }
         Ok(())
@@ -130,17 +133,18 @@ impl CertificateDirectory {
             // The error could quote the key.
             return match key {
                 Ok(key) => Ok((key, false)),
-                Err(_) => bail!("{} holds no key that can be used", file.display()),
+                Err(_) => bail!("{} contains no usable key", file.display()),
             };
         }
         if has_certificate {
             bail!(
-                "{} is missing, and its certificate is there: bring the key back, or move the \
+                "{} is missing, but its certificate exists: restore the key, or move the \
                  certificate away",
                 file.display()
             );
         }
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("no key can be made")?;
+        let key =
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("cannot generate a key")?;
         write(&file, &key.serialize_pem(), 0o600)?;
         Ok((key, true))
     }

@@ -32,7 +32,8 @@ pub(super) fn run(args: &DisconnectArgs) -> Result<(), Failure> {
         }
         ensure!(
             done.silent.is_empty(),
-            "{domain} may still be connected to {}, from where no answer came: see \"switchyard cluster status\"",
+            "{domain} may still be connected to {}, which did not respond: see \"switchyard \
+             cluster status\"",
             done.silent.join(", ")
         );
         if done.nodes.is_empty() {
@@ -62,8 +63,8 @@ async fn not_there(client: &ApiClient, args: &DisconnectArgs) -> anyhow::Result<
             "{domain} is not connected to {node}, but to {}",
             elsewhere.join(", ")
         ),
-        _ => format!(
-            "{domain} is not connected to a node that answers: \"switchyard components\" lists who is"
-        ),
+        _ => {
+            format!("{domain} is not connected to a reachable node: see \"switchyard components\"")
+        }
     })
 }

@@ -97,8 +97,8 @@ pub(super) fn details(it: &Connection) -> String {
         ("connected", format!("for {}, {tls}", time(it.connected_ms))),
         ("in", amount(it.stanzas_in, it.bytes_in)),
         ("out", amount(it.stanzas_out, it.bytes_out)),
-        ("its senders held up", time(it.senders_held_ms)),
-        ("held up itself", time(it.held_ms)),
+        ("its senders blocked", time(it.senders_held_ms)),
+        ("blocked itself", time(it.held_ms)),
         ("from it, refused", reasons(&it.refused)),
     ];
     let of_domain = [

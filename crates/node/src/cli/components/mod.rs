@@ -47,7 +47,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
         });
         let (waiting, traffic) = tokio::join!(waiting, traffic);
         // The table is worth having without the figures, from a node of an earlier version for one.
-        let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no figures: {error}"));
+        let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no statistics: {error}"));
         Ok((listing, waiting?, traffic.unwrap_or_default()))
     })?;
     traffic
@@ -163,7 +163,7 @@ fn describe_waiting(waiting: &WaitingResponse) -> String {
     }
     if !waiting.silent.is_empty() {
         let silent = waiting.silent.join(", ");
-        shown += &format!("{silent}: no word of what waits there\n");
+        shown += &format!("{silent}: did not report its pending queues\n");
     }
     shown
 }
@@ -212,7 +212,7 @@ mod tests {
                         WAITING FOR  AT     STANZAS  BYTES  SECONDS\n\
                         b.example    node2  3        600    1.2\n\
                         and 2 smaller queues\n\
-                        node3: no word of what waits there\n";
+                        node3: did not report its pending queues\n";
         assert_eq!(describe_waiting(&waiting()), expected);
         assert_eq!(describe_waiting(&WaitingResponse::default()), "");
     }

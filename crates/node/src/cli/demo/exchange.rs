@@ -114,6 +114,6 @@ fn note_other(stanza: &Stanza, bytes: &[u8], sent: &Lane) {
     let from = stanza.from.map(|from| from.of(bytes));
     if kind == Some(b"error") && from == Some(sent.to.as_bytes()) {
         let stanza = String::from_utf8_lossy(stanza.span.of(bytes));
-        sent.fault(format!("a message came back: {stanza}"));
+        sent.fault(format!("a message bounced: {stanza}"));
     }
 }

@@ -40,7 +40,7 @@ impl NodeProcess {
             .with_context(|| format!("cannot write {}", config.display()))?;
         let log_file =
             File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
-        let program = std::env::current_exe().context("cannot tell where this program is")?;
+        let program = std::env::current_exe().context("cannot find the path of this executable")?;
         let mut child = Command::new(program)
             .args(["serve", "--exit-with-parent", "--config"])
             .arg(&config)

@@ -12,7 +12,7 @@ const KEYS: [(&str, &str); 9] = [
         "↑ ↓",
         "choose a row, or scroll; also j k, PgUp PgDn, Home End",
     ),
-    ("Enter", "all that is known of the chosen connection"),
+    ("Enter", "details of the selected connection"),
     (
         "← →",
         "sort by another column, also by hidden ones; r reverses",
@@ -20,8 +20,8 @@ const KEYS: [(&str, &str); 9] = [
     ("t i o w e", "sort by trouble, in, out, waiting, errors"),
     ("/", "search in name, kind, node, state and address"),
     ("n", "all nodes, problems and warnings"),
-    ("Space", "pause, and go on"),
-    ("Esc", "back to the table; there: forget the search"),
+    ("Space", "pause or resume"),
+    ("Esc", "back to the table, or clear the search"),
     ("q", "quit"),
 ];
 
@@ -31,12 +31,12 @@ const STATES: [(&str, &str); 7] = [
         "floods",
         "it sends more than the flood_rate or the shaper of its listener",
     ),
-    ("down", "the server or node is not reached"),
+    ("down", "the server or node is unreachable"),
     (
         "absent",
         "stanzas wait for a component that is not connected",
     ),
-    ("held", "it is not read, since a receiver is slow"),
+    ("held", "blocked by backpressure from a slow receiver"),
     ("errors", "stanzas from it or for it are not delivered"),
     ("quiet", "not connected; stanzas for it were bounced lately"),
 ];

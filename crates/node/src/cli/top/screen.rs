@@ -170,7 +170,7 @@ fn keys(view: &View, width: usize) -> Line<'static> {
         ],
         Mode::Search => {
             line.push_span(format!("search: {}_  ", cut(&view.selection.search, width)).bold());
-            &[("Enter", "keep"), ("Esc", "forget")]
+            &[("Enter", "keep"), ("Esc", "clear")]
         }
         _ => &[
             ("q", "quit"),

@@ -44,7 +44,7 @@ pub(crate) fn run(args: &TraceArgs) -> Result<(), Failure> {
     block_on(async {
         let (began, mut seconds) = (Instant::now(), args.seconds);
         while seconds > 0 && !viewer.follow(target.clone(), seconds).await? {
-            eprintln!("the node that was asked has gone, and steps may be missing: asking again");
+            eprintln!("lost the connection to the node, so steps may be missing: reconnecting");
             seconds = args
                 .seconds
                 .saturating_sub(began.elapsed().as_secs() as u32)
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &TraceArgs) -> Result<(), Failure> {
         Ok(())
     })?;
     match (viewer.steps, viewer.omitted) {
-        (0, 0) => eprintln!("no such stanza has moved in {} s", args.seconds),
+        (0, 0) => eprintln!("no matching stanza in {} s", args.seconds),
         (steps, 0) => eprintln!("{steps} steps"),
         (steps, omitted) => eprintln!("{steps} steps, and up to {omitted} left out"),
     }
@@ -109,7 +109,8 @@ impl Viewer<'_> {
         }
         if self.omitted == 0 && message.omitted > 0 {
             eprintln!(
-                "steps may be left out: too many fit (see --from, --to, --id), or a sender floods"
+                "steps may be left out: too many match (see --from, --to, --id), or a sender \
+                 floods"
             );
         }
         self.omitted += message.omitted;

@@ -229,13 +229,13 @@ fn contract_l_mistakes_about_tls_are_named_with_file_and_remedy() {
             "keyfile = \"gateway-encrypted.key\"\n",
             "",
             "8: ",
-            "gateway.pem: no private key is in it",
+            "gateway.pem: the file contains no private key",
         ),
         (
             "\"hunter2\"",
             "\"hunter3\"",
             "9: ",
-            "the password does not open the key",
+            "the password does not decrypt the key",
         ),
         (
             "password = \"hunter2\"\n",

@@ -148,10 +148,10 @@ impl Incoming {
     fn check_life(&mut self) -> Result<(), Status> {
         let present = self.service.life.borrow_and_update();
         match present.as_ref().map(|life| life.incarnation) {
-            None => Err(Status::unavailable("this node's lease has run out")),
+            None => Err(Status::unavailable("this node's lease has expired")),
             Some(life) if life == self.life => Ok(()),
             Some(_) => Err(Status::failed_precondition(
-                "this node has ended the life you opened a link to",
+                "the link is for a previous incarnation of this node",
             )),
         }
     }
@@ -216,7 +216,7 @@ impl Incoming {
         // hears that it has been given up. The sender keeps them: should this life go on after all,
         // they come again, in their order. Should the process be stopped just here, writers ask again.
         if !settlements.may_write() {
-            return Err(Status::unavailable("this node's lease has run out"));
+            return Err(Status::unavailable("this node's lease has expired"));
         }
         let answer = receiver
             .lock()

@@ -17,11 +17,11 @@ pub(crate) enum LinkError {
     Direct,
     #[error("the peer closed the stream")]
     Closed,
-    #[error("this node has begun a new life")]
+    #[error("this node rejoined as a new incarnation")]
     NewLife,
-    #[error("the peer answered with a frame that is not due")]
+    #[error("the peer sent an unexpected frame")]
     Frame,
-    #[error("the peer has begun a new life, {0}")]
+    #[error("the peer rejoined as incarnation {0}")]
     PeersNewLife(Incarnation),
     #[error("{} ({:?})", .0.message(), .0.code())]
     Status(#[from] Status),

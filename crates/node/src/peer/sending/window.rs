@@ -38,7 +38,7 @@ type Entry = Option<Parcel>;
 
 /// The peer answered something that cannot be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the peer answered parcel {seq}, but those under way are {first} to {last}")]
+#[error("the peer acknowledged stanza batch {seq}, but those in flight are {first} to {last}")]
 pub(crate) struct Violation {
     seq: u64,
     first: u64,

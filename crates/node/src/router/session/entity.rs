@@ -58,7 +58,7 @@ async fn answer(
         _ => {
             return Some(Answer::Error(
                 StanzaCondition::ServiceUnavailable,
-                "the router itself takes no messages",
+                "the router itself accepts no messages",
             ));
         }
     };
