@@ -5,6 +5,8 @@ use tokio::time::Instant;
 /// Says what a long wait is for, now and then.
 #[derive(Debug)]
 pub(crate) struct Progress {
+    /// The stable `event` key of the log lines.
+    event: &'static str,
     what: &'static str,
     since: Instant,
     reported: Instant,
@@ -30,17 +32,18 @@ const USUAL: Duration = Duration::from_secs(30);
 
 impl Progress {
     /// Starts to wait for `what`, which may come by itself: a warning once it takes unusually long.
-    pub(crate) fn new(what: &'static str) -> Self {
-        Self::since(what, USUAL, Instant::now())
+    pub(crate) fn new(event: &'static str, what: &'static str) -> Self {
+        Self::since(event, what, USUAL, Instant::now())
     }
 
     /// Starts to wait for the end of `what`, which does not come by itself: a warning at once.
-    pub(crate) fn of_refusal(what: &'static str) -> Self {
-        Self::since(what, Duration::ZERO, Instant::now())
+    pub(crate) fn of_refusal(event: &'static str, what: &'static str) -> Self {
+        Self::since(event, what, Duration::ZERO, Instant::now())
     }
 
-    fn since(what: &'static str, usual: Duration, now: Instant) -> Self {
+    fn since(event: &'static str, what: &'static str, usual: Duration, now: Instant) -> Self {
         Self {
+            event,
             what,
             since: now,
             reported: now,
@@ -53,10 +56,11 @@ impl Progress {
     pub(crate) fn report(&mut self, reason: &str) {
         let now = Instant::now();
         let seconds = now.duration_since(self.since).as_secs();
+        let event = self.event;
         match self.next_line(now) {
             None => {}
-            Some(Urgency::Usual) => tracing::info!(reason, seconds, "{}", self.what),
-            Some(Urgency::Warning) => tracing::warn!(reason, seconds, "{}", self.what),
+            Some(Urgency::Usual) => tracing::info!(event, reason, seconds, "{}", self.what),
+            Some(Urgency::Warning) => tracing::warn!(event, reason, seconds, "{}", self.what),
         }
     }
 
@@ -82,7 +86,7 @@ mod tests {
     /// came, in seconds, and how urgent it was.
     fn lines(usual: Duration) -> Vec<(f64, Urgency)> {
         let start = Instant::now();
-        let mut progress = Progress::since("Waiting", usual, start);
+        let mut progress = Progress::since("waiting", "Waiting", usual, start);
         let halves = (1..1200).map(|half| Duration::from_millis(500) * half);
         let lines = halves.filter_map(|waited| {
             let urgency = progress.next_line(start + waited)?;

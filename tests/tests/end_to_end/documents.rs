@@ -4,14 +4,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use proc_macro2::{TokenStream, TokenTree};
 
-/// Where lines take their words from something else: the file, and what stands before those words
-/// wherever it or anybody else says them.
-const SAID_ELSEWHERE: [(&str, &str); 3] = [
-    ("listener/src/port/peer_log/mod.rs", "=> \""),
-    ("registry/src/progress.rs", "Progress::new(\""),
-    ("registry/src/progress.rs", "Progress::of_refusal(\""),
+/// Logs the string literals of its own match arms.
+const PEER_LOG: &str = "listener/src/port/peer_log/mod.rs";
+/// The messages of [`PEER_LOG`] at `info`, which need no remedy.
+const PEER_INFO: [&str; 4] = [
+    "Component connected",
+    "Component disconnected",
+    "Server connected",
+    "Server disconnected",
 ];
+/// Logs the strings that any file passes to the constructors of `Progress`.
+const PROGRESS: &str = "registry/src/progress.rs";
+const PROGRESS_CALLS: [&str; 2] = [" Progress : : new", " Progress : : of_refusal"];
 /// Whose lines are what is wrong with a configuration file: FILE:LINE and the key.
 const OF_CONFIGURATION: [&str; 2] = ["node/src/cli/serve.rs", "node/src/serve/reload.rs"];
 
@@ -20,20 +26,20 @@ fn every_warning_and_every_error_in_the_log_is_explained() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = fs::read_to_string(root.join("docs/reference/logs.md"))?;
     let mut messages = 0;
+    let mut missing = Vec::new();
     for file in sources(&root.join("crates"), &["src"])? {
         let source = fs::read_to_string(&file)?;
         for message in messages_in(&file, &source).with_context(|| file.display().to_string())? {
             messages += 1;
-            for words in fixed_words(&message) {
-                let file = file.display();
-                ensure!(
-                    page.contains(words),
-                    "{file}: docs/reference/logs.md lacks \"{words}\": what it \
-                     means and what to do"
-                );
+            if !has_row(&page, &message) {
+                missing.push(format!("{}: {message}", file.display()));
             }
         }
     }
+    ensure!(
+        missing.is_empty(),
+        "docs/reference/logs.md needs a table row with meaning and remedy for {missing:#?}"
+    );
     ensure!(messages > 30, "only {messages} messages were found");
     Ok(())
 }
@@ -67,11 +73,77 @@ fn messages_are_found_however_they_are_written() -> Result<()> {
              four"
         );
         no_warn!("Five");
+        // warn!("Six");
+        select! { _ = done => warn!(end = ')', r"Seven") }
+        Progress::new("Eight");
     "#;
     let found = messages_in(Path::new("x.rs"), source)?;
-    assert_eq!(found, [r#"One ({a}) "two""#, "Three four"]);
+    assert_eq!(
+        found,
+        [r#"One ({a}) "two""#, "Three four", "Seven", "Eight"]
+    );
     assert_eq!(fixed_words(&found[0]), ["One", "two"]);
     Ok(())
+}
+
+#[test]
+fn every_log_call_has_a_documented_event() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let page = fs::read_to_string(root.join("docs/reference/logs.md"))?;
+    let last_cells = page.lines().filter_map(|row| row.rsplit('|').nth(1));
+    let listed: Vec<&str> = last_cells.flat_map(|cell| cell.split('`')).collect();
+    let mut events = Vec::new();
+    for file in sources(&root.join("crates"), &["src"])? {
+        let source = fs::read_to_string(&file)?;
+        events.extend(events_in(&file, &source).with_context(|| file.display().to_string())?);
+    }
+    ensure!(events.len() > 100, "only found {events:?}");
+    events.retain(|it| !is_snake_case(it) || !listed.contains(&it.as_str()));
+    ensure!(
+        events.is_empty(),
+        "not snake_case, or not in an Event column of docs/reference/logs.md: {events:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_log_call_needs_a_literal_event() -> Result<()> {
+    let file = Path::new("x.rs");
+    let source = r#"Progress::new("a", "A"); if error != 0 { info!(event = "b", %c, "B") }"#;
+    assert_eq!(events_in(file, source)?, ["a", "b"]);
+    for source in [r#"info!("A")"#, r#"warn!(event = name, "A")"#] {
+        assert!(events_in(file, source).is_err(), "{source}");
+    }
+    Ok(())
+}
+
+#[test]
+fn only_a_complete_table_row_explains_a_message() {
+    let message = "Disk {name} is full";
+    assert!(has_row("| `Disk NAME is full` | why | fix |", message));
+    for page in [
+        "`Disk NAME is full`",
+        "| `Disk NAME is full` | why | |",
+        "| `Other` | `Disk NAME is full` | fix |",
+        "| `Disk failed`, `Queue is full` | why | fix |",
+    ] {
+        assert!(!has_row(page, message), "{page}");
+    }
+}
+
+/// Whether `page` has a row `| message | meaning | remedy |` for `message`.
+fn has_row(page: &str, message: &str) -> bool {
+    let words = fixed_words(message);
+    page.lines().any(|line| {
+        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+        let ["", messages, meaning, remedy, .., ""] = cells[..] else {
+            return false;
+        };
+        let mut quoted = messages.split('`').skip(1).step_by(2);
+        !meaning.is_empty()
+            && !remedy.is_empty()
+            && quoted.any(|text| words.iter().all(|it| text.contains(it)))
+    })
 }
 
 /// The sources in these folders of each package below `packages`.
@@ -98,76 +170,102 @@ fn sources(packages: &Path, folders: &[&str]) -> Result<Vec<PathBuf>> {
 
 /// What the lines at `warning` and `error` in `source` say, and what it has others say.
 fn messages_in(file: &Path, source: &str) -> Result<Vec<String>> {
-    let mut messages = Vec::new();
-    for start in ["warn!(", "error!("] {
-        for (at, _) in source.match_indices(start) {
-            if source[..at].ends_with(|before: char| before == '_' || before.is_alphanumeric()) {
-                continue;
-            }
-            let message = last_literal(&source[at + start.len()..]);
-            let message = message.context("a line of the log without words")?;
-            ensure!(
-                !fixed_words(&message).is_empty() || has_words_from_elsewhere(file),
-                "\"{message}\" has its words from elsewhere: say in this test from where"
-            );
+    let tokens: TokenStream = syn::parse_str(source)?;
+    let mut messages = peer_log_strings(file, &tokens);
+    messages.retain(|it| !is_snake_case(it) && !PEER_INFO.contains(&it.as_str()));
+    let starts = [" warn !", " error !", PROGRESS_CALLS[0], PROGRESS_CALLS[1]];
+    for call in tokens_after(&tokens, &starts) {
+        let message = arguments(&call).iter().rev().find_map(string_value);
+        let message = message.with_context(|| format!("no message in {call}"))?;
+        ensure!(
+            !fixed_words(&message).is_empty() || has_words_from_elsewhere(file),
+            "\"{message}\" has no fixed text: name the source of its text in this test"
+        );
+        // A summary line shares the row of the message that it counts.
+        if !file.ends_with(PEER_LOG) || !message.starts_with("{message}") {
             messages.push(message);
         }
-    }
-    for (name, before) in SAID_ELSEWHERE {
-        // Words that are handed over may come from any file, those of a match from its own.
-        if before.starts_with("=>") && !file.ends_with(name) {
-            continue;
-        }
-        let said = source.match_indices(before);
-        messages.extend(said.filter_map(|(at, _)| {
-            let literal = &source[at + before.len() - 1..];
-            last_literal(&literal[..=literal[1..].find('"')? + 1])
-        }));
     }
     Ok(messages)
 }
 
+/// The event names in `source`. Fails if a log call at `info` or above has none.
+fn events_in(file: &Path, source: &str) -> Result<Vec<String>> {
+    let tokens: TokenStream = syn::parse_str(source)?;
+    let mut events = peer_log_strings(file, &tokens);
+    events.retain(|it| is_snake_case(it));
+    for call in tokens_after(&tokens, &PROGRESS_CALLS) {
+        let event = arguments(&call).first().and_then(string_value);
+        events.push(event.with_context(|| format!("no event in {call}"))?);
+    }
+    for call in tokens_after(&tokens, &[" info !", " warn !", " error !"]) {
+        let fields = arguments(&call);
+        let is_key = |it: &TokenTree| matches!(it, TokenTree::Ident(name) if name == "event");
+        let at = fields.iter().position(is_key);
+        let at = at.with_context(|| format!("no event in {call}"))?;
+        let event = fields.get(at + 2).and_then(string_value);
+        ensure!(
+            event.is_some() || file.ends_with(PEER_LOG) || file.ends_with(PROGRESS),
+            "the event must be a string literal in {call}"
+        );
+        events.extend(event);
+    }
+    Ok(events)
+}
+
+/// The messages and event names in the match arms of [`PEER_LOG`].
+fn peer_log_strings(file: &Path, tokens: &TokenStream) -> Vec<String> {
+    if !file.ends_with(PEER_LOG) {
+        return Vec::new();
+    }
+    let arms = tokens_after(tokens, &[" = >"]);
+    arms.iter().filter_map(string_value).collect()
+}
+
+/// Each token that follows one of `starts`, which have a space before each of their tokens.
+/// A syntax tree would omit calls inside macros such as `select!`.
+fn tokens_after(tokens: &TokenStream, starts: &[&str]) -> Vec<TokenTree> {
+    let mut found = Vec::new();
+    let mut before = String::new();
+    for token in tokens.clone() {
+        // `error != x` is not a macro call.
+        let is_operator = matches!(token, TokenTree::Punct(_));
+        if !is_operator && starts.iter().any(|it| before.ends_with(*it)) {
+            found.push(token.clone());
+        }
+        if let TokenTree::Group(group) = &token {
+            found.extend(tokens_after(&group.stream(), starts));
+            before.clear();
+        } else {
+            before.push(' ');
+            before.push_str(&token.to_string());
+        }
+    }
+    found
+}
+
+fn arguments(call: &TokenTree) -> Vec<TokenTree> {
+    match call {
+        TokenTree::Group(group) => group.stream().into_iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn is_snake_case(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .chars()
+            .all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_'))
+}
+
 fn has_words_from_elsewhere(file: &Path) -> bool {
-    let known = SAID_ELSEWHERE.iter().map(|(name, _)| name);
-    known
-        .chain(&OF_CONFIGURATION)
-        .any(|name| file.ends_with(name))
+    let mut known = [PEER_LOG, PROGRESS].into_iter().chain(OF_CONFIGURATION);
+    known.any(|name| file.ends_with(name))
 }
 
-/// The last string literal of a macro's arguments, which end with the parenthesis that closes them.
-fn last_literal(arguments: &str) -> Option<String> {
-    let mut open = 1;
-    let mut last = None;
-    let mut rest = arguments.chars();
-    while let Some(next) = rest.next() {
-        match next {
-            '(' => open += 1,
-            ')' => open -= 1,
-            '"' => last = Some(literal(&mut rest)),
-            _ => {}
-        }
-        if open == 0 {
-            break;
-        }
-    }
-    last
-}
-
-/// The rest of a string literal whose first quotation mark has been read.
-fn literal(rest: &mut std::str::Chars<'_>) -> String {
-    let mut text = String::new();
-    while let Some(next) = rest.next() {
-        match next {
-            '"' => break,
-            '\\' => match rest.next() {
-                Some('\n') => *rest = rest.as_str().trim_start().chars(),
-                Some(escaped) => text.push(escaped),
-                None => break,
-            },
-            _ => text.push(next),
-        }
-    }
-    text
+fn string_value(token: &TokenTree) -> Option<String> {
+    let literal: syn::LitStr = syn::parse2(TokenStream::from(token.clone())).ok()?;
+    Some(literal.value())
 }
 
 /// What of `message` is the same each time.

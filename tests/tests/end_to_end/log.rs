@@ -26,11 +26,9 @@ fn every_line_is_json_from_the_version_to_the_last_words_and_none_is_a_librarys(
             .map(serde_json::from_str)
             .collect::<Result<_, _>>()?;
         ensure!(lines[0]["version"] == env!("CARGO_PKG_VERSION") && lines[0]["commit"].is_string());
-        ensure!(
-            lines
-                .iter()
-                .any(|line| line["msg"] == "Component connected" && line["domain"] == "a.example")
-        );
+        ensure!(lines.iter().any(|line| line["msg"] == "Component connected"
+            && line["event"] == "component_connected"
+            && line["domain"] == "a.example"));
         ensure!(lines.last().is_some_and(|last| last["level"] == "error"));
         for line in lines {
             let target = line["target"].as_str().context("no target")?;

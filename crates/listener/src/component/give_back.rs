@@ -45,7 +45,11 @@ pub(crate) async fn give_back(
         router.undelivered(some);
     }));
     if let Err(error) = tokio::spawn(answering).await {
-        tracing::error!(%error, "Bouncing undelivered stanzas failed");
+        tracing::error!(
+            event = "bounce_task_failed",
+            %error,
+            "Bouncing undelivered stanzas failed"
+        );
     }
 }
 

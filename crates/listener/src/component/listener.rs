@@ -44,7 +44,11 @@ async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: A
     let connection = match Connection::new(Arc::clone(&shared), config, peer) {
         Ok(connection) => connection,
         Err(error) => {
-            tracing::error!(%error, "No random numbers from the system");
+            tracing::error!(
+                event = "random_source_failed",
+                %error,
+                "No random numbers from the system"
+            );
             return;
         }
     };

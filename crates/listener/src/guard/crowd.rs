@@ -159,6 +159,7 @@ impl<S: Source> Crowd<S> {
         if let Some(suppressed) = self.log.admit() {
             let purpose = self.purpose;
             tracing::warn!(
+                event = "connection_evicted",
                 purpose,
                 %source,
                 connections,

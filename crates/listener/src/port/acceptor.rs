@@ -75,7 +75,11 @@ impl Acceptor {
                     ListenerMetrics::add(&self.metrics.accept_errors, 1);
                     if let Some(suppressed) = self.log.admit() {
                         let listener = self.places.listener;
-                        tracing::warn!(%error, %listener, suppressed, "Cannot accept connections");
+                        tracing::warn!(
+                            event = "accept_failed",
+                            %error, %listener, suppressed,
+                            "Cannot accept connections"
+                        );
                     }
                     sleep(ACCEPT_BACKOFF).await;
                 }

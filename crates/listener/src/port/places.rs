@@ -160,6 +160,7 @@ impl Places {
         if let Some(suppressed) = self.log.admit() {
             let (listener, components) = (self.listener, self.taken.lock().components);
             tracing::warn!(
+                event = "max_connections_reached",
                 %listener,
                 components,
                 suppressed,
@@ -173,6 +174,7 @@ impl Places {
         if let Some(suppressed) = self.log.admit() {
             let (listener, components) = (self.listener, self.taken.lock().components);
             tracing::warn!(
+                event = "file_limit_reached",
                 %listener,
                 components,
                 suppressed,

@@ -41,7 +41,11 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<TcpListener> {
 /// A socket that listens already may be told another length.
 pub(crate) fn set_backlog(socket: &TcpListener, backlog: u32) {
     if let Err(error) = SockRef::from(socket).listen(length(backlog)) {
-        tracing::warn!(%error, backlog, "The backlog cannot be changed");
+        tracing::warn!(
+            event = "backlog_change_failed",
+            %error, backlog,
+            "The backlog cannot be changed"
+        );
     }
 }
 

@@ -198,7 +198,11 @@ impl Verifier {
         {
             let subject = Printable(&subject(certificate)).to_string();
             let not_after = rfc3339(not_after.as_secs());
-            tracing::warn!(subject, %not_after, suppressed, "The certificate of a client has expired");
+            tracing::warn!(
+                event = "client_certificate_expired",
+                subject, %not_after, suppressed,
+                "The certificate of a client has expired"
+            );
         }
     }
 

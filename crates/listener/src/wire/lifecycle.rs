@@ -61,7 +61,7 @@ impl WriterTask {
     pub(crate) async fn join(&mut self) -> Option<Finished> {
         let finished = (&mut self.task).await;
         if let Err(error) = &finished {
-            tracing::error!(%error, "Writer failed");
+            tracing::error!(event = "writer_failed", %error, "Writer failed");
             self.outbox.close(CloseReason::Ended);
         }
         finished.ok()

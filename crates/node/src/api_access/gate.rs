@@ -100,7 +100,11 @@ impl Gate {
             let certificate = certificate.as_deref().map(str::escape_debug);
             let certificate = certificate.map(tracing::field::display);
             let call = path.escape_debug();
-            tracing::warn!(address, certificate, %call, %reason, suppressed, "API call refused");
+            tracing::warn!(
+                event = "api_call_refused",
+                address, certificate, %call, %reason, suppressed,
+                "API call refused"
+            );
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let loaded = config::load(&args.config)?;
     let logging = logging::init(&loaded.config).context("cannot start logging")?;
     for warning in &loaded.warnings {
-        tracing::warn!("{warning}");
+        tracing::warn!(event = "config_warning", "{warning}");
     }
     let start = Start {
         config: loaded.config,

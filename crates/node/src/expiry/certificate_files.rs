@@ -54,10 +54,12 @@ fn log(certificate: &CertificateFile, now: u64) {
     let (file, not_after) = (certificate.file.display(), rfc3339(certificate.not_after));
     match certificate.days_left(now) {
         Some(within_days) => tracing::warn!(
+            event = "certificate_expiring",
             within_days, %key, %file, subject, %not_after,
             "Certificate expires soon: renew it"
         ),
         None => tracing::error!(
+            event = "certificate_expired",
             %key, %file, subject, %not_after,
             "Certificate has expired: renew it"
         ),

@@ -122,7 +122,11 @@ impl<A: Answering> Driver<A> {
         };
         guest.join(&common.reached);
         stream.opened(established.proof());
-        tracing::info!(%own, %remote, "Stream to a remote domain is open");
+        tracing::info!(
+            event = "s2s_out_connected",
+            %own, %remote,
+            "Stream to a remote domain is open"
+        );
         let pace = Pace {
             keepalive: KEEPALIVE,
             write_timeout: WRITE_TIMEOUT,
@@ -146,7 +150,11 @@ impl<A: Answering> Driver<A> {
                 running.await
             }
         };
-        tracing::info!(%own, %remote, reason = end.reason, "Stream to a remote domain has ended");
+        tracing::info!(
+            event = "s2s_out_disconnected",
+            %own, %remote, reason = end.reason,
+            "Stream to a remote domain has ended"
+        );
         Ok(end)
     }
 
@@ -196,7 +204,11 @@ impl<A: Answering> Driver<A> {
     fn fail(&self, stream: &RemoteStream, unwritten: Vec<Delivery>, failure: Failure) {
         let Pair { own, remote } = &self.pair;
         if let Some(suppressed) = self.common.log.admit() {
-            tracing::warn!(%own, %remote, reason = %failure, suppressed, "Remote domain not reached");
+            tracing::warn!(
+                event = "s2s_out_failed",
+                %own, %remote, reason = %failure, suppressed,
+                "Remote domain not reached"
+            );
         }
         let settings = self.common.settings.load();
         let longest = settings.as_ref();

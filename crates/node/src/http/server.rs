@@ -116,7 +116,11 @@ impl HttpServer {
                 Err(error) => {
                     if let Some(suppressed) = log.admit() {
                         let purpose = "HTTP";
-                        tracing::warn!(purpose, %error, suppressed, "Cannot accept connections");
+                        tracing::warn!(
+                            event = "accept_failed",
+                            purpose, %error, suppressed,
+                            "Cannot accept connections"
+                        );
                     }
                     sleep(PAUSE).await;
                 }

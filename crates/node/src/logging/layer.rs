@@ -29,8 +29,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LineLayer {
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let about = event.metadata();
-        let mut line = Line::new(*about.level(), about.target(), "");
+        let mut line = Line::new(*about.level(), about.target(), "other", "");
         event.record(&mut line.fields);
+        line.extract_event();
         for span in context.event_scope(event).into_iter().flatten() {
             if let Some(fields) = span.extensions().get::<Fields>() {
                 line.fields.inherit(fields);

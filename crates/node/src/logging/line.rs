@@ -7,7 +7,7 @@ use super::filter::OWN;
 use crate::config::LogFormat;
 
 /// The keys that every line for machines begins with. A field of such a name gets `_` behind it.
-const HEAD: [&str; 4] = ["time", "level", "msg", "target"];
+const HEAD: [&str; 5] = ["time", "level", "msg", "target", "event"];
 
 /// One event of the log.
 #[derive(Debug)]
@@ -15,6 +15,8 @@ pub(super) struct Line {
     level: Level,
     /// The module that speaks.
     target: &'static str,
+    /// The stable snake_case name of this kind of line. The text format omits it.
+    event: String,
     pub(super) fields: Fields,
 }
 
@@ -50,7 +52,7 @@ pub(super) enum Sink {
 
 impl Line {
     /// A line without values.
-    pub(super) fn new(level: Level, target: &'static str, message: &str) -> Self {
+    pub(super) fn new(level: Level, target: &'static str, event: &str, message: &str) -> Self {
         let fields = Fields {
             message: message.to_owned(),
             values: Vec::new(),
@@ -58,7 +60,20 @@ impl Line {
         Self {
             level,
             target,
+            event: event.to_owned(),
             fields,
+        }
+    }
+
+    /// Makes the `event` field the name of the line, unless a dependency logged it.
+    pub(super) fn extract_event(&mut self) {
+        let values = &mut self.fields.values;
+        if self.target.starts_with(OWN)
+            && let Some(at) = values.iter().position(|(name, _)| *name == "event")
+            && let Value::Text(event) = &values[at].1
+        {
+            self.event.clone_from(event);
+            values.remove(at);
         }
     }
 
@@ -110,10 +125,10 @@ impl Line {
 
     fn logfmt(&self, out: &mut String, time: &str) -> fmt::Result {
         let (level, target) = (self.level.as_str().to_lowercase(), self.target);
-        let message = Quoted(&self.fields.message);
+        let (message, event) = (Quoted(&self.fields.message), &self.event);
         write!(
             out,
-            "time={time} level={level} msg={message} target={target}"
+            "time={time} level={level} msg={message} target={target} event={event}"
         )?;
         let mut values = self.fields.values.iter();
         values.try_for_each(|(name, value)| write!(out, " {name}{}={value}", suffix(name)))
@@ -121,10 +136,10 @@ impl Line {
 
     fn json(&self, out: &mut String, time: &str) -> fmt::Result {
         let (level, target) = (self.level.as_str().to_lowercase(), Quoted(self.target));
-        let message = Quoted(&self.fields.message);
+        let (message, event) = (Quoted(&self.fields.message), &self.event);
         write!(
             out,
-            r#"{{"time":"{time}","level":"{level}","msg":{message},"target":{target}"#
+            r#"{{"time":"{time}","level":"{level}","msg":{message},"target":{target},"event":"{event}""#
         )?;
         for (name, value) in &self.fields.values {
             write!(out, r#","{name}{}":"#, suffix(name))?;
@@ -247,12 +262,14 @@ mod tests {
     use super::*;
 
     fn render(message: &str, reason: &str, format: LogFormat, sink: Sink) -> String {
-        let mut line = Line::new(Level::WARN, "switchyard::x", message);
+        let mut line = Line::new(Level::WARN, "switchyard::x", "other", message);
         line.fields.values = vec![
+            ("event", Value::Text("no_way".to_owned())),
             ("peer", Value::Shown("[::1]:5".to_owned())),
             ("level", Value::Literal("3".to_owned())),
             ("reason", Value::Shown(reason.to_owned())),
         ];
+        line.extract_event();
         let mut out = String::new();
         line.render(&mut out, format, sink, "T").unwrap();
         out
@@ -274,12 +291,12 @@ mod tests {
             (
                 LogFormat::Logfmt,
                 Sink::Terminal,
-                r#"time=T level=warn msg="No way" target=switchyard::x peer=[::1]:5 level_=3 reason="a\" b=c""#,
+                r#"time=T level=warn msg="No way" target=switchyard::x event=no_way peer=[::1]:5 level_=3 reason="a\" b=c""#,
             ),
             (
                 LogFormat::Json,
                 Sink::Journal,
-                r#"<4>{"time":"T","level":"warn","msg":"No way","target":"switchyard::x","peer":"[::1]:5","level_":3,"reason":"a\" b=c"}"#,
+                r#"<4>{"time":"T","level":"warn","msg":"No way","target":"switchyard::x","event":"no_way","peer":"[::1]:5","level_":3,"reason":"a\" b=c"}"#,
             ),
         ] {
             assert_eq!(
@@ -287,6 +304,16 @@ mod tests {
                 format!("{expected}\n")
             );
         }
+    }
+
+    #[test]
+    fn a_dependency_cannot_set_the_event() {
+        let mut line = Line::new(Level::WARN, "h2", "other", "");
+        line.fields.values = vec![("event", Value::Text("stopped".to_owned()))];
+        line.extract_event();
+        let mut out = String::new();
+        line.logfmt(&mut out, "T").unwrap();
+        assert!(out.ends_with(r#" event=other event_="stopped""#), "{out}");
     }
 
     proptest! {

@@ -32,7 +32,12 @@ pub(crate) fn init(config: &Config) -> Result<Logging, TryInitError> {
     Registry::default().with(layer).with(LineLayer).try_init()?;
     log_panics();
     let (node, pid) = (&config.node.name, std::process::id());
-    tracing::info!(target: START, version = %VERSION, commit = %COMMIT, %node, pid, "Starting Switchyard");
+    tracing::info!(
+        target: START,
+        event = "starting",
+        version = %VERSION, commit = %COMMIT, %node, pid,
+        "Starting Switchyard"
+    );
     Ok(Logging { filter })
 }
 
@@ -42,7 +47,7 @@ pub(crate) fn last_words(words: &str) {
         return eprintln!("{words}");
     }
     for words in words.lines() {
-        output::write(&Line::new(Level::ERROR, "switchyard", words));
+        output::write(&Line::new(Level::ERROR, "switchyard", "fatal_error", words));
     }
 }
 
@@ -54,7 +59,7 @@ fn log_panics() {
             return usual(panic);
         }
         let words = format!("{panic}\n{}", std::backtrace::Backtrace::capture());
-        output::write(&Line::new(Level::ERROR, "switchyard", &words));
+        output::write(&Line::new(Level::ERROR, "switchyard", "panic", &words));
     }));
 }
 
@@ -63,7 +68,11 @@ impl Logging {
     pub(crate) fn set(&self, config: &Config) {
         output::set_format(config.log.format);
         if let Err(error) = self.filter.reload(filter(config.general.loglevel)) {
-            tracing::error!(%error, "The log level cannot be changed");
+            tracing::error!(
+                event = "log_level_change_failed",
+                %error,
+                "The log level cannot be changed"
+            );
         }
     }
 }

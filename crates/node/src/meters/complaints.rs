@@ -80,9 +80,11 @@ fn log_slow(it: &Reading, for_s: u64, others: usize) {
     let oldest_ms = it.backlog.oldest.map(|oldest| millis(oldest.elapsed()));
     match it.who.kind {
         Kind::Component => tracing::warn!(
+            event = "component_slow",
             domain = %name, %peer, for_s, waiting_bytes, oldest_ms, bytes_per_s, others, "Component is slow"
         ),
         kind => tracing::warn!(
+            event = "connection_slow",
             %kind, %name, %peer, for_s, waiting_bytes, oldest_ms, bytes_per_s, others, "Connection is slow"
         ),
     }
@@ -95,9 +97,11 @@ fn log_flood(it: &Reading, for_s: u64, others: usize) {
     let shaped = it.rates.is_held() && it.meter.holdup() == Some(Holdup::Shaper);
     match it.who.kind {
         Kind::Component => tracing::warn!(
+            event = "component_flooding",
             %domain, %peer, for_s, stanzas_per_s, bytes_per_s, refused_per_s, shaped, others, "Component floods"
         ),
         _ => tracing::warn!(
+            event = "server_flooding",
             %domain, %peer, for_s, stanzas_per_s, bytes_per_s, refused_per_s, shaped, others, "Server floods"
         ),
     }

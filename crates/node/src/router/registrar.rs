@@ -182,6 +182,7 @@ impl Switch {
         self.metrics().damped_kicks.add(1);
         if damping.is_said {
             tracing::warn!(
+                event = "kick_loop",
                 domain = %name.domain,
                 kicks = damping.kicks,
                 delay_ms = damping.delay.as_millis(),

@@ -52,6 +52,7 @@ impl Budget {
         let budget = Self::within(limit);
         let connections = budget.components.available_permits();
         tracing::info!(
+            event = "connection_limit",
             open_files = limit,
             connections,
             "Total connection limit for components"
@@ -61,6 +62,7 @@ impl Budget {
         let wanted = wanted.fold(0, usize::saturating_add);
         if wanted > connections {
             tracing::warn!(
+                event = "file_limit_low",
                 max_connections = wanted,
                 connections,
                 "The limit of open files allows fewer connections than max_connections: raise it \
@@ -113,7 +115,11 @@ fn raise() -> Option<u64> {
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(error) => {
-            tracing::warn!(%error, "The limit of open files cannot be raised");
+            tracing::warn!(
+                event = "file_limit_raise_failed",
+                %error,
+                "The limit of open files cannot be raised"
+            );
             limit.current
         }
     }

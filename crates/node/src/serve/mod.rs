@@ -78,7 +78,7 @@ pub(crate) async fn run(start: Start) -> anyhow::Result<()> {
     let outcome = tokio::select! {
         outcome = node.run() => outcome,
         name = signals.stop.wait() => {
-            tracing::info!(signal = name, "Stopping");
+            tracing::info!(event = "stopping", signal = name, "Stopping");
             Ok(())
         }
         never = signals.reload.drive(&mut reloader, &manager) => match never {},

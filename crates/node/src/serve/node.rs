@@ -315,7 +315,10 @@ impl Node {
             }
         };
         if closed.is_err() {
-            tracing::warn!("Components did not close in time");
+            tracing::warn!(
+                event = "shutdown_timed_out",
+                "Components did not close in time"
+            );
         }
         self.switch.empty(Instant::now() + WAITING_DRAIN).await;
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
@@ -325,7 +328,7 @@ impl Node {
         self.registry.leave().await;
         self.tasks.stop_servers.cancel();
         self.tasks.servers.shutdown().await;
-        tracing::info!("Stopped");
+        tracing::info!(event = "stopped", "Stopped");
     }
 }
 

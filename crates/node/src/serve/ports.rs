@@ -52,7 +52,7 @@ impl Ports {
     pub(super) fn log(&self) {
         let say = |purpose, address: Option<SocketAddr>| {
             if let Some(address) = address {
-                tracing::info!(%address, purpose, "Listening");
+                tracing::info!(event = "listening", %address, purpose, "Listening");
             }
         };
         say(

@@ -55,12 +55,16 @@ impl Reloader {
             Ok(()) => self.counters.note_success(),
             Err(error) => {
                 for line in format!("{error:#}").lines() {
-                    tracing::error!("{line}");
+                    tracing::error!(event = "config_error", "{line}");
                 }
                 self.pending = None;
                 self.publish_profile();
                 let file = self.file.display();
-                tracing::error!(%file, "Configuration not reloaded: kept the old configuration");
+                tracing::error!(
+                    event = "config_reload_failed",
+                    %file,
+                    "Configuration not reloaded: kept the old configuration"
+                );
                 self.counters.note_refusal();
             }
         }
@@ -73,7 +77,7 @@ impl Reloader {
             .await
             .context("reading the configuration failed")??;
         for warning in &loaded.warnings {
-            tracing::warn!("{warning}");
+            tracing::warn!(event = "config_warning", "{warning}");
         }
         let new = loaded.config;
         let added = self.bind_added(&new)?;
@@ -107,10 +111,15 @@ impl Reloader {
             self.publish_profile();
         }
         for change in &renewal.applied {
-            tracing::info!(files = change.to_string(), "TLS files reloaded");
+            tracing::info!(
+                event = "tls_reloaded",
+                files = change.to_string(),
+                "TLS files reloaded"
+            );
         }
         for (_, reason) in &renewal.rejected {
             tracing::warn!(
+                event = "tls_reload_failed",
                 reason,
                 "Changed TLS files cannot be loaded: the previous ones stay in use"
             );
@@ -191,7 +200,11 @@ impl Reloader {
             {
                 Some(config) => {
                     if let Err(error) = handle.reload(config) {
-                        tracing::error!(%error, "Listener not reloaded");
+                        tracing::error!(
+                            event = "listener_reload_failed",
+                            %error,
+                            "Listener not reloaded"
+                        );
                     }
                 }
                 None => self.ports.remove(address).await,
@@ -200,7 +213,7 @@ impl Reloader {
         for listener in added {
             let address = listener.local_addr();
             let purpose = purpose(&listener);
-            tracing::info!(%address, purpose, "Listening");
+            tracing::info!(event = "listening", %address, purpose, "Listening");
             self.ports.serve(listener);
         }
     }
@@ -208,13 +221,19 @@ impl Reloader {
     fn report(&self, changes: &Changes) {
         let file = self.file.display();
         for key in &changes.pending {
-            tracing::warn!("{file}: \"{key}\" has changed, which needs a restart");
+            tracing::warn!(
+                event = "config_restart_needed",
+                "{file}: \"{key}\" has changed, which needs a restart"
+            );
         }
         match changes.live.is_empty() {
-            true => tracing::info!("Configuration reloaded, nothing has changed"),
+            true => tracing::info!(
+                event = "config_reloaded",
+                "Configuration reloaded, nothing has changed"
+            ),
             false => {
                 let changed = changes.live.join("; ");
-                tracing::info!(changed, "Configuration reloaded");
+                tracing::info!(event = "config_reloaded", changed, "Configuration reloaded");
             }
         }
     }

@@ -86,6 +86,10 @@ impl ServiceManager {
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "Cannot notify the service manager");
+        tracing::warn!(
+            event = "service_notify_failed",
+            %error,
+            "Cannot notify the service manager"
+        );
     }
 }

@@ -36,7 +36,11 @@ impl TlsDialer {
         if let Some(suppressed) = self.log.admit() {
             let PeerAddress { address, name } = peer;
             let expected = name.as_deref();
-            tracing::warn!(%address, expected, reason, suppressed, "TLS handshake with a peer failed");
+            tracing::warn!(
+                event = "peer_tls_failed",
+                %address, expected, reason, suppressed,
+                "TLS handshake with a peer failed"
+            );
         }
     }
 }

@@ -169,7 +169,14 @@ impl Port {
         };
         let Self { purpose, .. } = self;
         let address = address.map(tracing::field::display);
-        tracing::warn!(purpose, address, reason, suppressed, "Connection refused");
+        tracing::warn!(
+            event = "connection_refused",
+            purpose,
+            address,
+            reason,
+            suppressed,
+            "Connection refused"
+        );
     }
 }
 

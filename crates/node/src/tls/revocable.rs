@@ -47,6 +47,7 @@ async fn until_refused(
             if let Some(Err(error)) = verified {
                 let reason = explain(&io::Error::other(error));
                 tracing::warn!(
+                    event = "certificate_distrusted",
                     reason,
                     "Connection closed: the peer's certificate is no longer trusted"
                 );

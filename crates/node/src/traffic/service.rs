@@ -185,6 +185,7 @@ impl TrafficService {
             let address = caller.address.map(tracing::field::display);
             let certificate = caller.names.map(|names| names.join(", "));
             tracing::info!(
+                event = "admin_payload_trace",
                 address,
                 certificate,
                 from = request.from,
@@ -249,7 +250,11 @@ impl Traffic for TrafficService {
         }
         let address = caller.address.map(tracing::field::display);
         let certificate = caller.names.map(|names| names.join(", "));
-        tracing::info!(address, certificate, %domain, at, "An administrator disconnects a component");
+        tracing::info!(
+            event = "admin_disconnect",
+            address, certificate, %domain, at,
+            "An administrator disconnects a component"
+        );
         Ok(Response::new(disconnection.in_cluster(at.as_deref()).await))
     }
 

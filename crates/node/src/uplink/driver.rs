@@ -103,10 +103,15 @@ impl Driver {
                 tracing::debug!(%server, %domain, %failure, "No uplink from here");
             }
             Failure::Dial(_) => tracing::warn!(
+                event = "uplink_failed",
                 %server, %domain, reason = %failure, retry_s, "Uplink not connected"
             ),
             Failure::Ended { reason, .. } => {
-                tracing::warn!(%server, %domain, reason, retry_s, "Uplink has ended");
+                tracing::warn!(
+                    event = "uplink_disconnected",
+                    %server, %domain, reason, retry_s,
+                    "Uplink has ended"
+                );
             }
         }
         self.progress.failed(failure.to_string(), pause);
@@ -150,7 +155,7 @@ impl Driver {
         own: Option<Incarnation>,
     ) -> Result<(), Failure> {
         let Uplink { server, domain, .. } = &*self.uplink;
-        tracing::info!(%server, %domain, "Uplink is open");
+        tracing::info!(event = "uplink_connected", %server, %domain, "Uplink is open");
         let since = Instant::now();
         self.progress.opened(Arc::clone(&outbox));
         self.switch
@@ -169,7 +174,11 @@ impl Driver {
                 // ejabberd drops its delegations when a connection closes, so the next one must open afterwards.
                 stop.cancel();
                 exchange.await;
-                tracing::info!(%server, %domain, reason = %Failure::Renegotiating, "Uplink has been closed");
+                tracing::info!(
+                    event = "uplink_closed",
+                    %server, %domain, reason = %Failure::Renegotiating,
+                    "Uplink has been closed"
+                );
                 return Err(Failure::Renegotiating);
             }
             () = self.stop.cancelled() => stop.cancel(),
@@ -179,7 +188,7 @@ impl Driver {
         drop(open);
         stop.cancel();
         let reason = exchange.await;
-        tracing::info!(%server, %domain, reason, "Uplink has been closed");
+        tracing::info!(event = "uplink_closed", %server, %domain, reason, "Uplink has been closed");
         match self.stop.is_cancelled() {
             true => Ok(()),
             false => Err(Failure::Lapsed),

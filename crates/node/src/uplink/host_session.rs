@@ -180,7 +180,11 @@ impl HostSession {
         }
         let is_stored = announcements.store_presence(bytes, stanza);
         if !is_stored && let Some(suppressed) = self.log.admit() {
-            tracing::warn!(%domain, suppressed, "Uplink presence cache is full");
+            tracing::warn!(
+                event = "uplink_presence_cache_full",
+                %domain, suppressed,
+                "Uplink presence cache is full"
+            );
         }
         is_stored
             && targets.all.is_empty()
@@ -200,7 +204,11 @@ impl HostSession {
         if let Some(suppressed) = self.log.admit() {
             let [from, to] =
                 [stanza.sender_in(bytes), stanza.recipient_in(bytes)].map(String::from_utf8_lossy);
-            tracing::warn!(domain = %self.uplink.domain, %from, %to, reason = text, suppressed, "Uplink server sent an unroutable stanza");
+            tracing::warn!(
+                event = "uplink_stanza_unroutable",
+                domain = %self.uplink.domain, %from, %to, reason = text, suppressed,
+                "Uplink server sent an unroutable stanza"
+            );
         }
         let mut bounce = BytesMut::new();
         error_reply(bytes, stanza, condition, Some(text), &mut bounce);

@@ -131,6 +131,7 @@ fn log_overview(own: NodeId, incarnation: Incarnation, view: &View, joined: &BTr
     let up = view.names_of(joined.iter());
     let down = view.names_of(view.names.keys().filter(|id| !joined.contains(id)));
     tracing::info!(
+        event = "cluster_joined",
         id = %own,
         %incarnation,
         role = news::role(view.voters.contains(&own)),

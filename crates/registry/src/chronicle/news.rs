@@ -79,7 +79,11 @@ impl News {
                 incarnation,
                 address,
             } => {
-                tracing::info!(node = %name, %id, %incarnation, %address, "Node joined the cluster");
+                tracing::info!(
+                    event = "node_joined",
+                    node = %name, %id, %incarnation, %address,
+                    "Node joined the cluster"
+                );
             }
             Self::Gone {
                 node,
@@ -92,36 +96,61 @@ impl News {
                 node: Named { id, name },
                 is_voter,
             } => {
-                tracing::info!(node = %name, %id, role = role(*is_voter), "Node became a member");
+                tracing::info!(
+                    event = "member_added",
+                    node = %name, %id, role = role(*is_voter),
+                    "Node became a member"
+                );
             }
             Self::Promoted {
                 node: Named { id, name },
                 voters,
-            } => tracing::info!(node = %name, %id, voters, "Node became a voter"),
+            } => tracing::info!(
+                event = "voter_added",
+                node = %name, %id, voters,
+                "Node became a voter"
+            ),
             Self::Demoted {
                 node: Named { id, name },
                 voters,
-            } => tracing::info!(node = %name, %id, voters, "Node is no longer a voter"),
+            } => tracing::info!(
+                event = "voter_removed",
+                node = %name, %id, voters,
+                "Node is no longer a voter"
+            ),
             Self::MemberGone {
                 node: Named { id, name },
                 was_voter,
             } => {
                 let was = role(*was_voter);
-                tracing::info!(node = %name, %id, was, "Node is no longer a member");
+                tracing::info!(
+                    event = "member_removed",
+                    node = %name, %id, was,
+                    "Node is no longer a member"
+                );
             }
             Self::Leads {
                 node: Named { id, name },
                 term,
-            } => tracing::info!(node = %name, %id, term, "Node leads the cluster"),
+            } => tracing::info!(
+                event = "leader_elected",
+                node = %name, %id, term,
+                "Node leads the cluster"
+            ),
             Self::QuorumLost { voters, silent } => {
                 tracing::warn!(
+                    event = "quorum_lost",
                     voters,
                     silent,
                     "Quorum lost: registrations fail until a majority of the voters is reachable"
                 );
             }
             Self::QuorumFound { after } => {
-                tracing::info!(seconds = after.as_secs(), "Quorum restored");
+                tracing::info!(
+                    event = "quorum_restored",
+                    seconds = after.as_secs(),
+                    "Quorum restored"
+                );
             }
         }
     }
@@ -137,22 +166,27 @@ fn log_gone(
     let voters_up = voters.to_string();
     match ending {
         Ending::LeaseEnded => tracing::warn!(
+            event = "node_dead",
             node = %name, %id, %incarnation, registrations, voters_up,
             "Node declared dead: its lease expired"
         ),
         Ending::Left => tracing::info!(
+            event = "node_left",
             node = %name, %id, %incarnation, registrations, voters_up,
             "Node left the cluster until its next start"
         ),
         Ending::Renewed => tracing::warn!(
+            event = "node_restarted",
             node = %name, %id, %incarnation, registrations,
             "Node restarted without a graceful shutdown"
         ),
         Ending::Removed => tracing::warn!(
+            event = "node_removed",
             node = %name, %id, %incarnation, registrations,
             "Node was removed permanently"
         ),
         Ending::Unknown => tracing::info!(
+            event = "node_gone",
             node = %name, %id, %incarnation, registrations,
             "Node left or failed while this node was behind"
         ),

@@ -52,7 +52,10 @@ impl Drain {
         self.until(|phase| *phase == Phase::Undraining).await;
         let next = match open() {
             Ok(()) => {
-                tracing::info!("Undrained by an operator: accepting components again");
+                tracing::info!(
+                    event = "undrained",
+                    "Undrained by an operator: accepting components again"
+                );
                 Phase::InService
             }
             Err(reason) => Phase::Failed(reason),
@@ -75,6 +78,7 @@ impl Drain {
         let was_drained = before != Phase::InService;
         if !was_drained {
             tracing::info!(
+                event = "drained",
                 remaining,
                 "Drained by an operator: refusing components until undrained or restarted"
             );

@@ -37,6 +37,7 @@ pub(crate) async fn watch_round_trips(core: Core, suspects: impl Fn() -> BTreeSe
         let remedy = remedy(round_trip, &core.config.timings);
         if log.admit().is_some() {
             tracing::warn!(
+                event = "peer_round_trip_high",
                 peer,
                 round_trip_ms,
                 heartbeat_ms,

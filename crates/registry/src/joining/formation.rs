@@ -21,14 +21,17 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// Makes this node a member of its cluster: forms it with the other founders, or asks a running
 /// one to take it in.
 pub(crate) async fn become_member(core: &Core) -> Result<(), JoinError> {
-    let mut progress = Progress::new("Waiting to become a member of the cluster");
+    let mut progress = Progress::new(
+        "waiting_for_membership",
+        "Waiting to become a member of the cluster",
+    );
     let mut asking = Asking::new(core.config.timings.lease);
     let mut pause = PAUSE;
     while !is_member(core).await? {
         match decide(core).await? {
             Step::Initialise(members) => initialise(core, members).await?,
             Step::AskLeader(leader) => match asking.judge(ask_leader(core, leader).await)? {
-                None => tracing::info!("The cluster admitted this node"),
+                None => tracing::info!(event = "admitted", "The cluster admitted this node"),
                 Some(reason) => progress.report(&reason),
             },
             Step::Wait(reason) => progress.report(&reason),
@@ -118,7 +121,11 @@ async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), J
     };
     let adopted = core.identity.adopt(cluster).await;
     adopted.map_err(|status| JoinError::Storage(core.storage_failure(status.message())))?;
-    tracing::info!(%cluster, founders = members.len(), "Forming the cluster");
+    tracing::info!(
+        event = "cluster_forming",
+        %cluster, founders = members.len(),
+        "Forming the cluster"
+    );
     // Refused if a leader was faster, which then knows this node.
     if let Err(error) = core.raft.initialize(members).await {
         tracing::debug!(%error, "Cluster not formed");

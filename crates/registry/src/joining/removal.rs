@@ -26,7 +26,10 @@ const ASK: Duration = Duration::from_secs(1);
 pub(crate) async fn until_dispensable(core: &Core) {
     core.was_removed.store(true, Ordering::Relaxed);
     core.may_stand.store(false, Ordering::Relaxed);
-    let mut progress = Progress::new("Waiting until the cluster no longer needs this node's vote");
+    let mut progress = Progress::new(
+        "waiting_for_removal",
+        "Waiting until the cluster no longer needs this node's vote",
+    );
     while may_be_needed(core) {
         match ask_leader(core).await {
             Ok(pb::RenewResponse {

@@ -87,6 +87,7 @@ impl AddressCheck {
         if let Some(suppressed) = self.log.admit() {
             let reason = status.message();
             tracing::warn!(
+                event = "node_address_unreachable",
                 node = name,
                 reason,
                 suppressed,

@@ -59,7 +59,11 @@ impl Membership {
         if plan == Plan::default() {
             return Ok(());
         }
-        tracing::info!(node = member.name, id, replaces = ?plan.replaces, "Admitting a node");
+        tracing::info!(
+            event = "node_admitting",
+            node = member.name, id, replaces = ?plan.replaces,
+            "Admitting a node"
+        );
         let will_vote = plan.voters.is_some();
         self.add_learner(turn, id, member, will_vote).await?;
         if let Some(voters) = plan.voters {

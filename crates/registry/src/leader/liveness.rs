@@ -107,8 +107,16 @@ impl Liveness {
         if is_news && node != self.core.id() {
             let name = self.core.name_of(node.0);
             match is_drained {
-                true => tracing::info!(node = name, id = %node, "Node is drained"),
-                false => tracing::info!(node = name, id = %node, "Node is in service again"),
+                true => tracing::info!(
+                    event = "node_drained",
+                    node = name, id = %node,
+                    "Node is drained"
+                ),
+                false => tracing::info!(
+                    event = "node_undrained",
+                    node = name, id = %node,
+                    "Node is in service again"
+                ),
             }
         }
     }

@@ -147,7 +147,12 @@ impl Operations {
             return Ok(wait("a voter change is in progress"));
         }
         self.membership.remove(&turn, id).await?;
-        tracing::info!(node, id, "Node removed by an operator");
+        tracing::info!(
+            event = "admin_remove",
+            node,
+            id,
+            "Node removed by an operator"
+        );
         Ok(done(format!("{node} was removed")))
     }
 
@@ -180,7 +185,12 @@ impl Operations {
             None => return Ok(wait(format!("{node} has not received any log entries yet"))),
         }
         self.membership.promote(&turn, id).await?;
-        tracing::info!(node, id, "Node promoted to voter by an operator");
+        tracing::info!(
+            event = "admin_promote",
+            node,
+            id,
+            "Node promoted to voter by an operator"
+        );
         let voters = self.membership.roster().voters().len();
         Ok(done(format!("{node} is a voter, one of {voters}")))
     }

@@ -58,12 +58,17 @@ impl Membership {
         match transferred.await.unwrap_or_else(|_| Err(too_slow())) {
             Ok(successor) => {
                 let name = self.core.name_of(successor.0);
-                tracing::info!(to = name, "Transferred leadership");
+                tracing::info!(
+                    event = "leadership_transferred",
+                    to = name,
+                    "Transferred leadership"
+                );
                 true
             }
             Err(status) => {
                 let reason = status.message();
                 tracing::info!(
+                    event = "leadership_transfer_failed",
                     reason,
                     "Leadership transfer failed: an election will follow"
                 );
@@ -89,6 +94,7 @@ impl Membership {
         let transferred = timeout(PATIENCE, self.transfer(Some(successor), &reached)).await;
         match transferred.unwrap_or_else(|_| Err(too_slow())) {
             Ok(successor) => tracing::info!(
+                event = "leadership_rebalanced",
                 to = self.core.name_of(successor.0),
                 "Transferred leadership to a node that reaches more members"
             ),

@@ -66,7 +66,10 @@ async fn attend(membership: &Membership, seen: Upkeep) -> Result<(), Status> {
     }
     match upkeep {
         Upkeep::FinishChange => {
-            tracing::info!("Completing a voter change started by a previous leader");
+            tracing::info!(
+                event = "voter_change_resumed",
+                "Completing a voter change started by a previous leader"
+            );
             membership.finish_change(&turn).await
         }
         Upkeep::Remove(id) => {

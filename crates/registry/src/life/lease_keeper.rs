@@ -54,7 +54,10 @@ impl LeaseKeeper {
         stale: &mpsc::Sender<Incarnation>,
     ) {
         let lease = self.core.config.timings.lease;
-        let mut refused = Progress::of_refusal("The leader refused to renew this node's lease");
+        let mut refused = Progress::of_refusal(
+            "lease_renewal_refused",
+            "The leader refused to renew this node's lease",
+        );
         let publish_lease = |life: &watch::Receiver<Life>| {
             publish(alive, life, self.own.runs().then_some(incarnation));
         };

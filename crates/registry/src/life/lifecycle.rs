@@ -106,9 +106,17 @@ impl Lifecycle {
             if self.life.borrow().incarnation != Some(ended) {
                 continue;
             }
-            tracing::warn!(incarnation = %ended, "The cluster declared this node dead, rejoining");
+            tracing::warn!(
+                event = "declared_dead",
+                incarnation = %ended,
+                "The cluster declared this node dead, rejoining"
+            );
             match self.begin().await {
-                Ok(incarnation) => tracing::info!(%incarnation, "Joined the cluster again"),
+                Ok(incarnation) => tracing::info!(
+                    event = "cluster_rejoined",
+                    %incarnation,
+                    "Joined the cluster again"
+                ),
                 Err(JoinError::Leaving) => {}
                 Err(error) => self.core.fail(error.to_string()),
             }
@@ -147,11 +155,15 @@ impl Lifecycle {
         let batch = Batch::from(Command::NodeLeft { node, incarnation });
         // `submit` waits until it is applied here too, which no longer matters.
         match timeout_at(deadline, self.core.submit(&batch, deadline)).await {
-            Ok(Ok(_)) => tracing::info!("Left the cluster"),
+            Ok(Ok(_)) => tracing::info!(event = "cluster_left", "Left the cluster"),
             Ok(Err(error)) => {
-                tracing::warn!(%error, "Failed to leave the cluster: registrations remain until the lease expires");
+                tracing::warn!(
+                    event = "leave_failed",
+                    %error,
+                    "Failed to leave the cluster: registrations remain until the lease expires"
+                );
             }
-            Err(_) => tracing::warn!("Timed out leaving the cluster"),
+            Err(_) => tracing::warn!(event = "leave_timed_out", "Timed out leaving the cluster"),
         }
     }
 
@@ -183,7 +195,10 @@ impl Lifecycle {
                 // It took longer than a lease to learn that it had begun: this node was starved, or
                 // far behind.
                 Announced::Over => {
-                    tracing::warn!("Lease expired before the join completed, rejoining")
+                    tracing::warn!(
+                        event = "join_lease_expired",
+                        "Lease expired before the join completed, rejoining"
+                    )
                 }
                 Announced::Superseded => {
                     self.refuse_if_removed().await?;
@@ -206,7 +221,7 @@ impl Lifecycle {
 
     /// Puts `batch` into the log, however long that takes.
     async fn submit_patiently(&self, batch: &Batch) -> Result<(), JoinError> {
-        let mut progress = Progress::new("Waiting for the cluster");
+        let mut progress = Progress::new("waiting_for_cluster", "Waiting for the cluster");
         let mut asking = Asking::new(self.core.config.timings.lease);
         let mut refusals = 0;
         let mut is_lost = false;

@@ -65,7 +65,10 @@ impl Reconciler {
             && self.holdings.lock().accept_locally(&name, id)
         {
             if !self.is_local_only.swap(true, Ordering::Relaxed) {
-                tracing::warn!("No cluster quorum: accepting components for this node only");
+                tracing::warn!(
+                    event = "accepting_locally",
+                    "No cluster quorum: accepting components for this node only"
+                );
             }
             return Ok(());
         }
@@ -202,7 +205,11 @@ impl Reconciler {
         let mut holdings = self.holdings.lock();
         let count = holdings.len();
         if count > 0 {
-            tracing::info!(count, "Registering connected components again");
+            tracing::info!(
+                event = "reregistering",
+                count,
+                "Registering connected components again"
+            );
         }
         holdings.doubt_everything()
     }
@@ -217,7 +224,10 @@ impl Reconciler {
             Some(Some(entry)) => Next::Entry(entry),
             Some(None) => {
                 if self.is_local_only.swap(false, Ordering::Relaxed) {
-                    tracing::info!("Every component of this node is registered in the cluster");
+                    tracing::info!(
+                        event = "registrations_synced",
+                        "Every component of this node is registered in the cluster"
+                    );
                 }
                 Next::Nothing
             }

@@ -70,6 +70,23 @@ pub(crate) struct PeerLog {
 // === impl EventKind ===
 
 impl EventKind {
+    /// The stable `event` key of the log line.
+    const fn event(self) -> &'static str {
+        match self {
+            Self::Connected => "component_connected",
+            Self::Disconnected => "component_disconnected",
+            Self::StreamFailed => "component_stream_error",
+            Self::Stuck => "component_write_timeout",
+            Self::HandshakeFailed => "handshake_failed",
+            Self::ProxyRefused => "proxy_header_refused",
+            Self::StreamRefused => "stream_refused",
+            Self::TimedOut => "negotiation_timed_out",
+            Self::ServerConnected => "s2s_in_connected",
+            Self::ServerDisconnected => "s2s_in_disconnected",
+            Self::ServerRefused => "s2s_in_refused",
+        }
+    }
+
     const fn message(self) -> &'static str {
         match self {
             Self::Connected => "Component connected",
@@ -159,9 +176,9 @@ impl PeerLog {
         if !admitted {
             tracing::debug!(%listener, %peer, domain, reason, "{message}");
         } else if kind.is_warning() {
-            tracing::warn!(%listener, %peer, domain, reason, "{message}");
+            tracing::warn!(event = kind.event(), %listener, %peer, domain, reason, "{message}");
         } else {
-            tracing::info!(%listener, %peer, domain, reason, "{message}");
+            tracing::info!(event = kind.event(), %listener, %peer, domain, reason, "{message}");
         }
     }
 
@@ -188,9 +205,17 @@ impl PeerLog {
             let message = kind.message();
             let (count, last) = (suppressed.count, suppressed.example);
             if kind.is_warning() {
-                tracing::warn!(%listener, count, last, "{message}, several times");
+                tracing::warn!(
+                    event = kind.event(),
+                    %listener, count, last,
+                    "{message}, several times"
+                );
             } else {
-                tracing::info!(%listener, count, last, "{message}, several times");
+                tracing::info!(
+                    event = kind.event(),
+                    %listener, count, last,
+                    "{message}, several times"
+                );
             }
         }
     }

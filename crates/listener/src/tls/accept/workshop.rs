@@ -79,7 +79,11 @@ impl Workshop {
             let waiting = Arc::clone(&waiting);
             let thread = thread::Builder::new().name("tls-handshakes".to_owned());
             if let Err(error) = thread.spawn(move || run(&waiting)) {
-                tracing::error!(%error, "Cannot start a thread for TLS handshakes");
+                tracing::error!(
+                    event = "tls_thread_failed",
+                    %error,
+                    "Cannot start a thread for TLS handshakes"
+                );
             }
         }
         Self {

@@ -18,7 +18,12 @@ pub(in super::super) async fn until_direct(config: &PeersConfig, link: &Link, by
     while !is_reached(config, link).await {
         if !std::mem::replace(&mut told, true) {
             let (peer, by) = (&link.peer().name, &by.peer().name);
-            tracing::warn!(peer, by, "Peer is reachable only through a relay node");
+            tracing::warn!(
+                event = "peer_relayed",
+                peer,
+                by,
+                "Peer is reachable only through a relay node"
+            );
         }
         sleep(PAUSE).await;
     }

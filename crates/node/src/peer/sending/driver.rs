@@ -107,7 +107,11 @@ impl Driver {
     fn tell_once(&self, told: &mut bool, error: &LinkError) {
         if !std::mem::replace(told, true) {
             let peer = self.link.peer();
-            warn!(peer = peer.name, node = %peer.node, %error, "Peer refuses the link");
+            warn!(
+                event = "peer_link_refused",
+                peer = peer.name, node = %peer.node, %error,
+                "Peer refuses the link"
+            );
         }
     }
 

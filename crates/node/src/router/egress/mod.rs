@@ -385,6 +385,7 @@ impl Egress {
             if let Some(suppressed) = self.filter_log.admit() {
                 let from = String::from_utf8_lossy(stanza.sender_in(&delivery.bytes));
                 tracing::warn!(
+                    event = "stanza_filtered",
                     domain = outbox.meter().name(), %from, reason = %fault, suppressed,
                     "Strict listener filtered a stanza"
                 );

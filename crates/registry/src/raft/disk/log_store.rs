@@ -168,7 +168,11 @@ fn run(mut db: LogDb, queue: &mpsc::Receiver<Job>) -> Option<oneshot::Sender<()>
 fn flush(db: &mut LogDb) {
     if let Err(error) = db.flush_committed() {
         let error = db.with_cause(error);
-        tracing::warn!(%error, "Cannot write the committed index");
+        tracing::warn!(
+            event = "commit_index_write_failed",
+            %error,
+            "Cannot write the committed index"
+        );
         db.forget_dirty();
     }
 }

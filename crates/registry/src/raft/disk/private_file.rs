@@ -55,7 +55,11 @@ fn tighten(path: &Path, most: u32) -> io::Result<()> {
     match fs::set_permissions(path, Permissions::from_mode(wanted)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             let path = path.display();
-            tracing::warn!(%path, %error, "Node data is accessible to other users: restrict its permissions");
+            tracing::warn!(
+                event = "data_dir_exposed",
+                %path, %error,
+                "Node data is accessible to other users: restrict its permissions"
+            );
             Ok(())
         }
         tightened => tightened,

@@ -156,6 +156,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             let revision = meta.last_log_id.map_or(0, |log_id| log_id.index);
             let (size, took) = (bytes.len(), start.elapsed());
             tracing::info!(
+                event = "snapshot_saved",
                 revision,
                 size,
                 ?held_up,

@@ -90,6 +90,7 @@ impl Identity {
         {
             let (theirs, ours) = (ClusterId(header.cluster_id), self.cluster());
             tracing::warn!(
+                event = "foreign_cluster_request",
                 from = header.from,
                 %theirs,
                 ours = ?ours,
@@ -104,6 +105,7 @@ impl Identity {
     pub(crate) fn warn_of_other_cluster(&self, address: &str, name: &str, theirs: ClusterId) {
         if let Some(suppressed) = self.other_clusters.admit() {
             tracing::warn!(
+                event = "foreign_cluster_address",
                 address,
                 cluster = name,
                 %theirs,

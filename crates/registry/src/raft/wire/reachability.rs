@@ -33,7 +33,12 @@ impl Reachability {
 
     pub(crate) fn reached(&self, id: u64, peer: &str) {
         if self.unreachable.lock().remove(&id).is_some() {
-            tracing::info!(id, peer, "Peer is reachable again");
+            tracing::info!(
+                event = "peer_reachable",
+                id,
+                peer,
+                "Peer is reachable again"
+            );
         }
     }
 
@@ -54,7 +59,13 @@ impl Reachability {
     pub(crate) fn failed(&self, id: u64, peer: &str, reason: &str) {
         let known = self.unreachable.lock().insert(id, reason.to_owned());
         if known.as_deref() != Some(reason) {
-            tracing::warn!(id, peer, reason, "Peer is unreachable");
+            tracing::warn!(
+                event = "peer_unreachable",
+                id,
+                peer,
+                reason,
+                "Peer is unreachable"
+            );
         }
     }
 }

@@ -265,6 +265,7 @@ impl PeerGate {
         let address = caller.address.map(tracing::field::display);
         let certificate = caller.names.as_ref().map(|names| names.join(", "));
         tracing::warn!(
+            event = "peer_refused",
             address,
             certificate,
             claimed,

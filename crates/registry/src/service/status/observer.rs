@@ -122,10 +122,17 @@ impl View {
     fn note(&self, differences: &[String]) {
         let before = std::mem::replace(&mut *self.differences.lock(), differences.to_vec());
         for difference in differences.iter().filter(|it| !before.contains(it)) {
-            tracing::warn!(difference, "Configurations of nodes differ");
+            tracing::warn!(
+                event = "config_mismatch",
+                difference,
+                "Configurations of nodes differ"
+            );
         }
         if differences.is_empty() && !before.is_empty() {
-            tracing::info!("Configurations of the reachable nodes match again");
+            tracing::info!(
+                event = "config_mismatch_resolved",
+                "Configurations of the reachable nodes match again"
+            );
         }
     }
 
