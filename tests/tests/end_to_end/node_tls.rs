@@ -151,7 +151,7 @@ fn contract_a2_a_node_does_not_start_with_the_certificate_of_another() -> Result
     ensure!(
         output.code == 64
             && output.stderr.contains("\"cluster.tls.certfile\"")
-            && output.stderr.contains("is that of node2")
+            && output.stderr.contains("is for node2")
             && output.stderr.contains("must carry the DNS name node1"),
         "{output:?}"
     );

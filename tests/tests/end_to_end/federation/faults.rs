@@ -93,6 +93,7 @@ fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
     start(&[&friend], PLAIN)?.run(|cluster| {
         let all = format!("address = [{}, ", lines.join(", "));
         cluster[0].reload(|text| text.replacen("address = [", &all, 1))?;
+        cluster[0].wait_for_log("Configuration reloaded")?;
         let mut own = cluster[0].connect(OWN)?;
         let mut history = History::unordered();
         let sent = Instant::now();

@@ -163,7 +163,7 @@ fn contract_f9_one_user_does_not_end_the_stream_of_a_server() -> Result<()> {
         // What Prosody and ejabberd make of `<xml:x/>`, which any user may write.
         let odd = "<x xmlns='http://www.w3.org/XML/1998/namespace'/>";
         let foreign = " xmlns:n='http://www.w3.org/XML/1998/namespace' n:x='1'";
-        let many: String = (0..300).map(|n| format!(" a{n}=''")).collect();
+        let many: String = (0..1100).map(|n| format!(" a{n}=''")).collect();
         let wide = format!(" a='{long}'");
         for (id, attributes, payload, condition) in [
             ("deep", "", &*deep, "policy-violation"),

@@ -31,6 +31,7 @@ fn contract_f8_a_server_that_announces_no_limit_gets_the_default_or_the_configur
                 "[s2s.outgoing]\nmax_stanza_size = 20000\n",
             )
         })?;
+        cluster[0].wait_for_log("Configuration reloaded")?;
         check(&servers[1], "two.test", 20_000)
     })
 }
