@@ -8,7 +8,8 @@ use jid::{DomainPart, Jid, NodePart, ResourcePart};
 use libfuzzer_sys::fuzz_target;
 use switchyard_listener::fuzzing::plain_domain;
 use switchyard_listener::jid::{
-    PreparedJid, bare_prepared, check, domain_bytes, has_local, is_domain, prepared_domain, split, strict,
+    PreparedJid, bare_prepared, check, domain_bytes, has_local, is_domain, prepared_domain, split,
+    strict,
 };
 use switchyard_listener::xml::{escape, unescape_attribute};
 
@@ -49,15 +50,15 @@ fuzz_target!(|raw: &[u8]| {
 
     // A library that keeps to RFC 3920 reads it as the same (contract G2).
     if strict::check(raw).is_ok() {
-    if let Some(local) = parts.local() {
-        assert_eq!(NodePart::new(local).unwrap().as_str(), prepared.local());
-    }
-    if let Some(resource) = parts.resource() {
-        let read = ResourcePart::new(resource).unwrap();
-        assert_eq!(read.as_str(), prepared.resource());
-    }
-    assert!(DomainPart::new(parts.domain()).is_ok());
-    assert_eq!(Jid::new(&whole).unwrap().as_str(), whole);
+        if let Some(local) = parts.local() {
+            assert_eq!(NodePart::new(local).unwrap().as_str(), prepared.local());
+        }
+        if let Some(resource) = parts.resource() {
+            let read = ResourcePart::new(resource).unwrap();
+            assert_eq!(read.as_str(), prepared.resource());
+        }
+        assert!(DomainPart::new(parts.domain()).is_ok());
+        assert_eq!(Jid::new(&whole).unwrap().as_str(), whole);
     }
 
     // Addresses do not depend on the case of letters (RFC 7622 §3.2.1, §3.3.1).

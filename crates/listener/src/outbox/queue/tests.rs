@@ -68,7 +68,7 @@ fn consigned(book: &Arc<Book>, first: u32, count: u32) -> Delivery {
     let consignor = Arc::clone(book) as Arc<dyn Consignor>;
     Delivery {
         receipt: Some(Receipt::new(consignor, first.into())),
-        since: crate::Timestamp::now(),
+        since: Timestamp::now(),
         ..run(first, count)
     }
 }
