@@ -12,11 +12,15 @@ const SIBLING: &str = "sibling.host.test";
 const USER: &str = "romeo@host.test";
 
 fn start(nodes: usize, uplinks: &str) -> Result<Cluster> {
+    start_with(nodes, uplinks, "")
+}
+
+fn start_with(nodes: usize, uplinks: &str, cluster_keys: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(nodes)?;
     for node in &mut cluster[..] {
         node.configure(|config| {
             uplinks.clone_into(&mut config.more);
-            SHORT_LEASE.clone_into(&mut config.cluster_keys);
+            cluster_keys.clone_into(&mut config.cluster_keys);
         })?;
         let text = fs::read_to_string(node.config_file())?;
         fs::write(
@@ -148,7 +152,7 @@ fn contract_u3_only_a_trusted_uplink_carries_a_users_name() -> Result<()> {
 #[test]
 fn contract_r6_an_open_uplink_works_without_quorum() -> Result<()> {
     let host = Host::start("")?;
-    start(3, &host.uplink(GATEWAY))?.run(|cluster| {
+    start_with(3, &host.uplink(GATEWAY), SHORT_LEASE)?.run(|cluster| {
         let survivor = holder(cluster)?;
         let mut gateway = cluster[survivor].connect(GATEWAY)?;
         for other in [1, 2] {

@@ -363,11 +363,11 @@ impl Link {
             (true, _) => self.meter.disconnected(),
             (false, _) => {}
         }
-        let has_new_phase = before.0 != state.phase;
-        drop(state);
-        if has_new_phase {
+        // Under the lock, so that no cached route outlives the phase it was resolved in.
+        if before.0 != state.phase {
             self.events.phases.raise();
         }
+        drop(state);
         if relief {
             self.room.notify_waiters();
         }

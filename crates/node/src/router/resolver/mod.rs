@@ -83,14 +83,14 @@ impl Resolver {
         let confirmation = self.reads.outcome(envelope.ticket);
         let targets = match self.domains.find(to, &queue.ended) {
             Some(Found::Entity) => return Route::Entity,
-            Some(Found::Local(local)) => Some(self.targets(to, &[], Some(local))),
-            Some(Found::Instances(rows)) => Some(self.targets(to, &rows, None)),
+            Some(Found::Local(local)) => Some((self.targets(to, &[], Some(local)), None)),
+            Some(Found::Instances(rows)) => Some((self.targets(to, &rows, None), Some(rows))),
             None => None,
         };
-        if let Some(targets) = targets {
+        if let Some((targets, rows)) = targets {
             self.known_remote.lock().remove(to);
             return self
-                .order_barrier(to, targets.lineup, queue)
+                .order_barrier(to, targets.lineup, rows, queue)
                 .map_or_else(|| Route::Send(Arc::new(targets)), Route::Queue);
         }
         let exit = match self
@@ -139,7 +139,14 @@ impl Resolver {
 
     /// The wait that keeps a batch behind older ones which were sent to a different set of instances (contract D2).
     /// Links return the older batches that the peer never received, and bounce the rest if they come back late.
-    fn order_barrier(&self, to: &Domain, lineup: Lineup, queue: &QueueState) -> Option<Wait> {
+    /// `rows` are the instances behind the batch's targets. A second lookup would differ if a link opened or closed.
+    fn order_barrier(
+        &self,
+        to: &Domain,
+        lineup: Lineup,
+        rows: Option<Arc<[Registration]>>,
+        queue: &QueueState,
+    ) -> Option<Wait> {
         let leaving = self.domains.locals.leaving(to.as_str());
         if leaving.is_some() || queue.slow.iter().any(|slow| slow.lineup != lineup) {
             return Some(Wait::InFlight(leaving));
@@ -149,7 +156,7 @@ impl Resolver {
             return None;
         }
         let (rows, names) = (
-            self.domains.rows(to, &queue.ended),
+            rows.unwrap_or_else(|| self.domains.rows(to, &queue.ended)),
             self.domains.topology.names_of(to),
         );
         // This node's own instance may not be in the table yet.

@@ -125,8 +125,8 @@ impl Worker {
             absent_since: self.timers.absent_since,
             closed_at: self.timers.closed_at(now),
         });
-        // An older batch may have returned to the queue.
-        if self.dispatcher.pending.generation() != seen.queues {
+        // An older batch may have returned to the queue, or the instances may have changed.
+        if self.dispatcher.generation() != seen {
             return Err((delivery, Next::Retry));
         }
         if let Some(slow) = self.key.slow {
