@@ -110,7 +110,7 @@ pub struct Sender {
     pub outbox: Arc<Outbox>,
     /// What becomes of its stanzas is counted there.
     pub meter: Arc<Meter>,
-    /// It is a server of elsewhere (contract F2).
+    /// The sender is a remote server (contract F2).
     pub is_outside: bool,
 }
 
