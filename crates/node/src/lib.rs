@@ -3,32 +3,25 @@
 //! A library for the sake of its own tests and fuzz targets alone. What others can build upon is
 //! `switchyard-listener` and `switchyard-registry`.
 
+mod admin;
 mod api_access;
 mod cli;
 mod config;
 mod entity;
-mod expiry;
 mod federation;
 #[doc(hidden)]
 pub mod fuzzing;
 #[path = "../../../tests/golden/mod.rs"]
 #[cfg(test)]
 mod golden;
-mod http;
 mod logging;
-mod meters;
-mod metrics;
-mod overview;
-mod page;
 mod peer;
-mod profile;
 mod router;
 mod serve;
 mod signal;
 mod stanzas;
+mod telemetry;
 mod tls;
-mod trace;
-mod traffic;
 mod units;
 mod uplink;
 mod version;

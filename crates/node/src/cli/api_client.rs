@@ -26,15 +26,15 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::api_access::BEARER;
-use crate::config::HostPort;
-use crate::traffic::LONGEST_ANSWER;
-use crate::traffic::proto::traffic_client::TrafficClient;
-use crate::traffic::proto::{
+use crate::admin::traffic::LONGEST_ANSWER;
+use crate::admin::traffic::proto::traffic_client::TrafficClient;
+use crate::admin::traffic::proto::{
     ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse, RemotesRequest,
     RemotesResponse, TestRequest, TestStep, TraceRequest, TraceResponse, WaitingRequest,
     WaitingResponse,
 };
+use crate::api_access::BEARER;
+use crate::config::HostPort;
 
 /// How long a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,9 +5,9 @@ use switchyard_listener::Domain;
 use switchyard_listener::jid::JidError;
 
 use super::api_client::{ApiAddress, parse_address};
+use crate::admin::overview::Column;
 use crate::config::{DEFAULT_API_LISTEN, DEFAULT_HTTP_LISTEN, HostPort, is_name};
-use crate::overview::Column;
-use crate::trace::Address;
+use crate::telemetry::trace::Address;
 
 /// A cluster of routers for XMPP components (XEP-0114).
 #[derive(Debug, Parser)]

@@ -96,8 +96,8 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::{Response, get, parse};
-    use crate::http::{Condition, HttpServer, HttpState, Readiness};
-    use crate::metrics::Metrics;
+    use crate::admin::http::{Condition, HttpServer, HttpState, Readiness};
+    use crate::telemetry::metrics::Metrics;
 
     #[test]
     fn only_http_is_understood() {

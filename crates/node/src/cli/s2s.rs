@@ -9,7 +9,9 @@ use super::exit::Failure;
 use super::output::{print, print_json, print_json_line};
 use super::runtime::block_on;
 use super::table::Table;
-use crate::traffic::proto::{Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep};
+use crate::admin::traffic::proto::{
+    Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
+};
 
 /// Looks at federation.
 pub(crate) fn run(command: &S2sCommand) -> Result<(), Failure> {

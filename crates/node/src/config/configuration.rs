@@ -10,8 +10,8 @@ use super::{
     Api, COMPONENT_KEYS, Cluster, ComponentListener, Disco, GENERAL_KEYS, General, Http, Log, Node,
     Registry, ServerListener, Uplink,
 };
-use crate::expiry::CertificateFile;
 use crate::federation::{Reach, Settings};
+use crate::tls::expiry::CertificateFile;
 
 /// A whole configuration, validated.
 #[derive(Debug, Clone)]

@@ -17,6 +17,7 @@ mod load;
 mod log;
 mod mongooseim;
 mod node;
+pub(crate) mod profile;
 mod reading;
 mod registry;
 mod routing_module;

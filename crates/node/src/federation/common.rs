@@ -17,7 +17,7 @@ use super::keys::Keys;
 use super::names::Names;
 use super::settings::Settings;
 use super::state::{Pair, RemoteStream, State};
-use crate::meters::Meters;
+use crate::telemetry::meters::Meters;
 
 /// How long a stanza waits until its server is reached (contract F8).
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);

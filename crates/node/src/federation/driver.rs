@@ -11,7 +11,7 @@ use super::common::{Common, Own, PATIENCE, busy, stopping, too_slow};
 use super::dialler::{Dialler, WRITE_TIMEOUT};
 use super::failure::{Failure, FailureKind};
 use super::state::{Pair, RemoteStream, State};
-use crate::meters::Kind;
+use crate::telemetry::meters::Kind;
 
 /// The pause after a first failure; it grows to ten times as much.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);

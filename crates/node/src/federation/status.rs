@@ -2,7 +2,7 @@ use switchyard_listener::Visit;
 use tokio::time::Instant;
 
 use super::state::{Pair, State};
-use crate::meters::{Endpoints, Phase, StreamStatus};
+use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
 
 pub(super) fn outgoing(pair: &Pair, state: &State) -> StreamStatus {
     let now = Instant::now();

@@ -19,7 +19,7 @@ use super::keys::Keys;
 use super::settings::Settings;
 use super::state::{Pair, State};
 use super::status;
-use crate::meters::{Kind, Meters, StreamStatus};
+use crate::telemetry::meters::{Kind, Meters, StreamStatus};
 
 /// Keys that are asked about at the same time.
 const ASKED: usize = 256;

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use switchyard_registry::{Dialer, NodeId, PeerGate, TcpDialer};
 
-use crate::meters::Meters;
+use crate::telemetry::meters::Meters;
 
 /// Who this node is to its peers, and how it treats the links to them.
 #[derive(Debug, Clone)]

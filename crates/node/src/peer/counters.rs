@@ -1,7 +1,7 @@
 use strum::VariantArray;
 
 use super::{ReturnReason, proto};
-use crate::metrics::Count;
+use crate::telemetry::metrics::Count;
 
 /// What all links of this node have carried.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use super::proto::link_server::LinkServer;
 use super::receiving::{LinkService, Receivers};
 use super::sending::{Driver, Link, LinkEvents, LinkStatus, Links};
 use super::{Life, LinkCounters, LocalDelivery, PeersConfig, Returns};
-use crate::meters::Kind;
+use crate::telemetry::meters::Kind;
 
 /// The links from this node to all others, and the receiving ends of theirs.
 pub(crate) struct Peers {

@@ -8,7 +8,7 @@ use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_re
 
 use super::egress::rewrite_addresses;
 use super::undeliverable::Undeliverable;
-use crate::trace::{Event, Step, Tracer};
+use crate::telemetry::trace::{Event, Step, Tracer};
 
 /// The errors for one delivery.
 pub(super) struct Errors {

@@ -16,9 +16,9 @@ use super::resolver::{self, Request, Resolver};
 use super::route::{Route, Sink, Target, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use crate::federation::{Answering, FailureKind};
-use crate::meters::Meters;
 use crate::peer::Instance;
-use crate::trace::{Event, Step};
+use crate::telemetry::meters::Meters;
+use crate::telemetry::trace::{Event, Step};
 
 pub(crate) struct Dispatcher {
     pub(crate) resolver: Resolver,

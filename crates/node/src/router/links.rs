@@ -12,7 +12,7 @@ use super::switch::Switch;
 use super::undeliverable::Undeliverable;
 use super::uplinks::Uplink;
 use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
-use crate::trace::{Event, Step};
+use crate::telemetry::trace::{Event, Step};
 
 impl LocalDelivery for Switch {
     fn deliver(&self, to: &Destination, delivery: Delivery) -> Outcome {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::components::{Damping, Holder, Superseded};
 use super::switch::Switch;
-use crate::meters::Kind;
+use crate::telemetry::meters::Kind;
 
 impl Registrar for Switch {
     async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {

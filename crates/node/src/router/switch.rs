@@ -20,8 +20,8 @@ use super::worker;
 use crate::config::{Disco, WaitingLimits};
 use crate::entity::Entity;
 use crate::federation::Federation;
-use crate::meters::Meters;
 use crate::peer::{LinkEvents, Peers};
+use crate::telemetry::meters::Meters;
 
 /// A handle on the node's router.
 #[derive(Clone)]

@@ -10,9 +10,9 @@ use tonic::transport::Server;
 
 use super::health::HealthFollower;
 use super::service_state::ServiceState;
+use crate::admin::traffic::proto::DESCRIPTOR_SET;
 use crate::api_access::{CALLS_OF_CONNECTION, Gate, guard};
 use crate::tls::{LiveServer, MostConnections, incoming, let_in, welcome};
-use crate::traffic::proto::DESCRIPTOR_SET;
 
 /// A client that says nothing for so long is asked whether it lives...
 const SILENCE: Duration = Duration::from_secs(30);

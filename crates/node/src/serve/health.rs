@@ -9,7 +9,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::{HealthReporter, health_reporter};
 
 use super::service_state::ServiceState;
-use crate::traffic::proto::traffic_server::SERVICE_NAME as TRAFFIC;
+use crate::admin::traffic::proto::traffic_server::SERVICE_NAME as TRAFFIC;
 
 /// What gRPC's health protocol tells of the node as a whole.
 const NODE: &str = "";

@@ -21,16 +21,16 @@ use super::renewal::Watcher;
 use super::security::Security;
 use super::service_state::ServiceState;
 use super::{api_server, links, node_metrics, peer_server, settings};
+use crate::admin::http::{HttpServer, HttpState};
+use crate::admin::page::{self, Recorder, Reporter};
+use crate::admin::traffic::{Scope, TrafficService};
+use crate::config::profile::NodeProfile;
 use crate::config::{Config, Http, PageAccess};
 use crate::entity::Entity;
 use crate::federation::{Federation, Keys};
-use crate::http::{HttpServer, HttpState};
 use crate::logging::Logging;
-use crate::page::{self, Recorder, Reporter};
 use crate::peer::Peers;
-use crate::profile::NodeProfile;
 use crate::router::{Switch, follow_losses};
-use crate::traffic::{Scope, TrafficService};
 use crate::uplink::Connections;
 
 /// How long the components of a stopping node may take to be flushed and closed (contract S12).

@@ -11,13 +11,13 @@ use switchyard_registry::Registry;
 use super::component_ports::ComponentPorts;
 use super::service_state::ServiceState;
 use crate::api_access::Gate;
-use crate::expiry::{CertificateFile, CertificateFiles};
 use crate::federation::Federation;
-use crate::meters::{Phase, StreamStatus};
-use crate::metrics::{Count, Metrics, add_listeners, add_raft};
 use crate::peer::{LinkCounters, LinkStatus, Peers, ReturnReason};
 use crate::router::WaitingTotal;
 use crate::router::{RouterMetrics, Switch};
+use crate::telemetry::meters::{Phase, StreamStatus};
+use crate::telemetry::metrics::{Count, Metrics, add_listeners, add_raft};
+use crate::tls::expiry::{CertificateFile, CertificateFiles};
 use crate::uplink::Connections;
 
 /// So many domains have a value of their own.

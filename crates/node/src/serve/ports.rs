@@ -4,8 +4,8 @@ use anyhow::Context;
 use switchyard_listener::Listener;
 use tokio::net::{TcpListener, TcpSocket};
 
+use crate::admin::http::HttpServer;
 use crate::config::Config;
-use crate::http::HttpServer;
 
 /// Connections that the system holds for the ports of peers, API and HTTP.
 const BACKLOG: u32 = 1024;

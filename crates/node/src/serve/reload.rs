@@ -14,10 +14,10 @@ use super::ports::purpose;
 use super::reload_counters::ReloadCounters;
 use super::renewal::{Renewal, Watcher};
 use super::security::Security;
+use crate::config::profile::NodeProfile;
 use crate::config::{self, Changes, Config, FileChange};
 use crate::federation::Federation;
 use crate::logging::Logging;
-use crate::profile::NodeProfile;
 use crate::router::Switch;
 use crate::uplink::Connections;
 

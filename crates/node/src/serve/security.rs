@@ -5,7 +5,7 @@ use tokio::sync::watch;
 
 use crate::api_access::Gate;
 use crate::config::Config;
-use crate::expiry::CertificateFiles;
+use crate::tls::expiry::CertificateFiles;
 use crate::tls::{LiveServer, PeerTls, PortTls, TlsDialer};
 
 /// What protects the ports of peers and of the API (contract A2): certificates are replaced while

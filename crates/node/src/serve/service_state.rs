@@ -3,7 +3,7 @@ use switchyard_registry::Registry;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::http::{Condition, Readiness};
+use crate::admin::http::{Condition, Readiness};
 
 /// Whether components may be sent to this node (contract A4), in one place for everybody who tells.
 #[derive(Clone)]

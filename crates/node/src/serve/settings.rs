@@ -9,9 +9,9 @@ use switchyard_registry::{
 
 use crate::config::{Config, Entry};
 use crate::federation::Federation;
-use crate::meters::Meters;
 use crate::peer::PeersConfig;
 use crate::router::{Chain, SwitchConfig};
+use crate::telemetry::meters::Meters;
 
 /// How long a sender waits for a slow destination (contract D3).
 const PATIENCE: Duration = Duration::from_secs(10);

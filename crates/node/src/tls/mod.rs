@@ -8,6 +8,7 @@ mod api_dialer;
 mod api_server;
 mod connection;
 mod dialer;
+pub(crate) mod expiry;
 mod explain;
 mod incoming;
 mod node_verifier;

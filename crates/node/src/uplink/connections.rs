@@ -10,8 +10,8 @@ use super::driver::{ClientTls, Driver};
 use super::status::Progress;
 use crate::config;
 use crate::config::FromFiles;
-use crate::meters::StreamStatus;
 use crate::router::{Switch, Uplink};
+use crate::telemetry::meters::StreamStatus;
 
 /// The connections to servers whose component the cluster is. Each node is ready to have any of them.
 pub(crate) struct Connections {

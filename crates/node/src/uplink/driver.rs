@@ -16,8 +16,8 @@ use super::host_session::HostSession;
 use super::status::{LASTING, Progress};
 use super::turn::{OpenUplink, Turn, TurnError};
 use crate::config;
-use crate::meters::Kind;
 use crate::router::{Switch, Uplink};
+use crate::telemetry::meters::Kind;
 
 /// How long it may take until the server has accepted us.
 const NEGOTIATION: Duration = Duration::from_secs(10);

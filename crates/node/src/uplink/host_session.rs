@@ -15,7 +15,7 @@ use crate::router::{
     Announcement, Announcements, Dispatcher, Session, Switch, Undeliverable, Uplink,
     canonical_sender, domain_of, rewrite_addresses,
 };
-use crate::trace::{Event, Step};
+use crate::telemetry::trace::{Event, Step};
 
 pub(super) struct HostSession {
     dispatcher: Arc<Dispatcher>,

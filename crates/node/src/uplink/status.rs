@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use switchyard_listener::{Domain, Outbox};
 use tokio::time::Instant;
 
-use crate::meters::{Endpoints, Phase, StreamStatus};
+use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
 
 /// A connection that has lasted for so long works. One that ends sooner may have been thrown out by another component of that
 /// name, which would go on for ever.

@@ -12,7 +12,7 @@ use crate::cli::args::RecoverArgs;
 use crate::cli::exit::Failure;
 use crate::cli::output::{paragraph, print};
 use crate::cli::runtime::block_on;
-use crate::expiry::CertificateFile;
+use crate::tls::expiry::CertificateFile;
 use crate::{config, serve};
 
 /// Makes the node of a configuration file the first of a new cluster.

@@ -3,13 +3,13 @@
 use anyhow::{bail, ensure};
 use switchyard_registry::registry_api::ListRequest;
 
+use crate::admin::traffic::proto::DisconnectRequest;
 use crate::cli::api_client::ApiClient;
 use crate::cli::api_target;
 use crate::cli::args::DisconnectArgs;
 use crate::cli::exit::Failure;
 use crate::cli::output::{print, print_json};
 use crate::cli::runtime::block_on;
-use crate::traffic::proto::DisconnectRequest;
 
 /// Ends the connections of a component. Fails if there was none, or if one may be left.
 pub(super) fn run(args: &DisconnectArgs) -> Result<(), Failure> {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use switchyard_registry::registry_api::Component;
 
+use crate::admin::traffic::proto::Connection;
 use crate::cli::api_client::Listing;
 use crate::cli::table::Table;
-use crate::traffic::proto::Connection;
 use crate::units::{bytes, count, duration};
 
 /// So many that are in trouble are explained.

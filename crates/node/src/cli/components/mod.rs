@@ -16,7 +16,7 @@ use super::exit::Failure;
 use super::output::{print, print_json};
 use super::runtime::block_on;
 use super::table::Table;
-use crate::traffic::proto::{
+use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, Queue, WaitingResponse,
 };
 

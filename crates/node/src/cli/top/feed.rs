@@ -6,8 +6,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::admin::overview::Snapshot;
 use crate::cli::api_client::{ApiClient, ApiTarget};
-use crate::overview::Snapshot;
 
 /// How long a node may take to answer. It waits for nodes that hang itself.
 const PATIENCE: Duration = Duration::from_secs(6);

@@ -4,8 +4,8 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 
 use super::text::{Lines, cut, cut_middle, pad, style, width_of, wrap};
-use crate::overview::{self, Column, Finding, Level, NodeRow, Snapshot};
-use crate::traffic::proto::Connection;
+use crate::admin::overview::{self, Column, Finding, Level, NodeRow, Snapshot};
+use crate::admin::traffic::proto::Connection;
 
 const KEYS: [(&str, &str); 9] = [
     (

@@ -14,12 +14,12 @@ use tokio::time::sleep;
 use super::feed::Feed;
 use super::screen;
 use super::view::View;
+use crate::admin::overview::{Selection, Snapshot};
 use crate::cli::api_target;
 use crate::cli::args::TopArgs;
 use crate::cli::exit::Failure;
 use crate::cli::output::{print, print_json};
 use crate::cli::runtime::block_on;
-use crate::overview::{Selection, Snapshot};
 use crate::serve::Signals;
 
 /// The screen is drawn so often at least, since it tells the age of stale figures.

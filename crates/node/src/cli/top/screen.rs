@@ -9,7 +9,7 @@ use super::panes;
 use super::table::Table;
 use super::text::{Lines, cut, style, width_of, wrap};
 use super::view::{Mode, View};
-use crate::overview::{Finding, Level, Selection, Snapshot, title};
+use crate::admin::overview::{Finding, Level, Selection, Snapshot, title};
 use crate::units;
 
 /// Draws `view` into all of `buffer`.

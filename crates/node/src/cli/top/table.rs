@@ -2,8 +2,8 @@ use ratatui::style::{Style, Stylize};
 use ratatui::text::{Line, Span};
 
 use super::text::{cut, cut_middle, pad, style, width_of};
-use crate::overview::{Column, Level, Selection, title};
-use crate::traffic::proto::Connection;
+use crate::admin::overview::{Column, Level, Selection, title};
+use crate::admin::traffic::proto::Connection;
 
 /// Columns in the order in which they get room, after the name and the one that is sorted by.
 const IMPORTANCE: [Column; 17] = [

@@ -7,8 +7,8 @@ use switchyard_registry::cluster_api::Node;
 
 use super::screen;
 use super::view::{Mode, View};
-use crate::overview::{Column, Selection, Snapshot};
-use crate::traffic::proto::Connection;
+use crate::admin::overview::{Column, Selection, Snapshot};
+use crate::admin::traffic::proto::Connection;
 
 /// Fifty busy components on twelve nodes, the quietest of which is slow.
 fn snapshot() -> Snapshot {

@@ -3,7 +3,7 @@
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
-use crate::overview::Level;
+use crate::admin::overview::Level;
 
 /// Lines of the screen, from top to bottom.
 pub(super) type Lines = Vec<Line<'static>>;

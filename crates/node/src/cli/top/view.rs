@@ -4,8 +4,8 @@ use std::time::Duration;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use tokio::time::Instant;
 
-use crate::overview::{Column, Selection, Snapshot, identity};
-use crate::traffic::proto::Connection;
+use crate::admin::overview::{Column, Selection, Snapshot, identity};
+use crate::admin::traffic::proto::Connection;
 
 /// A snapshot is stale when the next one is so late.
 const LATE: Duration = Duration::from_secs(3);

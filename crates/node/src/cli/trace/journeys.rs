@@ -1,6 +1,6 @@
 use std::collections::HashMap;
 
-use crate::traffic::proto::TraceStep;
+use crate::admin::traffic::proto::TraceStep;
 use crate::units;
 
 /// Of so many stanzas it is remembered when they were received.

@@ -16,7 +16,7 @@ use super::api_target;
 use super::args::TraceArgs;
 use super::exit::Failure;
 use super::runtime::block_on;
-use crate::traffic::proto::{TraceRequest, TraceResponse};
+use crate::admin::traffic::proto::{TraceRequest, TraceResponse};
 
 /// A node that traces says something in each second.
 const SILENCE: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use switchyard_listener::tls::rustls::pki_types::UnixTime;
 use super::section::Section;
 use super::tls_files::FileContents;
 use super::value::{Value, text};
-use crate::expiry::{CertificateFile, notice};
+use crate::tls::expiry::{CertificateFile, notice};
 
 /// A file that the value of a key names. Its contents are never quoted: they may be a secret.
 pub(crate) struct FileOfKey {

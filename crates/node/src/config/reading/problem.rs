@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::snapshot::Snapshot;
-use crate::expiry::CertificateFile;
+use crate::tls::expiry::CertificateFile;
 
 /// Something to say about one place of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

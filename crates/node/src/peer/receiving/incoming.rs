@@ -14,11 +14,11 @@ use super::link_service::LinkService;
 use super::receive_error::ReceiveError;
 use super::receiver::Receiver;
 use super::settlements::Settlements;
-use crate::meters::Measurable;
 use crate::peer::hello::StreamId;
 use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{LinkRequest, LinkResponse, link_request};
 use crate::peer::{Destination, batch, proto};
+use crate::telemetry::meters::Measurable;
 
 /// So many batches that have arrived already are processed before one report for all.
 const MAX_BATCHES_PER_REPORT: usize = 8;

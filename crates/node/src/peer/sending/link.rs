@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::link_state::{LinkState, Phase, Returned};
 use super::window::Violation;
-use crate::meters::Measurable;
 use crate::peer::ends::Peer;
 use crate::peer::hello::Position;
 use crate::peer::{Destination, Lineup, LinkCounters, Parcel, PeersConfig, Returns, proto};
 use crate::signal::Signal;
+use crate::telemetry::meters::Measurable;
 
 /// Changes on any link of a node.
 #[derive(Debug, Default)]

@@ -16,9 +16,9 @@ use super::route::{ComponentTarget, Sink, Target, Targets};
 use super::undeliverable::Undeliverable;
 use super::uplinks::Uplink;
 use crate::federation::{Answering, Federation};
-use crate::metrics::Count;
 use crate::peer::{Lineup, Outcome, Parcel, SendError};
-use crate::trace::{Event, Step, Tracer};
+use crate::telemetry::metrics::Count;
+use crate::telemetry::trace::{Event, Step, Tracer};
 use crate::units;
 
 pub(crate) struct Egress {

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::context::Context;
 use crate::entity::{Answer, Request};
-use crate::trace::{Event, Step};
+use crate::telemetry::trace::{Event, Step};
 
 /// Responds to `stanzas`. A response can be much longer than its request, so this waits for the sender to read.
 pub(super) async fn respond(

@@ -23,7 +23,7 @@ use super::resolver::{REPLY_HOLD, Request, Resolver};
 use super::route::{Route, Target, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use crate::config::WaitingLimits;
-use crate::meters::Meters;
+use crate::telemetry::meters::Meters;
 
 /// The debounce doubles with each wakeup that brings no progress.
 const MIN_DEBOUNCE: Duration = Duration::from_millis(1);

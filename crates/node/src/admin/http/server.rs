@@ -1,0 +1,250 @@
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{ConnectInfo, State};
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use switchyard_listener::{Crowd, LogLimit};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::Readiness;
+use crate::telemetry::metrics::{Metrics, TextFormat};
+
+/// What the pages show.
+#[derive(Clone)]
+pub(crate) struct HttpState {
+    /// Asked anew for each `/readyz`.
+    pub(crate) readiness: Arc<dyn Fn() -> Readiness + Send + Sync>,
+    /// Read anew for each `/metrics`.
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// A bound HTTP port.
+#[derive(Debug)]
+pub(crate) struct HttpServer {
+    listener: TcpListener,
+    /// How long a connection may last.
+    patience: Duration,
+    /// What is served beside probes and metrics.
+    more: Router,
+}
+
+/// How long a connection may last, from the accept to the last byte of the one answer that it gets:
+/// whoever says nothing, or does not read, keeps nobody else waiting for longer.
+const CONNECTION: Duration = Duration::from_secs(10);
+/// Pause after a connection that cannot be accepted, for want of open files for example.
+const PAUSE: Duration = Duration::from_millis(50);
+
+// === impl HttpServer ===
+
+impl HttpServer {
+    /// On a port that is bound; connections wait until [`Self::serve`].
+    pub(crate) fn new(listener: TcpListener) -> Self {
+        Self {
+            listener,
+            patience: CONNECTION,
+            more: Router::new(),
+        }
+    }
+
+    /// Serves `more` as well, whose requests have the client's address as [`ConnectInfo`].
+    pub(crate) fn with(self, more: Router) -> Self {
+        Self { more, ..self }
+    }
+
+    /// Where it listens.
+    ///
+    /// # Errors
+    ///
+    /// When the system cannot tell.
+    pub(crate) fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    /// Serves until `shutdown`, then ends without waiting for clients. Beyond `most` connections, one
+    /// that has waited for long makes room for each that comes: see [`Crowd`].
+    ///
+    /// # Errors
+    ///
+    /// When the runtime that this runs on cannot watch the port.
+    pub(crate) async fn serve(
+        mut self,
+        state: HttpState,
+        most: usize,
+        shutdown: CancellationToken,
+    ) -> std::io::Result<()> {
+        // Another one may have bound it, and end earlier.
+        self.listener = TcpListener::from_std(self.listener.into_std()?)?;
+        let pages = Router::new()
+            .route("/healthz", get(healthz))
+            .route("/readyz", get(readyz))
+            .route("/metrics", get(metrics))
+            .with_state(state)
+            .merge(self.more.clone());
+        let serving = self.accept(pages, Crowd::new("HTTP", most));
+        shutdown.run_until_cancelled(serving).await;
+        Ok(())
+    }
+
+    async fn accept(self, pages: Router, visitors: Arc<Crowd>) {
+        let log = LogLimit::default();
+        loop {
+            match self.listener.accept().await {
+                Ok((stream, address)) => {
+                    let visitor = visitors.admit(address.ip()).await;
+                    let serving = serve_one(stream, address, pages.clone(), self.patience);
+                    tokio::spawn(async move {
+                        tokio::select! {
+                            // Whoever has asked is answered first.
+                            biased;
+                            () = serving => {}
+                            () = visitor.sent_away() => {}
+                        }
+                    });
+                }
+                Err(error) => {
+                    if let Some(suppressed) = log.admit() {
+                        let purpose = "HTTP";
+                        tracing::warn!(
+                            event = "accept_failed",
+                            purpose, %error, suppressed,
+                            "Cannot accept connections"
+                        );
+                    }
+                    sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// Answers one request.
+async fn serve_one(stream: TcpStream, client: SocketAddr, pages: Router, patience: Duration) {
+    let pages = TowerToHyperService::new(pages);
+    let pages = service_fn(move |mut request| {
+        request.extensions_mut().insert(ConnectInfo(client));
+        pages.call(request)
+    });
+    let mut http = http1::Builder::new();
+    let serving = http
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), pages);
+    match timeout(patience, serving).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "HTTP connection failed"),
+        Err(_) => tracing::debug!("HTTP connection not over in time"),
+    }
+}
+
+/// Alive: this process answers.
+async fn healthz() -> &'static str {
+    "ok\n"
+}
+
+async fn readyz(State(state): State<HttpState>) -> Readiness {
+    (state.readiness)()
+}
+
+async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response {
+    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
+    let format = TextFormat::accepted(accept.unwrap_or_default());
+    match state.metrics.encode(format) {
+        Ok(page) => ([(CONTENT_TYPE, format.content_type())], page).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+impl fmt::Debug for HttpState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpState").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    async fn server() -> HttpServer {
+        HttpServer::new(TcpListener::bind(("127.0.0.1", 0)).await.unwrap())
+    }
+
+    #[tokio::test]
+    async fn contract_g4_silent_connections_keep_nobody_from_the_pages() {
+        let server = server().await;
+        let address = server.local_addr().unwrap();
+        let state = HttpState {
+            readiness: Arc::new(|| Readiness::new(Vec::new())),
+            metrics: Arc::new(Metrics::new()),
+        };
+        tokio::spawn(server.serve(state, 4, CancellationToken::new()));
+        let mut silent = Vec::new();
+        for _ in 0..100 {
+            let mut connection = TcpStream::connect(address).await.unwrap();
+            // Some have begun to speak.
+            connection
+                .write_all(b"GET /healthz HTTP/1.1\r\n")
+                .await
+                .unwrap();
+            silent.push(connection);
+        }
+        let asking = async {
+            let mut client = TcpStream::connect(address).await.unwrap();
+            client
+                .write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
+                .await
+                .unwrap();
+            let mut answer = String::new();
+            client.read_to_string(&mut answer).await.unwrap();
+            answer
+        };
+        // Far less than the time after which a silent connection ends.
+        let answer = timeout(CONNECTION / 2, asking).await.unwrap();
+        assert!(
+            answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("ok\n"),
+            "{answer}"
+        );
+    }
+
+    #[tokio::test]
+    async fn contract_a4_a_silent_connection_ends() {
+        let mut server = server().await;
+        server.patience = Duration::from_millis(100);
+        let address = server.local_addr().unwrap();
+        let state = HttpState {
+            readiness: Arc::new(|| Readiness::new(Vec::new())),
+            metrics: Arc::new(Metrics::new()),
+        };
+        tokio::spawn(server.serve(state, 4, CancellationToken::new()));
+        let mut silent = TcpStream::connect(address).await.unwrap();
+        assert_eq!(silent.read(&mut [0]).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn metrics_come_in_the_format_that_is_accepted() {
+        let state = HttpState {
+            readiness: Arc::new(|| Readiness::new(Vec::new())),
+            metrics: Arc::new(Metrics::new()),
+        };
+        for (accept, expected) in [
+            ("*/*", TextFormat::Prometheus),
+            ("application/openmetrics-text", TextFormat::OpenMetrics),
+        ] {
+            let headers = HeaderMap::from_iter([(ACCEPT, accept.parse().unwrap())]);
+            let page = metrics(State(state.clone()), headers).await;
+            assert_eq!(page.headers()[CONTENT_TYPE], expected.content_type());
+        }
+    }
+}

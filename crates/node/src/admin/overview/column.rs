@@ -1,0 +1,180 @@
+use std::cmp::Ordering;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use crate::admin::traffic::proto::Connection;
+use crate::units;
+
+/// One column of the table of connections, from left to right.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Column {
+    /// The domain, server or node at the other end
+    #[value(alias = "domain")]
+    Name,
+    /// component, s2s-in, s2s-out, uplink, link or domain
+    Kind,
+    /// The node that has the connection
+    Node,
+    /// Trouble first, then the busiest
+    #[default]
+    State,
+    /// Stanzas read from it per second
+    #[value(alias = "in/s")]
+    In,
+    /// Stanzas written to it per second
+    #[value(alias = "out/s")]
+    Out,
+    /// Bytes read from it per second
+    #[value(alias = "in-b/s")]
+    BytesIn,
+    /// Bytes written to it per second
+    #[value(alias = "out-b/s")]
+    BytesOut,
+    /// Bytes queued for it
+    Waiting,
+    /// The age of the oldest queued stanza
+    Oldest,
+    /// Stanzas from it or for it that are not delivered, per second
+    #[value(alias = "err/s")]
+    Errors,
+    /// Stanzas from it that were not delivered
+    Refused,
+    /// Stanzas for it that were not delivered
+    Bounced,
+    /// How long it has blocked its senders
+    HeldUp,
+    /// How long it has been connected
+    Age,
+    /// The TLS version
+    Tls,
+    /// The address of the other end
+    Address,
+    /// The reason for its state
+    Why,
+}
+
+/// What a connection has in a column.
+#[derive(PartialEq, PartialOrd)]
+enum Value<'a> {
+    Text(&'a str),
+    Count(f64),
+    Bytes(u64),
+    Millis(u64),
+}
+
+/// Causes come before their effects: a hundred servers that are down do not hide one slow component.
+const STATES: [&str; 9] = [
+    "slow",
+    "floods",
+    "down",
+    "absent",
+    "held",
+    "errors",
+    "connecting",
+    "ok",
+    "quiet",
+];
+
+impl Column {
+    /// All of them, from left to right.
+    pub(crate) fn all() -> &'static [Self] {
+        Self::value_variants()
+    }
+
+    /// What stands above it.
+    pub(crate) fn heading(self) -> String {
+        match self {
+            Self::In => "IN/s".to_owned(),
+            Self::Out => "OUT/s".to_owned(),
+            Self::BytesIn => "IN-B/s".to_owned(),
+            Self::BytesOut => "OUT-B/s".to_owned(),
+            Self::Errors => "ERR/s".to_owned(),
+            other => other.to_string().to_uppercase(),
+        }
+    }
+
+    /// What it says, in a few words.
+    pub(crate) fn meaning(self) -> String {
+        let help = self
+            .to_possible_value()
+            .and_then(|it| it.get_help().map(ToString::to_string));
+        help.unwrap_or_default()
+    }
+
+    /// Figures are aligned to the right, and the largest comes first.
+    pub(crate) fn is_figure(self) -> bool {
+        !matches!(self.value(&Connection::default()), Value::Text(_))
+    }
+
+    /// What it shows of `connection`. A dash stands for zero, so that the eye finds the other figures.
+    pub(crate) fn text(self, connection: &Connection) -> String {
+        match self.value(connection) {
+            _ if self == Self::State => state(connection),
+            Value::Text(text) if self == Self::Why || !text.is_empty() => text.to_owned(),
+            Value::Count(count) if count > 0.0 => units::count(count),
+            Value::Bytes(bytes @ 1..) => units::bytes(bytes),
+            Value::Millis(millis @ 1..) => duration(millis),
+            _ => "-".to_owned(),
+        }
+    }
+
+    /// Which of two comes first.
+    pub(super) fn compare(self, a: &Connection, b: &Connection) -> Ordering {
+        if self == Self::State {
+            let busy = |it: &Connection| it.stanzas_in_rate + it.stanzas_out_rate;
+            return rank(a).cmp(&rank(b)).then(busy(b).total_cmp(&busy(a)));
+        }
+        match (self.value(a), self.value(b)) {
+            (Value::Text(a), Value::Text(b)) => (a.is_empty(), a).cmp(&(b.is_empty(), b)),
+            (Value::Count(a), Value::Count(b)) => b.total_cmp(&a),
+            (a, b) => b.partial_cmp(&a).unwrap_or(Ordering::Equal),
+        }
+    }
+
+    fn value(self, it: &Connection) -> Value<'_> {
+        match self {
+            Self::Name => Value::Text(&it.name),
+            Self::Kind => Value::Text(&it.kind),
+            Self::Node => Value::Text(&it.node),
+            Self::State => Value::Text(&it.state),
+            Self::In => Value::Count(it.stanzas_in_rate),
+            Self::Out => Value::Count(it.stanzas_out_rate),
+            Self::BytesIn => Value::Bytes(it.bytes_in_rate as u64),
+            Self::BytesOut => Value::Bytes(it.bytes_out_rate as u64),
+            Self::Waiting => Value::Bytes(it.waiting_bytes),
+            Self::Oldest => Value::Millis(it.oldest_ms),
+            Self::Errors => Value::Count(it.refused_rate + it.bounced_rate),
+            Self::Refused => Value::Count(it.refused.values().map(|count| *count as f64).sum()),
+            Self::Bounced => Value::Count(it.bounced.values().map(|count| *count as f64).sum()),
+            Self::HeldUp => Value::Millis(it.senders_held_ms),
+            Self::Age => Value::Millis(it.connected_ms),
+            Self::Tls => Value::Text(&it.tls),
+            Self::Address => Value::Text(&it.address),
+            Self::Why => Value::Text(&it.why),
+        }
+    }
+}
+
+/// A link carries what others send, so it comes after them.
+fn rank(connection: &Connection) -> (Option<usize>, bool) {
+    let state = STATES.iter().position(|it| *it == connection.state);
+    (state, connection.kind == "link")
+}
+
+fn state(connection: &Connection) -> String {
+    let state = match connection.slow && connection.floods {
+        true => "slow+floods",
+        false => &connection.state,
+    };
+    match connection.state_ms {
+        ..1000 => state.to_owned(),
+        millis => format!("{state} {}", duration(millis)),
+    }
+}
+
+/// Milliseconds, for people.
+pub(super) fn duration(millis: u64) -> String {
+    units::duration(Duration::from_millis(millis))
+}

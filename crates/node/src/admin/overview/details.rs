@@ -1,0 +1,108 @@
+use std::cmp::Reverse;
+
+use super::column::{Column, duration};
+use crate::admin::traffic::proto::Connection;
+use crate::units::{bytes, count};
+
+/// The name of a connection, for where its kind does not stand beside it.
+pub(crate) fn title(connection: &Connection) -> String {
+    let name = &connection.name;
+    match connection.kind.as_str() {
+        "component" | "domain" => name.clone(),
+        "s2s-in" => format!("from {name}"),
+        "s2s-out" => format!("to {name}"),
+        kind => format!("{kind} to {name}"),
+    }
+}
+
+/// Finds a connection again in the next snapshot.
+pub(crate) fn identity(it: &Connection) -> String {
+    [&*it.kind, &it.name, &it.node, &it.own, &it.address].join(" ")
+}
+
+/// All that is known of a connection, as labels with their texts.
+pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
+    let state = match (Column::State.text(it), it.why.as_str()) {
+        (state, "") => state,
+        (state, why) => format!("{state}: {why}"),
+    };
+    let (senders, itself) = (duration(it.senders_held_ms), duration(it.held_ms));
+    vec![
+        ("state", state),
+        ("connection", whereabouts(it)),
+        (
+            "in",
+            carried(
+                it.stanzas_in_rate,
+                it.bytes_in_rate,
+                it.stanzas_in,
+                it.bytes_in,
+            ),
+        ),
+        (
+            "out",
+            carried(
+                it.stanzas_out_rate,
+                it.bytes_out_rate,
+                it.stanzas_out,
+                it.bytes_out,
+            ),
+        ),
+        ("waiting", waiting(it)),
+        (
+            "blocked",
+            format!("its senders for {senders} in all, itself for {itself}"),
+        ),
+        ("refused", reasons("from it", &it.refused)),
+        ("bounced", reasons("for it", &it.bounced)),
+    ]
+}
+
+fn whereabouts(it: &Connection) -> String {
+    let mut parts = vec![format!("{} on {}", it.kind, it.node)];
+    if !it.own.is_empty() {
+        parts.push(format!("as {}", it.own));
+    }
+    if !it.address.is_empty() {
+        parts.push(it.address.clone());
+    }
+    let age = duration(it.connected_ms);
+    parts.push(match (it.connected_ms, it.tls.as_str()) {
+        (0, _) => "not connected".to_owned(),
+        (_, "") => format!("no TLS, connected for {age}"),
+        (_, version) => format!("TLS {version}, connected for {age}"),
+    });
+    parts.join(", ")
+}
+
+fn carried(stanza_rate: f64, byte_rate: f64, stanzas: u64, size: u64) -> String {
+    let (stanza_rate, byte_rate) = (count(stanza_rate), bytes(byte_rate as u64));
+    format!(
+        "{stanza_rate} stanzas/s, {byte_rate}/s; in all {stanzas} stanzas, {}",
+        bytes(size)
+    )
+}
+
+fn waiting(it: &Connection) -> String {
+    if it.waiting_bytes == 0 {
+        return "nothing".to_owned();
+    }
+    let (size, oldest) = (bytes(it.waiting_bytes), duration(it.oldest_ms));
+    format!(
+        "{} stanzas, {size}, the oldest for {oldest}",
+        it.waiting_stanzas
+    )
+}
+
+fn reasons<'a>(whose: &str, counts: impl IntoIterator<Item = (&'a String, &'a u64)>) -> String {
+    let mut counts: Vec<_> = counts.into_iter().collect();
+    counts.sort_by_key(|(reason, count)| (Reverse(**count), *reason));
+    let counts: Vec<_> = counts
+        .iter()
+        .map(|(reason, count)| format!("{count} {reason}"))
+        .collect();
+    match counts.is_empty() {
+        true => format!("nothing {whose}"),
+        false => format!("{whose}: {}", counts.join(", ")),
+    }
+}

@@ -1,0 +1,146 @@
+use std::cmp::Reverse;
+use std::fmt::Display;
+use std::time::Duration;
+
+use serde::Serialize;
+use switchyard_registry::cluster_api::StatusResponse;
+
+use super::node_row::is_down;
+use super::{Level, NodeRow};
+use crate::admin::traffic::proto::{Connection, ConnectionsRequest, ConnectionsResponse};
+
+/// The most connections that a node tells of.
+const MOST_CONNECTIONS: u32 = 10_000;
+/// So many connections are fetched in a second at most: a large cluster is asked less often.
+const CONNECTIONS_PER_SECOND: f64 = 2_500.0;
+
+/// What one node has said of the cluster at one moment.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct Snapshot {
+    pub(crate) status: StatusResponse,
+    #[serde(flatten)]
+    pub(crate) traffic: ConnectionsResponse,
+}
+
+/// Something that an operator should know, in words.
+#[derive(Debug, Serialize)]
+pub(crate) struct Finding {
+    pub(crate) level: Level,
+    pub(crate) text: String,
+}
+
+impl Snapshot {
+    /// Asks for all connections, since any of them may be searched for or sorted to the top.
+    pub(crate) fn request() -> ConnectionsRequest {
+        ConnectionsRequest {
+            limit: MOST_CONNECTIONS,
+            ..ConnectionsRequest::default()
+        }
+    }
+
+    /// The status is shown even if the connections cannot be had: it may say why.
+    pub(crate) fn new(
+        mut status: StatusResponse,
+        traffic: Result<ConnectionsResponse, impl Display>,
+    ) -> Self {
+        let traffic = traffic.unwrap_or_else(|error| {
+            status
+                .problems
+                .push(format!("the connections are not known: {error}"));
+            ConnectionsResponse::default()
+        });
+        Self { status, traffic }
+    }
+
+    /// How long it serves before the next one is made.
+    pub(crate) fn lifetime(&self) -> Duration {
+        let seconds = self.traffic.connections.len() as f64 / CONNECTIONS_PER_SECOND;
+        Duration::from_secs_f64(seconds.max(1.0))
+    }
+
+    /// The nodes, those in trouble first.
+    pub(crate) fn nodes(&self) -> Vec<NodeRow> {
+        let traffic = |name: &str| self.traffic.nodes.iter().find(|it| it.node == name);
+        let nodes = self.status.nodes.iter();
+        let mut rows: Vec<_> = nodes
+            .map(|node| NodeRow::new(node, traffic(&node.node)))
+            .collect();
+        rows.sort_by_key(|row| Reverse(row.level));
+        rows
+    }
+
+    /// What is wrong with the cluster, and what the snapshot lacks; the gravest first.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let mut warnings = self.status.warnings.clone();
+        let mut silent = self.traffic.silent.clone();
+        let down = self.status.nodes.iter().filter(|it| is_down(it));
+        silent.retain(|name| down.clone().all(|it| it.node != *name));
+        if !silent.is_empty() {
+            let silent = silent.join(", ");
+            warnings.push(format!(
+                "the connections of {silent} are not shown: no answer"
+            ));
+        }
+        if let omitted @ 1.. = self.traffic.omitted {
+            warnings.push(format!(
+                "the {omitted} quietest connections are neither shown nor searched: see \"switchyard components\""
+            ));
+        }
+        let finding = |level| move |text| Finding { level, text };
+        let problems = self
+            .status
+            .problems
+            .iter()
+            .cloned()
+            .map(finding(Level::Problem));
+        problems
+            .chain(warnings.into_iter().map(finding(Level::Warning)))
+            .collect()
+    }
+
+    /// All of it in a few words, such as "1 problem, 2 slow".
+    pub(crate) fn verdict(&self) -> Finding {
+        let findings = self.findings();
+        let found = |level| findings.iter().filter(|it| it.level == level).count();
+        let those = |is: fn(&Connection) -> bool| {
+            self.traffic.connections.iter().filter(|it| is(it)).count()
+        };
+        let mut counts = vec![
+            (found(Level::Problem), "problem(s)", Level::Problem),
+            (those(|it| it.slow), "slow", Level::Problem),
+            (those(|it| it.floods), "flooding", Level::Problem),
+            (
+                those(|it| it.state == "down"),
+                "connection(s) down",
+                Level::Warning,
+            ),
+            (found(Level::Warning), "warning(s)", Level::Warning),
+            (those(|it| it.state == "absent"), "absent", Level::Warning),
+            (
+                those(|it| it.state == "errors"),
+                "with errors",
+                Level::Warning,
+            ),
+            (those(|it| it.state == "held"), "held", Level::Warning),
+        ];
+        counts.retain(|(count, ..)| *count > 0);
+        let Some(&(.., level)) = counts.first() else {
+            return Finding {
+                level: Level::Ok,
+                text: "all is well".to_owned(),
+            };
+        };
+        let gravest = counts.iter().filter(|it| it.2 == level);
+        let parts: Vec<_> = gravest
+            .map(|(count, what, _)| counted(*count, what))
+            .collect();
+        Finding {
+            level,
+            text: parts.join(", "),
+        }
+    }
+}
+
+fn counted(count: usize, what: &str) -> String {
+    format!("{count} {what}").replace("(s)", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,352 @@
+//! What is said of each connection, and how what several nodes know of one comes together. No I/O.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use switchyard_listener::Holdup;
+use tokio::time::Instant;
+
+use super::proto::Connection;
+use crate::router::Waiting;
+use crate::telemetry::meters::{Bounced, Departure, Endpoints, Kind, Phase, Reading, StreamStatus};
+use crate::units::{bytes, count, duration, millis};
+
+/// The kind of a row that stands for no connection.
+pub(super) const DOMAIN: &str = "domain";
+/// The kind of a row that only explains another.
+const DEPARTURE: &str = "departure";
+
+/// `Connection.state`, in the order in which an operator should look: causes before their effects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+enum State {
+    Slow,
+    Floods,
+    Down,
+    Absent,
+    Held,
+    Errors,
+    Connecting,
+    Ok,
+    Quiet,
+}
+
+pub(super) fn of_reading(reading: &Reading) -> Connection {
+    let Reading {
+        who,
+        meter,
+        rates,
+        backlog,
+        ..
+    } = reading;
+    let (counts, endpoint) = (meter.counts(), meter.endpoint());
+    let (state, why) = match (&endpoint, who.kind) {
+        (Some(_), _) => state_of(reading),
+        (None, Kind::Link) => (State::Down, "the node is unreachable".to_owned()),
+        (None, _) => (State::Connecting, "connecting to the server".to_owned()),
+    };
+    Connection {
+        kind: who.kind.to_string(),
+        name: who.name.to_string(),
+        own: who
+            .own
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        tls: endpoint
+            .as_ref()
+            .and_then(|it| it.tls)
+            .unwrap_or_default()
+            .to_owned(),
+        connected_ms: age(endpoint.as_ref().map(|it| it.since)),
+        address: endpoint.map(|it| it.address.into()).unwrap_or_default(),
+        state: state.to_string(),
+        state_ms: age(reading.slow_since.or(reading.floods_since)),
+        why,
+        slow: reading.slow_since.is_some(),
+        floods: reading.floods_since.is_some(),
+        stanzas_in: counts.stanzas_in,
+        bytes_in: counts.bytes_in,
+        stanzas_out: counts.stanzas_out,
+        bytes_out: counts.bytes_out,
+        stanzas_in_rate: rates.stanzas_in,
+        bytes_in_rate: rates.bytes_in,
+        stanzas_out_rate: rates.stanzas_out,
+        bytes_out_rate: rates.bytes_out,
+        waiting_stanzas: backlog.stanzas,
+        waiting_bytes: backlog.bytes,
+        oldest_ms: backlog.oldest.map_or(0, |it| millis(it.elapsed())),
+        senders_held_ms: millis(counts.full),
+        held_ms: millis(counts.held),
+        refused: by_reason(&meter.refused()),
+        refused_rate: rates.refused,
+        ..Connection::default()
+    }
+}
+
+/// What its own node can say of an open connection.
+fn state_of(reading: &Reading) -> (State, String) {
+    let rates = &reading.rates;
+    let slow = reading.slow_rate.map(|rate| match rate {
+        0 => (State::Slow, "has stopped reading".to_owned()),
+        rate => (State::Slow, format!("reads {}/s", bytes(rate))),
+    });
+    let floods = reading.floods_since.map(|_| {
+        let (stanzas, size) = (count(rates.stanzas_in), bytes(rates.bytes_in as u64));
+        (
+            State::Floods,
+            format!("sends {stanzas} stanzas/s ({size}/s)"),
+        )
+    });
+    let held = reading
+        .meter
+        .holdup()
+        .filter(|_| rates.is_held())
+        .map(|why| match why {
+            Holdup::Shaper => "throttled by its shaper".to_owned(),
+            Holdup::Replies => "does not read its errors".to_owned(),
+            Holdup::Receiver(domain) => format!("waits for {domain}"),
+        });
+    let signs = [slow, floods, held.map(|why| (State::Held, why))];
+    let (states, words): (Vec<_>, Vec<_>) = signs.into_iter().flatten().unzip();
+    (
+        states.first().copied().unwrap_or(State::Ok),
+        words.join("; "),
+    )
+}
+
+pub(super) fn of_missing_stream(stream: StreamStatus) -> Option<Connection> {
+    // A failure is remembered until the next stanza for that server, which may never come.
+    const LATELY: Duration = Duration::from_secs(60);
+    let (kind, state) = match (&stream.endpoints, stream.phase) {
+        (Endpoints::Outgoing { .. }, Phase::Failed) if stream.lasts < LATELY => {
+            (Kind::S2sOut, State::Down)
+        }
+        (Endpoints::Uplink { .. }, Phase::Failed) => (Kind::Uplink, State::Down),
+        (Endpoints::Uplink { .. }, Phase::Connecting) => (Kind::Uplink, State::Connecting),
+        _ => return None,
+    };
+    let (own, name) = stream.endpoints.names();
+    Some(Connection {
+        kind: kind.to_string(),
+        name,
+        own,
+        state: state.to_string(),
+        why: stream.failure.unwrap_or_default(),
+        ..Connection::default()
+    })
+}
+
+pub(super) fn of_queue(name: String, queue: &Waiting) -> Connection {
+    Connection {
+        waiting_from: queue
+            .largest_sender
+            .iter()
+            .map(|(bytes, name)| (name.clone(), *bytes as u64))
+            .collect(),
+        waiting_stanzas: queue.stanzas,
+        waiting_bytes: queue.bytes as u64,
+        oldest_ms: queue.oldest.map_or(0, |it| millis(it.elapsed())),
+        ..of_domain(name)
+    }
+}
+
+pub(super) fn of_bounces(name: String, bounced: &Bounced) -> Connection {
+    Connection {
+        bounced: by_reason(&bounced.reasons),
+        bounced_rate: bounced.rate,
+        ..of_domain(name)
+    }
+}
+
+pub(super) fn of_departure(departure: Departure) -> Connection {
+    Connection {
+        kind: DEPARTURE.to_owned(),
+        name: departure.name.into(),
+        address: departure.peer.to_string(),
+        state: State::Quiet.to_string(),
+        state_ms: age(Some(departure.at)),
+        why: departure.why,
+        ..Connection::default()
+    }
+}
+
+fn of_domain(name: String) -> Connection {
+    Connection {
+        kind: DOMAIN.to_owned(),
+        name,
+        state: State::Absent.to_string(),
+        ..Connection::default()
+    }
+}
+
+fn age(since: Option<Instant>) -> u64 {
+    since.map_or(0, |since| millis(since.elapsed()))
+}
+
+fn by_reason(counts: &[(&str, u64)]) -> BTreeMap<String, u64> {
+    counts
+        .iter()
+        .map(|(reason, count)| ((*reason).to_owned(), *count))
+        .collect()
+}
+
+/// The rows of all nodes as an operator sees them. What waits or was bounced for a domain, wherever, counts for its
+/// connection; of several, for the one that has most waiting itself.
+pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
+    let (domains, mut rows): (Vec<_>, Vec<_>) =
+        rows.into_iter().partition(|row| row.kind == DOMAIN);
+    let mut departures: Vec<_> = rows.extract_if(.., |row| row.kind == DEPARTURE).collect();
+    rows.sort_by_key(|row| row.waiting_bytes);
+    let is_destination = |row: &Connection| {
+        row.kind == Kind::Component.as_ref() || row.kind == Kind::S2sOut.as_ref()
+    };
+    let destinations = rows
+        .iter()
+        .enumerate()
+        .filter(|(_, row)| is_destination(row));
+    let mut places: HashMap<_, _> = destinations
+        .map(|(place, row)| (row.name.clone(), place))
+        .collect();
+    for domain in domains {
+        let place = *places.entry(domain.name.clone()).or_insert(rows.len());
+        match rows.get_mut(place) {
+            Some(row) => add(row, domain),
+            None => rows.push(domain),
+        }
+    }
+    // The latest has the last word.
+    departures.sort_by_key(|departure| Reverse(departure.state_ms));
+    for gone in departures {
+        let row = places
+            .get(&gone.name)
+            .and_then(|place| rows.get_mut(*place));
+        if let Some(row) = row.filter(|row| row.kind == DOMAIN) {
+            let ago = duration(Duration::from_millis(gone.state_ms));
+            row.why = format!("left {} {ago} ago: {}", gone.node, gone.why);
+            (row.node, row.address) = (gone.node, gone.address);
+        }
+    }
+    rows.iter_mut().for_each(conclude);
+    sort(&mut rows);
+    rows
+}
+
+fn add(row: &mut Connection, domain: Connection) {
+    row.waiting_stanzas += domain.waiting_stanzas;
+    row.waiting_bytes += domain.waiting_bytes;
+    row.oldest_ms = row.oldest_ms.max(domain.oldest_ms);
+    row.bounced_rate += domain.bounced_rate;
+    for (sender, bytes) in domain.waiting_from {
+        *row.waiting_from.entry(sender).or_default() += bytes;
+    }
+    for (reason, count) in domain.bounced {
+        *row.bounced.entry(reason).or_default() += count;
+    }
+}
+
+/// Adds to state and words what only the sum of all nodes shows.
+fn conclude(row: &mut Connection) {
+    let has_errors = row.refused_rate > 0.0 || row.bounced_rate > 0.0;
+    let state = match row.state.parse() {
+        Ok(State::Ok) if has_errors => State::Errors,
+        Ok(State::Absent) if row.waiting_bytes == 0 && has_errors => State::Errors,
+        Ok(State::Absent) if row.waiting_bytes == 0 => State::Quiet,
+        Ok(State::Ok) | Err(_) => return,
+        Ok(state) => state,
+    };
+    let mut words = vec![std::mem::take(&mut row.why)];
+    if row.waiting_bytes > 0 && (row.oldest_ms >= 1000 || state == State::Absent) {
+        let oldest = duration(Duration::from_millis(row.oldest_ms));
+        words.push(format!(
+            "{} wait, the oldest for {oldest}",
+            bytes(row.waiting_bytes)
+        ));
+        let largest = row.waiting_from.iter().max_by_key(|(_, size)| **size);
+        words.extend(largest.map(|(sender, size)| format!("{} of it from {sender}", bytes(*size))));
+    }
+    if row.bounced_rate > 0.0 || row.slow || row.kind == DOMAIN {
+        words.extend(failures(&row.bounced, "for it bounced"));
+    }
+    if row.refused_rate > 0.0 {
+        words.extend(failures(&row.refused, "from it refused"));
+    }
+    words.retain(|said| !said.is_empty());
+    (row.state, row.why) = (state.to_string(), words.join("; "));
+}
+
+fn failures(reasons: &BTreeMap<String, u64>, what: &str) -> Option<String> {
+    let (main, _) = reasons.iter().max_by_key(|(_, count)| **count)?;
+    let mostly = if reasons.len() > 1 { "mostly " } else { "" };
+    Some(format!(
+        "{} {what} ({mostly}{main})",
+        count(reasons.values().sum::<u64>() as f64)
+    ))
+}
+
+/// Those in trouble first, then the busiest.
+pub(super) fn sort(rows: &mut [Connection]) {
+    rows.sort_by_cached_key(|row| {
+        let state = row.state.parse().unwrap_or(State::Ok);
+        let waiting = if matches!(state, State::Slow | State::Absent) {
+            row.waiting_bytes
+        } else {
+            0
+        };
+        let rate = (row.stanzas_in_rate + row.stanzas_out_rate + row.bounced_rate).ceil() as u64;
+        (
+            state,
+            Reverse((waiting, rate)),
+            row.name.clone(),
+            row.node.clone(),
+        )
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_a5_what_other_nodes_hold_counts_for_the_instance_that_is_slow() {
+        let row = |kind: Kind, node: &str, state: State, waiting_bytes| Connection {
+            kind: kind.to_string(),
+            node: node.to_owned(),
+            state: state.to_string(),
+            waiting_bytes,
+            ..of_domain("gw".to_owned())
+        };
+        let apart = |name: &str, waiting_bytes, bounced_rate| Connection {
+            waiting_bytes,
+            oldest_ms: waiting_bytes * 10,
+            bounced: by_reason(&[("overloaded", 3)]),
+            bounced_rate,
+            ..of_domain(name.to_owned())
+        };
+        let rows = merged(vec![
+            apart("typo", 0, 0.0),
+            row(Kind::Component, "n1", State::Slow, 10),
+            row(Kind::Component, "n2", State::Ok, 1),
+            row(Kind::Link, "n3", State::Ok, 50),
+            apart("gw", 200, 1.0),
+            apart("gw", 100, 0.0),
+            apart("typo", 0, 0.0),
+        ]);
+        let said: Vec<_> = rows
+            .iter()
+            .map(|it| (&*it.node, &*it.state, &*it.why))
+            .collect();
+        let expected = [
+            (
+                "n1",
+                "slow",
+                "310B wait, the oldest for 2.0s; 6 for it bounced (overloaded)",
+            ),
+            ("n2", "ok", ""),
+            ("n3", "ok", ""),
+            ("", "quiet", "6 for it bounced (overloaded)"),
+        ];
+        assert_eq!(said, expected);
+    }
+}

@@ -1,0 +1,353 @@
+use std::cmp::Reverse;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt, stream};
+use switchyard_listener::{Domain, jid};
+use switchyard_registry::{Caller, NodeId, Registry};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::census::Census;
+use super::cluster_trace::ClusterTrace;
+use super::disconnection::Disconnection;
+use super::node_trace::{Steps, filter, own_steps};
+use super::others::{Others, cut};
+use super::proto::traffic_client::TrafficClient;
+use super::proto::traffic_server::{Traffic, TrafficServer};
+use super::proto::{
+    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse, NodeTraffic,
+    Queue, Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep, TraceRequest,
+    WaitingRequest, WaitingResponse,
+};
+use super::remotes::{described, remote, through_uplink};
+use crate::api_access::Role;
+use crate::federation::Federation;
+use crate::router::Switch;
+use crate::telemetry::meters::Phase;
+use crate::telemetry::trace::Clearance;
+use crate::units::millis;
+use crate::uplink::Connections;
+
+/// Queues in an answer.
+const MOST_QUEUES: usize = 1000;
+/// Streams in an answer.
+const MOST_STREAMS: usize = 10_000;
+
+/// Answers for this node, or for the cluster.
+#[derive(Clone)]
+pub(crate) struct TrafficService {
+    switch: Switch,
+    federation: Arc<Federation>,
+    uplinks: Arc<Connections>,
+    registry: Registry,
+    census: Arc<Census>,
+    scope: Scope,
+}
+
+/// Whom an answer is about, and who may ask.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// This node; for its peers.
+    Node,
+    /// All nodes; for whoever may read the API.
+    Cluster,
+}
+
+impl TrafficService {
+    /// One that answers for the cluster.
+    pub(crate) fn new(
+        switch: Switch,
+        federation: Arc<Federation>,
+        uplinks: Arc<Connections>,
+        registry: Registry,
+    ) -> Self {
+        let census = Census::new(
+            switch.clone(),
+            Arc::clone(&federation),
+            Arc::clone(&uplinks),
+            registry.clone(),
+        );
+        Self {
+            switch,
+            federation,
+            uplinks,
+            registry,
+            census,
+            scope: Scope::Cluster,
+        }
+    }
+
+    /// The service, for a server on the port that `scope` is for.
+    pub(crate) fn server(&self, scope: Scope) -> TrafficServer<Self> {
+        TrafficServer::new(Self {
+            scope,
+            ..self.clone()
+        })
+    }
+
+    /// What `Connections` answers on the API.
+    pub(crate) async fn connections_of_cluster(
+        &self,
+        request: ConnectionsRequest,
+    ) -> Result<ConnectionsResponse, Status> {
+        self.census.of_cluster(request).await
+    }
+
+    /// The sums of this node, a second old at most.
+    pub(crate) fn own_traffic(&self) -> NodeTraffic {
+        self.census.own_traffic()
+    }
+
+    /// What waits at this node.
+    fn own_queues(&self, request: &WaitingRequest) -> Result<Vec<Queue>, Status> {
+        let domain = request.domain.as_deref().map(prepared).transpose()?;
+        let queues = self.switch.queues().into_iter();
+        let queues = queues.filter(|queue| domain.as_ref().is_none_or(|it| *it == queue.domain));
+        let queues = queues.map(|queue| Queue {
+            domain: queue.domain.to_string(),
+            node: self.registry.name().to_owned(),
+            stanzas: queue.stanzas,
+            bytes: queue.bytes as u64,
+            waiting_ms: millis(queue.since.elapsed()),
+        });
+        Ok(queues.collect())
+    }
+
+    /// The streams between this node and servers of elsewhere, and its uplinks.
+    fn own_remotes(&self, request: &RemotesRequest) -> Result<Vec<Remote>, Status> {
+        let domain = request.domain.as_deref().map(prepared).transpose()?;
+        let streams = self.federation.status().into_iter();
+        Ok(streams
+            .chain(self.uplinks.status())
+            .filter(|stream| stream.phase != Phase::Standby)
+            .filter(|stream| {
+                domain
+                    .as_ref()
+                    .is_none_or(|it| it == stream.endpoints.domain())
+            })
+            .map(|stream| remote(stream, self.registry.name()))
+            .collect())
+    }
+
+    /// Who asks, if only peers may.
+    fn check_peer(&self, caller: &Caller, node: u64) -> Result<(), Status> {
+        match self.scope {
+            Scope::Cluster => Ok(()),
+            Scope::Node => {
+                let gate = self.registry.peer_gate();
+                gate.check_member(caller, NodeId(node)).map(drop)
+            }
+        }
+    }
+
+    fn is_about(&self, at: Option<&str>) -> bool {
+        at.is_none_or(|at| at == self.registry.name())
+    }
+
+    /// The other nodes, or the one called `at`, if the answer is for the whole cluster.
+    fn others(&self, at: Option<&str>) -> Others<'_> {
+        Others::new(&self.registry, |node| {
+            self.scope == Scope::Cluster && at.is_none_or(|at| at == &*node.name)
+        })
+    }
+
+    fn begin_trace(
+        &self,
+        request: Request<TraceRequest>,
+        with_payload: bool,
+    ) -> Result<Response<Steps>, Status> {
+        let caller = Caller::of(request.extensions());
+        let role = request.extensions().get::<Role>().copied();
+        let mut request = request.into_inner();
+        self.check_peer(&caller, request.node)?;
+        if self.scope == Scope::Cluster {
+            request.administrator = role == Some(Role::Admin);
+        }
+        let clearance = match (with_payload, request.administrator) {
+            (true, _) => Clearance::Payloads,
+            (false, true) => Clearance::Administrator,
+            (false, false) => Clearance::Reader,
+        };
+        let trace = self
+            .switch
+            .meters()
+            .tracer()
+            .begin(filter(&request)?, clearance);
+        let own = own_steps(trace, self.registry.name().to_owned());
+        if self.scope == Scope::Node {
+            let gate = self.registry.peer_gate();
+            let removed = async move { gate.until_removed(NodeId(request.node)).await };
+            return Ok(Response::new(own.take_until(removed).boxed()));
+        }
+        if with_payload {
+            let address = caller.address.map(tracing::field::display);
+            let certificate = caller.names.map(|names| names.join(", "));
+            tracing::info!(
+                event = "admin_payload_trace",
+                address,
+                certificate,
+                from = request.from,
+                to = request.to,
+                "An administrator started a trace with payloads"
+            );
+        }
+        Ok(Response::new(ClusterTrace::start(
+            self.registry.clone(),
+            request,
+            with_payload,
+            own,
+        )))
+    }
+}
+
+fn prepared(domain: &str) -> Result<Domain, Status> {
+    let prepared = jid::prepared_domain(domain.as_bytes());
+    prepared.map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+#[tonic::async_trait]
+impl Traffic for TrafficService {
+    type TestStream = Pin<Box<dyn Stream<Item = Result<TestStep, Status>> + Send>>;
+    type TraceStream = Steps;
+    type TracePayloadsStream = Steps;
+
+    async fn connections(
+        &self,
+        request: Request<ConnectionsRequest>,
+    ) -> Result<Response<ConnectionsResponse>, Status> {
+        self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
+        let response = match self.scope {
+            Scope::Node => self.census.of_node(request.into_inner().domain).await,
+            Scope::Cluster => self.connections_of_cluster(request.into_inner()).await,
+        };
+        response.map(Response::new)
+    }
+
+    async fn trace(&self, request: Request<TraceRequest>) -> Result<Response<Steps>, Status> {
+        self.begin_trace(request, false)
+    }
+
+    async fn trace_payloads(
+        &self,
+        request: Request<TraceRequest>,
+    ) -> Result<Response<Steps>, Status> {
+        self.begin_trace(request, true)
+    }
+
+    async fn disconnect(
+        &self,
+        request: Request<DisconnectRequest>,
+    ) -> Result<Response<DisconnectResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let DisconnectRequest { domain, node, at } = request.into_inner();
+        self.check_peer(&caller, node)?;
+        let domain = prepared(&domain)?;
+        let disconnection = Disconnection::of(&domain, &self.switch, &self.registry);
+        if self.scope == Scope::Node {
+            return Ok(Response::new(disconnection.on_this_node()));
+        }
+        let address = caller.address.map(tracing::field::display);
+        let certificate = caller.names.map(|names| names.join(", "));
+        tracing::info!(
+            event = "admin_disconnect",
+            address, certificate, %domain, at,
+            "An administrator disconnects a component"
+        );
+        Ok(Response::new(disconnection.in_cluster(at.as_deref()).await))
+    }
+
+    async fn waiting(
+        &self,
+        request: Request<WaitingRequest>,
+    ) -> Result<Response<WaitingResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let mut request = request.into_inner();
+        self.check_peer(&caller, request.node)?;
+        let mut response = WaitingResponse::default();
+        let at = request.at.clone();
+        if self.is_about(at.as_deref()) {
+            response.queues = self.own_queues(&request)?;
+        }
+        request.node = self.registry.node_id().0;
+        let ask = |channel| {
+            let request = request.clone();
+            async move { TrafficClient::new(channel).waiting(request).await }
+        };
+        let heard = self.others(at.as_deref()).ask(ask).await;
+        response.silent = heard.silent;
+        for answer in heard.answers {
+            response.queues.extend(answer.queues);
+            response.omitted += answer.omitted;
+        }
+        response.queues.sort_by_key(|queue| Reverse(queue.bytes));
+        response.omitted += cut(&mut response.queues, MOST_QUEUES);
+        Ok(Response::new(response))
+    }
+
+    async fn remotes(
+        &self,
+        request: Request<RemotesRequest>,
+    ) -> Result<Response<RemotesResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let mut request = request.into_inner();
+        self.check_peer(&caller, request.node)?;
+        let mut response = RemotesResponse::default();
+        let at = request.at.clone();
+        if self.is_about(at.as_deref()) {
+            response.streams = self.own_remotes(&request)?;
+        }
+        request.node = self.registry.node_id().0;
+        let ask = |channel| {
+            let request = request.clone();
+            async move { TrafficClient::new(channel).remotes(request).await }
+        };
+        let heard = self.others(at.as_deref()).ask(ask).await;
+        response.silent = heard.silent;
+        for answer in heard.answers {
+            response.streams.extend(answer.streams);
+            response.omitted += answer.omitted;
+        }
+        let key = |it: &Remote| {
+            (
+                it.domain.clone(),
+                it.node.clone(),
+                Reverse(it.direction.clone()),
+            )
+        };
+        response.streams.sort_by_cached_key(key);
+        response.omitted += cut(&mut response.streams, MOST_STREAMS);
+        Ok(Response::new(response))
+    }
+
+    async fn test(
+        &self,
+        request: Request<TestRequest>,
+    ) -> Result<Response<Self::TestStream>, Status> {
+        if self.scope == Scope::Node {
+            return Err(Status::permission_denied(
+                "this call is available only at api.listen",
+            ));
+        }
+        let request = request.into_inner();
+        let remote = prepared(&request.domain)?;
+        let wanted = request.from.as_deref().map(prepared).transpose()?;
+        // Whoever names nobody asks about the way there: any domain of ours will do, and may be in no DNS.
+        let looks_back = wanted.is_some();
+        let own = self
+            .switch
+            .writer(wanted)
+            .map_err(Status::failed_precondition)?;
+        if let Some(connected) = self.switch.uplink_of(&own) {
+            let step = through_uplink(connected, &own, &remote);
+            return Ok(Response::new(Box::pin(stream::once(async { Ok(step) }))));
+        }
+        let (steps, made) = mpsc::channel(1);
+        let federation = Arc::clone(&self.federation);
+        let (from, to) = (own.clone(), remote.clone());
+        tokio::spawn(async move { federation.test(from, to, looks_back, steps).await });
+        let told = ReceiverStream::new(made).map(move |step| Ok(described(&step, &own, &remote)));
+        Ok(Response::new(Box::pin(told)))
+    }
+}

@@ -1,0 +1,55 @@
+use switchyard_registry::{Findings, Profile, Setting};
+use tokio_rustls::rustls::pki_types::UnixTime;
+
+use super::settings;
+use crate::config::Config;
+use crate::tls::expiry::{self, CertificateFile};
+use crate::version::VERSION_AND_COMMIT;
+
+/// A node with the configuration that it runs with.
+#[derive(Debug)]
+pub(crate) struct NodeProfile {
+    settings: Vec<Setting>,
+    certificates: Vec<CertificateFile>,
+    /// Why that configuration is not the one in the file.
+    stale: Option<String>,
+}
+
+impl NodeProfile {
+    /// Of a node that runs with all that its file says, but for the keys that are `pending`.
+    pub(crate) fn new(running: &Config, pending: &[&str]) -> Self {
+        let keys = pending.join(", ");
+        Self {
+            settings: settings::of(running),
+            certificates: running.certificates.clone(),
+            stale: (!pending.is_empty())
+                .then(|| format!("its configuration changed in {keys}, which needs a restart")),
+        }
+    }
+
+    /// Of a node that has refused what its file says by now.
+    pub(crate) fn not_reloaded(running: &Config) -> Self {
+        let stale =
+            "its last reload was refused, so it uses the previous configuration: see its log";
+        Self {
+            stale: Some(stale.to_owned()),
+            ..Self::new(running, &[])
+        }
+    }
+}
+
+impl Profile for NodeProfile {
+    fn version(&self) -> &str {
+        VERSION_AND_COMMIT
+    }
+
+    fn settings(&self) -> &[Setting] {
+        &self.settings
+    }
+
+    fn findings(&self) -> Findings {
+        let mut findings = expiry::findings(&self.certificates, UnixTime::now().as_secs());
+        findings.warnings.extend(self.stale.clone());
+        findings
+    }
+}

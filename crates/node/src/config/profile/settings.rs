@@ -1,0 +1,146 @@
+//! The keys of the configuration that must be the same on all nodes: those by which a component, or a stanza, would fare
+//! differently from one node to the next. Addresses, files and what fits a node to its machine are its own.
+//!
+//! Nodes of other versions compare these texts: a key keeps its form, or gets another name.
+
+use switchyard_listener::DialbackSecret;
+use switchyard_registry::{OnNoQuorum, Setting};
+
+use crate::config::{
+    COMPONENT_KEYS, Cluster, Config, Disco, Entry, GENERAL_KEYS, OUTGOING_KEYS, SERVER_KEYS,
+    Uplink, list, set,
+};
+use crate::federation::{Policy, Settings};
+
+/// All of them.
+pub(super) fn of(config: &Config) -> Vec<Setting> {
+    let on_no_quorum = match config.registry.on_no_quorum {
+        OnNoQuorum::Refuse => "refuse",
+        OnNoQuorum::AcceptLocal => "accept_local",
+    };
+    let federates = if config.s2s.is_some() {
+        "it on"
+    } else {
+        "it off"
+    };
+    let mut settings = vec![
+        Setting::shown("registry.on_no_quorum", on_no_quorum),
+        Setting::shown("s2s", federates),
+    ];
+    settings.extend(GENERAL_KEYS.settings("general.", &config.general));
+    settings.extend(config.cluster.iter().flat_map(cluster));
+    settings.extend(disco(&config.disco));
+    settings.extend(config.s2s.iter().flat_map(|it| s2s(&it.value)));
+    settings.extend(uplinks(config.uplinks.iter().map(|it| &it.value)));
+    for (position, listener) in (1..).zip(&config.listeners) {
+        let keys = COMPONENT_KEYS.settings("", &listener.config).into_iter();
+        let port = listener.config.address.port();
+        settings.extend(keys.map(|key| key.of_listener("listen.component", position, port)));
+    }
+    for (position, listener) in (1..).zip(&config.servers) {
+        let keys = SERVER_KEYS.settings("", &listener.config).into_iter();
+        let port = listener.config.address.port();
+        settings.extend(keys.map(|key| key.of_listener("listen.s2s", position, port)));
+    }
+    settings
+}
+
+fn cluster(cluster: &Cluster) -> Vec<Setting> {
+    let timings = cluster.timings;
+    let shortest = timings.election_max + timings.election_min;
+    let longest = timings.election_max * 2;
+    let mut settings = vec![
+        Setting::shown("cluster.voters", cluster.voters),
+        Setting::shown("cluster.lease", timings.lease.as_millis()),
+        Setting::shown("cluster.heartbeat", timings.heartbeat.as_millis()),
+        Setting::shown("cluster.election_timeout_min", shortest.as_millis()),
+        Setting::shown("cluster.election_timeout_max", longest.as_millis()),
+    ];
+    if let Entry::Members(members) = &cluster.entry {
+        let members = members
+            .iter()
+            .map(|it| format!("{}={}", it.name, it.address));
+        settings.push(Setting::shown("cluster.members", list(members)));
+    }
+    settings
+}
+
+fn disco(disco: &Disco) -> [Setting; 3] {
+    let info = disco.server_info.iter();
+    let info = info.map(|info| format!("{}={}", info.name, info.urls.join(" ")));
+    [
+        Setting::shown(
+            "modules.mod_disco.users_can_see_hidden_services",
+            disco.users_can_see_hidden_services,
+        ),
+        Setting::shown("modules.mod_disco.extra_domains", set(&disco.extra_domains)),
+        Setting::shown("modules.mod_disco.server_info", set(info)),
+    ]
+}
+
+fn s2s(s2s: &Settings) -> Vec<Setting> {
+    let access = |allows: bool| if allows { "allow" } else { "deny" };
+    let hosts = |policy: &Policy| {
+        set(policy
+            .hosts
+            .iter()
+            .map(|(host, allows)| format!("{host}={}", access(*allows))))
+    };
+    let overrides = s2s
+        .policy
+        .overrides()
+        .map(|(name, it)| format!("{name}={} ({})", access(!it.denies), hosts(it)));
+    let shared = s2s.shared.as_ref().map_or("", DialbackSecret::expose);
+    let mut settings = vec![
+        Setting::shown("s2s.default_policy", access(!s2s.policy.denies)),
+        Setting::shown("s2s.host_policy", hosts(&s2s.policy)),
+        Setting::shown("host_config.s2s", set(overrides)),
+        Setting::hidden("s2s.shared", shared),
+    ];
+    settings.extend(OUTGOING_KEYS.settings("s2s.outgoing.", s2s));
+    settings
+}
+
+fn uplinks<'a>(uplinks: impl Iterator<Item = &'a Uplink>) -> Vec<Setting> {
+    let (mut settings, mut names) = (Vec::new(), Vec::new());
+    for uplink in uplinks {
+        let server = uplink.server.to_string().to_ascii_lowercase();
+        for (domain, _) in &uplink.domains {
+            let name = format!("{domain} at {server}");
+            let key = |key| format!("uplink.{key} ({name})");
+            settings.extend([
+                Setting::hidden(&key("password"), uplink.secret.expose()),
+                Setting::shown(&key("tls"), list(uplink.tls.as_ref().map(|_| "tls"))),
+                Setting::shown(&key("max_stanza_size"), uplink.max_stanza_size),
+                Setting::shown(&key("check_from"), uplink.check_from),
+            ]);
+            names.push(name);
+        }
+    }
+    settings.push(Setting::shown("uplink", set(names)));
+    settings
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use switchyard_registry::NodeSecret;
+
+    use crate::{config, golden};
+
+    #[test]
+    fn golden_settings_are_told_as_before() {
+        let text = include_str!("../../../../../tests/golden/settings.toml");
+        let config = config::parse(Path::new("n.toml"), text).unwrap().config;
+        let key = NodeSecret::new(b"key");
+        let told: String = super::of(&config)
+            .iter()
+            .map(|it| it.in_words(&key) + "\n")
+            .collect();
+        let before = String::from_utf8(golden::read("settings.txt", told.as_bytes())).unwrap();
+        for line in before.lines() {
+            assert!(told.lines().any(|it| it == line), "no {line} in\n{told}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use switchyard_listener::{Delivery, Stanza};
+use tokio::time::Instant;
+
+use super::event::{Event, Sighting};
+use super::filter::Filter;
+use super::recording::Recording;
+use super::search_time::SearchTime;
+use crate::stanzas::stanzas_in;
+
+/// Traces of administrators, and as many of readers.
+const MOST: usize = 8;
+
+/// The traces of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Tracer {
+    is_on: AtomicBool,
+    /// That of readers and that of administrators, from whom readers take neither places nor time.
+    pools: RwLock<[Pool; 2]>,
+}
+
+/// Whose trace it is, and what it shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Clearance {
+    Reader,
+    Administrator,
+    /// An administrator who has asked for payloads.
+    Payloads,
+}
+
+#[derive(Debug, Default)]
+struct Pool {
+    /// The oldest first.
+    taps: Vec<Arc<Tap>>,
+    time: Mutex<SearchTime>,
+}
+
+#[derive(Debug)]
+struct Tap {
+    filter: Filter,
+    with_payload: bool,
+    recording: Mutex<Recording>,
+}
+
+/// Records until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Trace {
+    tracer: Arc<Tracer>,
+    tap: Weak<Tap>,
+}
+
+/// A run that is being handed over. Its next step may be made before it is known that this one has worked.
+pub(crate) struct Attempt<'a>(Option<(&'a Tracer, Bytes, u32, SystemTime)>);
+
+impl Tracer {
+    /// Begins a trace, and ends the oldest if there are too many: a forgotten one keeps nobody from looking.
+    pub(crate) fn begin(self: &Arc<Self>, filter: Filter, clearance: Clearance) -> Trace {
+        let mut pools = self.pools.write();
+        let taps = &mut pools[usize::from(clearance != Clearance::Reader)].taps;
+        if taps.len() >= MOST {
+            taps.remove(0);
+        }
+        let with_payload = clearance == Clearance::Payloads;
+        let tap = Arc::new(Tap {
+            filter,
+            with_payload,
+            recording: Mutex::default(),
+        });
+        taps.push(Arc::clone(&tap));
+        self.is_on.store(true, Ordering::Relaxed);
+        Trace {
+            tracer: Arc::clone(self),
+            tap: Arc::downgrade(&tap),
+        }
+    }
+
+    /// How many traces there are.
+    pub(crate) fn len(&self) -> usize {
+        self.pools.read().iter().map(|pool| pool.taps.len()).sum()
+    }
+
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Notes a step of the `count` stanzas in `run`.
+    #[inline]
+    pub(crate) fn note(&self, run: &[u8], count: u32, event: impl Fn() -> Event) {
+        if self.is_on() && count > 0 {
+            self.search(SystemTime::now(), Run::Whole(run, count), &event);
+        }
+    }
+
+    /// Notes a step of `stanzas`, which lie in `buffer`.
+    #[inline]
+    pub(crate) fn note_framed(&self, buffer: &[u8], stanzas: &[Stanza], event: impl Fn() -> Event) {
+        if self.is_on() {
+            self.search(SystemTime::now(), Run::Framed(buffer, stanzas), &event);
+        }
+    }
+
+    /// Remembers `delivery` and the time, for a step that may fail.
+    #[inline]
+    pub(crate) fn attempt(&self, delivery: &Delivery) -> Attempt<'_> {
+        Attempt(self.is_on().then(|| {
+            (
+                self,
+                delivery.bytes.clone(),
+                delivery.count,
+                SystemTime::now(),
+            )
+        }))
+    }
+
+    #[cold]
+    fn search(&self, time: SystemTime, run: Run<'_>, event: &dyn Fn() -> Event) {
+        for pool in self
+            .pools
+            .read()
+            .iter()
+            .filter(|pool| !pool.taps.is_empty())
+        {
+            pool.search(time, run, event);
+        }
+    }
+}
+
+/// Stanzas that are to be searched.
+#[derive(Clone, Copy)]
+enum Run<'a> {
+    /// So many, side by side.
+    Whole(&'a [u8], u32),
+    /// These, which lie in a buffer.
+    Framed(&'a [u8], &'a [Stanza]),
+}
+
+impl Pool {
+    fn search(&self, time: SystemTime, run: Run<'_>, event: &dyn Fn() -> Event) {
+        let began = Instant::now();
+        let (front, count) = match run {
+            Run::Whole(run, count) => (run, count.into()),
+            Run::Framed(buffer, stanzas @ [first, ..]) => {
+                (first.span.of(buffer), stanzas.len() as u64)
+            }
+            Run::Framed(_, []) => return,
+        };
+        let Some(payer) = self.time.lock().payer(began, front) else {
+            return self
+                .taps
+                .iter()
+                .for_each(|tap| tap.recording.lock().omit(count));
+        };
+        let (buffer, stanzas) = match run {
+            Run::Whole(run, _) => (run, &stanzas_in(run)[..]),
+            Run::Framed(buffer, stanzas) => (buffer, stanzas),
+        };
+        let mut said = None;
+        for tap in &self.taps {
+            for stanza in tap.filter.select(buffer, stanzas) {
+                let event = said.get_or_insert_with(event);
+                let sighting =
+                    || Sighting::new(time, event.clone(), buffer, stanza, tap.with_payload);
+                tap.recording.lock().add(began, sighting);
+            }
+        }
+        // A thread that was not run for a while has not used that time: no search takes longer than this.
+        let longest =
+            Duration::from_micros(100 * count * self.taps.len() as u64 + front.len() as u64 / 10);
+        self.time.lock().spend(payer, began.elapsed().min(longest));
+    }
+}
+
+impl Attempt<'_> {
+    /// The step has been made.
+    #[inline]
+    pub(crate) fn note(self, event: impl Fn() -> Event) {
+        if let Some((tracer, run, count, time)) = self.0 {
+            tracer.search(time, Run::Whole(&run, count), &event);
+        }
+    }
+}
+
+impl Trace {
+    /// What was seen since the last call, and how many steps at most were left out. `None`: newer traces have ended it.
+    pub(crate) fn take(&self) -> Option<(Vec<Sighting>, u64)> {
+        Some(self.tap.upgrade()?.recording.lock().take())
+    }
+}
+
+impl Drop for Trace {
+    fn drop(&mut self) {
+        let mut pools = self.tracer.pools.write();
+        for pool in &mut *pools {
+            pool.taps
+                .retain(|tap| Arc::as_ptr(tap) != self.tap.as_ptr());
+        }
+        let is_on = pools.iter().any(|pool| !pool.taps.is_empty());
+        self.tracer.is_on.store(is_on, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::telemetry::trace::Step;
+
+    const STANZA: &[u8] = b"<message to='b.example'><body>secret</body></message>";
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_g3_a_trace_is_bounded_whether_it_is_read_or_not() {
+        let tracer = Arc::new(Tracer::default());
+        let [read, unread] = [(); 2].map(|()| tracer.begin(Filter::default(), Clearance::Reader));
+        let sizes = |trace: &Trace| trace.take().map(|(seen, omitted)| (seen.len(), omitted));
+        let flood = || {
+            tracer.note(&STANZA.repeat(1500), 1500, || {
+                Event::new(Step::Received, "")
+            })
+        };
+        for _ in 0..2 {
+            flood();
+            assert_eq!(sizes(&read), Some((1500, 0)));
+            flood();
+            assert_eq!(sizes(&read), Some((500, 1000)));
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(sizes(&unread), Some((2000, 4000)));
+    }
+
+    #[test]
+    fn contract_a5_the_oldest_of_a_kind_makes_room_and_the_last_turns_off_the_light() {
+        let tracer = Arc::new(Tracer::default());
+        let administrator = tracer.begin(Filter::default(), Clearance::Payloads);
+        let readers = [(); MOST + 1].map(|()| tracer.begin(Filter::default(), Clearance::Reader));
+        tracer.note(STANZA, 1, || Event::new(Step::Received, ""));
+        assert!(readers[0].take().is_none());
+        assert_eq!(readers[1].take().unwrap().0[0].payload, "");
+        assert_eq!(
+            administrator.take().unwrap().0[0].payload.as_bytes(),
+            STANZA
+        );
+        drop((administrator, readers));
+        assert!(!tracer.is_on());
+    }
+}
