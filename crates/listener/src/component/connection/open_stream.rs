@@ -20,7 +20,7 @@ use crate::wire::{
     close_stream, closing,
 };
 use crate::xmpp::xml::{Framer, Limits};
-use crate::xmpp::{Component, Farewell, SenderRule, StreamError};
+use crate::xmpp::{Component, Farewell, SenderRule, StreamCondition, StreamError};
 
 /// What a stopping node's component has sent must be answered within this time. Longer than others may take to be
 /// flushed.
@@ -94,7 +94,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let has_more = matches!(read_end, ReadEnd::Stopped)
             && match outbox.close_reason() {
                 // It may no longer be here.
-                Some(CloseReason::Reset) => false,
+                Some(CloseReason::Reset) => outbox.reset_text().is_some(),
                 Some(CloseReason::SystemShutdown) => {
                     reader.party.session.until_answered().is_none()
                 }
@@ -231,7 +231,12 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             }
             ReadEnd::Stopped => {
                 let reason = outbox.close_reason().unwrap_or(CloseReason::Ended);
-                self.stream.close(reason)
+                match outbox.reset_text() {
+                    Some(text) => self
+                        .stream
+                        .fail(StreamError::new(StreamCondition::Reset, text)),
+                    None => self.stream.close(reason),
+                }
             }
             ReadEnd::Xml(error) => self.stream.xml_error(&error),
             ReadEnd::Refused(error) => self.stream.fail(error),

@@ -84,6 +84,7 @@ struct State {
     is_draining: bool,
     share: Share,
     closed: Option<CloseReason>,
+    reset_text: Option<&'static str>,
     /// The writer, if it waits for something to write.
     writer: Option<Waker>,
     compactor: Compactor,
@@ -224,6 +225,7 @@ impl Outbox {
                 is_draining: false,
                 share: Share::new(Arc::clone(&account)),
                 closed: None,
+                reset_text: None,
                 writer: None,
                 compactor: Compactor::default(),
             }),
@@ -362,6 +364,20 @@ impl Outbox {
             writer.wake();
         }
         true
+    }
+
+    /// Closes it with the stream error `reset` and `text`. The component stays authorised, so its last input is routed.
+    pub fn reset(&self, text: &'static str) {
+        let mut state = self.state.lock();
+        if state.closed.is_none() {
+            state.reset_text = Some(text);
+        }
+        drop(state);
+        self.close(CloseReason::Reset);
+    }
+
+    pub(crate) fn reset_text(&self) -> Option<&'static str> {
+        self.state.lock().reset_text
     }
 
     /// Why it was closed, if it was.
