@@ -257,7 +257,8 @@ impl Registry {
     /// commit it in time (a few seconds), or at once if it is known not to; should it be committed
     /// after all, it is undone.
     pub async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
-        if self.core.drain.is_drained() {
+        // A drained node still registers the names with which it hands over its uplinks.
+        if self.core.drain.is_drained() && new.name.domain.is_domain() {
             let reason = "this node is drained".to_owned();
             return Err(RegistrationError::Refused(reason));
         }

@@ -198,8 +198,8 @@ impl Routes {
                 .collect();
             routes.sort_unstable_by_key(|route| route.node);
             // Who was about to be there has not left.
-            let was_there = domain.is_domain() || !row.registration.hidden;
-            if routes.is_empty() && was_there {
+            let is_routable = |it: &Registration| domain.is_domain() || !it.hidden;
+            if is_routable(&row.registration) && !routes.iter().any(is_routable) {
                 self.departures.note(domain.clone());
             }
             set(&self.domains, domain, routes.into());
