@@ -17,8 +17,8 @@ use crate::telemetry::trace::{Event, Step};
 impl LocalDelivery for Switch {
     fn deliver(&self, to: &Destination, delivery: Delivery) -> Outcome {
         let Some(outbox) = self.locals().outbox(to) else {
-            delivery.refuse();
-            return Outcome::NotHere;
+            let uplinks = &self.dispatcher.resolver.uplinks;
+            return uplinks.accept_report(&to.name, delivery);
         };
         if let Some(domain) = Uplink::domain_in(&to.name) {
             self.dispatcher

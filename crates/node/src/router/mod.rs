@@ -38,6 +38,7 @@ pub(crate) use losses::follow as follow_losses;
 pub(crate) use metrics::RouterMetrics;
 pub(crate) use pending::{Waiting, WaitingTotal};
 pub(crate) use resolver::Chain;
+pub(crate) use route::Sink;
 pub(crate) use session::Session;
 pub(crate) use switch::{Switch, SwitchConfig};
 pub(crate) use undeliverable::Undeliverable;

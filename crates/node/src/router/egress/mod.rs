@@ -5,6 +5,7 @@ mod admission;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use switchyard_listener::{
     Delivery, Domain, LogLimit, Origin, Outbox, Portion, PushError, Sender, filter, for_servers,
 };
@@ -90,14 +91,7 @@ impl Egress {
     ) -> Result<(), Blocked> {
         targets.announcements.iter().try_for_each(|announcements| {
             announcements.replay(component.instance, |stanza| {
-                let origin = Some(Origin {
-                    sender: Arc::clone(&self.replayer),
-                    number: 0,
-                });
-                let delivery = Delivery {
-                    origin,
-                    ..Delivery::reply(stanza, 1)
-                };
+                let delivery = self.announcement(stanza, 1);
                 let envelope = Envelope {
                     needs_inspection: true,
                     ..Envelope::new(announcements.domain.clone(), 0)
@@ -116,6 +110,15 @@ impl Egress {
                 sent.map_err(|(_, blocked)| blocked)
             })
         })
+    }
+
+    /// A delivery that is never rerouted or bounced.
+    pub(crate) fn announcement(&self, stanzas: Bytes, count: u32) -> Delivery {
+        let sender = Arc::clone(&self.replayer);
+        Delivery {
+            origin: Some(Origin { sender, number: 0 }),
+            ..Delivery::reply(stanzas, count)
+        }
     }
 
     pub(super) fn is_announcement(&self, delivery: &Delivery) -> bool {

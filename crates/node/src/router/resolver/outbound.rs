@@ -8,7 +8,7 @@ use switchyard_registry::Registration;
 use tokio::time::Instant;
 
 use super::directory::Domains;
-use crate::peer::Instance;
+use crate::peer::{Instance, Link};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, Target, Targets, Wait};
 use crate::router::undeliverable::Undeliverable;
@@ -121,12 +121,11 @@ pub(super) fn through_uplinks(
         let leaving = names
             .iter()
             .find_map(|name| domains.locals.leaving(name.domain.as_str()));
-        if leaving.is_some()
-            || topology
-                .busy_links()
-                .iter()
-                .any(|link| link.has_some_for(&names))
-        {
+        // The link to a killed holder lasts until its lease expires, which is long after the takeover.
+        let may_return = |link: &Arc<Link>| {
+            link.has_some_for(&names) && (link.is_open() || !link.make_way(&names, |_, _| false))
+        };
+        if leaving.is_some() || topology.busy_links().iter().any(may_return) {
             return Route::Queue(Wait::InFlight(leaving));
         }
         *group.in_use.lock() = Some(connection(row));

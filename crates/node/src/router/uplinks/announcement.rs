@@ -26,6 +26,10 @@ pub(super) enum Kind {
 }
 
 impl Announcement {
+    pub(crate) fn is_query(&self) -> bool {
+        matches!(self.kind, Kind::Query { .. })
+    }
+
     pub(crate) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<Self> {
         let (from, xml) = (stanza.sender_in(buffer), stanza.span.of(buffer));
         let mentions = |namespace: &str| memmem::find(xml, namespace.as_bytes()).is_some();

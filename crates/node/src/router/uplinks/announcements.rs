@@ -61,7 +61,7 @@ struct Entry {
 
 impl Entry {
     fn is_query(&self) -> bool {
-        matches!(self.announcement.kind, Kind::Query { .. })
+        self.announcement.is_query()
     }
 }
 
@@ -261,7 +261,7 @@ impl Announcements {
     /// Drops the queries left from an ended connection, because the server has restarted and asks again.
     pub(crate) fn supersede(&self, newer: &Announcement) {
         let mut state = self.state.lock();
-        if state.is_closed && matches!(newer.kind, Kind::Query { .. }) {
+        if state.is_closed && newer.is_query() {
             let rank = |it: &Announcement| closeness(&it.from, self.domain.as_str());
             state
                 .entries

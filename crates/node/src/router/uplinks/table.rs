@@ -2,14 +2,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use switchyard_listener::Domain;
+use switchyard_listener::{Delivery, Domain};
 use switchyard_registry::{DomainKey, Name};
+use tokio::sync::oneshot;
 
 use super::announcements::Announcements;
 use crate::config;
-use crate::peer::Instance;
+use crate::peer::{Instance, Outcome};
 
 /// A server to which the cluster connects as the component for one domain.
 #[derive(Debug)]
@@ -38,6 +40,8 @@ pub(crate) struct UplinkGroup {
 pub(crate) struct Uplinks {
     groups: ArcSwap<HashMap<Domain, Arc<UplinkGroup>>>,
     announced: DashMap<Domain, Vec<Arc<Announcements>>>,
+    /// The handovers in which this node waits for the previous holder, by [`Uplink::successor_name`].
+    reports: DashMap<Name, oneshot::Sender<Bytes>>,
 }
 
 impl Uplink {
@@ -53,6 +57,16 @@ impl Uplink {
             check_from: settings.check_from,
             name,
         }
+    }
+
+    /// The name that the holder registers while its connection is being replaced.
+    pub(crate) fn offer_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("offer/{}", self.name)))
+    }
+
+    /// The name that elects the node which takes the uplink from its holder.
+    pub(crate) fn successor_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("successor/{}", self.name)))
     }
 
     /// The domain in `name`, if that is the name of an uplink.
@@ -84,6 +98,33 @@ impl Uplinks {
 
     pub(crate) fn of(&self, domain: &Domain) -> Option<Arc<UplinkGroup>> {
         self.groups.load().get(domain).cloned()
+    }
+
+    pub(crate) fn at_server(&self, server: &str) -> Vec<Arc<Uplink>> {
+        let groups = self.groups.load();
+        let all = groups.values().flat_map(|group| &group.all);
+        all.filter(|it| it.server == server).cloned().collect()
+    }
+
+    /// Receives the next batch that a peer sends to `name`.
+    pub(crate) fn expect_report(&self, name: Name) -> oneshot::Receiver<Bytes> {
+        let (sender, receiver) = oneshot::channel();
+        self.reports.insert(name, sender);
+        receiver
+    }
+
+    /// Accepts a peer's batch if a handover expects it, and otherwise refuses it.
+    pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> Outcome {
+        let Some((_, sender)) = self.reports.remove(name) else {
+            delivery.refuse();
+            return Outcome::NotHere;
+        };
+        // The successor may have timed out.
+        let _ = sender.send(delivery.bytes);
+        if let Some(receipt) = delivery.receipt {
+            receipt.written();
+        }
+        Outcome::Accepted
     }
 
     pub(crate) fn announcements(&self, domain: &str) -> Vec<Arc<Announcements>> {
