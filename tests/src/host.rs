@@ -21,11 +21,26 @@ pub struct Host {
     received: Receiver<Element>,
 }
 
+/// How a [`Host`] treats a second connection for a domain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SecondConnection {
+    /// As Prosody by default.
+    Refuse,
+    /// As a busy Prosody with `kick_old`: it reads slowly, and discards the first connection's unread input.
+    KickOld,
+    /// As ejabberd. The oldest connection receives everything, including the greeting for a newer one.
+    Share,
+}
+
 #[derive(Debug)]
 struct State {
+    second: SecondConnection,
+    /// How often a domain's last connection has closed.
+    gaps: Mutex<u64>,
     /// What each component hears first.
     greeting: String,
-    connected: Mutex<HashMap<String, TcpStream>>,
+    /// Oldest first. Never an empty list.
+    connected: Mutex<HashMap<String, Vec<Arc<TcpStream>>>>,
     /// Components that it has accepted, one after the other.
     accepted: Mutex<u64>,
     /// Stream errors that it had reason for.
@@ -43,10 +58,21 @@ impl Host {
     ///
     /// When no port is free.
     pub fn start(greeting: &str) -> Result<Self> {
+        Self::start_with(greeting, SecondConnection::Refuse)
+    }
+
+    /// As [`Self::start`], with a policy for second connections.
+    ///
+    /// # Errors
+    ///
+    /// When no port is free.
+    pub fn start_with(greeting: &str, second: SecondConnection) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let address = listener.local_addr()?;
         let (sender, received) = channel();
         let state = Arc::new(State {
+            second,
+            gaps: Mutex::default(),
             greeting: greeting.to_owned(),
             connected: Mutex::default(),
             accepted: Mutex::default(),
@@ -98,7 +124,7 @@ impl Host {
     /// When it is not connected.
     pub fn send(&self, domain: &str, xml: &str) -> Result<()> {
         let connected = self.state.connected.lock();
-        let mut socket = connected.get(domain).context("not connected")?;
+        let mut socket = &*connected.get(domain).context("not connected")?[0];
         Ok(socket.write_all(xml.as_bytes())?)
     }
 
@@ -136,10 +162,16 @@ impl Host {
     ///
     /// When that fails.
     pub fn hang_up(&self) -> Result<()> {
-        for (_, socket) in self.state.connected.lock().drain() {
+        for socket in self.state.connected.lock().drain().flat_map(|(_, all)| all) {
             socket.shutdown(Shutdown::Both)?;
         }
         Ok(())
+    }
+
+    /// How often a component has closed or lost its domain's last connection.
+    #[must_use]
+    pub fn gaps(&self) -> u64 {
+        *self.state.gaps.lock()
     }
 
     /// Why it has thrown components out.
@@ -153,47 +185,63 @@ impl State {
     fn serve(&self, mut socket: TcpStream) -> Result<()> {
         let mut reader = StreamReader::new(socket.try_clone()?);
         let domain = reader.header(PATIENCE)?.attribute("to").to_owned();
+        let id = if self.second == SecondConnection::Share {
+            "4242424242"
+        } else {
+            "42"
+        };
         let header = format!(
             "<?xml version='1.0'?><stream:stream xmlns='jabber:component:accept' \
-             xmlns:stream='http://etherx.jabber.org/streams' from='{domain}' id='42'>"
+             xmlns:stream='http://etherx.jabber.org/streams' from='{domain}' id='{id}'>"
         );
         socket.write_all(header.as_bytes())?;
         let handshake = reader.element(PATIENCE)?.context("no handshake")?;
-        let digest: Vec<String> = Sha1::digest(format!("42{SECRET}"))
+        let digest: Vec<String> = Sha1::digest(format!("{id}{SECRET}"))
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
         if handshake.text != digest.concat() {
-            return refuse(socket, "not-authorized");
+            return refuse(&socket, "not-authorized");
         }
+        let own = Arc::new(socket.try_clone()?);
         {
             let mut connected = self.connected.lock();
-            if connected.contains_key(&domain) {
-                return refuse(socket, "conflict");
+            if self.second == SecondConnection::Refuse && connected.contains_key(&domain) {
+                return refuse(&socket, "conflict");
             }
-            socket.write_all(format!("<handshake/>{}", self.greeting).as_bytes())?;
-            connected.insert(domain.clone(), socket.try_clone()?);
+            socket.write_all(b"<handshake/>")?;
+            let all = connected.entry(domain.clone()).or_default();
+            if let Some(old) = all.pop_if(|_| self.second == SecondConnection::KickOld) {
+                let _closed = refuse(&old, "conflict");
+            }
+            all.push(Arc::clone(&own));
+            let _closed = (&*all[0]).write_all(self.greeting.as_bytes());
             *self.accepted.lock() += 1;
         }
-        let outcome = self.hear(&domain, &mut reader);
-        // Another may be there by now, after all were thrown out.
+        let outcome = self.hear(&domain, &own, &mut reader);
         let mut connected = self.connected.lock();
-        let is_it = connected
-            .get(&domain)
-            .is_some_and(|it| it.peer_addr().ok() == socket.peer_addr().ok());
-        if is_it {
-            connected.remove(&domain);
+        if let Some(all) = connected.get_mut(&domain) {
+            all.retain(|it| !Arc::ptr_eq(it, &own));
+            if all.is_empty() {
+                connected.remove(&domain);
+                *self.gaps.lock() += 1;
+            }
         }
         drop(connected);
         if let Err(why) = outcome {
             self.expelled.lock().push(why.to_owned());
-            return refuse(socket, why);
+            return refuse(&socket, why);
         }
         Ok(socket.write_all(b"</stream:stream>")?)
     }
 
     /// Takes what the component writes, until its end or the first thing that no server bears.
-    fn hear(&self, domain: &str, reader: &mut StreamReader) -> Result<(), &'static str> {
+    fn hear(
+        &self,
+        domain: &str,
+        own: &Arc<TcpStream>,
+        reader: &mut StreamReader,
+    ) -> Result<(), &'static str> {
         while let Ok(element) = reader.element(PATIENCE * 4) {
             let Some(element) = element else {
                 continue;
@@ -206,6 +254,21 @@ impl State {
             if element.raw.len() > LONGEST {
                 return Err("policy-violation");
             }
+            if self.second == SecondConnection::KickOld {
+                thread::sleep(Duration::from_millis(1));
+                let connected = self.connected.lock();
+                if !connected
+                    .get(domain)
+                    .is_some_and(|all| Arc::ptr_eq(&all[0], own))
+                {
+                    break;
+                }
+            }
+            if element.attribute("to") == domain {
+                let _writing = self.connected.lock();
+                let _closed = (&**own).write_all(element.raw.as_ref());
+                continue;
+            }
             // The test may have ended.
             let _unheard = self.received.lock().send(element);
         }
@@ -213,7 +276,7 @@ impl State {
     }
 }
 
-fn refuse(mut socket: TcpStream, condition: &str) -> Result<()> {
+fn refuse(mut socket: &TcpStream, condition: &str) -> Result<()> {
     let error = format!(
         "<stream:error><{condition} xmlns='urn:ietf:params:xml:ns:xmpp-streams'/></stream:error></stream:stream>"
     );

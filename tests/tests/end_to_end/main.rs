@@ -35,6 +35,7 @@ mod routing;
 mod steering;
 mod unwritten;
 mod upgrade;
+mod uplink_failover;
 mod uplink_sessions;
 mod uplinks;
 mod zombies;

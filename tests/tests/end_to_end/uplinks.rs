@@ -3,21 +3,17 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::Signal;
-use switchyard_tests::{Cluster, Host, PATIENCE, SERVED_HOST, SHORT_LEASE, eventually};
+use switchyard_tests::{Cluster, Host, PATIENCE, SERVED_HOST, eventually};
 
 /// A component here, and at the server.
 const GATEWAY: &str = "gateway.host.test";
 const USER: &str = "romeo@host.test";
 const MOMENT: Duration = Duration::from_millis(300);
 
-fn start(count: usize, host: &Host, cluster_keys: &str) -> Result<Cluster> {
+fn start(count: usize, host: &Host) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
     for node in &mut cluster[..] {
-        node.configure(|config| {
-            config.more = host.uplink(GATEWAY);
-            cluster_keys.clone_into(&mut config.cluster_keys);
-        })?;
+        node.configure(|config| config.more = host.uplink(GATEWAY))?;
     }
     cluster.start_all()?;
     host.wait_for(GATEWAY, 1)?;
@@ -42,7 +38,7 @@ pub(crate) fn holder(cluster: &Cluster) -> Result<usize> {
 #[test]
 fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Result<()> {
     let host = Host::start("")?;
-    start(3, &host, "")?.run(|cluster| {
+    start(3, &host)?.run(|cluster| {
         for node in &cluster[..] {
             let mut gateway = node.connect(GATEWAY)?;
             host.send_message(USER, &format!("bot@{GATEWAY}"), "question")?;
@@ -94,48 +90,9 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
 }
 
 #[test]
-fn contract_u1_the_connection_moves_when_its_node_dies_or_is_drained() -> Result<()> {
-    let host = Host::start("")?;
-    start(3, &host, SHORT_LEASE)?.run(|cluster| {
-        let first = holder(cluster)?;
-        let other = (first + 1) % 3;
-        let mut gateway = cluster[other].connect(GATEWAY)?;
-        gateway.send_message(USER, "0")?;
-        ensure!(host.receive()?.body() == "0");
-
-        let killed = Instant::now();
-        cluster[first].kill();
-        for number in 1..=50 {
-            gateway.send_message(USER, &number.to_string())?;
-        }
-        host.wait_for(GATEWAY, 2)?;
-        let moved = killed.elapsed();
-        ensure!(moved < Duration::from_millis(2500 + 2000), "{moved:?}");
-        // What the dead node may have had is answered, and the rest arrives in order.
-        let mut last = 0;
-        while last < 50 {
-            let next: u32 = host.receive()?.body().parse()?;
-            ensure!(next > last, "{next} after {last}");
-            last = next;
-        }
-        cluster[first].start()?;
-        cluster[first].wait_ready()?;
-
-        let second = holder(cluster)?;
-        let drained = Instant::now();
-        cluster[second].signal(Signal::TERM)?;
-        host.wait_for(GATEWAY, 3)?;
-        let moved = drained.elapsed();
-        ensure!(moved < Duration::from_secs(1), "{moved:?}");
-        cluster[second].wait_exit()?;
-        Ok(())
-    })
-}
-
-#[test]
 fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
     let host = Host::start("")?;
-    start(1, &host, "")?.run(|cluster| {
+    start(1, &host)?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
         let capitals = format!("<message from='a@GateWay.Host.test/x' to='{USER}' id='1'/>");
         gateway.send(&capitals)?;
@@ -201,7 +158,7 @@ fn contract_g3_a_server_that_is_down_costs_nobody_else_any_time() -> Result<()> 
 #[test]
 fn contract_u4_while_no_component_is_there_users_are_told_to_wait() -> Result<()> {
     let host = Host::start("")?;
-    start(2, &host, "")?.run(|cluster| {
+    start(2, &host)?.run(|cluster| {
         let expect_error = |id: &str, condition: &str| {
             let answer = host.receive()?;
             let error = answer.stanza_error();
@@ -233,7 +190,7 @@ fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()>
          <perm access='roster' type='both'/></privilege></message>"
     );
     let host = Host::start(&grant)?;
-    start(2, &host, "")?.run(|cluster| {
+    start(2, &host)?.run(|cluster| {
         let expect_grant = |node: usize| {
             let mut instance = cluster[node].connect(GATEWAY)?;
             let heard = instance.receive()?;
@@ -260,7 +217,7 @@ fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()>
 #[test]
 fn contract_u1_what_is_written_while_the_server_restarts_arrives() -> Result<()> {
     let host = Host::start("")?;
-    start(2, &host, "")?.run(|cluster| {
+    start(2, &host)?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
         gateway.send_message(USER, "before")?;
         ensure!(host.receive()?.body() == "before");

@@ -2,6 +2,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
@@ -43,6 +45,27 @@ pub struct HostDial {
 pub struct HostStream {
     conversation: Conversation,
     is_ejabberd: bool,
+    read_only: ReadOnly,
+}
+
+/// See [`HostStream::read_only_after`].
+#[derive(Default)]
+struct ReadOnly {
+    trigger: CancellationToken,
+    last: Bytes,
+}
+
+impl ReadOnly {
+    /// Once triggered, writes the last stanza and never returns, unless the write fails.
+    async fn linger(&self, socket: Option<&mut (impl AsyncWriteExt + Unpin)>) {
+        if let Some(socket) = socket
+            && self.trigger.is_cancelled()
+            && socket.write_all(&self.last).await.is_ok()
+            && socket.flush().await.is_ok()
+        {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 // === impl HostStream ===
@@ -83,6 +106,7 @@ impl HostStream {
         Ok(Self {
             conversation,
             is_ejabberd,
+            read_only: ReadOnly::default(),
         })
     }
 
@@ -91,6 +115,14 @@ impl HostStream {
     #[must_use]
     pub const fn is_ejabberd(&self) -> bool {
         self.is_ejabberd
+    }
+
+    /// When `trigger` is cancelled, [`Self::run`] closes and flushes the outbox and writes `last`. The stream then stays
+    /// open for reading, so that the server has a route until another connection replaces this one.
+    #[must_use]
+    pub fn read_only_after(mut self, trigger: CancellationToken, last: Bytes) -> Self {
+        self.read_only = ReadOnly { trigger, last };
+        self
     }
 
     /// Writes what `outbox` holds, and has `session` route what the server sends, until the server ends the stream, the
@@ -144,9 +176,19 @@ impl HostStream {
             ended = &mut reading => Some(ended),
             _ = outbox.closed() => None,
             () = stop.cancelled() => None,
+            () = self.read_only.trigger.cancelled() => None,
         };
         outbox.close(CloseReason::Ended);
-        let mut finishing = pin!(writer.finish(Flush::Within(LAST_WRITES)));
+        let mut finishing = pin!(async {
+            let mut finished = writer.finish(Flush::Within(LAST_WRITES)).await?;
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = abandon.cancelled() => {}
+                () = self.read_only.linger(finished.socket.as_mut()) => {}
+            }
+            Some(finished)
+        });
         // While the server reads what is left, it goes on to write.
         let (ended, finished) = match ended {
             Some(ended) => (Some(ended), None),

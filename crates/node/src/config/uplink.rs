@@ -31,6 +31,8 @@ pub(crate) struct Uplink {
     pub(crate) max_stanza_size: usize,
     /// Whether the server requires `from` to be at the uplink's domain.
     pub(crate) check_from: bool,
+    /// Whether a gap in the connection ends the streams of the components (contract U6).
+    pub(crate) reset_components: bool,
 }
 
 /// What Prosody takes from its own users; of components it takes more.
@@ -93,6 +95,9 @@ impl Uplink {
             .optional("max_stanza_size", integer(10_000..=u64::from(u32::MAX)))
             .unwrap_or(MAX_STANZA_SIZE);
         let check_from = section.optional("check_from", boolean).unwrap_or(true);
+        let reset_components = section
+            .optional("reset_components", boolean)
+            .unwrap_or(false);
         let has_tls = section.value("tls").is_some();
         let tls = read_client(section, server.as_ref(), inputs);
         let uplink = Self {
@@ -105,9 +110,10 @@ impl Uplink {
             },
             max_stanza_size: usize::try_from(max_stanza_size).unwrap_or(usize::MAX),
             check_from,
+            reset_components,
         };
         (&uplink.server, uplink.secret.expose(), has_tls).hash(inputs);
-        (max_stanza_size, check_from).hash(inputs);
+        (max_stanza_size, check_from, reset_components).hash(inputs);
         Some(uplink)
     }
 }

@@ -41,6 +41,8 @@ const COMPONENT_DRAIN: Duration = Duration::from_secs(15);
 const WAITING_DRAIN: Duration = Duration::from_secs(6);
 /// How long the links of a stopping node may take to hand over what they hold.
 const LINK_DRAIN: Duration = Duration::from_secs(3);
+/// How long a stopping node keeps its components while its uplinks move. Part of `COMPONENT_DRAIN`.
+const UPLINK_HEAD_START: Duration = Duration::from_secs(3);
 
 /// A running node.
 pub(super) struct Node {
@@ -357,11 +359,13 @@ async fn follow_drain(
     }
 }
 
-/// Ends the connections of components and the uplinks. Other nodes can have these at once; where there is no other, they
-/// still take what the components have written last.
+/// Closes components and uplinks. Uplinks move first, so that only one node queues the server's stanzas while a component
+/// reconnects. The last node closes components first, so that its uplinks carry their final stanzas.
 async fn stop_connections(switch: &Switch, components: &ComponentPorts, uplinks: &Connections) {
     if switch.is_last_node() {
         components.stop().await;
+    } else {
+        let _ = timeout(UPLINK_HEAD_START, uplinks.stop()).await;
     }
     tokio::join!(components.stop(), uplinks.stop());
 }

@@ -3,10 +3,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
 use switchyard_registry::Registry;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::driver::{ClientTls, Driver};
+use super::reset;
 use super::status::Progress;
 use crate::config;
 use crate::config::FromFiles;
@@ -22,6 +24,8 @@ pub(crate) struct Connections {
     tasks: TaskTracker,
     stop: Mutex<CancellationToken>,
     driven: Mutex<Vec<Driven>>,
+    /// The domains with `reset_components`.
+    reset_domains: watch::Sender<Vec<Domain>>,
 }
 
 /// One that a task sees to.
@@ -41,6 +45,8 @@ impl Connections {
         registry: Registry,
         outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
+        let (reset_domains, watched) = watch::channel(Vec::new());
+        tokio::spawn(reset::run(switch.clone(), watched));
         Arc::new(Self {
             switch,
             registry,
@@ -49,6 +55,7 @@ impl Connections {
             tasks: TaskTracker::new(),
             stop: Mutex::default(),
             driven: Mutex::default(),
+            reset_domains,
         })
     }
 
@@ -100,6 +107,11 @@ impl Connections {
     fn route_by(&self, driven: &[Driven]) {
         let uplinks: Vec<_> = driven.iter().map(|it| Arc::clone(&it.uplink)).collect();
         self.switch.set_uplinks(&uplinks);
+        let resetting = driven
+            .iter()
+            .filter(|it| it.settings.value.reset_components);
+        self.reset_domains
+            .send_replace(resetting.map(|it| it.uplink.domain.clone()).collect());
     }
 
     fn drive(
@@ -126,6 +138,7 @@ impl Connections {
             uplink: Arc::clone(&driven.uplink),
             progress: Arc::clone(&driven.progress),
             stop: driven.stop.clone(),
+            draining: self.stop.lock().clone(),
         };
         self.tasks.spawn(driver.run());
         driven

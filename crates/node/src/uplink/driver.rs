@@ -1,20 +1,25 @@
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::{
     DialError, HostDial, HostStream, Joining, ListenerMetrics, Outbox, OutboxAccount, OutboxLimits,
 };
-use switchyard_registry::{Incarnation, Registry};
+use switchyard_registry::{Claim, Incarnation, Registration, Registry};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::host_session::HostSession;
+use super::exchange::Exchange;
+use super::handover::{Successor, hand_over};
+use super::rows::{self, Epoch, Row, RowError};
 use super::status::{LASTING, Progress};
-use super::turn::{OpenUplink, Turn, TurnError};
+use super::turn::Turn;
+use super::vacancy::Vacancy;
 use crate::config;
 use crate::router::{Switch, Uplink};
 use crate::telemetry::meters::Kind;
@@ -43,19 +48,39 @@ pub(super) struct Driver {
     pub(super) uplink: Arc<Uplink>,
     pub(super) progress: Arc<Progress>,
     pub(super) stop: CancellationToken,
+    /// The parent of `stop`. It is cancelled when the node drains or stops, but not by a reload.
+    pub(super) draining: CancellationToken,
+}
+
+/// A connection that the server has accepted.
+struct Accepted {
+    stream: HostStream,
+    epoch: Epoch,
+    /// The announcements that the previous connection received for this one.
+    inherited: Bytes,
+}
+
+impl Accepted {
+    fn after_gap(stream: HostStream) -> Self {
+        Self {
+            stream,
+            epoch: Epoch::random(),
+            inherited: Bytes::new(),
+        }
+    }
 }
 
 /// Why there is no connection, or none any more.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
-    Turn(#[from] TurnError),
+    Turn(#[from] RowError),
     #[error("{0}")]
     Dial(#[from] DialError),
     #[error("this node is rejoining the cluster")]
     Lapsed,
-    #[error("reconnecting so that the server repeats its delegation queries")]
-    Renegotiating,
+    #[error("closed by this node")]
+    Stopped,
     #[error("{reason}")]
     Ended { reason: String, lasted: Duration },
 }
@@ -63,35 +88,36 @@ enum Failure {
 impl Driver {
     pub(super) async fn run(self) {
         let mut pause = Duration::ZERO;
-        loop {
-            tokio::select! {
-                () = self.wait(pause) => {}
-                () = self.stop.cancelled() => return,
-            }
-            match self.connect().await {
-                Ok(()) => return,
-                Err(Failure::Turn(TurnError::Taken) | Failure::Renegotiating) => {
-                    pause = Duration::ZERO
-                }
-                Err(failure) => {
+        while let Some(vacancy) = self.stop.run_until_cancelled(self.wait(pause)).await {
+            let Err(failure) = self.connect(vacancy).await;
+            match failure {
+                Failure::Stopped => break,
+                Failure::Turn(RowError::Taken) => pause = Duration::ZERO,
+                failure => {
                     pause = pause_after(&failure, pause);
                     self.note(&failure, pause);
                 }
             }
         }
+        self.progress.standby();
     }
 
     /// Returns after `pause`, as soon as this node may ask for the connection.
-    async fn wait(&self, pause: Duration) {
+    async fn wait(&self, pause: Duration) -> Vacancy {
         sleep(pause).await;
         let mut life = self.registry.incarnation();
         // Fails when everything has ended.
         let _ = life.wait_for(Option::is_some).await;
-        if !Turn::is_free(&self.switch, &self.uplink) {
+        if rows::find(&self.switch, &self.uplink.name).is_some() {
             self.progress.standby();
-            Turn::until_free(&self.switch, &self.uplink).await;
         }
-        sleep(HESITATION.mul_f64(fastrand::f64())).await;
+        let vacancy = Vacancy::wait(&self.switch, &self.uplink).await;
+        let hesitation = match vacancy {
+            Vacancy::Free => HESITATION,
+            Vacancy::Offered(_) | Vacancy::Orphaned(_) => HESITATION / 10,
+        };
+        sleep(hesitation.mul_f64(fastrand::f64())).await;
+        vacancy
     }
 
     fn note(&self, failure: &Failure, pause: Duration) {
@@ -99,7 +125,7 @@ impl Driver {
         let retry_s = pause.as_secs();
         match failure {
             // There is no other way to say it than when it is looked for.
-            Failure::Turn(_) | Failure::Lapsed | Failure::Renegotiating => {
+            Failure::Turn(_) | Failure::Lapsed | Failure::Stopped => {
                 tracing::debug!(%server, %domain, %failure, "No uplink from here");
             }
             Failure::Dial(_) => tracing::warn!(
@@ -117,100 +143,185 @@ impl Driver {
         self.progress.failed(failure.to_string(), pause);
     }
 
-    /// Has the connection for as long as it lasts, or as it is wanted: then there is no failure.
-    async fn connect(&self) -> Result<(), Failure> {
+    /// Fills `vacancy`, and holds the uplink until it fails or is no longer wanted.
+    async fn connect(&self, vacancy: Vacancy) -> Result<Infallible, Failure> {
+        let (switch, uplink) = (&self.switch, &self.uplink);
         let own = *self.registry.incarnation().borrow();
-        let turn = tokio::select! {
-            turn = Turn::take(&self.switch, &self.uplink) => turn?,
-            () = self.stop.cancelled() => return Ok(()),
+        let (turn, mut accepted) = match &vacancy {
+            Vacancy::Free => {
+                let turn = Turn::take(switch, uplink, Claim::Exclusive);
+                self.connect_after_gap(turn, own).await?
+            }
+            Vacancy::Orphaned(holder) => {
+                let turn = async {
+                    Successor::elect(switch, uplink, holder)
+                        .await?
+                        .take_turn()
+                        .await
+                };
+                self.connect_after_gap(turn, own).await?
+            }
+            Vacancy::Offered(offer) => self.accept_offer(offer, own).await?,
         };
-        self.progress.connecting();
-        let stream = tokio::select! {
-            stream = self.dial() => stream?,
-            () = self.stop.cancelled() => return Ok(()),
-            () = self.lapse(own) => return Err(Failure::Lapsed),
+        loop {
+            accepted = self.hold(&turn, accepted, own).await?;
+        }
+    }
+
+    async fn connect_after_gap(
+        &self,
+        turn: impl Future<Output = Result<Turn, RowError>>,
+        own: Option<Incarnation>,
+    ) -> Result<(Turn, Accepted), Failure> {
+        let turn = self.attempt(turn, own).await?;
+        let stream = self.attempt(self.dial(), own).await?;
+        Ok((turn, Accepted::after_gap(stream)))
+    }
+
+    /// Connects before the holder closes its connection, or immediately afterwards if the server refuses a second one.
+    async fn accept_offer(
+        &self,
+        offer: &Registration,
+        own: Option<Incarnation>,
+    ) -> Result<(Turn, Accepted), Failure> {
+        let successor = Successor::elect(&self.switch, &self.uplink, offer);
+        let successor = self.attempt(successor, own).await?;
+        let accepted = match self.attempt(self.dial(), own).await {
+            Ok(stream) => match successor.request_close().await {
+                Some(inherited) => Accepted {
+                    stream,
+                    epoch: Epoch::of(offer),
+                    inherited,
+                },
+                None => Accepted::after_gap(stream),
+            },
+            Err(Failure::Dial(DialError::Refused(_))) => {
+                successor.request_close().await;
+                Accepted::after_gap(self.attempt(self.dial(), own).await?)
+            }
+            Err(failure) => return Err(failure),
         };
-        let outbox = Arc::new(Outbox::within(
-            OutboxLimits::default(),
-            Arc::clone(&self.outboxes),
-        ));
-        match turn.open(&outbox).await {
-            Ok(open) => self.hold(stream, open, outbox, own).await,
+        match successor.take_turn().await {
+            Ok(turn) => Ok((turn, accepted)),
             Err(error) => {
-                // What other nodes have sent already is given back.
-                let ended = CancellationToken::new();
-                ended.cancel();
-                self.exchange(stream, outbox, &ended, &ended, &ended).await;
+                // Routes the stanzas that the server has already sent.
+                self.start(accepted, self.new_outbox()).close().await;
                 Err(error.into())
             }
         }
     }
 
-    /// Sees to the connection, which `open` has made known to the cluster, in the life `own` of this node.
+    /// Publishes and runs one connection. Returns its replacement if the server must repeat its delegation queries.
     async fn hold(
         &self,
-        stream: HostStream,
-        open: OpenUplink,
-        outbox: Arc<Outbox>,
+        turn: &Turn,
+        accepted: Accepted,
         own: Option<Incarnation>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Accepted, Failure> {
+        let (epoch, outbox) = (accepted.epoch, self.new_outbox());
+        let open = turn.open(&outbox, epoch).await;
+        let exchange = self.start(accepted, Arc::clone(&outbox));
+        let open = match open {
+            Ok(open) => open,
+            Err(error) => {
+                exchange.abandon();
+                exchange.close().await;
+                return Err(error.into());
+            }
+        };
         let Uplink { server, domain, .. } = &*self.uplink;
         tracing::info!(event = "uplink_connected", %server, %domain, "Uplink is open");
         let since = Instant::now();
-        self.progress.opened(Arc::clone(&outbox));
         self.switch
             .meters()
             .add(Kind::Uplink, server, Some(domain), &outbox);
-        let reconnect = CancellationToken::new();
-        let (stop, abandon) = (CancellationToken::new(), CancellationToken::new());
-        let mut exchange =
-            std::pin::pin!(self.exchange(stream, outbox, &reconnect, &stop, &abandon));
-        tokio::select! {
-            reason = &mut exchange => {
+        self.progress.opened(outbox);
+        let failure = tokio::select! {
+            reason = exchange.ended() => {
                 let lasted = since.elapsed();
                 return Err(Failure::Ended { reason, lasted });
             }
-            () = reconnect.cancelled() => {
-                // ejabberd drops its delegations when a connection closes, so the next one must open afterwards.
-                stop.cancel();
-                exchange.await;
-                tracing::info!(
-                    event = "uplink_closed",
-                    %server, %domain, reason = %Failure::Renegotiating,
-                    "Uplink has been closed"
-                );
-                return Err(Failure::Renegotiating);
-            }
-            () = self.stop.cancelled() => stop.cancel(),
-            () = self.superseded(own) => abandon.cancel(),
-        }
-        // What is for the server waits elsewhere for the next connection: another node may be about to have it.
+            () = exchange.reconnect.cancelled() => None,
+            () = self.stop.cancelled() => Some(Failure::Stopped),
+            () = self.superseded(own) => Some(Failure::Lapsed),
+            () = turn.lost() => Some(RowError::Taken.into()),
+        };
+        // From here on, stanzas for the server queue on their senders' nodes.
         drop(open);
-        stop.cancel();
-        let reason = exchange.await;
-        tracing::info!(event = "uplink_closed", %server, %domain, reason, "Uplink has been closed");
-        match self.stop.is_cancelled() {
-            true => Ok(()),
-            false => Err(Failure::Lapsed),
+        let Some(failure) = failure else {
+            return self.reconnect(&exchange, epoch, own).await;
+        };
+        if !matches!(failure, Failure::Stopped) {
+            exchange.abandon();
+        } else if self.draining.is_cancelled() {
+            hand_over(&self.switch, &self.uplink, &exchange, epoch).await;
         }
+        self.log_closed(&exchange.close().await);
+        Err(failure)
     }
 
-    /// Writes and reads on the connection until it ends, and says why it has.
-    async fn exchange(
+    /// Replaces a connection to ejabberd (contract U5). The epoch stays: a reset could cause the next reconnect.
+    async fn reconnect(
         &self,
-        stream: HostStream,
-        outbox: Arc<Outbox>,
-        reconnect: &CancellationToken,
-        stop: &CancellationToken,
-        abandon: &CancellationToken,
-    ) -> String {
-        let reconnect = stream.is_ejabberd().then(|| reconnect.clone());
-        let session = HostSession::new(&self.switch, &self.uplink, &outbox, reconnect);
-        let (switch, metrics) = (Arc::new(self.switch.clone()), Arc::clone(&self.metrics));
-        let (stop, abandon) = (stop.clone(), abandon.clone());
-        stream
-            .run(session, &switch, outbox, metrics, stop, abandon)
-            .await
+        old: &Exchange,
+        epoch: Epoch,
+        own: Option<Incarnation>,
+    ) -> Result<Accepted, Failure> {
+        // A hidden offer delays the queries on all nodes, and attracts no successor.
+        let offer = Row::new(&self.switch, self.uplink.offer_name());
+        if rows::supports_handover(&self.switch) && offer.reserve(Claim::TakeOver).await.is_ok() {
+            old.prepare_overlap().await;
+        } else {
+            old.close().await;
+            old.wait_for_cleanup().await;
+        }
+        let stream = self.attempt(self.dial(), own).await;
+        old.close().await;
+        self.log_closed("reconnecting so that the server repeats its delegation queries");
+        old.wait_for_cleanup().await;
+        Ok(Accepted {
+            stream: stream?,
+            epoch,
+            inherited: old.overlap.take_captured(),
+        })
+    }
+
+    fn log_closed(&self, reason: &str) {
+        let Uplink { server, domain, .. } = &*self.uplink;
+        tracing::info!(event = "uplink_closed", %server, %domain, reason, "Uplink has been closed");
+    }
+
+    fn new_outbox(&self) -> Arc<Outbox> {
+        Arc::new(Outbox::within(
+            OutboxLimits::default(),
+            Arc::clone(&self.outboxes),
+        ))
+    }
+
+    fn start(&self, accepted: Accepted, outbox: Arc<Outbox>) -> Exchange {
+        let metrics = Arc::clone(&self.metrics);
+        Exchange::start(
+            &self.switch,
+            &self.uplink,
+            metrics,
+            accepted.stream,
+            outbox,
+            accepted.inherited,
+        )
+    }
+
+    /// Runs `step`, unless the driver stops or the incarnation `own` ends first.
+    async fn attempt<T, E: Into<Failure>>(
+        &self,
+        step: impl Future<Output = Result<T, E>>,
+        own: Option<Incarnation>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => Err(Failure::Stopped),
+            () = self.lapse(own) => Err(Failure::Lapsed),
+            outcome = step => outcome.map_err(Into::into),
+        }
     }
 
     /// Returns when this node's present life, `own`, has ended for the cluster.
@@ -241,6 +352,7 @@ impl Driver {
     }
 
     async fn dial(&self) -> Result<HostStream, DialError> {
+        self.progress.connecting();
         let deadline = Instant::now() + NEGOTIATION;
         let server = self.settings.server.to_string();
         let lost = |error: std::io::Error| DialError::Lost(error.to_string());

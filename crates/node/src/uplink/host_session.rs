@@ -10,6 +10,7 @@ use switchyard_listener::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::overlap::{self, Overlap, QueryGate};
 use super::replay;
 use crate::router::{
     Announcement, Announcements, Dispatcher, Session, Switch, Undeliverable, Uplink,
@@ -25,6 +26,8 @@ pub(super) struct HostSession {
     /// Present if the server is ejabberd, see [`Announcements`].
     reconnect: Option<CancellationToken>,
     announced: HashMap<Domain, Arc<Announcements>>,
+    overlap: Arc<Overlap>,
+    queries: QueryGate,
     log: LogLimit,
 }
 
@@ -44,6 +47,7 @@ impl HostSession {
         switch: &Switch,
         uplink: &Arc<Uplink>,
         outbox: &Arc<Outbox>,
+        overlap: &Arc<Overlap>,
         reconnect: Option<CancellationToken>,
     ) -> Self {
         Self {
@@ -53,6 +57,8 @@ impl HostSession {
             session: switch.open_session(Sender::server(Arc::clone(outbox.meter()), false)),
             reconnect,
             announced: HashMap::new(),
+            overlap: Arc::clone(overlap),
+            queries: QueryGate::new(switch),
             log: LogLimit::default(),
         }
     }
@@ -113,6 +119,7 @@ impl HostSession {
     fn intercept(&mut self, action: Action, bytes: &[u8], stanza: &Stanza) -> bool {
         let is_stored = match action {
             Action::Route => false,
+            Action::Announce(..) if self.overlap.capture(stanza.span.of(bytes)) => true,
             Action::Announce(domain, announcement) => {
                 for earlier in self
                     .dispatcher
@@ -131,6 +138,12 @@ impl HostSession {
             Action::Unroutable => {
                 let (condition, text) = Undeliverable::UnknownDomain.error();
                 self.refuse(bytes, stanza, condition, text);
+                return true;
+            }
+            Action::Forged
+                if self.overlap.begun.is_cancelled() && overlap::is_marker(bytes, stanza) =>
+            {
+                self.overlap.flushed.cancel();
                 return true;
             }
             Action::Forged => {
@@ -252,6 +265,12 @@ impl RouteSession for HostSession {
                         stanzas: &stanzas[start..index],
                     })
                     .await;
+                if self.reconnect.is_some()
+                    && matches!(&action, Action::Announce(_, it) if it.is_query())
+                {
+                    let gate = self.queries.wait(&self.uplink.server);
+                    self.overlap.begun.run_until_cancelled(gate).await;
+                }
                 start = index + usize::from(self.intercept(action, bytes, stanza));
             }
         }

@@ -1,12 +1,22 @@
-//! Connections to servers that take the cluster for a component of theirs (contract U): each is held by one node.
+//! Connections to servers that accept the cluster as a component (contract U). One node holds each.
 //!
-//! - `connections`: those that there are to be; `driver`: one of them; `status`: how it is
+//! - `connections` starts a `driver` for each configured uplink, and `status` reports its state.
+//! - `vacancy`, `turn` and `handover` choose the node, through the registry's `rows`.
+//! - `exchange` runs a connection. `host_session`, `replay` and `overlap` handle the server's stanzas.
+//! - `reset` ends the components' streams after `gaps`.
 
 mod connections;
 mod driver;
+mod exchange;
+mod gaps;
+mod handover;
 mod host_session;
+mod overlap;
 mod replay;
+mod reset;
+mod rows;
 mod status;
 mod turn;
+mod vacancy;
 
 pub(crate) use connections::Connections;

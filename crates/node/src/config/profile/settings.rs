@@ -113,6 +113,7 @@ fn uplinks<'a>(uplinks: impl Iterator<Item = &'a Uplink>) -> Vec<Setting> {
                 Setting::shown(&key("tls"), list(uplink.tls.as_ref().map(|_| "tls"))),
                 Setting::shown(&key("max_stanza_size"), uplink.max_stanza_size),
                 Setting::shown(&key("check_from"), uplink.check_from),
+                Setting::shown(&key("reset_components"), uplink.reset_components),
             ]);
             names.push(name);
         }

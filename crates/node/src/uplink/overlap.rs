@@ -1,0 +1,97 @@
+//! The period in which the server has both an old connection and its replacement.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use switchyard_listener::Stanza;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::rows;
+use crate::router::{Switch, Uplink};
+
+const MARKER_ID: &str = "switchyard-handover";
+const MAX_CAPTURED_BYTES: usize = 1024 * 1024;
+const MAX_QUERY_DELAY: Duration = Duration::from_secs(10);
+/// Remote domains can send queries too, so the quorum reads that they cause are limited.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state that the old connection's session shares with its driver.
+#[derive(Default)]
+pub(super) struct Overlap {
+    /// The connection takes no more stanzas, and only reads.
+    pub(super) begun: CancellationToken,
+    /// The server has returned the [`marker`], so it has processed all earlier stanzas.
+    pub(super) flushed: CancellationToken,
+    captured: Mutex<BytesMut>,
+}
+
+impl Overlap {
+    /// Keeps an announcement for the replacement, because ejabberd sends each to either connection. False if not kept.
+    pub(super) fn capture(&self, stanza: &[u8]) -> bool {
+        let mut captured = self.captured.lock();
+        let is_kept =
+            self.begun.is_cancelled() && captured.len() + stanza.len() <= MAX_CAPTURED_BYTES;
+        if is_kept {
+            captured.extend_from_slice(stanza);
+        }
+        is_kept
+    }
+
+    pub(super) fn take_captured(&self) -> Bytes {
+        self.captured.lock().split().freeze()
+    }
+}
+
+/// A message from the uplink's domain to itself.
+pub(super) fn marker(uplink: &Uplink) -> Bytes {
+    let domain = &uplink.spelling;
+    format!("<message type='headline' id='{MARKER_ID}' from='{domain}' to='{domain}'/>").into()
+}
+
+pub(super) fn is_marker(bytes: &[u8], stanza: &Stanza) -> bool {
+    stanza
+        .id
+        .is_some_and(|id| id.of(bytes) == MARKER_ID.as_bytes())
+}
+
+/// Delays ejabberd's delegation queries until no connection to it is being replaced.
+///
+/// Closing a connection revokes the domain's delegations, and with `global_routes` those of the listener's other domains.
+/// Only a response that arrives afterwards restores them.
+pub(super) struct QueryGate {
+    switch: Switch,
+    confirmed_at: Option<Instant>,
+}
+
+impl QueryGate {
+    pub(super) fn new(switch: &Switch) -> Self {
+        Self {
+            switch: switch.clone(),
+            confirmed_at: None,
+        }
+    }
+
+    pub(super) async fn wait(&mut self, server: &str) {
+        let switch = &self.switch;
+        let uplinks = switch.dispatcher.resolver.uplinks.at_server(server);
+        if uplinks.len() > 1
+            && self
+                .confirmed_at
+                .is_none_or(|at| at.elapsed() > CONFIRM_INTERVAL)
+        {
+            // The offer for another domain may not have reached this node yet. Without a quorum, there is no handover.
+            let _ = switch.registry().confirm().await;
+            self.confirmed_at = Some(Instant::now());
+        }
+        let is_over = || {
+            let mut offers = uplinks
+                .iter()
+                .filter_map(|it| rows::find(switch, &it.offer_name()));
+            *switch.registry().quorum_lost().borrow()
+                || !offers.any(|offer| rows::is_reachable(switch, &offer))
+        };
+        let _ = timeout(MAX_QUERY_DELAY, rows::wait_until(switch, is_over)).await;
+    }
+}

@@ -1,0 +1,68 @@
+//! Ends the streams of this node's components after a gap in their uplink (`reset_components`, contract U6).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use switchyard_listener::Domain;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::gaps::Gaps;
+use super::rows::{self, Epoch};
+use crate::peer::Instance;
+use crate::router::{Sink, Switch, Uplink};
+
+const TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
+
+/// Watches `domains` until their sender is dropped.
+pub(super) async fn run(switch: Switch, mut domains: watch::Receiver<Vec<Domain>>) {
+    let routes = switch.registry().routes();
+    let mut watched = HashMap::new();
+    loop {
+        let seen = routes.generation();
+        for (domain, gaps) in &mut watched {
+            if Gaps::observe(gaps, open_epochs(&switch, domain), Instant::now()) {
+                reset(&switch, domain);
+            }
+        }
+        tokio::select! {
+            () = routes.changed(seen), if !watched.is_empty() => {}
+            changed = domains.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let domains = domains.borrow_and_update();
+                watched.retain(|domain, _| domains.contains(domain));
+                for domain in domains.iter() {
+                    watched.entry(domain.clone()).or_insert_with(|| Gaps::new(Instant::now()));
+                }
+            }
+        }
+    }
+}
+
+/// Each connection of a node that publishes no epochs counts as an epoch of its own.
+fn open_epochs(switch: &Switch, domain: &Domain) -> Vec<(Epoch, Option<Instance>)> {
+    let epoch = |uplink: &Arc<Uplink>| {
+        let row = rows::find(switch, &uplink.name).filter(|row| !row.hidden)?;
+        let epoch = Epoch::of(&row);
+        Some((
+            epoch,
+            (epoch == Epoch::UNKNOWN).then_some((row.incarnation, row.id)),
+        ))
+    };
+    let group = switch.dispatcher.resolver.uplinks.of(domain);
+    group
+        .iter()
+        .flat_map(|it| &it.all)
+        .filter_map(epoch)
+        .collect()
+}
+
+fn reset(switch: &Switch, domain: &Domain) {
+    for component in switch.dispatcher.resolver.instances(domain).components() {
+        if let Some(Sink::Outbox(outbox)) = &component.sink {
+            outbox.reset(TEXT);
+        }
+    }
+}

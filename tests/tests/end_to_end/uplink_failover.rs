@@ -1,0 +1,203 @@
+//! An uplink moves to another node (contract U1, U6).
+
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+use switchyard_tests::{Cluster, Component, Host, SHORT_LEASE, SecondConnection};
+
+use crate::uplinks::holder;
+
+const GATEWAY: &str = "gateway.host.test";
+const USER: &str = "romeo@host.test";
+const RESET: &str = "reset_components = true\n";
+/// Longer than any test waits.
+const LONG_LEASE: &str = "lease = 300000";
+const GRANT: &str = "<message id='grant' from='host.test' to='gateway.host.test'>\
+    <privilege xmlns='urn:xmpp:privilege:1'><perm access='roster' type='both'/></privilege></message>";
+const QUERY: &str = "<iq type='get' id='query' from='host.test' to='gateway.host.test'>\
+    <query xmlns='http://jabber.org/protocol/disco#info' node='urn:xmpp:delegation:1::a'/></iq>";
+
+/// Starts three nodes. Returns the cluster, the index of the holder and the indexes of the others.
+fn start(
+    host: &Host,
+    uplink_keys: &str,
+    cluster_keys: &str,
+) -> Result<(Cluster, usize, [usize; 2])> {
+    let mut cluster = Cluster::prepare(3)?;
+    for node in &mut cluster[..] {
+        node.configure(|config| {
+            config.more = host.uplink(GATEWAY) + uplink_keys;
+            cluster_keys.clone_into(&mut config.cluster_keys);
+        })?;
+    }
+    cluster.start_all()?;
+    let holder = holder(&cluster)?;
+    Ok((cluster, holder, [1, 2].map(|it| (holder + it) % 3)))
+}
+
+fn round_trip(host: &Host, gateway: &mut Component) -> Result<()> {
+    gateway.send_message(USER, "out")?;
+    ensure!(host.receive()?.body() == "out");
+    host.send_message(USER, GATEWAY, "in")?;
+    gateway.receive_message("in").map(drop)
+}
+
+fn expect_id(gateway: &mut Component, id: &str) -> Result<()> {
+    let stanza = gateway.receive()?;
+    ensure!(stanza.attribute("id") == id, "expected {id}: {stanza:?}");
+    Ok(())
+}
+
+fn respond(gateway: &mut Component, feature: &str) -> Result<()> {
+    expect_id(gateway, "query")?;
+    gateway.send(&format!(
+        "<iq type='result' id='query' from='{GATEWAY}' to='host.test'><query><feature var='{feature}'/></query></iq>"
+    ))
+}
+
+/// Stops the holder while a component has messages in flight. All must arrive in order, and the component must stay.
+fn stop_during_traffic(host: &Host, uplink_keys: &str, gaps: u64) -> Result<()> {
+    const IN_FLIGHT: u32 = 300;
+    let (cluster, holder, [other, _]) = start(host, uplink_keys, LONG_LEASE)?;
+    cluster.run(|cluster| {
+        let mut gateway = cluster[other].connect(GATEWAY)?;
+        round_trip(host, &mut gateway)?;
+        let mut sent = 0;
+        while sent < IN_FLIGHT {
+            gateway.send_message(USER, &sent.to_string())?;
+            sent += 1;
+        }
+        cluster[holder].signal(Signal::TERM)?;
+        let mut received = 0;
+        while received < sent {
+            let message = host.receive()?;
+            ensure!(
+                message.body() == received.to_string(),
+                "expected {received}: {message:?}"
+            );
+            received += 1;
+            if !cluster[holder].log().contains("Uplink has been closed") {
+                gateway.send_message(USER, &sent.to_string())?;
+                sent += 1;
+            }
+        }
+        cluster[holder].wait_exit()?;
+        host.wait_for(GATEWAY, 2)?;
+        ensure!(host.gaps() == gaps);
+        round_trip(host, &mut gateway)
+    })
+}
+
+#[test]
+fn contract_u1_u6_a_handover_has_no_gap_loss_or_reset() -> Result<()> {
+    for second in [SecondConnection::KickOld, SecondConnection::Share] {
+        let host = Host::start_with("", second)?;
+        stop_during_traffic(&host, RESET, 0)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_u1_the_uplink_moves_if_the_server_refuses_a_second_connection() -> Result<()> {
+    stop_during_traffic(&Host::start("")?, "", 1)
+}
+
+#[test]
+fn contract_u1_u5_a_drained_node_passes_on_the_announcements_for_its_successor() -> Result<()> {
+    let host = Host::start_with(&[GRANT, QUERY].concat(), SecondConnection::Share)?;
+    let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
+    cluster.run(|cluster| {
+        let drained = cluster[other].cluster(&["drain", cluster[holder].name()])?;
+        ensure!(drained.code == 0, "{drained:?}");
+        host.wait_for(GATEWAY, 2)?;
+        let mut late = cluster[other].connect(GATEWAY)?;
+        expect_id(&mut late, "grant")?;
+        respond(&mut late, "a")?;
+        ensure!(host.receive()?.attribute("id") == "query");
+        ensure!(host.gaps() == 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u1_r5_a_killed_node_loses_its_uplink_before_its_lease_expires() -> Result<()> {
+    let host = Host::start("")?;
+    let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
+    cluster.run(|cluster| {
+        let _fenced = cluster[holder].connect("fenced.test")?;
+        let mut gateway = cluster[other].connect(GATEWAY)?;
+        round_trip(&host, &mut gateway)?;
+        // This message stays unconfirmed on the link, and must not block later ones.
+        cluster[holder].pause()?;
+        gateway.send_message(USER, "unconfirmed")?;
+        gateway.send_message(GATEWAY, "routed")?;
+        gateway.receive_message("routed")?;
+        cluster[holder].kill();
+        host.wait_for(GATEWAY, 2)?;
+        gateway.send_message(USER, "after")?;
+        while host.receive()?.body() != "after" {}
+        round_trip(&host, &mut gateway)?;
+        let components = cluster[other].query(&["components", "--linearizable"])?;
+        ensure!(
+            components.to_string().contains("fenced.test"),
+            "{components}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u1_a_silent_node_loses_its_uplink_with_its_lease() -> Result<()> {
+    let host = Host::start_with("", SecondConnection::KickOld)?;
+    let (cluster, holder, [other, _]) = start(&host, "", SHORT_LEASE)?;
+    cluster.run(|cluster| {
+        cluster[holder].pause()?;
+        host.wait_for(GATEWAY, 2)?;
+        cluster[holder].kill();
+        round_trip(&host, &mut cluster[other].connect(GATEWAY)?)
+    })
+}
+
+#[test]
+fn contract_u6_each_gap_resets_the_domains_components_on_all_nodes() -> Result<()> {
+    for signal in [Signal::TERM, Signal::KILL] {
+        let host = Host::start("")?;
+        let (cluster, holder, others) = start(&host, RESET, LONG_LEASE)?;
+        cluster.run(|cluster| {
+            let mut unrelated = cluster[others[0]].connect("unrelated.test")?;
+            let instances = others.map(|it| cluster[it].connect(GATEWAY));
+            cluster[holder].signal(signal)?;
+            cluster[holder].wait_exit()?;
+            for instance in instances {
+                let text = instance?.receive_stream_error("reset")?;
+                ensure!(text.contains("interrupted"), "{text}");
+            }
+            let mut gateway = cluster[others[0]].connect(GATEWAY)?;
+            round_trip(&host, &mut gateway)?;
+            host.hang_up()?;
+            gateway.receive_stream_error("reset")?;
+            unrelated.send_message("unrelated.test", "connected")?;
+            unrelated.receive_message("connected").map(drop)
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn contract_u5_u6_a_reconnect_for_changed_features_has_no_gap_or_reset() -> Result<()> {
+    let host = Host::start_with(QUERY, SecondConnection::Share)?;
+    let (cluster, holder, _) = start(&host, RESET, LONG_LEASE)?;
+    cluster.run(|cluster| {
+        let mut gateway = cluster[holder].connect(GATEWAY)?;
+        respond(&mut gateway, "old")?;
+        host.receive()?;
+        gateway.close()?;
+        let mut gateway = cluster[holder].connect(GATEWAY)?;
+        for _ in 0..2 {
+            respond(&mut gateway, "new")?;
+            host.receive()?;
+        }
+        round_trip(&host, &mut gateway)?;
+        ensure!(host.gaps() == 0);
+        host.wait_for(GATEWAY, 2)
+    })
+}
