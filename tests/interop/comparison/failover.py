@@ -1,0 +1,215 @@
+"""Restarts and kills the nodes that hold uplinks while bots sit in busy rooms (contract U1, U6)."""
+
+import asyncio
+import collections
+import contextlib
+import itertools
+import json
+import time
+
+from driver import servers
+from driver.report import PATIENCE, expect
+
+from .endpoints import body, condition, element, eventually, kind
+from .privileges import Delegate
+from .topology import EJABBERD, NODE_PORT, NODES, PROSODY, SECRET
+
+KICK_OLD, REFUSING = "kick.prosody.example", "refusing.prosody.example"
+# These share a listener, so ejabberd revokes the delegations of both when either connection closes.
+SHARED = ("first.ejabberd.example", "second.ejabberd.example")
+SINGLE = "single.ejabberd.example"
+PORTS = {KICK_OLD: 5347, REFUSING: 5347, SINGLE: 5348, **dict.fromkeys(SHARED, 5349)}
+DELEGATED = (SINGLE, *SHARED)
+MESSAGE_INTERVAL = 0.05
+
+PROSODY_COMPONENTS = f"""
+Component "rooms.prosody.example" "muc"
+    muc_room_locking = false
+Component "{KICK_OLD}"
+    component_secret = "{SECRET}"
+    component_conflict_resolve = "kick_old"
+Component "{REFUSING}"
+    component_secret = "{SECRET}"
+"""
+EJABBERD_LISTENERS = "".join(
+    f'  - {{port: {PORTS[domains[0]]}, ip: "{EJABBERD.address}", module: ejabberd_service, '
+    f'hosts: {json.dumps({domain: {"password": SECRET} for domain in domains})}}}\n'
+    for domains in ([SINGLE], SHARED))
+EJABBERD_MODULES = f"""
+  mod_muc: {{hosts: ["rooms.ejabberd.example"]}}
+  mod_delegation: {{namespaces: {json.dumps({f"urn:example:{it}": {"access": it} for it in DELEGATED})}}}
+access_rules: {json.dumps({it: {"allow": {"server": it}} for it in DELEGATED})}
+"""
+
+
+def server_of(domain):
+    return PROSODY if domain.endswith(PROSODY.domain) else EJABBERD
+
+
+class Cluster:
+    def __init__(self, directory, binary, running):
+        self.directory, self.binary, self.running, self.nodes = directory, binary, running, {}
+
+    def start(self, name):
+        address, config = NODES[name], self.directory / f"failover-{name}.toml"
+        uplinks = "".join(
+            f'[[uplink]]\nserver = "{server_of(domain).address}:{port}"\ndomains = ["{domain}"]\n'
+            f'password = "{SECRET}"\nreset_components = true\n' for domain, port in PORTS.items())
+        config.write_text(f"""
+node = {{name = "{name}", data_dir = "failover-{name}"}}
+api = {{listen = "{address}:7381"}}
+listen.component = [{{port = {NODE_PORT}, ip_address = "{address}", password = "{SECRET}"}}]
+[cluster]
+name = "failover"
+listen = "{address}:7371"
+members = {json.dumps([f"{member}={at}:7371" for member, at in NODES.items()])}
+{uplinks}""")
+        if name in self.nodes:
+            self.running.remove(self.nodes[name])
+        command = [self.binary, "serve", "--config", config]
+        self.nodes[name] = servers.Program(f"node {name}", command, config.with_suffix(".log"))
+        self.running.append(self.nodes[name])
+
+    async def query(self, node, *command):
+        process = await asyncio.create_subprocess_exec(
+            self.binary, *command, "--json", "--api", f"{NODES[node]}:7381",
+            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE)
+        output, errors = await process.communicate()
+        assert process.returncode == 0, errors
+        return json.loads(output)
+
+    async def holders(self):
+        """The node of each domain. Fails unless all nodes are up and all uplinks are open."""
+        for node in NODES:
+            await self.query(node, "components", "--linearizable")
+        streams = (await self.query("sy1", "s2s", "status"))["streams"]
+        holders = {it["own"]: it["node"] for it in streams if it["state"] == "open"}
+        expect(set(holders), set(PORTS))
+        return holders
+
+
+class Bot(Delegate):
+    """Echoes its room to one user. It does not rejoin after a handover without a gap, so a kick silences it."""
+
+    def __init__(self, domain, user):
+        super().__init__(domain, 1)
+        self.jid, self.user, self.resets = f"bot@{domain}/home", user, 0
+        self.room = f"{domain.partition('.')[0]}@rooms.{user.domain}"
+
+    def join(self, occupant, nick):
+        occupant.post("presence", f"{self.room}/{nick}",
+                      "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>")
+
+    def take(self, stanza):
+        super().take(stanza)
+        if stanza.get("type") == "groupchat" and body(stanza):
+            self.post("message", self.user.jid, id=f"echo-{stanza.get('id')}")
+
+    async def stay_connected(self):
+        must_join = True
+        for address in itertools.cycle(NODES.values()):
+            with contextlib.suppress(OSError):
+                await self.connect((address, NODE_PORT), SECRET)
+                if must_join:
+                    self.join(self, "bot")
+                await self.task
+                self.writer.close()
+                self.resets += "interrupted" in self.ended
+                must_join = self.domain == REFUSING or "system-shutdown" not in self.ended
+            await asyncio.sleep(0.01)
+
+    def say(self):
+        return self.user.post("message", self.room, "<body>hello</body>", type="groupchat")
+
+    def has_echoed(self, identifier):
+        return f"echo-{identifier}" in self.user.by_id
+
+    async def chatter(self, sent):
+        while True:
+            sent.append(self.say())
+            await asyncio.sleep(MESSAGE_INTERVAL)
+
+    async def responds(self):
+        sent, deadline = [], time.monotonic() + PATIENCE
+        while not any(map(self.has_echoed, sent)):
+            assert time.monotonic() < deadline, f"{self.jid} does not respond"
+            sent.append(self.say())
+            await asyncio.sleep(MESSAGE_INTERVAL)
+
+    async def is_delegate(self):
+        reply = await self.user.request(self.user.domain, element("query", xmlns=f"urn:example:{self.domain}"))
+        expect((self.domain, condition(reply)), (self.domain, None))
+
+
+async def settle(cluster, bots):
+    holders = await eventually(cluster.holders)
+    await asyncio.gather(*(bot.responds() for bot in bots.values()))
+    for domain in DELEGATED:
+        await eventually(bots[domain].is_delegate)
+    return holders
+
+
+async def restart(cluster, bots, times):
+    """Restarts nodes until each uplink has moved so many times."""
+    holders, moves = await settle(cluster, bots), collections.Counter()
+    sent = {domain: [] for domain in bots}
+    for bot in bots.values():
+        bot.resets, bot.received, bot.user.received = 0, [], []
+    chatter = [asyncio.create_task(bot.chatter(sent[domain])) for domain, bot in bots.items()]
+    while waiting := [domain for domain in bots if moves[domain] < times]:
+        node = holders[min(waiting, key=lambda domain: moves[domain])]
+        moves.update(domain for domain in bots if holders[domain] == node)
+        await asyncio.to_thread(cluster.nodes[node].stop)
+        cluster.start(node)
+        holders = await settle(cluster, bots)
+    for task in chatter:
+        task.cancel()
+    await settle(cluster, bots)
+    faults = {}
+    for domain, bot in bots.items():
+        received = bot.received + bot.user.received
+        bounces = sum(kind(it) == "message" and it.get("type") == "error" for it in received)
+        kicks = sum(it.get("type") == "unavailable" for it in bot.user.received)
+        lost = sum(not bot.has_echoed(it) for it in sent[domain])
+        print(f"{domain}: {moves[domain]} moves, {bounces} bounces, {kicks} kicks, {bot.resets} resets, "
+              f"{lost} of {len(sent[domain])} messages lost")
+        # ejabberd discards a stanza that it routes to a connection at the moment it closes.
+        faults[domain] = bounces + kicks + bot.resets + (lost if domain == KICK_OLD else 0)
+    expect([domain for domain in bots if faults[domain] and domain != REFUSING], [])
+
+
+async def kill(cluster, bots, domain):
+    node = (await settle(cluster, bots))[domain]
+    role = "leader" if (await cluster.query(node, "cluster", "status"))["leader"] == node else "follower"
+
+    def opened():
+        lines = (line for it in cluster.nodes.values() for line in it.log.read_text().splitlines())
+        return sum("Uplink is open" in line and domain in line for line in lines)
+
+    before, killed_at = opened(), time.monotonic()
+    cluster.nodes[node].process.kill()
+    while opened() == before:
+        await asyncio.sleep(0.02)
+    print(f"{domain}: open {time.monotonic() - killed_at:.2f} s after its node, a {role}, was killed")
+    cluster.start(node)
+    await settle(cluster, bots)
+
+
+async def run(directory, binary, running, report, restarts):
+    cluster = Cluster(directory, binary, running)
+    for node in NODES:
+        cluster.start(node)
+    await eventually(cluster.holders)
+    bots = {domain: Bot(domain, await server_of(domain).client()) for domain in PORTS}
+    for bot in bots.values():
+        bot.join(bot.user, "user")
+        await bot.user.expect("its own presence", lambda stanza: kind(stanza) == "presence")
+    tasks = [asyncio.create_task(bot.stay_connected()) for bot in bots.values()]
+    await report.check("failover", f"{restarts} restarts without bounces, kicks or lost delegations",
+                       restart(cluster, bots, restarts), 3 * PATIENCE * restarts)
+    for domain in (KICK_OLD, SINGLE) * max(1, restarts // 4):
+        if report.failed:
+            break
+        await report.check(domain, "the bot rejoins after a kill", kill(cluster, bots, domain), 3 * PATIENCE)
+    for task in tasks:
+        task.cancel()
