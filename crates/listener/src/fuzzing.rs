@@ -36,5 +36,5 @@ pub fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
 pub fn take_next(outbox: &Outbox) -> Vec<Delivery> {
     let mut batch = WriteBatch::default();
     let _ = outbox.poll_take_into(Waker::noop(), &mut batch);
-    batch.into_unwritten().deliveries
+    batch.into_unwritten(|_, _| {}).deliveries
 }

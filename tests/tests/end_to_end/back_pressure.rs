@@ -37,10 +37,12 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
         for node in 0..2 {
             let _hung = cluster[node].connect("hung.example")?;
             let mut healthy = cluster[node].connect("healthy.example")?;
-            let (mut sender, mut answers) = cluster[0].connect("sender.example")?.split();
+            // The bounces of one round must not reach the sender of the next.
+            let from = format!("sender{node}.example");
+            let (mut sender, mut answers) = cluster[0].connect(&from)?.split();
             let padding = "x".repeat(32 * 1024);
             let to_hung = format!(
-                "<message from='sender.example' to='hung.example'><body>{padding}</body></message>"
+                "<message from='{from}' to='hung.example'><body>{padding}</body></message>"
             );
             let mut delays = Vec::new();
             // At first, and again, it writes far more in a row than sockets and outboxes take.
@@ -48,7 +50,7 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
                 let sent = Instant::now();
                 sender.send(&to_hung.repeat(in_a_row))?;
                 sender.send(&format!(
-                    "<message from='sender.example' to='healthy.example'><body>{number}</body></message>"
+                    "<message from='{from}' to='healthy.example'><body>{number}</body></message>"
                 ))?;
                 healthy.receive_message(&number.to_string())?;
                 delays.push(sent.elapsed());
@@ -143,10 +145,11 @@ fn contract_d1_what_a_vanished_receiver_did_not_take_is_answered_across_nodes() 
             let answered = Cell::new(0);
             let take = |answer: Element| {
                 ensure!(answer.attribute("type") == "error", "not an error");
-                answered.set(answered.get() + 1);
+                let was_written = String::from_utf8_lossy(&answer.raw).contains("acknowledged");
+                answered.set(answered.get() + u64::from(!was_written));
                 Ok(())
             };
-            // What was written into the socket is the receiver's; all else comes back.
+            // Every unwritten stanza bounces. `dead_hosts` covers the written ones.
             let accounted = answers.receive_until(PATIENCE, take, || {
                 let written =
                     http::metric(cluster[1].config().http, "switchyard_stanzas_out_total")?;
@@ -161,11 +164,9 @@ fn contract_d1_what_a_vanished_receiver_did_not_take_is_answered_across_nodes() 
             accounted.with_context(|| format!("the sender ended with {sending:?}"))?;
             sending?;
             ensure!(answered.get() > 0, "the receiver was never stuck");
-            ensure!(
-                answers
-                    .receive_within(Duration::from_millis(200))?
-                    .is_none()
-            );
+            let total = answered.get();
+            answers.receive_until(PATIENCE, take, || Ok(()))?;
+            ensure!(answered.get() == total);
             Ok(())
         })
     })

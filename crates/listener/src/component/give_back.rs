@@ -53,6 +53,19 @@ pub(crate) async fn give_back(
     }
 }
 
+/// Has `router` bounce stanzas that the peer's TCP never acknowledged, without blocking other tasks.
+pub(crate) async fn bounce_unacknowledged(deliveries: Vec<Delivery>, router: &impl Router) {
+    FairShare::new(Box::pin(async move {
+        for delivery in deliveries {
+            router.unacknowledged(delivery);
+            if is_turn_over() {
+                yield_now().await;
+            }
+        }
+    }))
+    .await;
+}
+
 impl Drop for SettledAtLast {
     fn drop(&mut self) {
         self.0.settle();

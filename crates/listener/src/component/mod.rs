@@ -15,7 +15,7 @@ mod router;
 mod stream;
 
 pub use connection_id::ConnectionId;
-pub(crate) use give_back::give_back;
+pub(crate) use give_back::{bounce_unacknowledged, give_back};
 pub(crate) use handshake::digest;
 pub use registrar::{RegisterError, RegisterRequest, Registrar};
 pub use router::{RouteSession, Router};

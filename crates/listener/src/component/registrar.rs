@@ -65,4 +65,10 @@ pub trait Registrar: Send + Sync + 'static {
         component: &Component,
         connection: ConnectionId,
     ) -> impl Future<Output = ()> + Send;
+
+    /// Whether the cluster has more than one instance of `component`. If so, a connection whose host stops
+    /// acknowledging ends without waiting for `write_timeout` (contract S11).
+    fn has_other_instance(&self, _component: &Component) -> bool {
+        false
+    }
 }

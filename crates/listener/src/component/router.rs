@@ -15,4 +15,8 @@ pub trait Router: Send + Sync + 'static {
     /// stanza in `deliveries` was accepted and has not been written to the component. What came from
     /// another node has its receipt still.
     fn undelivered(&self, deliveries: Vec<Delivery>);
+
+    /// Bounces stanzas that were written, but that the peer's TCP had not acknowledged when the connection ended
+    /// (contract D1). They may have arrived and must not be resent. They have no receipt. The default drops them.
+    fn unacknowledged(&self, _delivery: Delivery) {}
 }

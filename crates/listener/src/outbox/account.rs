@@ -62,7 +62,7 @@ impl OutboxAccount {
     }
 
     /// What may wait in one outbox now, counted as in [`Self::held`].
-    pub(super) fn part(&self) -> usize {
+    pub(crate) fn part(&self) -> usize {
         self.part_of(self.most)
     }
 

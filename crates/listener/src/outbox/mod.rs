@@ -3,6 +3,7 @@
 //! - `queue`: the [`Outbox`] and its entries; `delivery`: splits entries; `write_batch`: what its writer takes out
 //! - `receipt`: tells who sent a delivery from afar what became of it
 //! - `unacknowledged`: what a server that was written to has not acknowledged
+//! - `retained`: what the peer's TCP has not acknowledged
 //! - `account`: what all outboxes of a node may hold together
 
 mod account;
@@ -11,6 +12,7 @@ mod compactor;
 mod delivery;
 mod queue;
 mod receipt;
+mod retained;
 mod unacknowledged;
 mod write_batch;
 
@@ -21,5 +23,6 @@ pub use compactor::Compactor;
 pub(crate) use queue::Sink;
 pub use queue::{Delivery, Origin, Outbox, PushError, Sender};
 pub use receipt::{Consignor, Portion, Progress, Receipt};
+pub(crate) use retained::Retained;
 pub(crate) use unacknowledged::Unacknowledged;
 pub(crate) use write_batch::{MAX_SLICES, Revoked, Unwritten, WriteBatch};

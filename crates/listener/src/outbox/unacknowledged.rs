@@ -95,11 +95,11 @@ impl Unacknowledged {
         }
     }
 
-    /// Takes in what has been written.
-    pub(crate) fn keep(&self, mut delivery: Delivery) {
+    /// Takes in what has been written. Returns it if the server has refused XEP-0198.
+    pub(crate) fn keep(&self, mut delivery: Delivery) -> Option<Delivery> {
         let inner = &mut *self.inner.lock();
         if inner.is_off {
-            return;
+            return Some(delivery);
         }
         inner.is_worth_it = true;
         inner.bytes += delivery.bytes.len();
@@ -107,6 +107,7 @@ impl Unacknowledged {
         delivery.bytes = inner.compactor.compact(delivery.bytes);
         inner.kept.push_back(delivery);
         inner.settle();
+        None
     }
 
     /// Whether the server should be asked now, which is noted.

@@ -2,8 +2,6 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use bytes::Buf;
-
 use super::queue::{Delivery, Sink};
 use super::receipt::{Consignor, Progress, Receipt};
 use super::unacknowledged::Unacknowledged;
@@ -69,6 +67,11 @@ impl WriteBatch {
         self.deliveries.is_empty()
     }
 
+    /// False for a keepalive.
+    pub(crate) fn has_stanzas(&self) -> bool {
+        self.deliveries.iter().any(|delivery| delivery.count > 0)
+    }
+
     /// True when what was written so far ends with a whole delivery.
     pub(crate) fn is_at_boundary(&self) -> bool {
         self.offset == 0
@@ -120,8 +123,13 @@ impl WriteBatch {
     }
 
     /// Notes that `written` more bytes are out; returns how many stanzas the deliveries held that
-    /// are complete by that.
-    pub(crate) fn advance(&mut self, written: usize) -> u64 {
+    /// are complete by that. `retain` gets those that XEP-0198 does not cover, each with the number of bytes written
+    /// after it.
+    pub(crate) fn advance(
+        &mut self,
+        written: usize,
+        mut retain: impl FnMut(Delivery, usize),
+    ) -> u64 {
         debug_assert!(written <= self.bytes, "more was written than there was");
         self.bytes -= written;
         self.offset += written;
@@ -131,11 +139,11 @@ impl WriteBatch {
         {
             self.offset -= first.bytes.len();
             stanzas += u64::from(first.count);
-            match (self.remove_first(), &self.kept) {
-                (Some(first), Some(kept)) if first.count > 0 => kept.keep(first),
-                (first, _) => self
-                    .unconfirmed
-                    .extend(first.and_then(|first| first.receipt)),
+            if let Some(mut first) = self.remove_first() {
+                self.unconfirmed.extend(first.receipt.take());
+                if let Some(first) = self.keep(first) {
+                    retain(first, self.offset);
+                }
             }
         }
         if self.deliveries.is_empty() {
@@ -216,8 +224,8 @@ impl WriteBatch {
     }
 
     /// Takes it apart when nothing more can be written (contract D1): a whole stanza that is out
-    /// counts as delivered, the one that was cut in half does not.
-    pub(crate) fn into_unwritten(mut self) -> Unwritten {
+    /// counts as written, the one that was cut in half does not. For `retain`, see [`Self::advance`].
+    pub(crate) fn into_unwritten(mut self, retain: impl FnOnce(Delivery, usize)) -> Unwritten {
         self.confirm();
         self.note_progress();
         let mut written = 0;
@@ -226,21 +234,30 @@ impl WriteBatch {
         {
             let progress = advance_behind(self.progress, first, self.offset);
             written = progress.stanzas;
-            if let Some(kept) = self.kept.as_ref().filter(|_| written > 0) {
-                kept.keep(Delivery {
-                    bytes: first.bytes.slice(..progress.bytes),
-                    count: written,
-                    origin: first.origin.clone(),
-                    receipt: None,
-                    since: first.since,
-                });
-            }
-            first.bytes.advance(progress.bytes);
+            let front = Delivery {
+                bytes: first.bytes.split_to(progress.bytes),
+                count: written,
+                origin: first.origin.clone(),
+                receipt: None,
+                since: first.since,
+            };
             first.count -= progress.stanzas;
+            if let Some(front) = self.keep(front) {
+                retain(front, self.offset.saturating_sub(progress.bytes));
+            }
         }
         Unwritten {
             written,
             deliveries: self.deliveries.into(),
+        }
+    }
+
+    /// Keeps written stanzas for XEP-0198, or returns them if the stream does not use it.
+    fn keep(&self, written: Delivery) -> Option<Delivery> {
+        match &self.kept {
+            _ if written.count == 0 => None,
+            Some(kept) => kept.keep(written),
+            None => Some(written),
         }
     }
 
@@ -301,7 +318,11 @@ impl Judge {
 
 /// The stanzas of `delivery` that end within its first `written` bytes; those in `progress` are
 /// known to.
-fn advance_behind(mut progress: Progress, delivery: &Delivery, written: usize) -> Progress {
+pub(super) fn advance_behind(
+    mut progress: Progress,
+    delivery: &Delivery,
+    written: usize,
+) -> Progress {
     let mut framer = Framer::for_stanzas(Limits::forwarded());
     let mut stanzas = Vec::with_capacity(1);
     // One after the other: the cold path of a full socket or a broken connection. What does not

@@ -12,13 +12,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::host::{Host, HostRouter};
 use super::stream::Joining;
-use crate::component::{Router, give_back};
+use crate::component::{Router, bounce_unacknowledged, give_back};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
-    Conversation, DialError, Flush, LateInput, Patience, ReadEnd, Reader, Shaper, Transport,
-    Writer, WriterTask, close_stream,
+    AckTracker, Conversation, DialError, Flush, LAST_ACK, LateInput, Patience, ReadEnd, Reader,
+    Shaper, Transport, Writer, WriterTask, close_stream,
 };
 use crate::xmpp::xml::Limits;
 use crate::xmpp::{Farewell, SenderRule};
@@ -146,6 +146,7 @@ impl HostStream {
             ..
         } = self.conversation;
         let writer = Writer {
+            acks: AckTracker::dialled(&writing),
             socket: writing,
             outbox: Arc::clone(&outbox),
             metrics: Arc::clone(&metrics),
@@ -225,6 +226,10 @@ impl HostStream {
             _ => LateInput::Discard,
         };
         close_stream(reader, finished.socket, &farewell, late).await;
+        if !finished.is_stuck {
+            finished.outstanding.wait(LAST_ACK).await;
+        }
+        bounce_unacknowledged(finished.outstanding.finish(), &**router).await;
         reason
     }
 }

@@ -4,8 +4,10 @@
 //! - `read_buffer`: what has arrived; `shaper`: how fast it is read; `unfinished`: half of a large stanza
 //! - `conversation`: how both sides agree on a stream that was opened from here; `dial_error`: why they do not
 //! - `reader`: finds the stanzas in it; `writer`: writes what an outbox holds; `closing`: the last bytes
+//! - `acks`: which written stanzas the peer's TCP has acknowledged
 //! - `lifecycle`: starts, flushes and closes a stream of any protocol
 
+mod acks;
 pub(crate) mod closing;
 mod conversation;
 mod dial_error;
@@ -21,6 +23,7 @@ mod transport;
 mod unfinished;
 mod writer;
 
+pub(crate) use acks::{AckTracker, LAST_ACK};
 pub(crate) use conversation::{Conversation, Patience};
 pub use dial_error::DialError;
 pub(crate) use lifecycle::{Flush, LateInput, WriterTask, close_stream};
@@ -30,4 +33,4 @@ pub use session::RouteSession;
 pub(crate) use shaper::Shaper;
 pub(crate) use tls_failure::TlsFailure;
 pub(crate) use transport::{ReadHalf, Transport, WriteHalf};
-pub(crate) use writer::{Longest, Writer};
+pub(crate) use writer::{Finished, Longest, Writer};

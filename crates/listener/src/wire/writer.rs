@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::acks::{AckTracker, Outstanding};
 use super::transport::{WriteHalf, bytes_taken, is_hung_up};
 use crate::guard::is_turn_over;
 use crate::outbox::{
@@ -24,6 +25,8 @@ const FEW_SLICES: usize = 16;
 const QUIET: Duration = Duration::from_millis(100);
 /// In this time the system of a component that has gone says so.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
+/// The kernel has no event for acknowledgements, so a writer that waits for them polls at least this often.
+const LONGEST_ACK_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long the other side may take nothing of what TLS still has when a connection is given up, and how long all of it
 /// may take.
@@ -33,6 +36,7 @@ const LAST_FLUSH: Duration = Duration::from_secs(10);
 /// Writes what an outbox holds to its component, until the outbox is closed and empty.
 pub(crate) struct Writer {
     pub(crate) socket: WriteHalf,
+    pub(crate) acks: AckTracker,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) metrics: Arc<ListenerMetrics>,
     pub(crate) keepalive: Duration,
@@ -59,6 +63,10 @@ pub(crate) struct Finished {
     pub(crate) unwritten: Vec<Delivery>,
     /// Nothing was taken for too long.
     pub(crate) is_stuck: bool,
+    /// The host stopped acknowledging, and another instance can take its traffic.
+    pub(crate) is_silent: bool,
+    /// Written stanzas that still need an outcome when the stream is closed.
+    pub(crate) outstanding: Outstanding,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +79,8 @@ enum WriteError {
     Revoked(#[from] Revoked),
     #[error("the component stopped reading")]
     TimedOut,
+    #[error("the host stopped acknowledging")]
+    Silent,
 }
 
 // === impl Writer ===
@@ -88,6 +98,7 @@ impl Writer {
             Err(WriteError::Io(error)) => error.kind() == io::ErrorKind::TimedOut,
             outcome => matches!(outcome, Err(WriteError::TimedOut)),
         };
+        let is_silent = matches!(outcome, Err(WriteError::Silent));
         if let Err(error) = outcome {
             tracing::debug!(%error, "Component cannot be written to");
             is_intact &= matches!(error, WriteError::Abandoned)
@@ -100,14 +111,16 @@ impl Writer {
         let Unwritten {
             written,
             mut deliveries,
-        } = batch.into_unwritten();
+        } = batch.into_unwritten(|front, following| self.acks.retain(front, following));
         // A keepalive holds no stanza.
         deliveries.retain(|delivery| delivery.count > 0);
         self.count(u64::from(written), 0);
         Finished {
+            outstanding: self.acks.finish(&self.socket),
             socket: is_intact.then_some(self.socket),
             unwritten: deliveries,
             is_stuck,
+            is_silent,
         }
     }
 
@@ -139,6 +152,7 @@ impl Writer {
                     }
                 }
                 () = &mut abandoned => return Err(WriteError::Abandoned),
+                () = poll_fn(|cx| self.acks.poll_silence(cx, &self.socket)) => return Err(WriteError::Silent),
                 // Asked below.
                 () = question(self.kept.as_deref()) => {}
                 () = &mut idle => {
@@ -166,16 +180,24 @@ impl Writer {
                 }
             }
             while !batch.is_empty() {
+                if !self.acks.has_room(&self.socket, outbox.account()) {
+                    outbox.note_stalled(batch.backlog());
+                    batch.note_progress();
+                    tokio::select! {
+                        room = Box::pin(self.wait_for_acks()) => room?,
+                        () = &mut abandoned => return Err(WriteError::Abandoned),
+                    }
+                }
                 tokio::select! {
                     biased;
                     written = self.write_some(batch) => written?,
                     () = &mut abandoned => return Err(WriteError::Abandoned),
                 }
-            }
-            tokio::select! {
-                biased;
-                flushed = self.flush(batch) => flushed?,
-                () = &mut abandoned => return Err(WriteError::Abandoned),
+                tokio::select! {
+                    biased;
+                    flushed = self.flush(batch) => flushed?,
+                    () = &mut abandoned => return Err(WriteError::Abandoned),
+                }
             }
             last_write = Some(Instant::now());
             if let Some(kept) = self.kept.clone() {
@@ -190,6 +212,19 @@ impl Writer {
             }
         }
         Err(WriteError::Abandoned)
+    }
+
+    /// Waits until the retained stanzas fit into the outbox budget. `TCP_USER_TIMEOUT` bounds the wait.
+    async fn wait_for_acks(&mut self) -> Result<(), WriteError> {
+        let mut pause = Duration::from_millis(1);
+        while !self.acks.has_room(&self.socket, self.outbox.account()) {
+            let silence = poll_fn(|cx| self.acks.poll_silence(cx, &self.socket));
+            if timeout(pause, silence).await.is_ok() {
+                return Err(WriteError::Silent);
+            }
+            pause = LONGEST_ACK_PAUSE.min(pause * 2);
+        }
+        Ok(())
     }
 
     /// Asks how much has arrived, and waits while too much has not (XEP-0198 §4).
@@ -227,9 +262,13 @@ impl Writer {
 
     async fn write_some(&mut self, batch: &mut WriteBatch) -> Result<(), WriteError> {
         let socket = &mut self.socket;
+        let taken = bytes_taken(socket);
         // Most writes are taken at once, and need no timer.
         let mut patience = pin!(async { sleep(self.write_timeout).await });
         let writing = poll_fn(|cx| match poll_write_valid(cx, socket, batch) {
+            Poll::Pending if self.acks.poll_silence(cx, socket).is_ready() => {
+                Poll::Ready(Err(WriteError::Silent))
+            }
             Poll::Pending => {
                 self.outbox.note_stalled(batch.backlog());
                 patience
@@ -244,8 +283,12 @@ impl Writer {
             observer.written(&mut batch.completed_by(written).map(|it| (&*it.bytes, it.count)));
             Delivery::note_delivered(batch.completed_by(written));
         }
-        let stanzas = batch.advance(written);
-        if bytes_taken(&self.socket).is_none() {
+        if batch.has_stanzas() {
+            self.acks.activate(&self.socket, self.outbox.account());
+        }
+        self.acks.wrote(written, taken);
+        let stanzas = batch.advance(written, |it, following| self.acks.retain(it, following));
+        if taken.is_none() {
             batch.confirm();
         }
         self.count(stanzas, written as u64);
@@ -260,9 +303,19 @@ impl Writer {
         };
         loop {
             let socket = &mut self.socket;
-            let flushing = poll_fn(|cx| poll_flush_valid(cx, socket, batch));
+            let flushing = poll_fn(|cx| match poll_flush_valid(cx, socket, batch) {
+                Poll::Pending if self.acks.poll_silence(cx, socket).is_ready() => {
+                    Poll::Ready(Err(WriteError::Silent))
+                }
+                Poll::Pending => {
+                    self.outbox.note_stalled(batch.backlog());
+                    Poll::Pending
+                }
+                flushed => flushed,
+            });
             if let Ok(flushed) = timeout(self.write_timeout, flushing).await {
                 flushed?;
+                self.acks.flushed(&self.socket);
                 batch.confirm();
                 return Ok(());
             }
@@ -380,6 +433,7 @@ mod tests {
         outbox.push(delivery).unwrap();
         let writer = Writer {
             socket: Transport::tcp(socket).writing,
+            acks: AckTracker::default(),
             outbox: Arc::clone(&outbox),
             metrics: Arc::default(),
             keepalive: QUIET,

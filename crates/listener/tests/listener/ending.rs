@@ -186,6 +186,8 @@ async fn contract_s12_a_component_that_does_not_read_cannot_hold_up_the_shutdown
     }
     bounded("the listener ends", fixture.serving).await.unwrap();
     assert!(outcomes.contains(&1));
+    // The listener resets a connection with unacknowledged stanzas.
+    while let Ok(1..) = deaf.try_read().await {}
     while let Event::Element(element) = deaf.next().await {
         outcomes[number(&element)] += 1;
     }

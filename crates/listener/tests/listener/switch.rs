@@ -117,6 +117,10 @@ impl Router for SwitchRouter {
         }
     }
 
+    fn unacknowledged(&self, delivery: Delivery) {
+        self.undelivered(vec![delivery]);
+    }
+
     fn undelivered(&self, deliveries: Vec<Delivery>) {
         for delivery in deliveries {
             self.0

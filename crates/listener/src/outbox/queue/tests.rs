@@ -100,7 +100,7 @@ fn write(batch: &mut WriteBatch, limit: usize, out: &mut Vec<u8>) -> u64 {
     let filled = batch.slices(&mut slices);
     let before = out.len();
     for slice in &slices[..filled] {
-        let room = limit.saturating_sub(out.len() - before);
+        let room = limit.saturating_sub(out.len() - before, |_, _| {});
         out.extend_from_slice(&slice[..slice.len().min(room)]);
     }
     let stanzas = batch.advance(out.len() - before);
@@ -203,7 +203,7 @@ proptest! {
             }
             next += count;
         }
-        let mut unwritten = batch.into_unwritten();
+        let mut unwritten = batch.into_unwritten(|_, _| {});
         counted += u64::from(unwritten.written);
         unwritten.deliveries.extend(outbox.finish());
         let mut seen = numbers(&wire);

@@ -20,7 +20,8 @@ use crate::server::visit::Visit;
 use crate::settings::ListenerConfig;
 use crate::tls::TlsMode;
 use crate::wire::{
-    Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer, WriterTask, close_stream, closing,
+    AckTracker, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer, WriterTask,
+    close_stream, closing,
 };
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Domain, StreamError, StreamId};
@@ -153,6 +154,7 @@ impl<F: ServerRouter> Connection<F> {
         let abandon = CancellationToken::new();
         let _when_dropped = abandon.clone().drop_guard();
         let writer = Writer {
+            acks: AckTracker::default(),
             socket: writing,
             outbox: Arc::clone(&outbox),
             metrics: Arc::clone(&self.port.metrics),

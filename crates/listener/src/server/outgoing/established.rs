@@ -15,7 +15,8 @@ use crate::port::ListenerMetrics;
 use crate::server::proof::Proof;
 use crate::server::words::{ACKS, END};
 use crate::wire::{
-    Flush, Longest, ReadBuffer, ReadHalf, Transport, WriteHalf, Writer, WriterTask, closing,
+    AckTracker, Flush, LAST_ACK, Longest, ReadBuffer, ReadHalf, Transport, WriteHalf, Writer,
+    WriterTask, closing,
 };
 use crate::xmpp::xml::{Framer, Limits, Outcome};
 use crate::xmpp::{Farewell, SenderRule, Stanza, Tree};
@@ -155,6 +156,7 @@ impl Established {
             };
         }
         let writer = Writer {
+            acks: AckTracker::dialled(&writing),
             socket: writing,
             outbox: Arc::clone(&outbox),
             metrics,
@@ -166,7 +168,7 @@ impl Established {
                 refuse: Box::new(refuse),
             }),
         };
-        let mut writer = WriterTask::spawn(writer, abandon);
+        let mut writer = WriterTask::spawn(writer, abandon.child_token());
         let kept = Arc::clone(&listener.kept);
         // When nothing more is put into the outbox, the rest has so much time.
         let closing = async {
@@ -194,7 +196,7 @@ impl Established {
             Ok(reason) => (writer.finish(Flush::Nothing).await, reason),
             Err(finished) => (finished, "all stanzas were sent".to_owned()),
         };
-        let Some(finished) = finished else {
+        let Some(mut finished) = finished else {
             return StreamEnd {
                 reason,
                 ..StreamEnd::default()
@@ -204,9 +206,17 @@ impl Established {
             true => "it stopped reading".to_owned(),
             false => reason,
         };
+        let mut unacknowledged = listener.part(finished.socket).await;
+        if !finished.is_stuck {
+            tokio::select! {
+                () = finished.outstanding.wait(LAST_ACK) => {}
+                () = abandon.cancelled() => {}
+            }
+        }
+        unacknowledged.extend(finished.outstanding.finish());
         StreamEnd {
             unwritten: finished.unwritten,
-            unacknowledged: listener.part(finished.socket).await,
+            unacknowledged,
             is_stuck: finished.is_stuck || is_slow,
             reason,
         }

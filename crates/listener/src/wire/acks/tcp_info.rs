@@ -1,0 +1,76 @@
+//! Linux's `TCP_INFO`. Unlike netlink's `sock_diag`, it still works after a reset or timeout has closed the connection.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
+
+const ESTABLISHED: u8 = 1;
+const CLOSE: u8 = 7;
+const CLOSE_WAIT: u8 = 8;
+/// The length of `struct tcp_info` up to `tcpi_bytes_retrans`, which Linux 4.19 added.
+const LENGTH: usize = 216;
+
+/// A sample of a connection's sending side.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TcpInfo {
+    /// Acknowledged bytes. The SYN of a dialled connection counts as one.
+    pub(super) acknowledged: u64,
+    /// Bytes written to the socket. Too high if the local network stack has dropped a packet.
+    pub(super) written: u64,
+    /// The connection is open and every written byte is acknowledged.
+    pub(super) is_drained: bool,
+    /// No further acknowledgement can arrive.
+    pub(super) is_closed: bool,
+    /// The peer has not responded to the latest data or window probes.
+    pub(super) awaits_ack: bool,
+    pub(super) since_ack: Duration,
+}
+
+impl TcpInfo {
+    pub(super) fn of(socket: &impl AsFd) -> io::Result<Self> {
+        let info = Self::parse(&read(socket.as_fd())?);
+        // Every stream has written a header. Some sandboxes leave the counters at zero.
+        if info.written == 0 {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(info)
+    }
+
+    /// The offsets in `linux/tcp.h` are the same on all architectures.
+    fn parse(raw: &[u8; LENGTH]) -> Self {
+        let u32_at = |at: usize| u32::from_ne_bytes(std::array::from_fn(|i| raw[at + i]));
+        let u64_at = |at: usize| u64::from_ne_bytes(std::array::from_fn(|i| raw[at + i]));
+        let (state, probes, unacked) = (raw[0], raw[3], u32_at(24));
+        let (last_data_sent, last_ack_recv, notsent_bytes) = (u32_at(44), u32_at(56), u32_at(144));
+        let (bytes_acked, bytes_sent, bytes_retrans) = (u64_at(120), u64_at(200), u64_at(208));
+        Self {
+            acknowledged: bytes_acked,
+            written: bytes_sent.saturating_sub(bytes_retrans) + u64::from(notsent_bytes),
+            is_drained: matches!(state, ESTABLISHED | CLOSE_WAIT)
+                && unacked == 0
+                && notsent_bytes == 0,
+            is_closed: state == CLOSE,
+            // Probes can be many seconds apart, so the loss of one must not count.
+            awaits_ack: probes > 1 || unacked > 0 && last_data_sent < last_ack_recv,
+            since_ack: Duration::from_millis(last_ack_recv.into()),
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn read(socket: BorrowedFd<'_>) -> io::Result<[u8; LENGTH]> {
+    use std::os::fd::AsRawFd;
+
+    use uapi::c::{IPPROTO_TCP, TCP_INFO};
+
+    let mut raw = [0; LENGTH];
+    match uapi::getsockopt(socket.as_raw_fd(), IPPROTO_TCP, TCP_INFO, &mut raw[..])? {
+        LENGTH => Ok(raw),
+        _ => Err(io::ErrorKind::Unsupported.into()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read(_: BorrowedFd<'_>) -> io::Result<[u8; LENGTH]> {
+    Err(io::ErrorKind::Unsupported.into())
+}
