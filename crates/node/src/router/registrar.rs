@@ -25,6 +25,13 @@ impl Registrar for Switch {
         Ok(())
     }
 
+    fn has_other_instance(&self, component: &Component) -> bool {
+        name(component).domains(self.hosts()).iter().any(|domain| {
+            let instances = self.registry().routes().lookup(domain.as_str());
+            instances.is_some_and(|it| it.len() > 1)
+        })
+    }
+
     async fn unregister(&self, component: &Component, connection: ConnectionId) {
         let name = name(component);
         if let Some(registration) = self.locals().release(&name, connection) {

@@ -15,6 +15,7 @@ use super::pending::{Waiting, WaitingTotal};
 use super::resolver::{Chain, Domains, Resolver};
 use super::session::{Context, Session};
 use super::topology::{LiveTopology, Topology};
+use super::undeliverable::Undeliverable;
 use super::uplinks::Uplink;
 use super::worker;
 use crate::config::{Disco, WaitingLimits};
@@ -241,5 +242,10 @@ impl Router for Switch {
         for delivery in deliveries {
             self.dispatcher.take_back_unwritten(delivery);
         }
+    }
+
+    fn unacknowledged(&self, delivery: Delivery) {
+        self.dispatcher
+            .bounce(&delivery, Undeliverable::Unacknowledged);
     }
 }

@@ -44,6 +44,8 @@ pub(crate) enum Undeliverable {
     RemoteUnknown,
     /// The server of a remote domain does not answer.
     RemoteUnreachable,
+    /// The connection of a component or uplink ended before its TCP acknowledged the stanza.
+    Unacknowledged,
     /// Nobody in the cluster holds the domain.
     UnknownDomain,
     /// The sender of an iq request would end the stream of slixmpp (contract G2).
@@ -135,6 +137,10 @@ impl Undeliverable {
                 "the remote domain does not exist, or does not federate",
             ),
             Self::RemoteUnreachable => (RemoteServerTimeout, "the remote server does not answer"),
+            Self::Unacknowledged => (
+                RemoteServerTimeout,
+                "the connection ended before the receiver acknowledged the stanza",
+            ),
             Self::UplinkDown => (
                 RemoteServerTimeout,
                 "the server of this component's uplink is not connected at the moment",
@@ -193,7 +199,7 @@ mod tests {
                              registry_unavailable remote_busy remote_denied remote_dns \
                              remote_refused remote_timeout remote_tls remote_too_long \
                              remote_unconfirmed remote_unknown \
-                             remote_unreachable unknown_domain unparsable_sender uplink_down";
+                             remote_unreachable unacknowledged unknown_domain unparsable_sender uplink_down";
         assert_eq!(labels::<Undeliverable>(), undeliverable);
         let returned = "denied filtered lost not_here overloaded peer_gone unreachable";
         assert_eq!(labels::<ReturnReason>(), returned);

@@ -10,14 +10,15 @@ use tokio_util::sync::CancellationToken;
 use super::speaker::Speaker;
 use super::{Connection, Open};
 use crate::component::authenticated::Authenticated;
+use crate::component::give_back::bounce_unacknowledged;
 use crate::component::registrar::Registrar;
 use crate::component::router::{RouteSession, Router};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::{EventKind, Gauge};
 use crate::wire::{
-    Flush, LateInput, ReadEnd, ReadHalf, Reader, Transport, WriteHalf, Writer, WriterTask,
-    close_stream, closing,
+    AckTracker, Finished, Flush, LAST_ACK, LateInput, ReadEnd, ReadHalf, Reader, Transport,
+    WriteHalf, Writer, WriterTask, close_stream, closing,
 };
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Component, Farewell, SenderRule, StreamCondition, StreamError};
@@ -48,7 +49,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let _components = Gauge::new(&shared.port.metrics.components);
         self.log(EventKind::Connected, Some(&component.domain), "");
         let stop = shared.port.stop.token.child_token();
-        let writer = WriterTask::spawn(self.writer(writing, outbox), CancellationToken::new());
+        let writer = WriterTask::spawn(
+            self.writer(writing, component, outbox),
+            CancellationToken::new(),
+        );
         let reader = self.reader(reading, component, outbox);
         let mut reading = FairShare::new(Box::pin(reader.run(stop.clone())));
 
@@ -73,7 +77,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
         // Stanzas that are being routed when the connection ends are routed to their end. Unless
         // the outbox is closed already, it stays open for the answers to them.
-        let (ended, (writing, is_stuck)) = if ended.is_none() && outbox.close_reason().is_some() {
+        let (ended, finished) = if ended.is_none() && outbox.close_reason().is_some() {
             self.unregister(component).await;
             tokio::join!(reading, self.leave(outbox, reason, writer))
         } else {
@@ -100,9 +104,12 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 }
                 _ => true,
             };
-        let is_stuck = is_stuck
+        let is_stuck = finished.is_stuck
             || matches!(&read_end, ReadEnd::Lost(error) if error.kind() == ErrorKind::TimedOut);
-        let lost = read_end.lost();
+        let silent = finished
+            .is_silent
+            .then(|| "its host stopped acknowledging".to_owned());
+        let lost = silent.or_else(|| read_end.lost());
         let farewell = self.farewell(read_end, outbox);
         self.note_end(component, outbox, &farewell, lost, is_stuck);
         let late = if has_more {
@@ -110,7 +117,22 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         } else {
             LateInput::Discard
         };
-        close_stream(reader, writing, &farewell, late).await;
+        close_stream(reader, finished.socket, &farewell, late).await;
+        let mut outstanding = finished.outstanding;
+        if !is_stuck {
+            outstanding.wait(LAST_ACK).await;
+            // A component that closes its own stream may read the rest slowly (contract P2).
+            if outbox.close_reason() == Some(CloseReason::Ended) && !farewell.is_fault() {
+                let waiting = outstanding.wait(self.config.write_timeout);
+                self.shared
+                    .port
+                    .stop
+                    .token
+                    .run_until_cancelled(waiting)
+                    .await;
+            }
+        }
+        bounce_unacknowledged(outstanding.finish(), &*self.shared.router).await;
     }
 
     /// Tells operators why the stream has ended.
@@ -197,14 +219,13 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    /// Lets the writer write what is queued, for a bounded time, and gives back what is left. Gives
-    /// the socket if the stream can still be ended properly, and whether the component has taken nothing for too long.
+    /// Lets the writer write what is queued, for a bounded time, and gives back what is left.
     async fn leave(
         &self,
         outbox: &Arc<Outbox>,
         reason: CloseReason,
         writer: WriterTask,
-    ) -> (Option<WriteHalf>, bool) {
+    ) -> Finished {
         outbox.close(reason);
         // What it does not take at once is for its successor, which waits for it.
         let patience = match outbox.close_reason() {
@@ -218,8 +239,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             .await
             .unwrap_or_default();
         finished.unwritten.extend(outbox.finish());
-        self.give_back(outbox, finished.unwritten).await;
-        (finished.socket, finished.is_stuck)
+        self.give_back(outbox, std::mem::take(&mut finished.unwritten))
+            .await;
+        finished
     }
 
     fn farewell(&mut self, read_end: ReadEnd, outbox: &Outbox) -> Farewell {
@@ -243,8 +265,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    fn writer(&self, socket: WriteHalf, outbox: &Arc<Outbox>) -> Writer {
+    fn writer(&self, socket: WriteHalf, component: &Component, outbox: &Arc<Outbox>) -> Writer {
+        let (registrar, component) = (Arc::clone(&self.shared.registrar), component.clone());
         Writer {
+            acks: AckTracker::accepted(&socket, move || registrar.has_other_instance(&component)),
             socket,
             outbox: Arc::clone(outbox),
             metrics: Arc::clone(&self.shared.port.metrics),
