@@ -8,6 +8,8 @@ mod chaos;
 mod cli;
 mod component_tls;
 mod conflict;
+#[cfg(target_os = "linux")]
+mod dead_hosts;
 mod diagnosis;
 mod disk;
 mod documents;

@@ -1,0 +1,64 @@
+//! A TCP relay that stands for the peer's host. A socket filter drops its packets, which needs no privileges.
+
+use std::io::copy;
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Result;
+use socket2::{SockFilter, SockRef};
+use switchyard_tests::PATIENCE;
+
+/// Relays one connection.
+pub(super) struct Relay {
+    pub(super) address: SocketAddr,
+    sockets: Receiver<[Arc<TcpStream>; 2]>,
+}
+
+/// A relay that drops every packet it receives.
+pub(super) struct DeadHost([Arc<TcpStream>; 2]);
+
+impl Relay {
+    pub(super) fn to(target: SocketAddr) -> Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let address = listener.local_addr()?;
+        let (connected, sockets) = channel();
+        thread::spawn(move || -> Result<()> {
+            let pair = [listener.accept()?.0, TcpStream::connect(target)?].map(Arc::new);
+            for side in [0, 1] {
+                let (from, to) = (Arc::clone(&pair[side]), Arc::clone(&pair[1 - side]));
+                thread::spawn(move || copy(&mut &*from, &mut &*to));
+            }
+            Ok(connected.send(pair)?)
+        });
+        Ok(Self { address, sockets })
+    }
+
+    /// Acknowledges what has arrived, and nothing after that.
+    pub(super) fn power_off(self) -> Result<DeadHost> {
+        let sockets = self.sockets.recv_timeout(PATIENCE)?;
+        sockets.iter().try_for_each(|it| drop_packets(it))?;
+        Ok(DeadHost(sockets))
+    }
+}
+
+impl DeadHost {
+    /// Resets the connection, as a rebooted host does.
+    pub(super) fn reset(self) -> Result<()> {
+        for socket in self.0 {
+            SockRef::from(&*socket).set_linger(Some(Duration::ZERO))?;
+            socket.shutdown(Shutdown::Read)?;
+        }
+        Ok(())
+    }
+}
+
+/// Sends any delayed acknowledgement, then drops all incoming packets.
+pub(super) fn drop_packets(socket: &TcpStream) -> Result<()> {
+    const BPF_RET: u16 = 6;
+    let socket = SockRef::from(socket);
+    socket.set_tcp_quickack(true)?;
+    Ok(socket.attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)])?)
+}
