@@ -102,6 +102,7 @@ impl Holdings {
             .partition_point(|other| other.new.id < new.id);
         let asker = Some(asker);
         let claimant = Claimant { new, asker };
+        place.claimants.reserve_exact(1);
         place.claimants.insert(at, claimant);
         self.unsettle(name);
     }
