@@ -25,21 +25,17 @@ impl Listener {
             registrar,
             router,
         });
-        door.run(|accepted| receive(Arc::clone(&shared), accepted))
+        door.run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
             .await;
     }
 }
 
 /// Serves a connection as soon as there is room for a component.
-async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: Accepted) {
+async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: Box<Accepted>) {
     let Some(negotiating) = shared.port.let_in(&accepted).await else {
         return;
     };
-    let Accepted {
-        socket,
-        peer,
-        guest,
-    } = accepted;
+    let peer = accepted.peer;
     let config = shared.port.config.current();
     let connection = match Connection::new(Arc::clone(&shared), config, peer) {
         Ok(connection) => connection,
@@ -58,8 +54,5 @@ async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: A
     let _connections = Gauge::new(&shared.port.metrics.connections);
     let span = span.or_current();
     span.in_scope(|| tracing::debug!("Connection accepted"));
-    connection
-        .run(socket, guest, negotiating)
-        .instrument(span)
-        .await;
+    connection.run(accepted, negotiating).instrument(span).await;
 }

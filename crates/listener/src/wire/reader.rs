@@ -283,7 +283,7 @@ impl<P: Party> Reader<P> {
                 tokio::select! {
                     biased;
                     () = &mut stopped => return ReadEnd::Stopped,
-                    () = self.shaper.pause(&self.metrics) => {}
+                    () = Box::pin(self.shaper.pause(&self.metrics)) => {}
                 }
             }
             tokio::select! {
@@ -335,7 +335,8 @@ impl<P: Party> Reader<P> {
         self.outbox.meter().count_in(0, chunk.len() as u64);
         if !stanzas.is_empty() {
             ListenerMetrics::add(&self.metrics.stanzas_in, stanzas.len() as u64);
-            self.forward(&chunk, &stanzas).await?;
+            // Boxed, like the other futures that an idle connection does not need.
+            Box::pin(self.forward(&chunk, &stanzas)).await?;
             stanzas.clear();
         }
         self.stanzas = stanzas;
@@ -410,7 +411,7 @@ impl<P: Party> Reader<P> {
             return;
         }
         let Rewritten { bytes, stanzas } = std::mem::take(&mut self.rewritten);
-        self.route(&bytes.freeze(), &stanzas).await;
+        Box::pin(self.route(&bytes.freeze(), &stanzas)).await;
     }
 
     async fn route(&mut self, bytes: &Bytes, stanzas: &[Stanza]) {

@@ -23,7 +23,8 @@ use super::stream::Stream;
 use crate::guard::{Guest, Printable};
 use crate::outbox::{Delivery, Outbox};
 use crate::port::{
-    Event, EventKind, ListenerMetrics, Negotiating, Place, Port, SourceError, proxy_source,
+    Accepted, Event, EventKind, ListenerMetrics, Negotiating, Place, Port, SourceError,
+    proxy_source,
 };
 use crate::settings::ListenerConfig;
 use crate::tls::{ListenerTls, TlsMode};
@@ -49,7 +50,8 @@ pub(crate) struct Connection<R, Q> {
     /// When the negotiation must be over, from the first byte on (contract S7).
     deadline: Instant,
     stream: Stream,
-    framer: Framer,
+    /// Present during negotiation only. The reader takes it over.
+    framer: Option<Box<Framer>>,
     buffer: ReadBuffer,
     shaper: Shaper,
 }
@@ -91,7 +93,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             peer,
             deadline: Instant::now() + config.state_timeout,
             stream: Stream::new(Arc::clone(&config), StreamId::random()?),
-            framer: Framer::new(limits(&config)).lenient(),
+            framer: None,
             buffer: ReadBuffer::default(),
             config,
         }))
@@ -101,16 +103,15 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         self.id
     }
 
-    /// Runs until the socket is closed, which is at once if `guest` is sent away before the
+    /// Runs until the socket is closed, which is at once if the connection is evicted before the
     /// component has proved who it is.
     pub(crate) async fn run(
         mut self: Box<Self>,
-        socket: TcpStream,
-        guest: Guest,
+        accepted: Box<Accepted>,
         negotiating: Negotiating,
     ) {
         // Boxed so that the negotiation state is freed once the stream is open.
-        let Some((open, transport, _place)) = Box::pin(self.open(socket, guest, negotiating)).await
+        let Some((open, transport, _place)) = Box::pin(self.open(*accepted, negotiating)).await
         else {
             return;
         };
@@ -120,10 +121,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// Authenticates and registers the component, or closes the connection.
     async fn open(
         &mut self,
-        socket: TcpStream,
-        guest: Guest,
+        Accepted { socket, guest, .. }: Accepted,
         negotiating: Negotiating,
-    ) -> Option<(Box<Open>, Transport, Place)> {
+    ) -> Option<(Box<Open>, Box<Transport>, Place)> {
         let introducing = Box::pin(self.introduce(socket, &guest));
         let introduced = tokio::select! {
             biased;
@@ -140,7 +140,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             place,
         } = introduced?;
         match Box::pin(self.register(authenticated, &mut transport)).await {
-            Ok(open) => Some((Box::new(open), transport, place)),
+            Ok(open) => Some((Box::new(open), Box::new(transport), place)),
             Err(failure) => {
                 let kind = EventKind::StreamRefused;
                 self.refuse(transport, failure, kind).await;
@@ -294,7 +294,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             stop: &shared.port.stop,
             transport,
             stream: &mut self.stream,
-            framer: &mut self.framer,
+            framer: self
+                .framer
+                .get_or_insert_with(|| Box::new(new_framer(&self.config))),
             buffer: &mut self.buffer,
             shaper: &mut self.shaper,
             deadline: self.deadline,
@@ -359,7 +361,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let id = StreamId::random().map_err(|error| TlsFailure::Lost(io::Error::other(error)))?;
         let transport = self.start_tls(socket, tls).await?;
         self.stream.restart(id);
-        self.framer = Framer::new(limits(&self.config)).lenient();
+        self.framer = None;
         self.buffer = ReadBuffer::default();
         Ok(transport)
     }
@@ -446,9 +448,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 }
 
-fn limits(config: &ListenerConfig) -> Limits {
-    Limits {
+fn new_framer(config: &ListenerConfig) -> Framer {
+    let limits = Limits {
         max_stanza_size: config.max_stanza_size,
         ..Limits::routed()
-    }
+    };
+    Framer::new(limits).lenient()
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::speaker::Speaker;
-use super::{Connection, Open};
+use super::{Connection, Open, new_framer};
 use crate::component::authenticated::Authenticated;
 use crate::component::give_back::bounce_unacknowledged;
 use crate::component::registrar::Registrar;
@@ -20,7 +20,6 @@ use crate::wire::{
     AckTracker, Finished, Flush, LAST_ACK, LateInput, ReadEnd, ReadHalf, Reader, Transport,
     WriteHalf, Writer, WriterTask, close_stream, closing,
 };
-use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Component, Farewell, SenderRule, StreamCondition, StreamError};
 
 /// What a stopping node's component has sent must be answered within this time. Longer than others may take to be
@@ -38,13 +37,13 @@ type Ended<S> = (Box<Reader<Speaker<S>>>, ReadEnd);
 impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// Routes what the component sends and writes what is for it, until the stream or the connection
     /// ends, and ends both.
-    pub(super) async fn serve(&mut self, open: &Open, transport: Transport) {
+    pub(super) async fn serve(&mut self, open: &Open, transport: Box<Transport>) {
         let Open {
             authenticated,
             outbox,
         } = open;
         let component = &authenticated.component;
-        let Transport { reading, writing } = transport;
+        let Transport { reading, writing } = *transport;
         let shared = Arc::clone(&self.shared);
         let _components = Gauge::new(&shared.port.metrics.components);
         self.log(EventKind::Connected, Some(&component.domain), "");
@@ -296,7 +295,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             session: self.shared.router.session(Arc::clone(outbox)),
             outbox: Arc::clone(outbox),
         };
-        let framer = std::mem::replace(&mut self.framer, Framer::new(Limits::default()));
+        let framer = self
+            .framer
+            .take()
+            .map_or_else(|| new_framer(config), |it| *it);
         let (shaper, metrics) = (self.shaper.clone(), Arc::clone(&self.shared.port.metrics));
         let mut reader = Reader::new(socket, framer, party, Arc::clone(outbox), shaper, metrics);
         reader.buffer = std::mem::take(&mut self.buffer);

@@ -5,7 +5,7 @@ use super::rewrite::Rewrite;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Scope {
     /// The prefixes it declares.
-    pub(super) prefixes: Vec<Prefix>,
+    pub(super) prefixes: Box<[Prefix]>,
     /// The header's name as written, which its end tag has to repeat.
     pub(super) root: Option<Box<[u8]>>,
     /// Its `xml:lang` as written on a stanza, with a space before it, if it names a language.
