@@ -40,6 +40,9 @@ pub(crate) struct Load {
     /// Connect this many instances of the receiving domain, with --room 1.
     #[arg(long, requires = "room", conflicts_with_all = NOT_ROUTING)]
     pub(crate) instances: Option<usize>,
+    /// Let the instances share a node, and balance over them by this policy, such as 'recipient'.
+    #[arg(long, value_name = "POLICY", requires = "instances", conflicts_with_all = ["server", "uplink"], conflicts_with_all = NOT_ROUTING)]
+    pub(crate) balance: Option<String>,
     /// A line of TOML for the receivers' listener, such as 'hold = 0'. May be repeated.
     #[arg(long, value_name = "KEY = VALUE", conflicts_with = "server", conflicts_with_all = NOT_ROUTING)]
     pub(crate) listener_key: Vec<String>,
@@ -82,6 +85,16 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// The lines of TOML for the receivers' listener.
+    pub(crate) fn listener_keys(&self) -> Vec<String> {
+        let mut keys = self.listener_key.clone();
+        if let Some(policy) = &self.balance {
+            keys.push("conflict_behaviour = \"share\"".to_owned());
+            keys.push(format!("balance = {policy:?}"));
+        }
+        keys
+    }
+
     /// Stanzas that a sender keeps in flight.
     pub(crate) fn window(&self) -> u64 {
         self.window

@@ -55,7 +55,7 @@ pub(super) fn with(
             let uplink = start_with_uplink(cluster, &senders[0])?;
             (uplink_node(cluster)?, vec![uplink])
         } else {
-            start_with_listener(cluster, &load.listener_key)?;
+            start_with_listener(cluster, &load.listener_keys())?;
             // With several nodes, no receiver shares a node with its sender.
             let node = |index: usize| match load.mode.room {
                 Some(_) if nodes > 1 => 1 + index % (nodes - 1),
