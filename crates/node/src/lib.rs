@@ -4,6 +4,7 @@
 //! `switchyard-listener` and `switchyard-registry`.
 
 mod admin;
+mod allocator;
 mod api_access;
 mod cli;
 mod config;

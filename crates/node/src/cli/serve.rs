@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use super::args::ServeArgs;
 use super::exit::Failure;
+use crate::allocator;
 use crate::config;
 use crate::logging;
 use crate::serve::{self, Signals, Start};
@@ -30,6 +31,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     for warning in &loaded.warnings {
         tracing::warn!(event = "config_warning", "{warning}");
     }
+    allocator::start_purging().context("cannot start the thread that releases memory")?;
     let start = Start {
         config: loaded.config,
         file: args.config.clone(),

@@ -7,8 +7,6 @@ use crate::router::batch::Batch;
 
 /// Small runs are put together up to so many bytes, and go on as one.
 const TOGETHER: usize = 16 * 1024;
-/// Shorter runs are copied out of what was read together with them: memory is in proportion to what is counted.
-const COPIED: usize = 64 * 1024;
 
 /// What one connection has waiting for one domain, in the order in which it was sent.
 #[derive(Debug, Default)]
@@ -30,11 +28,9 @@ fn number(batch: &Batch) -> u64 {
         .map_or(0, |origin| origin.number)
 }
 
-/// In memory of its own.
+/// Copies the stanzas, because a slice keeps its whole read buffer alive and the budget counts only the slice.
 fn alone(mut batch: Batch) -> Batch {
-    if batch.len() < COPIED {
-        batch.delivery.bytes = Bytes::copy_from_slice(&batch.delivery.bytes);
-    }
+    batch.delivery.bytes = Bytes::copy_from_slice(&batch.delivery.bytes);
     batch
 }
 
@@ -50,10 +46,10 @@ impl Lane {
         {
             last.envelope.ticket = last.envelope.ticket.max(batch.envelope.ticket);
             last.envelope.needs_inspection |= batch.envelope.needs_inspection;
-            // By quarters: growing twofold would leave a third unused.
-            let more = (self.open.len() / 4).clamp(length, TOGETHER - self.open.len());
+            // Grows to the allocator's next size class. Doubling would leave a third unused.
             if self.open.capacity() - self.open.len() < length {
-                self.open.reserve_exact(more);
+                let capacity = mimalloc::good_size(self.open.len() + length);
+                self.open.reserve_exact(capacity - self.open.len());
             }
             self.open.extend_from_slice(&batch.delivery.bytes);
             last.delivery.count += batch.delivery.count;

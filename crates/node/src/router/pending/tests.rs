@@ -260,3 +260,18 @@ fn contract_g3_askers_who_do_not_read_share_the_room_for_replies() {
         assert!(push(&room, &to, run(&sender, 0, number, 1000)));
     }
 }
+
+#[test]
+fn contract_g3_a_queued_batch_does_not_keep_its_read_buffer_alive() {
+    let (queues, key) = (World::new().room, domain("a.example"));
+    for length in [100, 10_000, 70_000] {
+        let buffer = Bytes::from(vec![b' '; 128 * 1024]);
+        let batch = || Batch {
+            delivery: Delivery::reply(buffer.slice(..length), 1),
+            envelope: Envelope::new(key.domain.clone(), 0),
+        };
+        assert!(queues.push(&key, batch()).is_none());
+        assert!(queues.take_back(batch(), None).is_none());
+        assert!(buffer.is_unique(), "{length} bytes");
+    }
+}
