@@ -573,7 +573,8 @@ impl State {
         let is_backlogged = self.bytes >= COMPACT_FROM || self.queue.len() >= COMPACT_BEHIND;
         if is_backlogged && length < COPIED_BELOW {
             delivery.bytes = self.compactor.compact(delivery.bytes);
-        } else if !self.is_draining && length < UNSHARE_BELOW && !delivery.bytes.is_unique() {
+        } else if !self.is_draining && length < UNSHARE_BELOW {
+            // An unshared buffer can have spare capacity too.
             delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
         }
         self.bytes += delivery.bytes.len();
