@@ -419,6 +419,57 @@ mod tests {
     use crate::OutboxLimits;
     use crate::wire::Transport;
 
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn contract_g3_a_writer_pauses_while_it_retains_its_share_of_the_budget() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        const STANZA: &[u8] = b"<message/>";
+        const COUNT: usize = 30_000;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        socket2::SockRef::from(&listener)
+            .set_recv_buffer_size(16 * 1024)
+            .unwrap();
+        let mut socket = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (mut peer, _) = listener.accept().await.unwrap();
+        socket.write_all(b" ").await.unwrap();
+        let account = Arc::new(crate::OutboxAccount::new(0));
+        let outbox = Arc::new(Outbox::within(
+            OutboxLimits::default(),
+            Arc::clone(&account),
+        ));
+        for _ in 0..COUNT {
+            outbox
+                .push_reply(Delivery::reply(STANZA.into(), 1))
+                .unwrap();
+        }
+        let socket = Transport::tcp(socket).writing;
+        let writer = Writer {
+            acks: AckTracker::dialled(&socket),
+            socket,
+            outbox: Arc::clone(&outbox),
+            metrics: Arc::default(),
+            keepalive: Duration::from_secs(600),
+            write_timeout: Duration::from_secs(600),
+            kept: None,
+            longest: None,
+        };
+        tokio::spawn(writer.run(CancellationToken::new()));
+        sleep(Duration::from_secs(1)).await;
+        assert!(outbox.meter().bytes_out() < 64 * 1024);
+        let released = async {
+            peer.read_exact(&mut vec![0; 1 + COUNT * STANZA.len()])
+                .await
+                .unwrap();
+            while account.held() > 0 {
+                sleep(QUIET).await;
+            }
+        };
+        timeout(Duration::from_secs(60), released).await.unwrap();
+    }
+
     #[tokio::test]
     async fn contract_d1_once_given_up_nothing_more_is_written_however_fast_it_is_taken() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
