@@ -100,10 +100,10 @@ fn write(batch: &mut WriteBatch, limit: usize, out: &mut Vec<u8>) -> u64 {
     let filled = batch.slices(&mut slices);
     let before = out.len();
     for slice in &slices[..filled] {
-        let room = limit.saturating_sub(out.len() - before, |_, _| {});
+        let room = limit.saturating_sub(out.len() - before);
         out.extend_from_slice(&slice[..slice.len().min(room)]);
     }
-    let stanzas = batch.advance(out.len() - before);
+    let stanzas = batch.advance(out.len() - before, |_, _| {});
     batch.confirm();
     stanzas
 }
