@@ -98,7 +98,7 @@ class LiveList:
 
 
 def key(row):
-    return row.domain, row.is_subdomain, row.node
+    return row.domain, row.is_subdomain, row.node, row.connection
 
 
 def connect(node):

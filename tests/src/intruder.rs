@@ -39,7 +39,7 @@ pub(crate) mod api {
 }
 
 /// Every call on the port of peers but `Hello`, which anybody with a certificate may say.
-pub const CALLS: [&str; 25] = [
+pub const CALLS: [&str; 26] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -61,6 +61,7 @@ pub const CALLS: [&str; 25] = [
     "Trace",
     "TracePayloads",
     "Disconnect",
+    "DrainInstance",
     "Waiting",
     "Remotes",
     "Test",
@@ -489,6 +490,17 @@ impl Speaks {
                     "Trace" => traffic.trace(request).await.map(drop),
                     _ => traffic.trace_payloads(request).await.map(drop),
                 }
+            }
+            "DrainInstance" => {
+                let request = api::DrainInstanceRequest {
+                    domain: "a.example".to_owned(),
+                    node: self.id,
+                    ..Default::default()
+                };
+                TrafficClient::new(channel)
+                    .drain_instance(request)
+                    .await
+                    .map(drop)
             }
             "Disconnect" => {
                 let request = api::DisconnectRequest {

@@ -50,7 +50,7 @@ pub use server::{
     ask, dial,
 };
 pub use settings::{
-    AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, ConflictBehaviour,
+    AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Balance, ConflictBehaviour,
     ConflictScope, Decision, DomainPatterns, JidPart, ListenerConfig, LiveConfig, OutboxLimits,
     PartTest, RegexpError, SecretSet, Secrets, ServerRules,
 };

@@ -22,7 +22,7 @@ use tonic::{Code, Request, Status, Streaming};
 const SILENCE: Duration = Duration::from_secs(8);
 
 /// A row is known by domain, `is_subdomain` and node.
-type Table = BTreeMap<(String, bool, String), Component>;
+type Table = BTreeMap<(String, bool, String, u64), Component>;
 
 #[derive(Default)]
 struct LiveList {
@@ -116,7 +116,12 @@ impl LiveList {
 }
 
 fn key(row: &Component) -> (String, bool, String) {
-    (row.domain.clone(), row.is_subdomain, row.node.clone())
+    (
+        row.domain.clone(),
+        row.is_subdomain,
+        row.node.clone(),
+        row.connection,
+    )
 }
 
 async fn open(node: &str, from_revision: u64) -> Result<Streaming<WatchResponse>, Box<dyn Error>> {

@@ -12,7 +12,7 @@ impl ClusterVersion {
     pub const V1: Self = Self(1);
     /// Release 566df52: adds expected domains, hold times, internal registrations and uplinks.
     pub const V2: Self = Self(2);
-    /// Nodes newer than release 566df52, which record their version in the log.
+    /// Nodes newer than release 566df52, which record their version in the log. Adds [`Placement`](crate::Placement).
     pub const V3: Self = Self(3);
     /// The highest version that this build supports.
     pub const CURRENT: Self = Self::V3;

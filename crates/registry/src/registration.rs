@@ -1,6 +1,6 @@
 use std::fmt;
 
-use crate::{Claim, Name};
+use crate::{Claim, Name, Placement, Rank};
 
 /// A node's identity in Raft, chosen at random when its data directory is made and never used
 /// again by another: a node whose data were lost comes back with another one.
@@ -54,6 +54,18 @@ pub struct Registration {
     pub hold_ms: u32,
     /// Nobody else may hold the name (contract R3, `conflict_scope = "cluster"`).
     pub exclusive: bool,
+    /// How it shares the name with other instances.
+    pub placement: Placement,
+    /// Its position among them.
+    pub rank: Rank,
+}
+
+impl Registration {
+    /// The id by which operators refer to this instance. `node` is the name of its node.
+    #[must_use]
+    pub fn instance_id(&self, node: &str) -> String {
+        format!("{node}/{}", self.id)
+    }
 }
 
 impl fmt::Debug for NodeId {

@@ -27,8 +27,9 @@ use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, RegistryService};
 use crate::table::{Loss, Routes};
 use crate::{
-    ClusterVersion, DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeInfo, NodeSecret,
-    PeerAddress, PrepareDomain, Profile, RegistrationId, UpgradeRequired,
+    ClusterVersion, DomainKey, Incarnation, InstanceRole, Name, NewRegistration, NodeId, NodeInfo,
+    NodeSecret, PeerAddress, Placement, PrepareDomain, Profile, Registration, RegistrationId,
+    UpgradeRequired,
 };
 
 /// One node's part of the registry: its copy of the component table, and the way to change it.
@@ -257,6 +258,23 @@ impl Registry {
     /// commit it in time (a few seconds), or at once if it is known not to; should it be committed
     /// after all, it is undone.
     pub async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
+        self.register_instance(new, Placement::default()).await
+    }
+
+    /// Like [`Self::register`], for one of several instances.
+    ///
+    /// # Errors
+    ///
+    /// Also [`RegistrationError::Taken`] if another instance has a different policy, and
+    /// [`RegistrationError::Refused`] if the cluster does not [support](Self::supports_replicas) the placement.
+    pub async fn register_instance(
+        &self,
+        new: NewRegistration,
+        placement: Placement,
+    ) -> Result<(), RegistrationError> {
+        if placement != Placement::default() {
+            self.require_replicas("a listener with balance or conflict_behaviour = \"share\"")?;
+        }
         // A drained node still registers the names with which it hands over its uplinks.
         if self.core.drain.is_drained() && new.name.domain.is_domain() {
             let reason = "this node is drained".to_owned();
@@ -269,10 +287,60 @@ impl Registry {
             supported.map_err(|error| RegistrationError::Refused(error.to_string()))?;
         }
         let start = Instant::now();
-        self.names.register(new).await?;
+        self.names.register(new, placement).await?;
         self.registration_time
             .observe(start.elapsed().as_secs_f64());
         Ok(())
+    }
+
+    /// Marks an instance of this node as draining. Returns before the change is committed.
+    ///
+    /// # Errors
+    ///
+    /// Without a quorum, or if the cluster does not [support](Self::supports_replicas) it.
+    pub fn drain_instance(&self, name: &Name, id: RegistrationId) -> Result<(), RegistrationError> {
+        self.require_replicas("draining an instance")?;
+        if *self.quorum_lost().borrow() {
+            return Err(RegistrationError::NoQuorum);
+        }
+        self.names.drain(name, id);
+        Ok(())
+    }
+
+    /// Whether every member that has ever joined supports [`ClusterVersion::V3`].
+    #[must_use]
+    pub fn supports_replicas(&self) -> bool {
+        self.cluster_version() >= ClusterVersion::V3
+            || !self.core.has_joined_member_below(ClusterVersion::V3)
+    }
+
+    fn require_replicas(&self, feature: &str) -> Result<(), RegistrationError> {
+        match self.core.check_version(ClusterVersion::V3, feature) {
+            Err(error) if !self.supports_replicas() => {
+                Err(RegistrationError::Refused(error.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The row and the role of an instance of this node, once it is committed.
+    #[must_use]
+    pub fn instance(
+        &self,
+        name: &Name,
+        id: RegistrationId,
+    ) -> Option<(Registration, InstanceRole)> {
+        self.core.replica.read(|state| {
+            let row = state
+                .table
+                .rows_on(name, self.node_id())
+                .iter()
+                .find(|it| it.id == id)?;
+            Some((
+                state.table.registration(name, row),
+                state.table.role(name, row),
+            ))
+        })
     }
 
     /// Whether `id` holds the name, or asks for it: false once it has lost it to another node (see

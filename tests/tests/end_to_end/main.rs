@@ -32,6 +32,7 @@ mod query;
 mod reconnect;
 mod reload;
 mod renewal;
+mod replicas;
 mod restarts;
 mod routing;
 mod steering;

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::connection_id::ConnectionId;
 use crate::outbox::Outbox;
-use crate::settings::{ConflictBehaviour, ConflictScope};
+use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
 use crate::xmpp::Component;
 
 /// One authenticated component that asks for its name.
@@ -20,6 +20,10 @@ pub struct RegisterRequest {
     pub conflict: ConflictBehaviour,
     /// Where its listener has conflicts.
     pub scope: ConflictScope,
+    /// See [`ListenerConfig::share`](crate::ListenerConfig::share).
+    pub share: bool,
+    /// Its listener's policy for several instances.
+    pub balance: Balance,
     /// How long its senders wait for its return once the connection has ended (contract P2).
     pub hold: Duration,
     /// When it is given up, unless it is registered by then (contract S7).
@@ -51,7 +55,7 @@ pub trait Registrar: Send + Sync + 'static {
     /// ### To ensure correctness
     ///
     /// - Of two requests for one name on one node exactly one succeeds (contract R3), unless the
-    ///   later one may kick the earlier.
+    ///   later one may kick the earlier or share the name.
     /// - If the future is dropped before it is ready, the caller calls [`Self::unregister`].
     fn register(
         &self,

@@ -21,3 +21,18 @@ pub enum ConflictScope {
     /// Once in the cluster.
     Cluster,
 }
+
+/// Which of a component's instances receives a stanza (contract B1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum Balance {
+    /// The routing modules decide. By default they prefer the node where the stanza enters.
+    #[default]
+    Local,
+    /// A hash of the sender's bare JID.
+    Sender,
+    /// A hash of the recipient's bare JID.
+    Recipient,
+    /// The oldest instance.
+    Standby,
+}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access::AccessRule;
-use super::conflict::{ConflictBehaviour, ConflictScope};
+use super::conflict::{Balance, ConflictBehaviour, ConflictScope};
 use super::domain_patterns::DomainPatterns;
 use super::outbox_limits::OutboxLimits;
 use super::secrets::Secrets;
@@ -58,6 +58,10 @@ pub struct ListenerConfig {
     /// Whether a name is taken by a component of this node only, or of any (contract R3).
     /// Default: of this node.
     pub conflict_scope: ConflictScope,
+    /// Whether a component joins the instances on this node, in which case `conflict` does not apply. Default: false.
+    pub share: bool,
+    /// Which of several instances receives a stanza. A change applies to new connections. Default: a local one.
+    pub balance: Balance,
     /// Largest stanza in bytes; `u32::MAX` is no limit (contract X3). Default: 1 MiB.
     pub max_stanza_size: u32,
     /// Bound of the whole negotiation (contract S7), or [`Self::NO_TIMEOUT`]. Default: 5 s.
@@ -117,6 +121,8 @@ impl ListenerConfig {
             hidden_components: false,
             conflict: ConflictBehaviour::Disconnect,
             conflict_scope: ConflictScope::Node,
+            share: false,
+            balance: Balance::Local,
             max_stanza_size: 1024 * 1024,
             state_timeout: Duration::from_secs(5),
             keepalive: Duration::from_secs(30),

@@ -13,7 +13,7 @@ pub use access::{
     AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Decision, JidPart, PartTest,
     RegexpError,
 };
-pub use conflict::{ConflictBehaviour, ConflictScope};
+pub use conflict::{Balance, ConflictBehaviour, ConflictScope};
 pub use domain_patterns::DomainPatterns;
 pub use listener_config::ListenerConfig;
 pub use live_config::LiveConfig;

@@ -29,9 +29,9 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::admin::traffic::LONGEST_ANSWER;
 use crate::admin::traffic::proto::traffic_client::TrafficClient;
 use crate::admin::traffic::proto::{
-    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse, RemotesRequest,
-    RemotesResponse, TestRequest, TestStep, TraceRequest, TraceResponse, WaitingRequest,
-    WaitingResponse,
+    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse,
+    DrainInstanceRequest, RemotesRequest, RemotesResponse, TestRequest, TestStep, TraceRequest,
+    TraceResponse, WaitingRequest, WaitingResponse,
 };
 use crate::api_access::BEARER;
 use crate::config::HostPort;
@@ -250,6 +250,17 @@ impl ApiClient {
                 .disconnect(request)
                 .await,
         )
+    }
+
+    /// Starts to drain an instance.
+    ///
+    /// # Errors
+    ///
+    /// When the node refuses or does not answer.
+    pub(crate) async fn drain_instance(&self, request: DrainInstanceRequest) -> anyhow::Result<()> {
+        let mut client = TrafficClient::new(self.channel.clone());
+        self.answered(client.drain_instance(request).await)
+            .map(drop)
     }
 
     /// Begins a trace.

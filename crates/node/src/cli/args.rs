@@ -31,7 +31,7 @@ pub(crate) enum Command {
         /// The shell
         shell: clap_complete::Shell,
     },
-    /// List connected components and their state, or disconnect one
+    /// List connected components and their state, or drain or disconnect one
     Components(ComponentsArgs),
     /// Run three nodes on this machine and two components that exchange messages
     Demo(DemoArgs),
@@ -199,6 +199,25 @@ pub(crate) struct ComponentsArgs {
 pub(crate) enum ComponentsCommand {
     /// Disconnect a component; it may reconnect, and its stanzas are queued as during a restart
     Disconnect(Box<DisconnectArgs>),
+    /// Stop new traffic to one instance, wait for its iq responses, then disconnect it
+    Drain(Box<DrainInstanceArgs>),
+}
+
+/// Arguments of `components drain`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DrainInstanceArgs {
+    /// The component
+    #[arg(value_name = "DOMAIN")]
+    pub(crate) domain: Domain,
+    /// The instance, as "switchyard components" lists it
+    #[arg(long, value_name = "ID")]
+    pub(crate) instance: String,
+    /// Disconnect it after this many seconds, even if responses are outstanding
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub(crate) seconds: u32,
+    /// The node to query, and the output format
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
 }
 
 /// Arguments of `components disconnect`.

@@ -111,7 +111,7 @@ pub(super) fn read_host_configs(
         );
         section.skip(&["general"], SKIPPED);
         section.skip(SECTIONS, SKIPPED);
-        section.finish();
+        finish_leniently(section);
     }
     if let Some(settings) = federation
         && policy.is_per_host()
@@ -139,5 +139,22 @@ fn read_host_disco(host: &mut Section<'_>, disco: &mut Disco) {
         &["extra_domains", "server_info", "iqdisc"],
         "[modules.mod_disco] applies to all hosts",
     );
+    finish_leniently(section);
+}
+
+/// Released versions accept any key in `host_config`, so only a misspelt or misplaced restriction is an error.
+fn finish_leniently(mut section: Section<'_>) {
+    let restrictions = [
+        "s2s",
+        "modules",
+        "default_policy",
+        "host_policy",
+        SHOW_HIDDEN,
+    ];
+    for name in section.unknown_keys() {
+        if !restrictions.contains(&name) && misspelling_of(name, 2, restrictions).is_none() {
+            section.skip(&[name], "Switchyard does not know this key");
+        }
+    }
     section.finish();
 }

@@ -99,7 +99,7 @@ impl Default for Timings {
             backoff_max: Duration::from_secs(1),
             refused: Duration::from_secs(5),
             grace: Duration::from_secs(3),
-            keepalive: (Duration::from_secs(2), Duration::from_secs(5)),
+            keepalive: (Duration::from_secs(1), Duration::from_secs(3)),
         }
     }
 }

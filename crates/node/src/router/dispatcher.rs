@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use switchyard_listener::xml::{Framer, Limits};
 use switchyard_listener::{Delivery, Domain, Origin, Outbox, Receipt, Sender, jid};
+use switchyard_registry::Policy;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
+use super::balance::Tag;
 use super::batch::{Batch, Envelope};
 use super::bounce::{self, Errors};
 use super::egress::{Blocked, Egress, rewrite_addresses};
@@ -16,7 +18,8 @@ use super::resolver::{self, Request, Resolver};
 use super::route::{Route, Sink, Target, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use crate::federation::{Answering, FailureKind};
-use crate::peer::Instance;
+use crate::peer::{Instance, ReturnReason};
+use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{Event, Step};
 
@@ -150,6 +153,13 @@ impl Dispatcher {
                 .uplinks
                 .note_sent(uplink.domain.as_str(), &delivery.bytes);
         }
+        let is_active = target.component().is_none_or(|it| it.is_active);
+        if is_active
+            && targets.selector.policy == Policy::Standby
+            && !self.resolver.domains.topology.has_lease()
+        {
+            return Err((delivery, Blocked::Gone));
+        }
         let mut rejected = Vec::new();
         let sent = self
             .egress
@@ -157,14 +167,24 @@ impl Dispatcher {
         for (delivery, why) in rejected {
             self.bounce(&delivery, why);
         }
-        sent
+        match sent {
+            // Waiting for this instance would block the traffic of the others.
+            Err((responses, Blocked::Gone)) if !is_active => {
+                self.egress.discard(
+                    &responses,
+                    "the instance that sent the request is unreachable",
+                );
+                Ok(())
+            }
+            sent => sent,
+        }
     }
 
     /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued instead.
     pub(super) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
         let seen = self.generation();
         let why = match self.route(&batch.envelope, batch.sender()) {
-            Route::Send(targets) if targets.all.len() == 1 => {
+            Route::Send(targets) if !targets.needs_choice(&batch.delivery) => {
                 let (delivery, _) = self
                     .send(&targets, 0, seen, &batch.envelope, batch.delivery)
                     .err()?;
@@ -202,7 +222,7 @@ impl Dispatcher {
     }
 
     /// Takes back stanzas that an ended connection of this node did not write.
-    pub(super) fn take_back_unwritten(&self, mut delivery: Delivery) {
+    pub(super) fn take_back_unwritten(self: &Arc<Self>, mut delivery: Delivery) {
         let returned = || Event::new(Step::Returned, "the connection ended before it was written");
         self.egress
             .tracer
@@ -213,8 +233,16 @@ impl Dispatcher {
             Some(false) => self.adopt(&mut delivery),
             None => {}
         }
-        self.recover(delivery)
-            .for_each(|batch| self.take_back(batch, None));
+        for batch in self.recover(delivery) {
+            let locals = &self.resolver.domains.locals;
+            if !batch.delivery.is_reply()
+                && locals.is_overtaken(batch.envelope.to.as_str(), &batch.delivery)
+            {
+                self.bounce(&batch.delivery, ReturnReason::Lost.into());
+            } else {
+                self.take_back(batch, None);
+            }
+        }
     }
 
     /// Makes this node responsible for a delivery from another node.
@@ -294,11 +322,30 @@ impl Dispatcher {
         }
     }
 
+    fn with_original_ids(&self, outbox: &Outbox, mut replies: Delivery) -> Delivery {
+        if Tag::may_be_in(&replies.bytes) && outbox.close_reason().is_none() {
+            let holder = stanzas_in(&replies.bytes).iter().find_map(|stanza| {
+                let to = jid::prepared_domain(stanza.recipient_in(&replies.bytes)).ok()?;
+                self.resolver
+                    .domains
+                    .locals
+                    .with_outbox(to.as_str(), outbox)
+            });
+            if let Some(holder) = holder {
+                holder.restore_ids(&mut replies);
+            }
+        }
+        replies
+    }
+
     /// Sends the router's own replies to `connection` if it is open, and otherwise by their addresses.
     pub(crate) fn reply(self: &Arc<Self>, connection: Option<&Outbox>, replies: Delivery) {
         let replies = match connection {
             _ if replies.count == 0 => return,
-            Some(outbox) => self.egress.reply_to(outbox, replies).err(),
+            Some(outbox) => self
+                .egress
+                .reply_to(outbox, self.with_original_ids(outbox, replies))
+                .err(),
             None => Some(replies),
         };
         let batches = replies.into_iter().flat_map(|it| self.recover(it));

@@ -15,11 +15,12 @@ use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReaso
 use crate::telemetry::trace::{Event, Step};
 
 impl LocalDelivery for Switch {
-    fn deliver(&self, to: &Destination, delivery: Delivery) -> Outcome {
-        let Some(outbox) = self.locals().outbox(to) else {
+    fn deliver(&self, to: &Destination, mut delivery: Delivery) -> Outcome {
+        let Some(holder) = self.locals().holder(to) else {
             let uplinks = &self.dispatcher.resolver.uplinks;
             return uplinks.accept_report(&to.name, delivery);
         };
+        holder.restore_ids(&mut delivery);
         if let Some(domain) = Uplink::domain_in(&to.name) {
             self.dispatcher
                 .resolver
@@ -27,9 +28,11 @@ impl LocalDelivery for Switch {
                 .note_sent(domain, &delivery.bytes);
         }
         if to.is_from_version_1() {
-            return accept_from_version_1(&self.dispatcher, &outbox, delivery);
+            return accept_from_version_1(&self.dispatcher, &holder.outbox, delivery);
         }
-        self.dispatcher.egress.accept_from_peer(&outbox, delivery)
+        self.dispatcher
+            .egress
+            .accept_from_peer(&holder.outbox, delivery)
     }
 
     fn is_alive(&self, incarnation: Incarnation) -> bool {

@@ -7,10 +7,18 @@ use tokio::time::Instant;
 
 use super::switch::Switch;
 
-/// Closes the connections that lose their names to other nodes, until the registry ends.
+/// Closes the connections that lose their names to other nodes, until the registry ends. Also refreshes routes when
+/// the lease ends or returns, because `standby` depends on it.
 pub(crate) async fn follow(mut losses: UnboundedReceiver<Loss>, switch: Switch) {
-    while let Some(loss) = losses.recv().await {
-        switch.lost(&loss);
+    let mut incarnation = switch.incarnation.clone();
+    loop {
+        tokio::select! {
+            loss = losses.recv() => match loss {
+                Some(loss) => switch.lost(&loss),
+                None => return,
+            },
+            Ok(()) = incarnation.changed() => switch.locals().changed(),
+        }
     }
 }
 

@@ -12,8 +12,10 @@ mod batch;
 mod bounce;
 mod components;
 mod dispatcher;
+mod drain;
 mod egress;
 mod links;
+mod lookup;
 mod losses;
 mod metrics;
 #[cfg(test)]

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use switchyard_listener::{
-    CloseReason, Component, ConflictBehaviour, ConflictScope, ConnectionId, RegisterError,
+    Balance, CloseReason, Component, ConflictBehaviour, ConflictScope, ConnectionId, RegisterError,
     RegisterRequest, Registrar,
 };
 use switchyard_registry::{
-    Claim, DomainKey, Name, NewRegistration, Registration, RegistrationError,
+    Claim, DomainKey, Name, NewRegistration, Placement, Policy, Registration, RegistrationError,
 };
 use tokio::time::Instant;
 
-use super::components::{Damping, Holder, Superseded};
+use super::components::{Damping, Holder, Replica, Superseded};
 use super::switch::Switch;
 use crate::telemetry::meters::Kind;
 
@@ -44,6 +44,11 @@ impl Switch {
     async fn take_name(&self, request: &RegisterRequest) -> Result<(), RegisterError> {
         let name = name(&request.component);
         self.refuse_served_hosts(&name)?;
+        if self.check_policy(&name, request).is_err() {
+            // The table may still list instances that have left.
+            let _revision = self.registry().confirm().await;
+            self.check_policy(&name, request)?;
+        }
         self.settle_with_other_nodes(&name, request).await?;
         loop {
             let holder = Arc::new(self.holder(&name, request));
@@ -54,6 +59,7 @@ impl Switch {
                 }
                 return committed;
             };
+            self.check_policy(&name, request)?;
             if request.conflict == ConflictBehaviour::Disconnect {
                 return Err(taken_here(&name, &present));
             }
@@ -78,12 +84,41 @@ impl Switch {
         })
     }
 
+    /// Refuses an instance whose policy differs from that of the connected ones (contract B1).
+    fn check_policy(&self, name: &Name, request: &RegisterRequest) -> Result<(), RegisterError> {
+        let (registry, wanted) = (self.registry(), placement(request).policy);
+        let mut policies: Vec<_> = self
+            .locals()
+            .present(name)
+            .iter()
+            .map(|it| it.replica.placement.policy)
+            .collect();
+        for domain in name.domains(self.hosts()) {
+            let rows = registry
+                .routes()
+                .lookup(domain.as_str())
+                .unwrap_or_default();
+            policies.extend(
+                rows.iter()
+                    .filter(|it| it.node != registry.node_id())
+                    .map(|it| it.placement.policy),
+            );
+        }
+        policies.into_iter().find(|it| *it != wanted).map_or(Ok(()), |other| {
+            Err(RegisterError::Conflict(format!(
+                "the connected instances of {} use balance = {other}, but this listener has balance = {wanted}",
+                name.domain
+            )))
+        })
+    }
+
     fn holder(&self, name: &Name, request: &RegisterRequest) -> Holder {
         Holder {
             name: name.clone(),
             connection: request.connection,
             registration: self.locals().next_registration(),
             outbox: Arc::clone(&request.outbox),
+            replica: Replica::new(placement(request)),
         }
     }
 
@@ -135,7 +170,13 @@ impl Switch {
             hold_ms: u32::try_from(request.hold.as_millis()).unwrap_or(u32::MAX),
             claim: claim(request),
         };
-        let committed = self.registry().register(new).await;
+        let committed = self
+            .registry()
+            .register_instance(new, holder.replica.placement)
+            .await;
+        if committed == Err(RegistrationError::Taken) {
+            self.check_policy(&holder.name, request)?;
+        }
         committed.map_err(|error| match error {
             RegistrationError::Superseded => replaced(),
             // It had the name and has lost it already.
@@ -203,7 +244,7 @@ impl Switch {
 /// A registration under way of a name that somebody holds.
 struct Takeover<'a> {
     switch: &'a Switch,
-    holder: &'a Holder,
+    holder: &'a Arc<Holder>,
     is_done: bool,
 }
 
@@ -214,7 +255,7 @@ impl Drop for Takeover<'_> {
             self.switch.locals().withdraw(self.holder);
             let Holder {
                 name, registration, ..
-            } = self.holder;
+            } = &**self.holder;
             self.switch.registry().unregister(name, *registration);
         }
     }
@@ -233,6 +274,19 @@ fn claim(request: &RegisterRequest) -> Claim {
         (ConflictScope::Node, _) => Claim::Shared,
         (ConflictScope::Cluster, ConflictBehaviour::Disconnect) => Claim::Exclusive,
         (ConflictScope::Cluster, ConflictBehaviour::KickOld) => Claim::TakeOver,
+    }
+}
+
+fn placement(request: &RegisterRequest) -> Placement {
+    Placement {
+        policy: match request.balance {
+            Balance::Local => Policy::Local,
+            Balance::Sender => Policy::Sender,
+            Balance::Recipient => Policy::Recipient,
+            Balance::Standby => Policy::Standby,
+        },
+        shares_node: request.share,
+        is_draining: false,
     }
 }
 

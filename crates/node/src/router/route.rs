@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::Outbox;
+use switchyard_listener::{Delivery, Domain, Outbox};
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
+use super::balance::{Selector, Tag};
+use super::components::Holder;
 use super::undeliverable::Undeliverable;
 use super::uplinks::{Announcements, Uplink};
 use crate::federation::Federation;
@@ -39,6 +41,7 @@ pub(crate) enum Wait {
 /// The connections that can take a batch. Only a component with several instances has more than one.
 pub(crate) struct Targets {
     pub(crate) all: Vec<Target>,
+    pub(crate) selector: Selector,
     pub(crate) lineup: Lineup,
     /// How long batches wait for a target that cannot be reached.
     pub(crate) hold: Duration,
@@ -60,6 +63,10 @@ pub(crate) enum Target {
 pub(crate) struct ComponentTarget {
     pub(crate) node: NodeId,
     pub(crate) instance: Instance,
+    /// Present if it is on this node.
+    pub(crate) holder: Option<Arc<Holder>>,
+    /// It takes new traffic. The others only receive responses to their own requests.
+    pub(crate) is_active: bool,
     /// Its listener has `s2s = false`.
     pub(crate) is_internal: bool,
     /// `None` if the connection or the link has ended.
@@ -77,10 +84,43 @@ impl Targets {
     pub(crate) fn single(target: Target, hold: Duration) -> Arc<Self> {
         Arc::new(Self {
             all: vec![target],
+            selector: Selector::default(),
             lineup: Lineup::default(),
             hold,
             announcements: Vec::new(),
         })
+    }
+
+    /// Whether the stanzas of `delivery` may have different targets, or none.
+    pub(crate) fn needs_choice(&self, delivery: &Delivery) -> bool {
+        self.all.len() > 1 || self.components().next().is_some() && Tag::may_be_in(&delivery.bytes)
+    }
+
+    /// The instance that takes new traffic between two addresses as written.
+    pub(crate) fn serving(
+        &self,
+        domain: &Domain,
+        from: &[u8],
+        to: &[u8],
+    ) -> Option<&ComponentTarget> {
+        self.all
+            .get(self.selector.for_pair(domain, from, to))?
+            .component()
+            .filter(|it| it.is_active)
+    }
+
+    /// Tells the instances on this node where new traffic goes, see [`Holder::note_active`].
+    pub(crate) fn note_in_use(&self) {
+        let active = self
+            .components()
+            .filter(|it| it.is_active)
+            .map(|it| it.instance)
+            .collect();
+        for target in self.components() {
+            if let Some(holder) = &target.holder {
+                holder.note_active(target.instance, &active);
+            }
+        }
     }
 
     pub(crate) fn components(&self) -> impl Iterator<Item = &ComponentTarget> {

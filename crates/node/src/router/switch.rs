@@ -214,10 +214,14 @@ impl Switch {
         &self.dispatcher.meters
     }
 
-    /// Ends the connection of the component of this node that is reached at `domain`. False: there is none.
+    /// Ends the connections of this node's instances of `domain`. False: there is none.
     pub(crate) fn disconnect(&self, domain: &str) -> bool {
-        let local = self.locals().at(domain);
-        local.is_some_and(|local| local.outbox.close(CloseReason::Disconnected))
+        let instances = self.locals().all_at(domain);
+        instances
+            .iter()
+            .filter(|it| it.outbox.close(CloseReason::Disconnected))
+            .count()
+            > 0
     }
 
     /// `general.hosts`.

@@ -18,6 +18,12 @@ pub(crate) trait Topology: Send + Sync {
     /// Whether components have no other node to go to.
     fn is_last_node(&self) -> bool;
 
+    /// While this holds, no other node can promote a standby in place of an instance on this node.
+    fn has_lease(&self) -> bool;
+
+    /// Whether all nodes route responses by their tags (contract B2).
+    fn supports_replicas(&self) -> bool;
+
     /// Increases with each change of the table.
     fn generation(&self) -> u64;
 
@@ -68,6 +74,14 @@ impl Topology for LiveTopology {
 
     fn own_node(&self) -> NodeId {
         self.registry.node_id()
+    }
+
+    fn has_lease(&self) -> bool {
+        self.registry.lease_runs()
+    }
+
+    fn supports_replicas(&self) -> bool {
+        self.registry.supports_replicas()
     }
 
     fn generation(&self) -> u64 {

@@ -188,7 +188,10 @@ impl Node {
             ));
         }
         let mut api = RoutesBuilder::default();
-        self.registry.api_services(prepare).add_to(&mut api);
+        self.registry
+            .api_services(prepare)
+            .with_balancer(Arc::new(self.switch.clone()))
+            .add_to(&mut api);
         api.add_service(for_all.max_decoding_message_size(LONGEST_QUESTION));
         let api = api_server::serve(
             ports.api,

@@ -46,6 +46,7 @@ impl Turn {
     ) -> Result<OpenUplink, RowError> {
         let row = Row::new(&self.switch, self.uplink.name.clone());
         let holder = Arc::new(Holder {
+            replica: Default::default(),
             name: self.uplink.name.clone(),
             connection: ConnectionId(0),
             registration: row.id,

@@ -8,8 +8,8 @@ use super::types::{Entry, LogId, Member, Membership, StoredMembership, Vote};
 use crate::pb::peer as pb;
 use crate::table::{Batch, Changes, Command, Name, RowChange};
 use crate::{
-    Claim, ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret,
-    RegistrationId,
+    Claim, ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, Placement,
+    Policy, RegistrationId,
 };
 
 /// A message that no version of this program would have written.
@@ -275,8 +275,8 @@ impl TryFrom<pb::Command> for Command {
 impl From<&RowChange> for pb::RowChange {
     fn from(change: &RowChange) -> Self {
         use pb::row_change::Kind;
-        let kind = match change {
-            RowChange::Register(new) => Kind::Register(pb::Register {
+        let register = |new: &NewRegistration, placement| {
+            Kind::Register(pb::Register {
                 domain: new.name.domain.to_string(),
                 is_subdomain: new.name.is_subdomain,
                 connection: new.id.0,
@@ -284,7 +284,12 @@ impl From<&RowChange> for pb::RowChange {
                 internal: new.internal,
                 hold_ms: new.hold_ms,
                 claim: pb::Claim::from(new.claim).into(),
-            }),
+                placement,
+            })
+        };
+        let kind = match change {
+            RowChange::Register(new) => register(new, None),
+            RowChange::Place(new, placement) => register(new, encode_placement(*placement)),
             RowChange::Unregister { name, id } => Kind::Unregister(pb::Unregister {
                 domain: name.domain.to_string(),
                 is_subdomain: name.is_subdomain,
@@ -301,14 +306,17 @@ impl TryFrom<pb::RowChange> for RowChange {
     fn try_from(change: pb::RowChange) -> Result<Self, Invalid> {
         use pb::row_change::Kind;
         Ok(match change.kind.ok_or(Invalid::UnknownCommand)? {
-            Kind::Register(register) => Self::Register(NewRegistration {
-                name: name(&register.domain, register.is_subdomain)?,
-                id: RegistrationId(register.connection),
-                hidden: register.hidden,
-                internal: register.internal,
-                hold_ms: register.hold_ms,
-                claim: claim(register.claim)?,
-            }),
+            Kind::Register(register) => Self::register(
+                NewRegistration {
+                    name: name(&register.domain, register.is_subdomain)?,
+                    id: RegistrationId(register.connection),
+                    hidden: register.hidden,
+                    internal: register.internal,
+                    hold_ms: register.hold_ms,
+                    claim: claim(register.claim)?,
+                },
+                placement(register.placement)?,
+            ),
             Kind::Unregister(unregister) => Self::Unregister {
                 name: name(&unregister.domain, unregister.is_subdomain)?,
                 id: RegistrationId(unregister.connection),
@@ -334,6 +342,36 @@ fn claim(number: i32) -> Result<Claim, Invalid> {
         Ok(pb::Claim::Exclusive) => Claim::Exclusive,
         Ok(pb::Claim::TakeOver) => Claim::TakeOver,
         Err(_) => return Err(Invalid::UnknownCommand),
+    })
+}
+
+/// The default is left out, so that older releases read the same bytes as before.
+pub(super) fn encode_placement(placement: Placement) -> Option<pb::Placement> {
+    let policy = match placement.policy {
+        Policy::Local => pb::Policy::Local,
+        Policy::Sender => pb::Policy::Sender,
+        Policy::Recipient => pb::Policy::Recipient,
+        Policy::Standby => pb::Policy::Standby,
+    };
+    (placement != Placement::default()).then_some(pb::Placement {
+        policy: policy.into(),
+        shares_node: placement.shares_node,
+        is_draining: placement.is_draining,
+    })
+}
+
+pub(super) fn placement(message: Option<pb::Placement>) -> Result<Placement, Invalid> {
+    let message = message.unwrap_or_default();
+    Ok(Placement {
+        policy: match pb::Policy::try_from(message.policy) {
+            Ok(pb::Policy::Local) => Policy::Local,
+            Ok(pb::Policy::Sender) => Policy::Sender,
+            Ok(pb::Policy::Recipient) => Policy::Recipient,
+            Ok(pb::Policy::Standby) => Policy::Standby,
+            Err(_) => return Err(Invalid::UnknownCommand),
+        },
+        shares_node: message.shares_node,
+        is_draining: message.is_draining,
     })
 }
 

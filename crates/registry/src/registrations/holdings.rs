@@ -4,13 +4,14 @@ use std::iter;
 use tokio::sync::oneshot;
 
 use super::error::RegistrationError;
-use crate::table::{Change, Delta, FullRow, RowChange, Table};
-use crate::{DomainKey, Name, NewRegistration, NodeId, RegistrationId};
+use crate::table::{Change, Delta, FullRow, Row, RowChange, Table};
+use crate::{DomainKey, Name, NewRegistration, NodeId, Placement, RegistrationId};
 
 /// What the components of this node hold and ask for, and where the table may differ from that.
 ///
 /// Of those who hold or ask for a name, the table is to have the latest. Once that one is released or
 /// refused, the one before it is wanted again: a newcomer that fails leaves everything as it was.
+/// Registrations that share their node are wanted in addition to the one before them.
 ///
 /// Decides, and does nothing: the reconciler proposes what [`Self::next_entry`] says.
 #[derive(Debug)]
@@ -36,8 +37,8 @@ pub(crate) type Asker = oneshot::Sender<Result<(), RegistrationError>>;
 pub(crate) struct Entry {
     /// In the order in which the table is to see them; none if it has what is wanted.
     pub(crate) changes: Vec<RowChange>,
-    /// Each with the registration that it asks for.
-    names: Vec<(Name, Option<RegistrationId>)>,
+    /// Each with the registrations that it asks for.
+    names: Vec<(Name, Vec<RegistrationId>)>,
 }
 
 /// Those who hold or ask for one name.
@@ -61,10 +62,10 @@ struct Place {
 ///
 /// A row that nobody here wants does not count: it is removed.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
-    /// The registration that has the name.
-    row: Option<RegistrationId>,
-    /// The latest one that has it, or shares a domain with it (contract R4).
+struct Seen<'a> {
+    /// The registrations that have the name.
+    rows: &'a [Row],
+    /// The latest one that has it, or shares a domain with it (contract R4), and which replaces older ones.
     latest: Option<RegistrationId>,
 }
 
@@ -72,6 +73,7 @@ struct Seen {
 struct Claimant {
     /// How it is registered next.
     new: NewRegistration,
+    placement: Placement,
     /// None once it has been told that it holds the name.
     asker: Option<Asker>,
 }
@@ -94,17 +96,29 @@ impl Holdings {
     }
 
     /// Somebody asks for a name; `asker` is told what comes of it.
-    pub(crate) fn ask(&mut self, new: NewRegistration, asker: Asker) {
+    pub(crate) fn ask(&mut self, new: NewRegistration, placement: Placement, asker: Asker) {
         let name = new.name.clone();
         let place = self.names.entry(name.clone()).or_default();
         let at = place
             .claimants
             .partition_point(|other| other.new.id < new.id);
         let asker = Some(asker);
-        let claimant = Claimant { new, asker };
+        let claimant = Claimant {
+            new,
+            placement,
+            asker,
+        };
         place.claimants.reserve_exact(1);
         place.claimants.insert(at, claimant);
         self.unsettle(name);
+    }
+
+    /// Marks a registration as draining.
+    pub(crate) fn drain(&mut self, name: &Name, id: RegistrationId) {
+        if let Some(claimant) = self.names.get_mut(name).and_then(|place| place.find(id)) {
+            claimant.placement.is_draining = true;
+            self.unsettle(name.clone());
+        }
     }
 
     /// Somebody holds or wants the name no longer.
@@ -148,8 +162,12 @@ impl Holdings {
     pub(crate) fn unpublished(&self, table: &Table) -> usize {
         let is_missing = |name: &&Name| {
             let seen = Seen::of(name, table, self.node);
-            let wanted = self.names.get(name).and_then(|place| place.wanted(seen));
-            wanted.is_some_and(|claimant| claimant.asker.is_none())
+            let mut wanted = self
+                .names
+                .get(name)
+                .into_iter()
+                .flat_map(|place| place.wanted(seen));
+            wanted.any(|claimant| claimant.asker.is_none())
         };
         self.unsettled.values().filter(is_missing).count()
     }
@@ -173,11 +191,15 @@ impl Holdings {
                     name: name.clone(),
                     id,
                 }));
-            let wanted = place.wanted(seen);
-            entry.names.push((name.clone(), wanted.map(|it| it.new.id)));
-            entry
-                .changes
-                .extend(wanted.map(|it| RowChange::Register(it.new.clone())));
+            entry.names.push((
+                name.clone(),
+                place.wanted(seen).map(|it| it.new.id).collect(),
+            ));
+            entry.changes.extend(
+                place
+                    .wanted(seen)
+                    .map(|it| RowChange::register(it.new.clone(), it.placement)),
+            );
             place.may_have_row = true;
         }
         (!entry.names.is_empty()).then_some(entry)
@@ -192,9 +214,9 @@ impl Holdings {
                 continue;
             };
             let seen = Seen::of(&name, table, self.node);
-            let refused = place.settle(asked_for, seen);
-            lost.extend(refused.map(|id| (name.clone(), id)));
-            if place.unwanted(seen).is_some() || place.wanted(seen).is_some() {
+            let refused = place.settle(&asked_for, seen);
+            lost.extend(refused.into_iter().map(|id| (name.clone(), id)));
+            if place.unwanted(seen).next().is_some() || place.wanted(seen).next().is_some() {
                 continue;
             }
             if let Some(turn) = place.turn.take() {
@@ -290,10 +312,10 @@ impl Holdings {
 
 // === impl Seen ===
 
-impl Seen {
-    fn of(name: &Name, table: &Table, node: NodeId) -> Self {
+impl<'a> Seen<'a> {
+    fn of(name: &Name, table: &'a Table, node: NodeId) -> Self {
         Self {
-            row: table.row(name, node).map(|row| row.id),
+            rows: table.rows_on(name, node),
             latest: table.newest(name, node),
         }
     }
@@ -302,44 +324,58 @@ impl Seen {
 // === impl Place ===
 
 impl Place {
-    /// The row of which nobody knows any more.
-    fn unwanted(&self, seen: Seen) -> Option<RegistrationId> {
-        seen.row.filter(|id| !self.has(*id))
+    /// The rows that have no claimant.
+    fn unwanted(&self, seen: Seen<'_>) -> impl Iterator<Item = RegistrationId> {
+        seen.rows
+            .iter()
+            .map(|row| row.id)
+            .filter(|id| !self.has(*id))
     }
 
-    /// Who is to get the name, unless the table has that one or a later one.
-    fn wanted(&self, seen: Seen) -> Option<&Claimant> {
-        let wanted = self.claimants.last()?;
-        let is_missing = self.latest(seen) < Some(wanted.new.id);
-        is_missing.then_some(wanted)
+    /// The claimants whose row is missing or outdated, unless a later one replaces them.
+    fn wanted(&self, seen: Seen<'_>) -> impl Iterator<Item = &Claimant> {
+        let first = self
+            .claimants
+            .iter()
+            .rposition(|it| !it.placement.shares_node);
+        let latest = self.latest(seen);
+        self.claimants[first.unwrap_or(0)..]
+            .iter()
+            .filter(
+                move |it| match seen.rows.iter().find(|row| row.id == it.new.id) {
+                    Some(row) => it.placement.is_draining && !row.placement.is_draining,
+                    None => latest < Some(it.new.id),
+                },
+            )
     }
 
     /// The latest registration that the table has, once the unwanted one has gone.
-    fn latest(&self, seen: Seen) -> Option<RegistrationId> {
-        seen.latest.filter(|_| self.unwanted(seen).is_none())
+    fn latest(&self, seen: Seen<'_>) -> Option<RegistrationId> {
+        seen.latest
+            .filter(|id| !self.unwanted(seen).any(|it| it == *id))
     }
 
     /// Tells those who wait, as far as it is decided. Returns who held the name and has been refused it.
-    fn settle(&mut self, asked_for: Option<RegistrationId>, seen: Seen) -> Option<RegistrationId> {
+    fn settle(&mut self, asked_for: &[RegistrationId], seen: Seen<'_>) -> Vec<RegistrationId> {
         let latest = self.latest(seen);
-        let mut refused = None;
+        let mut refused = Vec::new();
         self.claimants.retain_mut(|claimant| {
             let id = Some(claimant.new.id);
             let is_held = claimant.asker.is_none();
-            if id == seen.row {
+            if seen.rows.iter().any(|row| row.id == claimant.new.id) {
                 claimant.tell(Ok(()));
             } else if latest > id && !is_held {
                 claimant.tell(Err(RegistrationError::Superseded));
                 return false;
-            } else if latest < id && id == asked_for {
+            } else if latest < id && asked_for.contains(&claimant.new.id) {
                 claimant.tell(Err(RegistrationError::Taken));
-                refused = id.filter(|_| is_held);
+                refused.extend(id.filter(|_| is_held));
                 return false;
             }
             // Who is superseded and holds the name waits: the later one may yet go.
             true
         });
-        self.may_have_row = seen.row.is_some();
+        self.may_have_row = !seen.rows.is_empty();
         refused
     }
 

@@ -7,7 +7,9 @@ use tokio::sync::oneshot::error::TryRecvError;
 use super::error::RegistrationError;
 use super::holdings::Holdings;
 use crate::table::{Changes, Command, Delta, RowChange, Table};
-use crate::{Claim, DomainKey, Incarnation, Name, NewRegistration, NodeId, RegistrationId};
+use crate::{
+    Claim, DomainKey, Incarnation, Name, NewRegistration, NodeId, Placement, Policy, RegistrationId,
+};
 
 const NODE: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
@@ -16,6 +18,8 @@ const OTHER: NodeId = NodeId(2);
 #[derive(Debug, Clone)]
 enum Step {
     Ask(Name, Claim),
+    Share(Name, Policy),
+    Drain(prop::sample::Index),
     /// Of those who hold or ask for a name, one ends.
     Release(prop::sample::Index),
     /// Another node changes what it holds.
@@ -46,6 +50,7 @@ struct Component {
     id: RegistrationId,
     outcome: Outcome,
     is_held: bool,
+    is_draining: bool,
 }
 
 /// A node with its components, and the table.
@@ -117,13 +122,27 @@ impl World {
 
     fn take(&mut self, step: Step) {
         match step {
-            Step::Ask(name, claim) => self.ask(name, claim),
+            Step::Ask(name, claim) => self.ask(name, claim, Placement::default()),
+            Step::Share(name, policy) => self.ask(
+                name,
+                Claim::Shared,
+                Placement {
+                    policy,
+                    shares_node: true,
+                    is_draining: false,
+                },
+            ),
+            Step::Drain(which) if !self.components.is_empty() => {
+                let component = which.get_mut(&mut self.components);
+                component.is_draining = true;
+                self.holdings.drain(&component.name, component.id);
+            }
             Step::Release(which) if !self.components.is_empty() => {
                 let gone = which.index(self.components.len());
                 let gone = self.components.remove(gone);
                 self.holdings.release(&gone.name, gone.id);
             }
-            Step::Release(_) => {}
+            Step::Release(_) | Step::Drain(_) => {}
             Step::Other(change) => {
                 self.others_sequence += 1;
                 self.apply(&Command::Changes(Changes {
@@ -147,7 +166,7 @@ impl World {
         self.answer();
     }
 
-    fn ask(&mut self, name: Name, claim: Claim) {
+    fn ask(&mut self, name: Name, claim: Claim, placement: Placement) {
         self.last_id += 1;
         let id = RegistrationId(self.last_id);
         let (asker, outcome) = oneshot::channel();
@@ -159,12 +178,13 @@ impl World {
             hold_ms: 0,
             claim,
         };
-        self.holdings.ask(new, asker);
+        self.holdings.ask(new, placement, asker);
         self.components.push(Component {
             name,
             id,
             outcome,
             is_held: false,
+            is_draining: false,
         });
     }
 
@@ -240,10 +260,10 @@ impl World {
 
     fn check(&self) {
         let held = self.table.held.get(&NODE).into_iter().flatten();
-        for name in held {
-            let row = self.table.row(name, NODE).unwrap();
+        for row in held.flat_map(|name| self.table.rows_on(name, NODE)) {
             let owner = self.components.iter().find(|it| it.id == row.id);
-            assert!(owner.is_some(), "nobody wants {name} of {:?}", row.id);
+            let owner = owner.unwrap_or_else(|| panic!("nobody wants {row:?}"));
+            assert_eq!(owner.is_draining, row.placement.is_draining);
         }
         for Component {
             name, id, is_held, ..
@@ -252,7 +272,11 @@ impl World {
             assert!(is_held, "{id:?} waits for {name}");
             assert!(self.holdings.has(name, *id), "{id:?} has lost {name}");
             let newest = self.table.newest(name, NODE);
-            assert!(newest >= Some(*id), "the table lacks {name} of {id:?}");
+            let has_row = self.table.rows_on(name, NODE).iter().any(|it| it.id == *id);
+            assert!(
+                has_row || newest > Some(*id),
+                "the table lacks {name} of {id:?}"
+            );
         }
         let names: BTreeSet<&Name> = self.components.iter().map(|it| &it.name).collect();
         assert_eq!(self.holdings.len(), names.len());
@@ -295,6 +319,9 @@ fn others_change() -> impl Strategy<Value = RowChange> {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (name(), claim()).prop_map(|(name, claim)| Step::Ask(name, claim)),
+        3 => name().prop_map(|name| Step::Share(name, Policy::Local)),
+        1 => name().prop_map(|name| Step::Share(name, Policy::Standby)),
+        1 => any::<prop::sample::Index>().prop_map(Step::Drain),
         3 => any::<prop::sample::Index>().prop_map(Step::Release),
         2 => others_change().prop_map(Step::Other),
         4 => Just(Step::Propose(Fate::Applied)),
@@ -331,11 +358,11 @@ fn a_newcomer_that_fails_leaves_the_name_to_who_had_it() {
     world.take(Step::Ask(name.clone(), Claim::TakeOver));
     world.take(Step::Propose(Fate::GivenUp));
     world.take(Step::Late);
-    let newcomer = world.table.row(&name, NODE).unwrap().id;
+    let newcomer = world.table.rows_on(&name, NODE)[0].id;
     assert_eq!(newcomer, RegistrationId(2), "it was committed");
     world.holdings.release(&name, newcomer);
     world.components.pop();
     world.come_to_rest();
     world.check();
-    assert_eq!(world.table.row(&name, NODE).unwrap().id, RegistrationId(1));
+    assert_eq!(world.table.rows_on(&name, NODE)[0].id, RegistrationId(1));
 }

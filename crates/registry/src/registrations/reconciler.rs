@@ -14,7 +14,7 @@ use crate::config::OnNoQuorum;
 use crate::life::Life;
 use crate::raft::State;
 use crate::table::{Batch, Changes, Command, Delta, Loss};
-use crate::{Incarnation, Name, NewRegistration, RegistrationId};
+use crate::{Incarnation, Name, NewRegistration, Placement, RegistrationId};
 
 /// Keeps what the components of this node hold, and what the table has of it, the same.
 #[derive(Clone)]
@@ -48,11 +48,15 @@ impl Reconciler {
     }
 
     /// See [`crate::Registry::register`].
-    pub(crate) async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
+    pub(crate) async fn register(
+        &self,
+        new: NewRegistration,
+        placement: Placement,
+    ) -> Result<(), RegistrationError> {
         let deadline = Instant::now() + self.core.config.timings.propose;
         let (name, id) = (new.name.clone(), new.id);
         let (asker, mut outcome) = oneshot::channel();
-        self.holdings.lock().ask(new, asker);
+        self.holdings.lock().ask(new, placement, asker);
         self.unsettled.notify_one();
         tokio::select! {
             biased;
@@ -81,6 +85,12 @@ impl Reconciler {
     /// See [`crate::Registry::unregister`].
     pub(crate) fn unregister(&self, name: &Name, id: RegistrationId) {
         self.holdings.lock().release(name, id);
+        self.unsettled.notify_one();
+    }
+
+    /// See [`crate::Registry::drain_instance`].
+    pub(crate) fn drain(&self, name: &Name, id: RegistrationId) {
+        self.holdings.lock().drain(name, id);
         self.unsettled.notify_one();
     }
 

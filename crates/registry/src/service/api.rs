@@ -1,7 +1,9 @@
+use std::sync::Arc;
+
 use tonic::service::RoutesBuilder;
 
 use super::cluster::ClusterService;
-use super::registry::RegistryService;
+use super::registry::{Balancer, RegistryService};
 use crate::pb::cluster::cluster_server::ClusterServer;
 use crate::pb::registry::registry_server::RegistryServer;
 
@@ -29,6 +31,13 @@ pub struct ApiServices {
 impl ApiServices {
     pub(crate) fn new(registry: RegistryService, cluster: ClusterService) -> Self {
         Self { registry, cluster }
+    }
+
+    /// Lets `Lookup` report which instance serves a pair of JIDs.
+    #[must_use]
+    pub fn with_balancer(mut self, balancer: Arc<dyn Balancer>) -> Self {
+        self.registry.balancer = Some(balancer);
+        self
     }
 
     /// Adds the services to a server.

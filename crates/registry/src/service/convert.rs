@@ -1,8 +1,12 @@
-use crate::Registration;
 use crate::pb::registry as pb;
 use crate::table::{Change, Delta};
+use crate::{InstanceRole, Registration};
 
-pub(super) fn component(registration: &Registration, node: &str) -> pb::Component {
+pub(super) fn component(
+    registration: &Registration,
+    role: InstanceRole,
+    node: &str,
+) -> pb::Component {
     pb::Component {
         domain: registration.name.domain.to_string(),
         node: node.to_owned(),
@@ -12,6 +16,9 @@ pub(super) fn component(registration: &Registration, node: &str) -> pb::Componen
         connection: registration.id.0,
         node_id: registration.node.0,
         exclusive: registration.exclusive,
+        instance: registration.instance_id(node),
+        policy: registration.placement.policy.to_string(),
+        role: role.to_string(),
     }
 }
 
@@ -37,10 +44,14 @@ fn change(change: &Change) -> Option<pb::Change> {
         Change::Added(row) | Change::Removed(row) if !row.registration.name.domain.is_domain() => {
             None
         }
-        Change::Added(row) => Some(added(component(&row.registration, &row.node_name))),
+        Change::Added(row) | Change::Updated(row) => Some(added(component(
+            &row.registration,
+            row.role,
+            &row.node_name,
+        ))),
         Change::Removed(row) => Some(pb::Change {
             kind: pb::change::Kind::Removed.into(),
-            component: Some(component(&row.registration, &row.node_name)),
+            component: Some(component(&row.registration, row.role, &row.node_name)),
         }),
         Change::NodeJoined { .. } | Change::NodeGone { .. } => None,
     }

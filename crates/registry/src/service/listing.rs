@@ -27,6 +27,8 @@ pub(super) struct Listing {
 struct Cursor {
     name: Name,
     node: String,
+    /// Set if the page ended between two instances on that node.
+    id: Option<u64>,
 }
 
 const DEFAULT_PAGE: u32 = 1000;
@@ -105,19 +107,24 @@ impl Listing {
             return ControlFlow::Continue(());
         }
         for (node, row) in sorted_by_node(table, rows) {
-            if self.is_seen(name, node) || !self.matches_row(node, row) {
+            if self.is_seen(name, node, row) || !self.matches_row(node, row) {
                 continue;
             }
             if page.components.len() == self.page_size || page.bytes >= PAGE_BYTES {
-                page.next = page.last.take();
+                page.next = page.last.take().map(|last| Cursor {
+                    id: last.id.filter(|_| last.name == *name && last.node == node),
+                    ..last
+                });
                 return ControlFlow::Break(());
             }
-            let component = convert::component(&table.registration(name, row), node);
+            let component =
+                convert::component(&table.registration(name, row), table.role(name, row), node);
             page.bytes += component.encoded_len();
             page.components.push(component);
             page.last = Some(Cursor {
                 name: name.clone(),
                 node: node.to_owned(),
+                id: Some(row.id.0),
             });
         }
         ControlFlow::Continue(())
@@ -155,10 +162,15 @@ impl Listing {
             && self.hidden.is_none_or(|hidden| row.hidden == hidden)
     }
 
-    fn is_seen(&self, name: &Name, node: &str) -> bool {
-        self.after
-            .as_ref()
-            .is_some_and(|cursor| (name, node) <= (&cursor.name, cursor.node.as_str()))
+    fn is_seen(&self, name: &Name, node: &str, row: &Row) -> bool {
+        self.after.as_ref().is_some_and(|cursor| {
+            (name, node, row.id.0)
+                <= (
+                    &cursor.name,
+                    cursor.node.as_str(),
+                    cursor.id.unwrap_or(u64::MAX),
+                )
+        })
     }
 }
 
@@ -175,13 +187,15 @@ struct Page {
 impl Cursor {
     fn token(&self) -> String {
         let kind = if self.name.is_subdomain { 's' } else { 'd' };
+        let id = self.id.map(|id| id.to_string()).unwrap_or_default();
         // No domain holds a space.
-        format!("{kind} {} {}", self.name.domain, self.node)
+        format!("{kind}{id} {} {}", self.name.domain, self.node)
     }
 
     fn parse(token: &str) -> Option<Self> {
         let mut parts = token.splitn(3, ' ');
-        let is_subdomain = match parts.next()? {
+        let (kind, id) = parts.next()?.split_at_checked(1)?;
+        let is_subdomain = match kind {
             "d" => false,
             "s" => true,
             _ => return None,
@@ -193,6 +207,11 @@ impl Cursor {
                 is_subdomain,
             },
             node: parts.next()?.to_owned(),
+            id: if id.is_empty() {
+                None
+            } else {
+                Some(id.parse().ok()?)
+            },
         })
     }
 }
@@ -241,6 +260,8 @@ mod tests {
                 internal: false,
                 hold_ms: 0,
                 exclusive: false,
+                placement: Default::default(),
+                rank: Default::default(),
             };
             (name, row)
         });

@@ -20,3 +20,4 @@ pub(crate) use self::cluster::ClusterService;
 pub(crate) use self::pulse::Pulse;
 pub(crate) use self::registry::RegistryService;
 pub(crate) use self::status::Observer;
+pub use registry::Balancer;

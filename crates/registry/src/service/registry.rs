@@ -8,11 +8,28 @@ use super::long_answers::LongAnswers;
 use super::pulse::Pulse;
 use super::snapshots::Snapshots;
 use super::watching;
-use crate::PrepareDomain;
 use crate::cluster::{NoQuorum, ReadGate};
 use crate::pb::registry as pb;
 use crate::pb::registry::registry_server;
 use crate::raft::Replica;
+use crate::{NodeId, PrepareDomain, RegistrationId};
+
+/// Tells `Lookup` how the router chooses among instances.
+pub trait Balancer: Send + Sync {
+    /// The domain of a JID.
+    ///
+    /// # Errors
+    ///
+    /// The reason why `jid` is invalid.
+    fn domain_of(&self, jid: &str) -> Result<String, String>;
+
+    /// The instance that receives a message between two JIDs. `from` may be empty.
+    ///
+    /// # Errors
+    ///
+    /// The reason why a JID is invalid or required.
+    fn choose(&self, from: &str, to: &str) -> Result<Option<(NodeId, RegistrationId)>, String>;
+}
 
 /// Serves `switchyard.registry.v1.Registry`.
 #[derive(Clone)]
@@ -23,6 +40,7 @@ pub(crate) struct RegistryService {
     snapshots: Arc<Snapshots>,
     long_answers: LongAnswers,
     prepare: PrepareDomain,
+    pub(super) balancer: Option<Arc<dyn Balancer>>,
 }
 
 impl RegistryService {
@@ -39,7 +57,32 @@ impl RegistryService {
             snapshots: Arc::default(),
             long_answers: LongAnswers::default(),
             prepare,
+            balancer: None,
         }
+    }
+
+    /// Fills in `domain` or `to` from the other. Returns the balancer if the request asks for the serving instance.
+    fn complete(&self, request: &mut pb::LookupRequest) -> Result<Option<&dyn Balancer>, Status> {
+        if request.from.is_empty() && request.to.is_empty() {
+            return Ok(None);
+        }
+        let balancer = self
+            .balancer
+            .as_deref()
+            .ok_or_else(|| Status::unimplemented("this server does not route stanzas"))?;
+        if request.to.is_empty() {
+            request.to.clone_from(&request.domain);
+        }
+        let domain_of = |jid: &str| balancer.domain_of(jid).map_err(Status::invalid_argument);
+        let domain = domain_of(&request.to)?;
+        if !request.domain.is_empty() && domain_of(&request.domain)? != domain {
+            return Err(Status::invalid_argument(format!(
+                "{:?} is not an address at {:?}",
+                request.to, request.domain
+            )));
+        }
+        request.domain = domain;
+        Ok(Some(balancer))
     }
 
     /// Makes sure that what follows sees everything committed so far, if that is asked for.
@@ -58,7 +101,8 @@ impl registry_server::Registry for RegistryService {
         &self,
         request: Request<pb::LookupRequest>,
     ) -> Result<Response<pb::LookupResponse>, Status> {
-        let request = request.into_inner();
+        let mut request = request.into_inner();
+        let balancer = self.complete(&mut request)?;
         let of_domain = pb::ListRequest {
             domain: Some(request.domain),
             page_size: u32::MAX,
@@ -67,7 +111,14 @@ impl registry_server::Registry for RegistryService {
         let listing = Listing::new(of_domain, self.prepare)?;
         self.confirm(request.linearizable).await?;
         let found = self.replica.read(|state| listing.page(state));
+        let chosen = balancer
+            .map_or(Ok(None), |it| it.choose(&request.from, &request.to))
+            .map_err(Status::invalid_argument)?;
+        let is_chosen = |it: &&pb::Component| {
+            chosen == Some((NodeId(it.node_id), RegistrationId(it.connection)))
+        };
         Ok(Response::new(pb::LookupResponse {
+            serving: found.components.iter().find(is_chosen).cloned(),
             revision: found.revision,
             components: found.components,
         }))

@@ -3,9 +3,9 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 
 use super::convert;
-use crate::Registration;
 use crate::pb::registry as pb;
 use crate::raft::{Replica, State};
+use crate::{InstanceRole, Registration};
 
 /// Copies of the table that there may be at once, however many watchers read them.
 pub(super) const MOST: usize = 4;
@@ -32,6 +32,7 @@ pub(super) struct Snapshot {
 #[derive(Debug)]
 struct Row {
     registration: Registration,
+    role: InstanceRole,
     node: Arc<str>,
 }
 
@@ -79,6 +80,7 @@ impl Snapshot {
         let rows = rows.filter_map(|(name, row)| {
             Some(Row {
                 registration: table.registration(name, row),
+                role: table.role(name, row),
                 node: Arc::clone(&table.node(row.node)?.name),
             })
         });
@@ -94,7 +96,7 @@ impl Snapshot {
     pub(super) fn rows(&self, start: usize, most: usize) -> Option<Vec<pb::Change>> {
         let rows = self.rows.read();
         let rows = rows.as_ref()?.iter().skip(start).take(most);
-        let component = |row: &Row| convert::component(&row.registration, &row.node);
+        let component = |row: &Row| convert::component(&row.registration, row.role, &row.node);
         Some(rows.map(component).map(convert::added).collect())
     }
 }

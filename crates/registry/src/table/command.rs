@@ -2,7 +2,8 @@ use std::collections::BTreeSet;
 
 pub(crate) use crate::name::Name;
 use crate::{
-    ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, RegistrationId,
+    ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, Placement,
+    RegistrationId,
 };
 
 /// What changes the component table. Each command is conditional, so that repeats, late arrivals
@@ -77,8 +78,20 @@ pub(crate) enum RowChange {
     /// Takes the place of older registrations of the same name by the node, and of those of
     /// other nodes as its claim says. Names that share a domain are the same (see [`Name`]).
     Register(NewRegistration),
+    /// The same with a placement other than the default. Repeated for a row, it can start draining it.
+    Place(NewRegistration, Placement),
     /// Without effect if another registration holds the name (contract R5).
     Unregister { name: Name, id: RegistrationId },
+}
+
+impl RowChange {
+    pub(crate) fn register(new: NewRegistration, placement: Placement) -> Self {
+        if placement == Placement::default() {
+            Self::Register(new)
+        } else {
+            Self::Place(new, placement)
+        }
+    }
 }
 
 /// The commands of one log entry.

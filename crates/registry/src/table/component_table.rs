@@ -6,7 +6,10 @@ use super::away::Away;
 use super::command::{Changes, Command, Name, RowChange};
 use super::delta::{Change, Delta, Ending, FullRow, NodeInfo};
 use super::rows::{Hosts, NodeRow, Row};
-use crate::{Claim, ClusterVersion, DomainKey, Incarnation, NodeId, Registration, RegistrationId};
+use crate::{
+    Claim, ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy, Rank,
+    Registration, RegistrationId,
+};
 
 /// The replicated state machine: which node is in which life, and which domains it holds.
 ///
@@ -14,17 +17,18 @@ use crate::{Claim, ClusterVersion, DomainKey, Incarnation, NodeId, Registration,
 /// same deltas on every node.
 ///
 /// Invariants: a row's node is joined and the row belongs to its present incarnation; a node holds
-/// a name once; who holds a name exclusively is its only holder; no two nodes share a name of their
+/// a name once, apart from rows that share their node; all rows of a name have one policy;
+/// who holds a name exclusively is its only holder; no two nodes share a name of their
 /// own; no node is among the removed. Names that share a domain are one name here (see [`Name`]).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(super) nodes: BTreeMap<NodeId, NodeRow>,
-    /// Never an empty vector; sorted by node.
-    rows: BTreeMap<Name, Vec<Row>>,
+    /// Never an empty vector; sorted by [`Row::key`].
+    pub(super) rows: BTreeMap<Name, Vec<Row>>,
     /// The names that each node holds: derived from `rows`.
     pub(crate) held: BTreeMap<NodeId, BTreeSet<Name>>,
     /// Identities that never come back, with the names that their nodes had.
-    removed: BTreeMap<NodeId, Arc<str>>,
+    pub(super) removed: BTreeMap<NodeId, Arc<str>>,
     /// Domains that somebody held lately, and nobody holds now (contract P1).
     pub(crate) away: Away,
 }
@@ -55,12 +59,11 @@ impl Table {
         self.rows.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The row by which `node` holds `name`.
-    pub(crate) fn row(&self, name: &Name, node: NodeId) -> Option<&Row> {
+    /// The rows by which `node` holds `name`, oldest first.
+    pub(crate) fn rows_on(&self, name: &Name, node: NodeId) -> &[Row] {
         let rows = self.holders(name);
-        rows.binary_search_by_key(&node, |row| row.node)
-            .ok()
-            .map(|at| &rows[at])
+        &rows[rows.partition_point(|row| row.node < node)
+            ..rows.partition_point(|row| row.node <= node)]
     }
 
     /// What `node` serves itself.
@@ -111,19 +114,19 @@ impl Table {
     }
 
     /// Who has `name`, or would share a domain with `node` if that held it.
-    fn rivals(&self, name: &Name, node: NodeId) -> BTreeMap<(Name, NodeId), Row> {
+    fn rivals(&self, name: &Name, node: NodeId) -> BTreeMap<(Name, (NodeId, RegistrationId)), Row> {
         let same = self.holders(name).iter().map(|row| (name.clone(), row));
         let domains = name.domains(&*self.hosts(node));
         let others = domains.iter().flat_map(|domain| self.instances(domain));
         same.chain(others)
-            .map(|(name, row)| ((name, row.node), *row))
+            .map(|(name, row)| ((name, row.key()), *row))
             .collect()
     }
 
-    /// The latest registration by which `node` has `name`, or one that is the same.
+    /// The latest registration by which `node` has `name`, or one that is the same, and which replaces older ones.
     pub(crate) fn newest(&self, name: &Name, node: NodeId) -> Option<RegistrationId> {
         let rivals = self.rivals(name, node).into_values();
-        let own = rivals.filter(|row| row.node == node);
+        let own = rivals.filter(|row| row.node == node && !row.placement.shares_node);
         own.map(|row| row.id).max()
     }
 
@@ -157,13 +160,73 @@ impl Table {
             internal: row.internal,
             hold_ms: row.hold_ms,
             exclusive: row.exclusive,
+            placement: row.placement,
+            rank: row.rank,
         }
     }
 
-    fn full_row(&self, name: &Name, row: &Row) -> FullRow {
+    pub(crate) fn role(&self, name: &Name, row: &Row) -> InstanceRole {
+        let is_ahead = |(_, active): (Name, Row)| active.rank.order < row.rank.order;
+        if row.placement.is_draining {
+            InstanceRole::Draining
+        } else if row.placement.policy == Policy::Standby
+            && self.oldest(name, row.node).is_some_and(is_ahead)
+        {
+            InstanceRole::Standby
+        } else {
+            InstanceRole::Active
+        }
+    }
+
+    /// The oldest of the [rivals](Self::rivals) that is not draining.
+    fn oldest(&self, name: &Name, node: NodeId) -> Option<(Name, Row)> {
+        let rivals = self
+            .rivals(name, node)
+            .into_iter()
+            .map(|((name, _), row)| (name, row));
+        rivals
+            .filter(|(_, row)| !row.placement.is_draining)
+            .min_by_key(|(_, row)| row.rank.order)
+    }
+
+    /// Repeats the rows that the changes from index `start` on affect: a promoted standby, and a remaining instance on
+    /// the same node. Watchers that keep one row per name and node need the latter.
+    pub(super) fn repeat_affected(&self, delta: &mut Delta, start: usize) {
+        let mut affected = BTreeMap::new();
+        for change in &delta.changes[start..] {
+            let (Change::Removed(row) | Change::Updated(row)) = change else {
+                continue;
+            };
+            let Registration {
+                name,
+                node,
+                id,
+                placement,
+                ..
+            } = &row.registration;
+            let sibling = self.rows_on(name, *node).last();
+            let sibling = sibling
+                .filter(|it| it.id != *id && (placement.shares_node || it.placement.shares_node));
+            let active = (placement.policy == Policy::Standby).then(|| self.oldest(name, *node));
+            for (name, row) in sibling
+                .map(|it| (name.clone(), *it))
+                .into_iter()
+                .chain(active.flatten())
+            {
+                affected.insert((name, row.key()), row);
+            }
+        }
+        let rows = affected
+            .iter()
+            .map(|((name, _), row)| self.full_row(name, row));
+        delta.changes.extend(rows.map(Change::Updated));
+    }
+
+    pub(super) fn full_row(&self, name: &Name, row: &Row) -> FullRow {
         let node_name = self.node(row.node).map(|node| Arc::clone(&node.name));
         FullRow {
             registration: self.registration(name, row),
+            role: self.role(name, row),
             node_name: node_name.unwrap_or_default(),
             hosts: self.hosts(row.node),
         }
@@ -175,6 +238,7 @@ impl Table {
 impl Table {
     /// Applies the command of log index `revision` and says in `delta` what it changed.
     pub(crate) fn apply(&mut self, revision: u64, command: &Command, delta: &mut Delta) {
+        let start = delta.changes.len();
         match command {
             Command::NodeJoined {
                 node,
@@ -214,6 +278,7 @@ impl Table {
             }
             Command::Changes(changes) => self.change(changes, delta),
         }
+        self.repeat_affected(delta, start);
     }
 
     /// Fills in the hosts of nodes recorded at cluster version 1. That version does not replicate them, and expects
@@ -284,7 +349,9 @@ impl Table {
     /// Ends the present life of a node, if it is in one, and removes what it holds.
     fn end_life(&mut self, node: NodeId, ending: Ending, delta: &mut Delta) {
         for name in self.held.remove(&node).unwrap_or_default() {
-            self.remove_row(&name, node, delta);
+            while let Some(row) = self.rows_on(&name, node).last() {
+                self.remove_row(&name, row.key(), delta);
+            }
         }
         let Some(row) = self.nodes.get_mut(&node) else {
             return;
@@ -303,54 +370,86 @@ impl Table {
         }
         node.sequence = changes.sequence;
         for change in &changes.changes {
-            match change {
-                RowChange::Register(new) => {
-                    let row = Row {
-                        node: changes.node,
-                        id: new.id,
-                        hidden: new.hidden,
-                        internal: new.internal,
-                        hold_ms: new.hold_ms,
-                        exclusive: new.claim.is_exclusive(),
-                    };
-                    self.register(&new.name, row, new.claim, delta);
-                }
+            let (new, placement) = match change {
+                RowChange::Register(new) => (new, Placement::default()),
+                RowChange::Place(new, placement) => (new, *placement),
                 RowChange::Unregister { name, id } => {
-                    self.unregister(name, changes.node, *id, delta);
+                    self.remove_row(name, (changes.node, *id), delta);
+                    continue;
                 }
+            };
+            let row = Row {
+                node: changes.node,
+                id: new.id,
+                hidden: new.hidden,
+                internal: new.internal,
+                hold_ms: new.hold_ms,
+                exclusive: new.claim.is_exclusive(),
+                placement,
+                rank: Rank::default(),
+            };
+            if !self.update(&new.name, row, delta)
+                && let Some(others) =
+                    self.make_room(&new.name, &row, new.claim == Claim::TakeOver, delta)
+            {
+                let rank = Rank::after(&others, placement.policy);
+                self.insert_row(&new.name, Row { rank, ..row }, delta);
             }
         }
     }
 
-    /// Registers a name, unless a later registration of the same node has it, or another node in a way
-    /// that excludes `claim`.
-    fn register(&mut self, name: &Name, row: Row, claim: Claim, delta: &mut Delta) {
-        if self.row(name, row.node) == Some(&row) {
-            return;
-        }
-        let rivals = self.rivals(name, row.node);
-        let takes_over = claim == Claim::TakeOver;
-        let is_in_the_way = |rival: &Row| match rival.node == row.node {
-            true => rival.id > row.id,
-            false => !takes_over && (row.exclusive || rival.exclusive),
+    /// Applies a repeated registration, which can only start a drain. False if `new` is not a repeat.
+    fn update(&mut self, name: &Name, mut new: Row, delta: &mut Delta) -> bool {
+        let Some(row) = self
+            .rows
+            .get_mut(name)
+            .into_iter()
+            .flatten()
+            .find(|it| it.key() == new.key())
+        else {
+            return false;
         };
-        if rivals.values().any(is_in_the_way) {
-            return;
+        new.rank = row.rank;
+        if new.placement.is_draining && !row.placement.is_draining {
+            row.placement.is_draining = true;
+            let row = *row;
+            delta
+                .changes
+                .push(Change::Updated(self.full_row(name, &row)));
+            return true;
         }
-        for (rival, node) in rivals.into_keys() {
-            if takes_over || node == row.node {
-                self.drop_row(&rival, node, delta);
+        *row == new
+    }
+
+    /// Removes the rows that `new` replaces, and returns the ranks of the others. `None` if a row blocks it.
+    pub(super) fn make_room(
+        &mut self,
+        name: &Name,
+        new: &Row,
+        takes_over: bool,
+        delta: &mut Delta,
+    ) -> Option<Vec<Rank>> {
+        let rivals = self.rivals(name, new.node);
+        if rivals.values().any(|it| it.blocks(new, takes_over)) {
+            return None;
+        }
+        let mut ranks = Vec::new();
+        for ((name, key), rival) in rivals {
+            if rival.yields_to(new, takes_over) {
+                self.remove_row(&name, key, delta);
+            } else {
+                ranks.push(rival.rank);
             }
         }
-        self.insert_row(name, row, delta);
+        Some(ranks)
     }
 
     /// Adds a row that nothing is in the way of.
-    fn insert_row(&mut self, name: &Name, row: Row, delta: &mut Delta) {
+    pub(super) fn insert_row(&mut self, name: &Name, row: Row, delta: &mut Delta) {
         // Most names have one holder.
         let rows = self.rows.entry(name.clone());
         let rows = rows.or_insert_with(|| Vec::with_capacity(1));
-        let at = rows.partition_point(|present| present.node < row.node);
+        let at = rows.partition_point(|present| present.key() < row.key());
         rows.insert(at, row);
         self.held.entry(row.node).or_default().insert(name.clone());
         for domain in name.domains(&*self.hosts(row.node)) {
@@ -359,33 +458,24 @@ impl Table {
         delta.changes.push(Change::Added(self.full_row(name, &row)));
     }
 
-    fn unregister(&mut self, name: &Name, node: NodeId, id: RegistrationId, delta: &mut Delta) {
-        let holds = self.row(name, node).is_some_and(|row| row.id == id);
-        if holds {
-            self.drop_row(name, node, delta);
-        }
-    }
-
-    /// Removes a row from `rows` and from `held`.
-    fn drop_row(&mut self, name: &Name, node: NodeId, delta: &mut Delta) {
-        self.remove_row(name, node, delta);
-        if let Some(held) = self.held.get_mut(&node) {
+    /// Removes a row, if the table has it.
+    fn remove_row(&mut self, name: &Name, (node, id): (NodeId, RegistrationId), delta: &mut Delta) {
+        let on_node = self.rows_on(name, node);
+        let Some(row) = on_node.iter().find(|it| it.id == id).copied() else {
+            return;
+        };
+        if on_node.len() == 1
+            && let Some(held) = self.held.get_mut(&node)
+        {
             held.remove(name);
             if held.is_empty() {
                 self.held.remove(&node);
             }
         }
-    }
-
-    /// Removes a row from `rows`; `held` is up to the caller.
-    fn remove_row(&mut self, name: &Name, node: NodeId, delta: &mut Delta) {
-        let Some(row) = self.row(name, node).copied() else {
-            return;
-        };
         let removed = self.full_row(name, &row);
         delta.changes.push(Change::Removed(removed));
         if let Some(rows) = self.rows.get_mut(name) {
-            rows.retain(|row| row.node != node);
+            rows.retain(|row| row.key() != (node, id));
             if rows.is_empty() {
                 self.rows.remove(name);
             }
@@ -398,91 +488,10 @@ impl Table {
     }
 }
 
-// === snapshots ===
-
-impl Table {
-    /// Puts a table together again from what [`Self::nodes`] and [`Self::names`] listed. Rows
-    /// that break an invariant are left out; they cannot come from a table.
-    pub(crate) fn restore(
-        nodes: impl IntoIterator<Item = (NodeId, NodeRow)>,
-        rows: impl IntoIterator<Item = (Name, Row)>,
-    ) -> Self {
-        let mut table = Self {
-            nodes: nodes.into_iter().collect(),
-            ..Self::default()
-        };
-        let mut ignored = Delta::new(0);
-        for (name, row) in rows {
-            let joined = table
-                .node(row.node)
-                .is_some_and(|node| node.incarnation.is_some());
-            if joined {
-                let claim = match row.exclusive {
-                    true => Claim::Exclusive,
-                    false => Claim::Shared,
-                };
-                table.register(&name, row, claim, &mut ignored);
-            }
-        }
-        table
-    }
-
-    /// Puts back what [`Self::removed`] listed.
-    pub(crate) fn restore_removed(
-        &mut self,
-        removed: impl IntoIterator<Item = (NodeId, Arc<str>)>,
-    ) {
-        self.removed.extend(removed);
-    }
-
-    /// What turns `self` into `newer`, a table of log index `revision`.
-    pub(crate) fn difference(&self, newer: &Self, revision: u64) -> Delta {
-        let mut delta = Delta::new(revision);
-        for (name, rows) in self.names() {
-            for row in rows.iter().filter(|row| !newer.holds(self, name, row)) {
-                let removed = self.full_row(name, row);
-                delta.changes.push(Change::Removed(removed));
-            }
-        }
-        for (id, row) in self.nodes() {
-            let Some(incarnation) = row.incarnation else {
-                continue;
-            };
-            if !newer.is_current(id, incarnation) {
-                let ending = match newer.is_removed(id) {
-                    true => Ending::Removed,
-                    false => Ending::Unknown,
-                };
-                delta.push_gone(id, incarnation, &row.name, ending);
-            }
-        }
-        for (id, row) in newer.nodes() {
-            let Some(incarnation) = row.incarnation else {
-                continue;
-            };
-            if !self.is_current(id, incarnation) {
-                delta.push_joined(id, row, incarnation);
-            }
-        }
-        for (name, rows) in newer.names() {
-            for row in rows.iter().filter(|row| !self.holds(newer, name, row)) {
-                delta.changes.push(Change::Added(newer.full_row(name, row)));
-            }
-        }
-        delta
-    }
-
-    /// True if `self` has `row` of `other` in the same life of its node.
-    fn holds(&self, other: &Self, name: &Name, row: &Row) -> bool {
-        let life = |table: &Self| table.node(row.node).and_then(|node| node.incarnation);
-        self.row(name, row.node) == Some(row) && life(self) == life(other)
-    }
-}
-
 // === what an entry has changed ===
 
 impl Delta {
-    fn push_joined(&mut self, id: NodeId, row: &NodeRow, incarnation: Incarnation) {
+    pub(super) fn push_joined(&mut self, id: NodeId, row: &NodeRow, incarnation: Incarnation) {
         let info = NodeInfo {
             name: Arc::clone(&row.name),
             address: Arc::clone(&row.address),
@@ -491,7 +500,13 @@ impl Delta {
         self.changes.push(Change::NodeJoined { id, info });
     }
 
-    fn push_gone(&mut self, id: NodeId, incarnation: Incarnation, name: &Arc<str>, ending: Ending) {
+    pub(super) fn push_gone(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        name: &Arc<str>,
+        ending: Ending,
+    ) {
         self.changes.push(Change::NodeGone {
             id,
             incarnation,

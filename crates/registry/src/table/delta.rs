@@ -4,7 +4,7 @@ use std::sync::Arc;
 use super::command::Name;
 use super::loss::Loss;
 use super::rows::Hosts;
-use crate::{Incarnation, NodeId, Registration};
+use crate::{Incarnation, InstanceRole, NodeId, Registration};
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub(crate) enum Change {
     Added(FullRow),
     /// A node holds a name no longer.
     Removed(FullRow),
+    /// The role of a row may have changed, or another instance on its node has left.
+    Updated(FullRow),
     /// A life of a node has begun.
     NodeJoined { id: NodeId, info: NodeInfo },
     /// A life of a node has ended. What it held was removed before, in the same delta.
@@ -35,6 +37,7 @@ pub(crate) enum Change {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FullRow {
     pub(crate) registration: Registration,
+    pub(crate) role: InstanceRole,
     pub(crate) node_name: Arc<str>,
     /// What the node serves.
     pub(crate) hosts: Hosts,

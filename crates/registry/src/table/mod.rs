@@ -7,6 +7,9 @@ mod delta;
 mod loss;
 #[cfg(test)]
 mod model_test;
+#[cfg(test)]
+mod replicas_test;
+mod restore;
 mod routes;
 mod rows;
 

@@ -120,6 +120,7 @@ impl Model {
                     );
                     self.register(fact, new.claim == Claim::TakeOver);
                 }
+                RowChange::Place(..) => unreachable!("this model has no placements"),
                 RowChange::Unregister { name, id } => {
                     self.facts
                         .retain(|fact| (&fact.0, fact.1, fact.3) != (name, node, id.0));
@@ -198,6 +199,7 @@ impl Follower {
                 Change::Removed(FullRow { registration, .. }) => {
                     assert!(self.facts.remove(&fact(registration)), "removed twice");
                 }
+                Change::Updated(row) => panic!("{row:?} is repeated without a placement"),
                 Change::NodeJoined { id, info } => {
                     let before = self.joined.insert(id.0, info.incarnation.0);
                     assert_eq!(before, None, "joined twice");

@@ -94,7 +94,7 @@ impl Routes {
     }
 
     /// Who is reached at `domain`, a prepared domain: by that name, or by a prefix under a host that its
-    /// node serves (contract R4). One for each node; never empty.
+    /// node serves (contract R4). One for each instance; never empty.
     #[must_use]
     pub fn lookup(&self, domain: &str) -> Option<Arc<[Registration]>> {
         self.domains.get(domain).map(|routes| Arc::clone(&routes))
@@ -175,6 +175,7 @@ impl Routes {
                     self.refresh(table, row);
                     self.count.fetch_sub(of_component(row), Ordering::Relaxed);
                 }
+                Change::Updated(row) => self.refresh(table, row),
                 Change::NodeJoined { id, info } => self.nodes.lock().join(*id, info),
                 Change::NodeGone {
                     id, incarnation, ..
@@ -196,7 +197,7 @@ impl Routes {
                 .iter()
                 .map(|(name, row)| table.registration(name, row))
                 .collect();
-            routes.sort_unstable_by_key(|route| route.node);
+            routes.sort_unstable_by_key(|route| (route.node, route.id));
             // Who was about to be there has not left.
             let is_routable = |it: &Registration| domain.is_domain() || !it.hidden;
             if is_routable(&row.registration) && !routes.iter().any(is_routable) {

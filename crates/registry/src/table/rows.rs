@@ -1,7 +1,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{ClusterVersion, DomainKey, Incarnation, NodeId, NodeSecret, RegistrationId};
+use crate::{
+    ClusterVersion, DomainKey, Incarnation, NodeId, NodeSecret, Placement, Rank, RegistrationId,
+};
 
 /// A node that the table knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,4 +38,33 @@ pub(crate) struct Row {
     pub(crate) hold_ms: u32,
     /// Nobody else may hold the name (contract R3, `conflict_scope = "cluster"`).
     pub(crate) exclusive: bool,
+    pub(crate) placement: Placement,
+    pub(crate) rank: Rank,
+}
+
+impl Row {
+    /// Identifies the row among those of one name, and orders them.
+    pub(crate) const fn key(&self) -> (NodeId, RegistrationId) {
+        (self.node, self.id)
+    }
+
+    /// Whether this row prevents the registration of `new` for the same name.
+    pub(super) fn blocks(&self, new: &Self, takes_over: bool) -> bool {
+        let excludes = self.exclusive || new.exclusive;
+        if self.placement.policy != new.placement.policy {
+            true
+        } else if self.node != new.node {
+            excludes && !takes_over
+        } else if self.id > new.id {
+            excludes || !self.placement.shares_node
+        } else {
+            excludes && new.placement.shares_node
+        }
+    }
+
+    /// Whether the registration of `new` removes this row.
+    pub(super) fn yields_to(&self, new: &Self, takes_over: bool) -> bool {
+        let is_replaced = self.id == new.id || self.id < new.id && !new.placement.shares_node;
+        takes_over || self.node == new.node && is_replaced
+    }
 }

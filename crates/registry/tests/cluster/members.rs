@@ -356,11 +356,17 @@ async fn thirty_nodes_hold_the_table() {
     const NODES: usize = 30;
     let mut plan = Plan::new(NODES).await;
     plan.timings = Timings {
-        lease: Duration::from_secs(5),
+        // Thirty unoptimised nodes share two threads, and the heartbeat is also the deadline of a Raft call.
+        heartbeat: Duration::from_secs(1),
+        election_min: Duration::from_secs(2),
+        election_max: Duration::from_secs(3),
         ..Timings::default()
     };
-    let starting = (0..NODES).map(|index| start_one(&plan, 3, index));
-    let mut nodes = join_all(starting).await;
+    // The leader admits one node at a time, so each group has its own deadline.
+    let mut nodes = Vec::new();
+    for group in (0..NODES).step_by(6) {
+        nodes.extend(join_all((group..group + 6).map(|index| start_one(&plan, 3, index))).await);
+    }
     assert_eq!(voters(&nodes[NODES - 1]).await, ["n1", "n2", "n3"]);
     let registering = nodes.iter().enumerate().map(|(index, node)| async move {
         node.register(&format!("d{index}.example"), 1).await;

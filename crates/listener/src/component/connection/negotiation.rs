@@ -120,6 +120,8 @@ impl<R: Registrar> Negotiation<'_, R> {
             connection: self.connection,
             conflict: self.config.conflict,
             scope: self.config.conflict_scope,
+            share: self.config.share,
+            balance: self.config.balance,
             hold: self.config.hold,
             deadline: self.deadline,
             outbox: Arc::clone(outbox),

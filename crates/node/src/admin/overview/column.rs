@@ -1,4 +1,5 @@
 use std::cmp::Ordering;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -45,6 +46,12 @@ pub(crate) enum Column {
     Bounced,
     /// How long it has blocked its senders
     HeldUp,
+    /// The id of a component's instance
+    Instance,
+    /// How its domain's instances share traffic
+    Policy,
+    /// active, standby or draining
+    Role,
     /// How long it has been connected
     Age,
     /// The TLS version
@@ -81,6 +88,21 @@ impl Column {
     /// All of them, from left to right.
     pub(crate) fn all() -> &'static [Self] {
         Self::value_variants()
+    }
+
+    /// The columns that tell instances apart. Empty if `rows` has no replicated component.
+    pub(crate) fn for_replicas(rows: &[&Connection]) -> &'static [Self] {
+        let (mut names, mut instances) = (
+            HashSet::new(),
+            rows.iter().filter(|it| !it.instance.is_empty()),
+        );
+        if instances
+            .any(|it| it.policy != "local" || it.role != "active" || !names.insert(&it.name))
+        {
+            &[Self::Instance, Self::Policy, Self::Role]
+        } else {
+            &[]
+        }
     }
 
     /// What stands above it.
@@ -149,6 +171,9 @@ impl Column {
             Self::Refused => Value::Count(it.refused.values().map(|count| *count as f64).sum()),
             Self::Bounced => Value::Count(it.bounced.values().map(|count| *count as f64).sum()),
             Self::HeldUp => Value::Millis(it.senders_held_ms),
+            Self::Instance => Value::Text(&it.instance),
+            Self::Policy => Value::Text(&it.policy),
+            Self::Role => Value::Text(&it.role),
             Self::Age => Value::Millis(it.connected_ms),
             Self::Tls => Value::Text(&it.tls),
             Self::Address => Value::Text(&it.address),

@@ -60,6 +60,12 @@ pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
 
 fn whereabouts(it: &Connection) -> String {
     let mut parts = vec![format!("{} on {}", it.kind, it.node)];
+    if !it.instance.is_empty() {
+        parts.push(format!(
+            "instance {} ({}, balance {})",
+            it.instance, it.role, it.policy
+        ));
+    }
     if !it.own.is_empty() {
         parts.push(format!("as {}", it.own));
     }

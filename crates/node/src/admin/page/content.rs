@@ -26,6 +26,7 @@ const COLUMNS: [Column; 10] = [
 /// All that the page shows to a viewer who wants `selection`.
 pub(super) fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Value {
     let rows = selection.of(&snapshot.traffic.connections);
+    let columns = [&COLUMNS, Column::for_replicas(&rows)].concat();
     json!({
         "cluster": snapshot.status.cluster,
         "leader": snapshot.status.leader,
@@ -35,11 +36,11 @@ pub(super) fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sam
         "culprits": culprits(snapshot),
         "node_columns": NodeRow::HEADINGS,
         "nodes": snapshot.nodes(),
-        "columns": COLUMNS.map(column),
+        "columns": columns.iter().copied().map(column).collect::<Value>(),
         "descending": selection.is_descending(),
-        "components": table(&rows, &["component", "domain"]),
-        "remotes": table(&rows, &["s2s-in", "s2s-out", "uplink"]),
-        "links": table(&rows, &["link"]),
+        "components": table(&rows, &columns, &["component", "domain"]),
+        "remotes": table(&rows, &columns, &["s2s-in", "s2s-out", "uplink"]),
+        "links": table(&rows, &columns, &["link"]),
         "now": snapshot.traffic.nodes,
         "history": samples.iter().map(sample).collect::<Value>(),
     })
@@ -51,27 +52,27 @@ fn culprits(snapshot: &Snapshot) -> Value {
     let culprits = rows
         .into_iter()
         .filter(|it| Level::of(it) == Level::Problem && it.kind != "link");
-    culprits.take(4).map(row).collect()
+    culprits.take(4).map(|it| row(it, &COLUMNS)).collect()
 }
 
 fn column(it: Column) -> Value {
     json!({ "key": it.to_string(), "heading": it.heading(), "meaning": it.meaning(), "figure": it.is_figure() })
 }
 
-fn table(rows: &[&Connection], kinds: &[&str]) -> Value {
+fn table(rows: &[&Connection], columns: &[Column], kinds: &[&str]) -> Value {
     let rows = rows
         .iter()
         .copied()
         .filter(|it| kinds.contains(&it.kind.as_str()));
-    json!({ "count": rows.clone().count(), "rows": rows.take(MOST_ROWS).map(row).collect::<Value>() })
+    json!({ "count": rows.clone().count(), "rows": rows.take(MOST_ROWS).map(|it| row(it, columns)).collect::<Value>() })
 }
 
-fn row(it: &Connection) -> Value {
-    let cells = COLUMNS.map(|column| match column {
+fn row(it: &Connection, columns: &[Column]) -> Value {
+    let cells = columns.iter().map(|column| match column {
         Column::Name => title(it),
         _ => column.text(it),
     });
-    json!({ "id": identity(it), "level": Level::of(it), "cells": cells, "why": it.why, "details": details(it) })
+    json!({ "id": identity(it), "level": Level::of(it), "cells": cells.collect::<Value>(), "why": it.why, "details": details(it) })
 }
 
 /// Without names, which would be most of an hour's bytes.

@@ -1,3 +1,4 @@
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -189,7 +190,23 @@ impl Census {
         let (meters, name) = (self.switch.meters(), |it: &Domain| {
             self.name_at(it.as_str())
         });
-        let mut found: Vec<_> = meters.readings().iter().map(rows::of_reading).collect();
+        let holders = self.switch.locals().all();
+        let holders: HashMap<_, _> = holders
+            .iter()
+            .map(|it| (Arc::as_ptr(it.outbox.meter()), it))
+            .collect();
+        let mut found = Vec::new();
+        for reading in meters.readings() {
+            let mut row = rows::of_reading(&reading);
+            if let Some(holder) = holders.get(&Arc::as_ptr(&reading.meter))
+                && let Some((listed, role)) =
+                    self.registry.instance(&holder.name, holder.registration)
+            {
+                row.instance = listed.instance_id(self.registry.name());
+                (row.policy, row.role) = (listed.placement.policy.to_string(), role.to_string());
+            }
+            found.push(row);
+        }
         found.extend(
             self.federation
                 .status()

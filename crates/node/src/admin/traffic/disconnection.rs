@@ -1,11 +1,17 @@
+use std::time::Duration;
+
 use switchyard_listener::Domain;
 use switchyard_registry::{Registration, Registry};
 use tokio::time::timeout;
+use tonic::Status;
 
 use super::others::{Others, PATIENCE};
 use super::proto::traffic_client::TrafficClient;
-use super::proto::{DisconnectRequest, DisconnectResponse};
+use super::proto::{DisconnectRequest, DisconnectResponse, DrainInstanceRequest};
 use crate::router::Switch;
+
+const DEFAULT_DRAIN_SECONDS: u32 = 30;
+const MAX_DRAIN_SECONDS: u32 = 3600;
 
 /// Ends the connections of one component, for an operator.
 pub(super) struct Disconnection<'a> {
@@ -75,6 +81,68 @@ impl<'a> Disconnection<'a> {
             nodes,
             silent: heard.silent,
         }
+    }
+
+    /// Starts to drain one instance, on whichever node has it.
+    pub(super) async fn drain(&self, request: DrainInstanceRequest) -> Result<(), Status> {
+        let holders = self.holders();
+        let not_found = || {
+            let known: Vec<_> = holders
+                .iter()
+                .map(|(node, it)| it.instance_id(node))
+                .collect();
+            Status::not_found(match &known[..] {
+                [] => format!(
+                    "{} is not connected: see \"switchyard components\"",
+                    self.domain
+                ),
+                _ => format!(
+                    "{} has no instance {:?}: its instances are {}",
+                    self.domain,
+                    request.instance,
+                    known.join(", ")
+                ),
+            })
+        };
+        let (name, row) = holders
+            .iter()
+            .find(|(node, it)| it.instance_id(node) == request.instance)
+            .ok_or_else(not_found)?;
+        if row.node == self.registry.node_id() {
+            let seconds = match request.seconds {
+                0 => DEFAULT_DRAIN_SECONDS,
+                seconds => seconds.min(MAX_DRAIN_SECONDS),
+            };
+            return match self.switch.drain(
+                &self.domain,
+                row.id,
+                Duration::from_secs(seconds.into()),
+            ) {
+                Ok(is_found) => is_found.then_some(()).ok_or_else(not_found),
+                Err(error) => Err(Status::failed_precondition(error.to_string())),
+            };
+        }
+        let node = self
+            .registry
+            .routes()
+            .node(row.node)
+            .ok_or_else(not_found)?;
+        let mut client = TrafficClient::new(self.registry.channel(&node)?);
+        let request = DrainInstanceRequest {
+            node: self.registry.node_id().0,
+            ..request
+        };
+        let reason = match timeout(2 * PATIENCE, client.drain_instance(request)).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                "upgrade that node first".to_owned()
+            }
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_) => "it did not respond".to_owned(),
+        };
+        Err(Status::failed_precondition(format!(
+            "node {name} did not confirm the drain: {reason}"
+        )))
     }
 
     /// The registrations of the domain, with the names of their nodes.

@@ -17,9 +17,9 @@ use super::others::{Others, cut};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::traffic_server::{Traffic, TrafficServer};
 use super::proto::{
-    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse, NodeTraffic,
-    Queue, Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep, TraceRequest,
-    WaitingRequest, WaitingResponse,
+    ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DisconnectResponse,
+    DrainInstanceRequest, DrainInstanceResponse, NodeTraffic, Queue, Remote, RemotesRequest,
+    RemotesResponse, TestRequest, TestStep, TraceRequest, WaitingRequest, WaitingResponse,
 };
 use super::remotes::{described, remote, through_uplink};
 use crate::api_access::Role;
@@ -256,6 +256,29 @@ impl Traffic for TrafficService {
             "An administrator disconnects a component"
         );
         Ok(Response::new(disconnection.in_cluster(at.as_deref()).await))
+    }
+
+    async fn drain_instance(
+        &self,
+        request: Request<DrainInstanceRequest>,
+    ) -> Result<Response<DrainInstanceResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let request = request.into_inner();
+        self.check_peer(&caller, request.node)?;
+        let (domain, instance) = (prepared(&request.domain)?, request.instance.clone());
+        Disconnection::of(&domain, &self.switch, &self.registry)
+            .drain(request)
+            .await?;
+        if self.scope != Scope::Node {
+            let address = caller.address.map(tracing::field::display);
+            let certificate = caller.names.map(|names| names.join(", "));
+            tracing::info!(
+                event = "admin_drain_instance",
+                address, certificate, %domain, instance,
+                "An administrator drains an instance"
+            );
+        }
+        Ok(Response::new(DrainInstanceResponse {}))
     }
 
     async fn waiting(

@@ -16,12 +16,19 @@ const EXPLAINED: usize = 10;
 /// A row for each component, and how many there are. Figures that its node has not told are question marks.
 pub(super) fn table(listing: &Listing, connections: &[Connection]) -> String {
     let known = connections.iter().filter(|it| it.kind == "component");
-    let known: HashMap<_, _> = known.map(|it| ((&it.name, &it.node), it)).collect();
+    let known: HashMap<_, _> = known
+        .map(|it| ((&it.name, &it.node, &*it.instance), it))
+        .collect();
     let mut table = Table::new([
-        "DOMAIN", "NODE", "STATE", "UP", "IN/S", "OUT/S", "WAITING", "ERRORS", "KIND",
+        "DOMAIN", "NODE", "STATE", "UP", "IN/S", "OUT/S", "WAITING", "ERRORS", "INSTANCE",
+        "POLICY", "ROLE", "KIND",
     ]);
     for component in &listing.components {
-        let connection = known.get(&(&component.domain, &component.node)).copied();
+        // Older releases report no instance id.
+        let mut ids = [&*component.instance, ""].into_iter();
+        let connection = ids
+            .find_map(|id| known.get(&(&component.domain, &component.node, id)))
+            .copied();
         let cell = |of: fn(&Connection) -> String| connection.map_or_else(|| "?".to_owned(), of);
         table.push([
             component.domain.clone(),
@@ -32,6 +39,9 @@ pub(super) fn table(listing: &Listing, connections: &[Connection]) -> String {
             cell(|it| count(it.stanzas_out_rate)),
             cell(|it| bytes(it.waiting_bytes)),
             cell(|it| count(it.refused.values().chain(it.bounced.values()).sum::<u64>() as f64)),
+            component.instance.clone(),
+            component.policy.clone(),
+            component.role.clone(),
             kind(component),
         ]);
     }

@@ -1,6 +1,7 @@
 //! `switchyard components`: who is connected where, and how each is doing.
 
 mod disconnect;
+mod drain;
 mod listing;
 
 use anyhow::bail;
@@ -22,8 +23,10 @@ use crate::admin::traffic::proto::{
 
 /// Lists the registered components of the cluster, or disconnects one.
 pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
-    if let Some(ComponentsCommand::Disconnect(args)) = &args.command {
-        return disconnect::run(args);
+    match &args.command {
+        Some(ComponentsCommand::Disconnect(args)) => return disconnect::run(args),
+        Some(ComponentsCommand::Drain(args)) => return drain::run(args),
+        None => {}
     }
     let target = api_target::resolve(&args.api)?;
     let (listing, mut waiting, mut traffic) = block_on(async {
@@ -185,6 +188,9 @@ mod tests {
             connection: 3,
             node_id: 11,
             exclusive: true,
+            instance: "node1/3".to_owned(),
+            policy: "local".to_owned(),
+            role: "active".to_owned(),
         };
         Listing {
             revision: 42,
@@ -228,15 +234,15 @@ mod tests {
         .unwrap();
         let expected = "{\"revision\":42,\"components\":[{\"domain\":\"a.example\",\
                         \"node\":\"node1\",\"incarnation\":7,\"is_subdomain\":true,\
-                        \"hidden\":false,\"connection\":3,\"node_id\":11,\"exclusive\":true}],\"waiting\":[{\"domain\":\"b.example\",\"node\":\"node2\",\
+                        \"hidden\":false,\"connection\":3,\"node_id\":11,\"exclusive\":true,\"instance\":\"node1/3\",\"policy\":\"local\",\"role\":\"active\"}],\"waiting\":[{\"domain\":\"b.example\",\"node\":\"node2\",\
                         \"stanzas\":3,\"bytes\":600,\"waiting_ms\":1250}],\"silent\":[\"node3\"],\"waiting_omitted\":2,\"connections\":[],\"connections_omitted\":0}";
         assert_eq!(json, expected);
     }
 
     #[test]
     fn people_see_a_table_or_that_there_is_nothing() {
-        let expected = "DOMAIN     NODE   STATE  UP  IN/S  OUT/S  WAITING  ERRORS  KIND\n\
-                        a.example  node1  ?      ?   ?     ?      ?        ?       subdomain, exclusive\n\
+        let expected = "DOMAIN     NODE   STATE  UP  IN/S  OUT/S  WAITING  ERRORS  INSTANCE  POLICY  ROLE    KIND\n\
+                        a.example  node1  ?      ?   ?     ?      ?        ?       node1/3   local   active  subdomain, exclusive\n\
                         1 component (revision 42)\n";
         assert_eq!(listing::table(&listing(), &[]), expected);
         for (options, expected) in [

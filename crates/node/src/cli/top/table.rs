@@ -5,9 +5,8 @@ use super::text::{cut, cut_middle, pad, style, width_of};
 use crate::admin::overview::{Column, Level, Selection, title};
 use crate::admin::traffic::proto::Connection;
 
-/// Columns in the order in which they get room, after the name and the one that is sorted by.
-const IMPORTANCE: [Column; 17] = [
-    Column::State,
+/// Columns in the order in which they get room, after the name, the sort column, the state and those for replicas.
+const IMPORTANCE: [Column; 16] = [
     Column::Node,
     Column::In,
     Column::Out,
@@ -38,7 +37,12 @@ impl Table {
     /// For `rows`, sorted by `sort`, in `width` cells.
     pub(super) fn new(rows: &[&Connection], sort: Column, width: usize) -> Self {
         let (mut columns, mut left) = (Vec::new(), width.saturating_add(1));
-        for column in [Column::Name, sort].into_iter().chain(IMPORTANCE) {
+        let replicas = Column::for_replicas(rows).iter().copied();
+        for column in [Column::Name, sort, Column::State]
+            .into_iter()
+            .chain(replicas)
+            .chain(IMPORTANCE)
+        {
             let least = match column {
                 Column::Name | Column::Address => wanted(column, rows).min(width / 3),
                 Column::Node => wanted(column, rows).min((width / 8).max(5)),

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use switchyard_listener::tls::TlsMode;
-use switchyard_listener::{DomainPatterns, ListenerConfig, Secret, SecretSet};
+use switchyard_listener::{ConflictBehaviour, DomainPatterns, ListenerConfig, Secret, SecretSet};
 
 use crate::config::reading::{
     Key, Keys, Parsed, Section, Value, boolean, integer, key, list, one_of, positive_or_infinity,
@@ -31,12 +31,13 @@ const COMPONENT_ONLY: &[Key<Target>] = &[
     key!("check_from", check_from, boolean).cluster_wide(),
     key!("strict", strict, boolean),
     key!("hidden_components", hidden_components, boolean).cluster_wide(),
-    key!("conflict_behaviour", conflict, one_of)
+    Key::new("conflict_behaviour", read_conflict, conflict_text)
         .cluster_wide()
         .always_shown(""),
     key!("conflict_scope", conflict_scope, one_of)
         .cluster_wide()
         .always_shown(""),
+    key!("balance", balance, one_of).cluster_wide(),
     key!("hold", hold, millis(0..=MAX_HOLD), millis_text)
         .cluster_wide()
         .always_shown(" ms"),
@@ -81,6 +82,31 @@ const MAX_WRITE_TIMEOUT: u64 = 24 * 3600 * 1000;
 
 /// The most that `hold` may be, in milliseconds: ten minutes. A user who has to wait for longer has gone.
 const MAX_HOLD: u64 = 600 * 1000;
+
+/// The values of `conflict_behaviour`. The released [`ConflictBehaviour`] cannot gain a variant.
+#[derive(strum::EnumString, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+enum OnConflict {
+    Disconnect,
+    KickOld,
+    Share,
+}
+
+fn read_conflict(section: &mut Section<'_>, key: &'static str, config: &mut Target) {
+    match section.optional(key, one_of) {
+        None | Some(OnConflict::Disconnect) => {}
+        Some(OnConflict::KickOld) => config.conflict = ConflictBehaviour::KickOld,
+        Some(OnConflict::Share) => config.share = true,
+    }
+}
+
+fn conflict_text(config: &Target) -> String {
+    if config.share {
+        "share".to_owned()
+    } else {
+        config.conflict.to_string()
+    }
+}
 
 fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut Target) {
     let Some(given) = section.list(key, string) else {

@@ -2,7 +2,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use strum::{EnumString, VariantNames};
-use switchyard_listener::{AccessRule, ListenerConfig, Secrets};
+use switchyard_listener::{AccessRule, Balance, ConflictScope, ListenerConfig, Secrets};
 
 use super::access::AccessRules;
 use super::keys::COMPONENT_KEYS;
@@ -51,6 +51,15 @@ impl ComponentListener {
         config.access = Arc::new(access);
         config.max_rate = max_rate;
         COMPONENT_KEYS.read(&mut section, &mut config);
+        if config.conflict_scope == ConflictScope::Cluster {
+            let reason =
+                "conflict_scope = \"cluster\" allows only one instance: remove one of the two keys";
+            if config.share {
+                section.error_at_key("conflict_behaviour", reason);
+            } else if config.balance != Balance::Local {
+                section.warn_at_key("balance", reason);
+            }
+        }
         let tls = section.section("tls").map(ComponentTls::read);
         skip_what_means_nothing(&mut section);
         section.finish();

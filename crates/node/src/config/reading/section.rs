@@ -331,6 +331,12 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// The keys that nothing has read or skipped.
+    pub(crate) fn unknown_keys(&self) -> Vec<&'a str> {
+        let names = self.table.iter().map(|(key, _)| &**key.get_ref());
+        names.filter(|name| !self.known.contains(name)).collect()
+    }
+
     /// Byte offset of `key` if it is there, else of the section.
     pub(crate) fn place_of(&self, key: &str) -> Option<usize> {
         let entry = self.table.get_key_value(key);

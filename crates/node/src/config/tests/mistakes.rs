@@ -313,3 +313,22 @@ fn a_file_that_the_parser_gives_up_on_is_said_to_be_no_toml() {
         "{shown}"
     );
 }
+
+#[test]
+fn contract_b1_invalid_replica_settings_are_errors() {
+    for (keys, expected) in [
+        ("balance = 'reciepient'", "did you mean \"recipient\""),
+        (
+            "conflict_behaviour = 'share'\nconflict_scope = 'cluster'",
+            "allows only one instance",
+        ),
+    ] {
+        let error = errors(&format!(
+            "[[listen.component]]\nport = 1\npassword = 'x'\n{keys}"
+        ));
+        assert!(
+            error.contains("node1.toml:4") && error.contains(expected),
+            "{error}"
+        );
+    }
+}

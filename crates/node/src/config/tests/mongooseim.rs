@@ -228,6 +228,10 @@ fn contract_l1_a_typo_or_contradiction_in_a_security_option_is_an_error() {
             "did you mean \"default_policy\"",
         ),
         (
+            "host_config = [{host = 'a', s2ss.default_policy = 'deny'}]",
+            "did you mean \"s2s\"",
+        ),
+        (
             "host_config = [{s2s.default_policy = 'deny'}]",
             "missing key",
         ),
@@ -345,5 +349,13 @@ fn contract_l1_a_file_without_listeners_needs_no_node_name() {
     assert_warns(
         &super::load("general.default_server_domain = 'a'"),
         "no component can connect",
+    );
+}
+
+#[test]
+fn contract_l1_an_unknown_key_in_host_config_is_a_warning() {
+    assert_warns(
+        &load("host_config = [{host = 'a', replaced_wait_timeout = 1}]"),
+        "replaced_wait_timeout",
     );
 }

@@ -1,11 +1,13 @@
+use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use switchyard_listener::{ConnectionId, Domain, Outbox};
+use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
 use switchyard_registry::{DomainKey, Name, RegistrationId};
 
+use super::holder::Holder;
 use crate::peer::Destination;
 use crate::signal::Signal;
 
@@ -14,14 +16,12 @@ use crate::signal::Signal;
 pub(crate) struct Local {
     /// Where its stanzas go.
     pub(crate) outbox: Arc<Outbox>,
-    /// What it has registered as.
-    pub(crate) registration: RegistrationId,
     /// It is reached by a prefix (contract R4).
     pub(crate) is_subdomain: bool,
 }
 
-/// The components that are connected to this node: one holder for each name (contract R3). Names that
-/// share a domain are one name (contract R4).
+/// The components that are connected to this node: one holder for each name, unless its listener shares it
+/// (contract R3). Names that share a domain are one name (contract R4).
 ///
 /// A name is held from the moment its handshake is found valid, before the cluster has committed
 /// the registration: other nodes may learn of it first and send at once, and what they send waits
@@ -30,34 +30,19 @@ pub(crate) struct Local {
 pub(crate) struct LocalComponents {
     /// `general.hosts`.
     hosts: Arc<[Domain]>,
-    names: DashMap<Name, Arc<Holder>>,
+    names: DashMap<Name, Vec<Arc<Holder>>>,
     /// The same holders by the domains at which they are reached.
-    domains: DashMap<DomainKey, Arc<Holder>>,
+    domains: DashMap<DomainKey, Vec<Arc<Holder>>>,
     /// The same by their registrations, and those who are about to take a name over: other nodes may know of
     /// them first.
     registrations: DashMap<RegistrationId, Arc<Holder>>,
-    /// The outboxes of those who have held a domain, until they are settled.
-    leaving: DashMap<DomainKey, Vec<Arc<Outbox>>>,
+    /// Those who have held a domain, until their outboxes are settled.
+    leaving: DashMap<DomainKey, Vec<Arc<Holder>>>,
     /// Locked for each change, so that who asks for one of several domains at the same instant finds
     /// all of them free or none.
     changing: Mutex<()>,
     pub(crate) changes: Signal,
     registration_count: AtomicU64,
-}
-
-/// The connection that holds a name.
-#[derive(Debug)]
-pub(crate) struct Holder {
-    /// What it holds.
-    pub(crate) name: Name,
-    /// Which connection it is.
-    pub(crate) connection: ConnectionId,
-    /// What the registration is called in the component table. Numbered in the order in which
-    /// names are asked for, which need not be that of the connections: of two registrations of a
-    /// name the table keeps the later one.
-    pub(crate) registration: RegistrationId,
-    /// Where its stanzas go.
-    pub(crate) outbox: Arc<Outbox>,
 }
 
 /// Among so many domains those are looked for that nobody needs to remember.
@@ -82,7 +67,7 @@ impl LocalComponents {
         }
     }
 
-    /// Gives `holder` its name unless somebody has it.
+    /// Gives `holder` its name unless somebody has it and `holder` does not share it.
     ///
     /// # Errors
     ///
@@ -90,7 +75,11 @@ impl LocalComponents {
     pub(crate) fn take(&self, holder: &Arc<Holder>) -> Result<(), Vec<Arc<Holder>>> {
         let _changing = self.changing.lock();
         let present = self.present(&holder.name);
-        if !present.is_empty() {
+        let placement = holder.replica.placement;
+        let may_join = |it: &Arc<Holder>| {
+            placement.shares_node && it.replica.placement.policy == placement.policy
+        };
+        if !present.iter().all(may_join) {
             return Err(present);
         }
         self.insert(holder);
@@ -110,6 +99,7 @@ impl LocalComponents {
             return Err(Superseded);
         }
         // In this order, so that the name is never nobody's.
+        former.iter().for_each(|it| self.note_leaving(it));
         self.insert(holder);
         for former in &former {
             self.remove(former);
@@ -141,22 +131,26 @@ impl LocalComponents {
     }
 
     /// It has not come to that.
-    pub(crate) fn withdraw(&self, holder: &Holder) {
+    pub(crate) fn withdraw(&self, holder: &Arc<Holder>) {
         self.note_leaving(holder);
         self.registrations.remove(&holder.registration);
         self.changed();
     }
 
-    /// The outbox to which stanzas from other nodes go.
-    pub(crate) fn outbox(&self, to: &Destination) -> Option<Arc<Outbox>> {
-        let holder = match to.registration {
-            RegistrationId(0) => self.names.get(&to.name).map(|holder| Arc::clone(&holder)),
+    /// The connection to which stanzas from other nodes go.
+    pub(crate) fn holder(&self, to: &Destination) -> Option<Arc<Holder>> {
+        match to.registration {
+            RegistrationId(0) => self.names.get(&to.name)?.last().cloned(),
             id => self
                 .registrations
                 .get(&id)
                 .map(|holder| Arc::clone(&holder)),
-        };
-        Some(Arc::clone(&holder?.outbox))
+        }
+    }
+
+    /// The outbox of [`Self::holder`].
+    pub(crate) fn outbox(&self, to: &Destination) -> Option<Arc<Outbox>> {
+        Some(Arc::clone(&self.holder(to)?.outbox))
     }
 
     /// A new registration id, higher than all earlier ones.
@@ -166,46 +160,79 @@ impl LocalComponents {
 
     /// The outbox of a former connection of `domain` that can still return stanzas.
     pub(crate) fn leaving(&self, domain: &str) -> Option<Arc<Outbox>> {
-        let is_unsettled = |outbox: &Arc<Outbox>| !outbox.is_settled();
+        let is_unsettled = |it: &Arc<Holder>| !it.outbox.is_settled();
         let leaving = self.leaving.get(domain)?;
-        if let Some(outbox) = leaving.iter().find(|it| is_unsettled(it)) {
-            return Some(Arc::clone(outbox));
+        if let Some(holder) = leaving.iter().find(|it| is_unsettled(it)) {
+            return Some(Arc::clone(&holder.outbox));
         }
         drop(leaving);
-        let is_over = |_: &DomainKey, outboxes: &Vec<_>| !outboxes.iter().any(is_unsettled);
+        let is_over = |_: &DomainKey, holders: &Vec<_>| !holders.iter().any(is_unsettled);
         self.leaving.remove_if(domain, is_over);
         None
     }
 
-    fn note_leaving(&self, holder: &Holder) {
+    /// Whether `delivery`, which an ended connection of `domain` returned, is [overtaken](Holder::is_overtaken).
+    pub(crate) fn is_overtaken(&self, domain: &str, delivery: &Delivery) -> bool {
+        let holders = self.leaving.get(domain);
+        holders.is_some_and(|it| {
+            it.iter()
+                .any(|it| !it.outbox.is_settled() && it.is_overtaken(delivery))
+        })
+    }
+
+    fn note_leaving(&self, holder: &Arc<Holder>) {
         if holder.outbox.is_settled() {
             return;
         }
         if self.leaving.len() >= LEAVING && self.leaving.len().is_multiple_of(LEAVING) {
-            let is_unsettled = |outbox: &Arc<Outbox>| !outbox.is_settled();
+            let is_unsettled = |it: &Arc<Holder>| !it.outbox.is_settled();
             self.leaving
-                .retain(|_, outboxes| outboxes.iter().any(is_unsettled));
+                .retain(|_, holders| holders.iter().any(is_unsettled));
         }
         for domain in holder.name.domains(&*self.hosts) {
-            let mut outboxes = self.leaving.entry(domain).or_default();
-            outboxes.retain(|outbox| !outbox.is_settled());
-            outboxes.push(Arc::clone(&holder.outbox));
+            let mut holders = self.leaving.entry(domain).or_default();
+            holders.retain(|it| !it.outbox.is_settled());
+            holders.push(Arc::clone(holder));
         }
     }
 
-    /// The component that is reached at `domain`.
+    /// The newest instance that is reached at `domain`.
     pub(crate) fn at(&self, domain: &str) -> Option<Local> {
-        self.domains.get(domain).map(|holder| Local {
+        self.domains.get(domain)?.last().map(|holder| Local {
             outbox: Arc::clone(&holder.outbox),
-            registration: holder.registration,
             is_subdomain: holder.name.is_subdomain,
         })
+    }
+
+    /// Every instance that is reached at `domain`.
+    pub(crate) fn all_at(&self, domain: &str) -> Vec<Arc<Holder>> {
+        self.domains
+            .get(domain)
+            .map(|it| it.clone())
+            .unwrap_or_default()
+    }
+
+    /// The instance at `domain` that has `outbox`.
+    pub(crate) fn with_outbox(&self, domain: &str, outbox: &Outbox) -> Option<Arc<Holder>> {
+        self.domains
+            .get(domain)?
+            .iter()
+            .find(|it| std::ptr::eq(&*it.outbox, outbox))
+            .cloned()
+    }
+
+    /// Every instance on this node.
+    pub(crate) fn all(&self) -> Vec<Arc<Holder>> {
+        self.names
+            .iter()
+            .flat_map(|it| it.value().clone())
+            .collect()
     }
 
     /// Whether the connection of `holder` still has its name.
     pub(crate) fn has(&self, holder: &Holder) -> bool {
         let present = self.names.get(&holder.name);
-        present.is_some_and(|present| present.connection == holder.connection)
+        present.is_some_and(|all| all.iter().any(|it| it.connection == holder.connection))
     }
 
     /// Grows with every change; equal values mean that nothing changed in between.
@@ -213,28 +240,31 @@ impl LocalComponents {
         self.changes.count()
     }
 
-    /// How many names are held.
+    /// The number of instances.
     pub(crate) fn len(&self) -> usize {
-        self.names.len()
+        self.names.iter().map(|it| it.len()).sum()
     }
 
     /// Who has `name`, or one that is the same, each once.
-    fn present(&self, name: &Name) -> Vec<Arc<Holder>> {
-        let same = self.names.get(name).map(|holder| Arc::clone(&holder));
-        let mut present: Vec<_> = same.into_iter().collect();
+    pub(crate) fn present(&self, name: &Name) -> Vec<Arc<Holder>> {
+        let mut present = self
+            .names
+            .get(name)
+            .map(|it| it.clone())
+            .unwrap_or_default();
         for domain in name.domains(&*self.hosts) {
-            let holder = self.domains.get(&domain).map(|holder| Arc::clone(&holder));
-            let is_new = |holder: &Arc<Holder>| !present.iter().any(|it| Arc::ptr_eq(it, holder));
-            present.extend(holder.filter(is_new));
+            present.extend(self.all_at(domain.as_str()));
         }
+        present.sort_by_key(|it| it.registration);
+        present.dedup_by_key(|it| it.registration);
         present
     }
 
     fn insert(&self, holder: &Arc<Holder>) {
         self.announce(holder);
-        self.names.insert(holder.name.clone(), Arc::clone(holder));
+        attach(&self.names, holder.name.clone(), holder);
         for domain in holder.name.domains(&*self.hosts) {
-            self.domains.insert(domain, Arc::clone(holder));
+            attach(&self.domains, domain, holder);
         }
         self.changed();
     }
@@ -244,22 +274,16 @@ impl LocalComponents {
         // First, so that whoever finds nobody there knows that something may come back.
         self.note_leaving(holder);
         self.registrations.remove(&holder.registration);
-        let is_its = |present: &Arc<Holder>| Arc::ptr_eq(present, holder);
-        self.names
-            .remove_if(&holder.name, |_, present| is_its(present));
+        detach(&self.names, &holder.name, holder);
         for domain in holder.name.domains(&*self.hosts) {
-            self.domains
-                .remove_if(&domain, |_, present| is_its(present));
+            detach(&self.domains, &domain, holder);
         }
         self.changed();
     }
 
     fn remove_if(&self, name: &Name, is_it: impl Fn(&Holder) -> bool) -> Option<Arc<Holder>> {
         let _changing = self.changing.lock();
-        let holder = self.names.get(name).map(|holder| Arc::clone(&holder))?;
-        if !is_it(&holder) {
-            return None;
-        }
+        let holder = self.names.get(name)?.iter().find(|it| is_it(it)).cloned()?;
         self.remove(&holder);
         Some(holder)
     }
@@ -268,6 +292,20 @@ impl LocalComponents {
     pub(crate) fn changed(&self) {
         self.changes.raise();
     }
+}
+
+fn attach<K: Hash + Eq>(index: &DashMap<K, Vec<Arc<Holder>>>, key: K, holder: &Arc<Holder>) {
+    index
+        .entry(key)
+        .or_insert_with(|| Vec::with_capacity(1))
+        .push(Arc::clone(holder));
+}
+
+fn detach<K: Hash + Eq>(index: &DashMap<K, Vec<Arc<Holder>>>, key: &K, holder: &Arc<Holder>) {
+    index.remove_if_mut(key, |_, holders| {
+        holders.retain(|it| !Arc::ptr_eq(it, holder));
+        holders.is_empty()
+    });
 }
 
 #[cfg(test)]
@@ -292,6 +330,7 @@ mod tests {
             connection: ConnectionId(connection),
             registration: RegistrationId(registration),
             outbox: Arc::new(Outbox::new(OutboxLimits::default())),
+            replica: Default::default(),
         })
     }
 

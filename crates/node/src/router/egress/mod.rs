@@ -9,6 +9,7 @@ use bytes::Bytes;
 use switchyard_listener::{
     Delivery, Domain, LogLimit, Origin, Outbox, Portion, PushError, Sender, filter, for_servers,
 };
+use switchyard_registry::Policy;
 
 pub(crate) use self::addresses::{canonical_sender, rewrite_addresses};
 use super::batch::Envelope;
@@ -90,7 +91,19 @@ impl Egress {
         component: &ComponentTarget,
     ) -> Result<(), Blocked> {
         targets.announcements.iter().try_for_each(|announcements| {
-            announcements.replay(component.instance, |stanza| {
+            // Under `local`, each node has its own active instances, and the uplink can move to any node.
+            let (domain, serves_all) = (
+                &announcements.domain,
+                targets.selector.policy == Policy::Local,
+            );
+            let serves = |from: &[u8]| {
+                serves_all
+                    || targets
+                        .serving(domain, from, domain.as_str().as_bytes())
+                        .is_some_and(|it| it.instance == component.instance)
+            };
+            let serves = (serves_all || component.is_active).then_some(serves);
+            announcements.replay(component.instance, serves, |stanza| {
                 let delivery = self.announcement(stanza, 1);
                 let envelope = Envelope {
                     needs_inspection: true,
@@ -162,7 +175,17 @@ impl Egress {
         if let Sink::Outbox(outbox) = sink {
             self.screen(outbox, &mut delivery, rejected);
         }
+        let restored = component
+            .holder
+            .as_ref()
+            .and_then(|it| it.replica.requests.lock().restore_ids(&delivery.bytes));
+        let tagged = restored.map(|it| std::mem::replace(&mut delivery.bytes, it));
         self.push(sink, lineup, &envelope.to, delivery, &self.metrics.to_local)
+            .map_err(|(mut delivery, blocked)| {
+                // The next attempt routes by the tags again.
+                delivery.bytes = tagged.unwrap_or(delivery.bytes);
+                (delivery, blocked)
+            })
     }
 
     /// Removes the stanzas that the listener of `outbox` denies or filters.

@@ -23,7 +23,7 @@ pub(super) const HOLD: Duration = Duration::from_secs(2);
 pub(super) struct Cluster {
     rows: Mutex<Vec<Registration>>,
     left: Mutex<BTreeMap<String, Instant>>,
-    /// Committed changes that this node has not applied. Each adds its row, or removes it if it is there.
+    /// Committed changes that this node has not applied. Each adds or updates its row, or removes it if it is there.
     pub(super) log: Mutex<VecDeque<Registration>>,
     pub(super) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     pub(super) events: Arc<LinkEvents>,
@@ -44,6 +44,7 @@ impl Cluster {
                 .lock()
                 .insert(row.name.domain.to_string(), Instant::now());
         } else {
+            rows.retain(|it| it.id != row.id);
             rows.push(row);
         }
         self.changes.raise();
@@ -58,6 +59,14 @@ impl Topology for Cluster {
 
     fn is_last_node(&self) -> bool {
         false
+    }
+
+    fn has_lease(&self) -> bool {
+        !self.has_no_quorum.load(Ordering::Relaxed)
+    }
+
+    fn supports_replicas(&self) -> bool {
+        true
     }
 
     fn generation(&self) -> u64 {

@@ -3,6 +3,7 @@
 //! `ROUTER_SEEDS=N` runs more seeds.
 
 mod cluster;
+mod replicas;
 mod world;
 
 use std::collections::HashMap;
@@ -11,10 +12,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fastrand::Rng;
+use switchyard_registry::Policy;
 use tokio::time::sleep;
 
-use self::world::{NODES, SENDERS, SHARE, UPLINK, World};
+use self::world::{NODES, Record, SENDERS, SHARE, UPLINK, World};
 
+const POLICIES: [Policy; 4] = [
+    Policy::Local,
+    Policy::Sender,
+    Policy::Recipient,
+    Policy::Standby,
+];
 /// The domain with several instances. The others have one at a time.
 const SHARED: &str = "shared.test";
 const NAMES: [&str; 4] = ["a.test", "b.test", SHARED, UPLINK];
@@ -44,7 +52,9 @@ async fn step(world: &mut World, rng: &mut Rng) {
             let (name, node) = (rng.choice(NAMES).unwrap(), rng.u64(..NODES));
             for index in 0..world.receivers.len() {
                 let row = &world.receivers[index].row;
-                if row.name.domain.as_str() == name && (name != SHARED || row.node.0 == node) {
+                if row.name.domain.as_str() == name
+                    && (name != SHARED || row.node.0 == node && rng.bool())
+                {
                     world.disconnect(index);
                 }
             }
@@ -57,12 +67,27 @@ async fn step(world: &mut World, rng: &mut Rng) {
         76 => world.restart_node(peer),
         77..80 => world.read_bounces(),
         80..82 => sleep(Duration::from_millis(rng.u64(..3000))).await,
+        82 => world.drain(receiver),
+        83..86 if world.receivers[receiver].row.name.domain.as_str() == SHARED => {
+            world.respond(rng.usize(..SENDERS), receiver)
+        }
         _ => sleep(Duration::from_millis(rng.u64(1..20))).await,
     }
 }
 
 fn check(world: &World) {
-    for (id, stanza) in world.stanzas.iter().enumerate() {
+    let is_dropped = |it: &Record| it.requester.is_some() && it.outcomes.is_empty();
+    let dropped = world.stanzas.iter().filter(|it| is_dropped(it)).count();
+    assert!(
+        dropped as u64 <= world.dispatcher.egress.metrics.dropped.get(),
+        "a dropped response was not counted"
+    );
+    for (id, stanza) in world
+        .stanzas
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| !is_dropped(it))
+    {
         assert_eq!(stanza.outcomes.len(), 1, "stanza {id}: {stanza:?}");
         let is_remote = stanza.to.starts_with("remote");
         let is_unknown = stanza.outcomes[0] == "remote-server-not-found";
@@ -86,6 +111,10 @@ fn check(world: &World) {
                 &stanza.to
             }
         );
+        assert!(
+            stanza.requester.is_none_or(|it| it == receiver),
+            "stanza {id} reached {receiver}: {stanza:?}"
+        );
         // With several instances, order holds for each conversation on each connection.
         let conversation = (name == SHARED).then_some((stanza.user, receiver));
         let before = latest.insert((stanza.sender, &stanza.to, conversation), id);
@@ -98,7 +127,7 @@ fn check(world: &World) {
 
 #[test]
 fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
-    let seeds = std::env::var("ROUTER_SEEDS").map_or(30, |it| it.parse().unwrap());
+    let seeds = std::env::var("ROUTER_SEEDS").map_or(60, |it| it.parse().unwrap());
     let (mut sent, mut delivered) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");
@@ -108,7 +137,8 @@ fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
             .build();
         runtime.unwrap().block_on(async {
             let (mut world, mut rng) = (World::new(), Rng::with_seed(seed));
-            for name in NAMES {
+            world.policy = POLICIES[seed as usize % POLICIES.len()];
+            for name in NAMES.into_iter().chain([SHARED]) {
                 world.connect(name, rng.u64(..NODES));
             }
             for _ in 0..400 {
@@ -119,7 +149,16 @@ fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
                 .receivers
                 .iter_mut()
                 .for_each(|it| it.is_stalled = false);
-            world.settle(|_| true).await;
+            // A response that is dropped has no outcome of its own.
+            let dispatcher = world.dispatcher.clone();
+            world.settle(|it| it.requester.is_none()).await;
+            let is_busy = || {
+                dispatcher.pending.total().domains > 0
+                    || !dispatcher.resolver.domains.topology.busy_links().is_empty()
+            };
+            for _ in 0..2 {
+                world.settle(|_| is_busy()).await;
+            }
             check(&world);
             assert_eq!(world.dispatcher.pending.total().bytes, 0);
             sent += world.stanzas.len();

@@ -11,7 +11,9 @@ use switchyard_listener::{
     CloseReason, ConnectionId, Domain, Outbox, OutboxLimits, RouteSession, Sender, StanzaBatch,
     Tree,
 };
-use switchyard_registry::{DomainKey, Incarnation, Name, NodeId, Registration};
+use switchyard_registry::{
+    DomainKey, Incarnation, Name, NodeId, Placement, Policy, Rank, Registration,
+};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
 
@@ -20,7 +22,8 @@ use crate::config::{Disco, RoutingModule, WaitingLimits};
 use crate::entity::Entity;
 use crate::peer::proto::{self, reject::Reason};
 use crate::peer::{Destination, Link, Peer, PeersConfig};
-use crate::router::components::{Holder, LocalComponents};
+use crate::router::balance::Tag;
+use crate::router::components::{Holder, LocalComponents, Replica};
 use crate::router::resolver::{Chain, Domains, Resolver};
 use crate::router::session::{Context, Session};
 use crate::router::{Dispatcher, Uplink, worker};
@@ -37,6 +40,8 @@ const OUTBOX: OutboxLimits = OutboxLimits {
 };
 
 pub(super) struct World {
+    /// For new connections.
+    pub(super) policy: Policy,
     pub(super) cluster: Arc<Cluster>,
     pub(super) dispatcher: Arc<Dispatcher>,
     senders: Vec<(UnboundedSender<Bytes>, Arc<Outbox>)>,
@@ -64,6 +69,8 @@ pub(super) struct Record {
     pub(super) sender: usize,
     pub(super) user: usize,
     pub(super) to: String,
+    /// For an iq response: the receiver that sent the request.
+    pub(super) requester: Option<usize>,
     /// "delivered" or an error condition.
     pub(super) outcomes: Vec<String>,
 }
@@ -105,6 +112,7 @@ impl World {
         );
         let senders = (0..SENDERS).map(|_| start_sender(&context)).collect();
         let mut world = Self {
+            policy: Policy::Local,
             cluster,
             dispatcher,
             senders,
@@ -135,10 +143,38 @@ impl World {
                 sender,
                 user,
                 to: to.to_owned(),
+                requester: None,
                 outcomes: Vec::new(),
             });
         }
         self.senders[sender].0.send(xml.into()).unwrap();
+    }
+
+    /// Sends the response to a tagged request of a receiver.
+    pub(super) fn respond(&mut self, sender: usize, requester: usize) {
+        let (row, id) = (&self.receivers[requester].row, self.stanzas.len());
+        let to = row.name.domain.to_string();
+        let (xml, mut tagged) = (
+            format!("<iq type='result' from='s{sender}.test' to='{to}' id='{id}'/>"),
+            Vec::new(),
+        );
+        let tag = Tag::new(&Domain::prepare(&to).unwrap(), row.node, row.id);
+        tag.write(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0], &mut tagged);
+        self.stanzas.push(Record {
+            sender,
+            user: usize::MAX,
+            to,
+            requester: Some(requester),
+            outcomes: Vec::new(),
+        });
+        self.senders[sender].0.send(tagged.into()).unwrap();
+    }
+
+    pub(super) fn drain(&mut self, index: usize) {
+        let Receiver { row, is_open, .. } = &mut self.receivers[index];
+        if *is_open && !std::mem::replace(&mut row.placement.is_draining, true) {
+            self.cluster.log.lock().push_back(row.clone());
+        }
     }
 
     pub(super) fn connect(&mut self, name: &str, node: u64) -> usize {
@@ -147,7 +183,21 @@ impl World {
             Name::of_domain(DomainKey::prepared(name)),
             locals.next_registration(),
         );
+        let placement = Placement {
+            policy: self.policy,
+            shares_node: true,
+            is_draining: false,
+        };
+        let others = self
+            .receivers
+            .iter()
+            .filter(|it| it.is_open && it.row.name == name);
+        let rank = Rank::after(
+            &others.map(|it| it.row.rank).collect::<Vec<_>>(),
+            self.policy,
+        );
         let holder = Arc::new(Holder {
+            replica: Replica::new(placement),
             name: name.clone(),
             connection: ConnectionId(id.0),
             registration: id,
@@ -166,6 +216,8 @@ impl World {
             internal: false,
             hold_ms: HOLD.as_millis() as u32,
             exclusive: false,
+            placement,
+            rank,
         };
         self.cluster.log.lock().push_back(row.clone());
         self.receivers.push(Receiver {
@@ -397,6 +449,9 @@ fn parse(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     stanzas_in(bytes).into_iter().map(|it| {
         (
             str::from_utf8(it.id.unwrap().of(bytes))
+                .unwrap()
+                .rsplit('-')
+                .next()
                 .unwrap()
                 .parse()
                 .unwrap(),

@@ -207,6 +207,8 @@ mod tests {
                 internal: false,
                 hold_ms: 0,
                 exclusive: false,
+                placement: Default::default(),
+                rank: Default::default(),
             });
             self
         }
@@ -214,7 +216,6 @@ mod tests {
         fn with_local(mut self, domain: &str, is_subdomain: bool) -> Self {
             let local = Local {
                 outbox: Arc::new(Outbox::new(OutboxLimits::default())),
-                registration: RegistrationId(1),
                 is_subdomain,
             };
             self.local.insert(domain.into(), local);

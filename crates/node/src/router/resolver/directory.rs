@@ -43,14 +43,9 @@ impl Directory for Available<'_> {
         let own = topology.own_node();
         let has_ended = |row: &Registration| {
             self.ended.contains(&(row.incarnation, row.id))
-                || row.node == own && self.local(domain).is_none()
+                || row.node == own && self.domains.locals.holder(&Destination::of(row)).is_none()
         };
-        let rows = without(&topology.lookup(domain)?, has_ended)?;
-        if rows.len() == 1 {
-            return Some(rows);
-        }
-        // An unreachable instance counts only if no instance is reachable.
-        without(&rows, |row| !self.domains.is_connected(row)).or(Some(rows))
+        without(&topology.lookup(domain)?, has_ended)
     }
 }
 

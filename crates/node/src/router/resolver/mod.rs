@@ -2,6 +2,7 @@
 
 mod chain;
 mod directory;
+mod instances;
 mod known_remote;
 mod outbound;
 mod quorum_reads;
@@ -11,7 +12,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::{Domain, Sender};
-use switchyard_registry::{Incarnation, Registration};
 use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
@@ -21,12 +21,10 @@ use self::known_remote::KnownRemote;
 use self::outbound::Exit;
 use self::quorum_reads::QuorumReads;
 use super::batch::Envelope;
-use super::components::Local;
 use super::pending::QueueState;
-use super::route::{ComponentTarget, Route, Sink, Target, Targets, Wait};
+use super::route::{Route, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use super::uplinks::Uplinks;
-use crate::peer::Lineup;
 
 /// How long the router's own replies wait for their recipient. They cannot be bounced, so this exceeds a usual `hold`.
 pub(super) const REPLY_HOLD: Duration = Duration::from_secs(60);
@@ -83,15 +81,23 @@ impl Resolver {
         let confirmation = self.reads.outcome(envelope.ticket);
         let targets = match self.domains.find(to, &queue.ended) {
             Some(Found::Entity) => return Route::Entity,
-            Some(Found::Local(local)) => Some((self.targets(to, &[], Some(local)), None)),
-            Some(Found::Instances(rows)) => Some((self.targets(to, &rows, None), Some(rows))),
-            None => None,
+            found => found.map(|it| {
+                instances::targets(
+                    &self.domains,
+                    &self.uplinks,
+                    to,
+                    &queue.ended,
+                    matches!(it, Found::Local(_)),
+                )
+            }),
         };
-        if let Some((targets, rows)) = targets {
+        if let Some(targets) = targets.filter(|it| it.components().any(|it| it.is_active)) {
             self.known_remote.lock().remove(to);
-            return self
-                .order_barrier(to, targets.lineup, rows, queue)
-                .map_or_else(|| Route::Send(Arc::new(targets)), Route::Queue);
+            if let Some(wait) = self.order_barrier(to, &targets, queue) {
+                return Route::Queue(wait);
+            }
+            targets.note_in_use();
+            return Route::Send(Arc::new(targets));
         }
         let exit = match self
             .domains
@@ -139,14 +145,8 @@ impl Resolver {
 
     /// The wait that keeps a batch behind older ones which were sent to a different set of instances (contract D2).
     /// Links return the older batches that the peer never received, and bounce the rest if they come back late.
-    /// `rows` are the instances behind the batch's targets. A second lookup would differ if a link opened or closed.
-    fn order_barrier(
-        &self,
-        to: &Domain,
-        lineup: Lineup,
-        rows: Option<Arc<[Registration]>>,
-        queue: &QueueState,
-    ) -> Option<Wait> {
+    fn order_barrier(&self, to: &Domain, targets: &Targets, queue: &QueueState) -> Option<Wait> {
+        let lineup = targets.lineup;
         let leaving = self.domains.locals.leaving(to.as_str());
         if leaving.is_some() || queue.slow.iter().any(|slow| slow.lineup != lineup) {
             return Some(Wait::InFlight(leaving));
@@ -155,81 +155,28 @@ impl Resolver {
         if links.is_empty() {
             return None;
         }
-        let (rows, names) = (
-            rows.unwrap_or_else(|| self.domains.rows(to, &queue.ended)),
-            self.domains.topology.names_of(to),
-        );
-        // This node's own instance may not be in the table yet.
-        let own = self.domains.topology.own_node();
-        let local = self
-            .domains
-            .locals
-            .at(to.as_str())
-            .map(|local| (own, local.registration));
-        let lineup: Lineup = rows
-            .iter()
-            .filter(|it| it.node != own)
-            .map(|it| (it.node, it.id))
-            .chain(local)
-            .collect();
+        let names = self.domains.topology.names_of(to);
         let mut is_clear = true;
         for link in links {
             let is_listed = |id| {
-                rows.iter()
-                    .any(|it| (it.incarnation, it.id) == (link.peer().incarnation, id))
+                targets.components().any(|it| {
+                    (it.node, it.instance) == (link.peer().node, (link.peer().incarnation, id))
+                })
             };
             is_clear &= link.make_way(&names, |id, sent_to| sent_to == lineup && is_listed(id));
         }
         (!is_clear).then_some(Wait::InFlight(None))
     }
 
-    fn targets(&self, domain: &Domain, rows: &[Registration], local: Option<Local>) -> Targets {
-        let own = self.domains.topology.own_node();
-        let on_this_node = |local: Local| ComponentTarget {
-            node: own,
-            // A local connection outlives this node's incarnations.
-            instance: (Incarnation(0), local.registration),
-            is_internal: !local.outbox.is_federated(),
-            sink: Some(Sink::Outbox(local.outbox)),
-        };
-        let listed = rows.iter().map(|row| {
-            match (row.node == own)
-                .then(|| self.domains.locals.at(domain.as_str()))
-                .flatten()
-            {
-                Some(local) => on_this_node(local),
-                None => ComponentTarget {
-                    node: row.node,
-                    instance: (row.incarnation, row.id),
-                    is_internal: row.internal,
-                    sink: self.domains.sink(row),
-                },
-            }
-        });
-        Targets {
-            all: listed
-                .chain(local.map(on_this_node))
-                .map(Target::Component)
-                .collect(),
-            lineup: Lineup::of(rows),
-            hold: self.domains.hold(domain).unwrap_or_default(),
-            announcements: self.uplinks.announcements(domain.as_str()),
-        }
+    /// Every instance of `domain`, including those that take no new traffic.
+    pub(crate) fn instances(&self, domain: &Domain) -> Targets {
+        let prefers_local = matches!(self.domains.find(domain, &[]), Some(Found::Local(_)));
+        instances::targets(&self.domains, &self.uplinks, domain, &[], prefers_local)
     }
 
-    /// Every instance of `domain`, including those that this node does not route to.
-    pub(crate) fn instances(&self, domain: &Domain) -> Targets {
-        let own = self.domains.topology.own_node();
-        let rows = self
-            .domains
-            .topology
-            .lookup(domain.as_str())
-            .unwrap_or_default();
-        let remote: Vec<_> = rows.iter().filter(|row| row.node != own).cloned().collect();
-        Targets {
-            lineup: Lineup::of(&rows),
-            ..self.targets(domain, &remote, self.domains.locals.at(domain.as_str()))
-        }
+    /// Whether a quorum read could still add instances that had connected when the batch was read.
+    pub(super) fn may_be_behind(&self, envelope: &Envelope) -> bool {
+        self.reads.outcome(envelope.ticket).is_none() && self.domains.topology.has_lease()
     }
 
     /// Records that another server has `domain`.

@@ -64,12 +64,8 @@ fn trusted_uplinks(
     sender: &Sender,
 ) -> Option<Arc<UplinkGroup>> {
     let name = sender.meter.name()?;
-    let is_served_by_sender = |domain: &String| {
-        domains
-            .locals
-            .at(domain)
-            .is_some_and(|it| Arc::ptr_eq(&it.outbox, &sender.outbox))
-    };
+    let is_served_by_sender =
+        |domain: &String| domains.locals.with_outbox(domain, &sender.outbox).is_some();
     let as_prefix = domains
         .hosts
         .iter()

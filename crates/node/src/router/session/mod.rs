@@ -8,6 +8,7 @@ mod cache;
 mod context;
 mod entity;
 mod focus;
+mod tagger;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,13 +24,14 @@ use self::backpressure::{Backpressure, wait_for_sink};
 use self::cache::{Buffer, RouteCache};
 pub(crate) use self::context::Context;
 use self::focus::Focus;
-use super::balance::choose;
+use self::tagger::Tagger;
 use super::batch::{Batch, domain_of};
 use super::dispatcher::Refusal;
 use super::egress::Blocked;
 use super::pending::QueueKey;
 use super::route::{Route, Wait};
 use super::undeliverable::Undeliverable;
+use crate::stanzas::stanzas_in;
 
 /// How long a sender waits for a quorum read. After that its stanzas queue, and it goes on with other domains.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(100);
@@ -49,6 +51,8 @@ pub(crate) struct Session {
     sender: Arc<Sender>,
     cache: RouteCache,
     focus: Focus,
+    /// Absent for a server, which has no open outbox.
+    tagger: Option<Tagger>,
     backpressure: Backpressure,
     /// The number of the last batch, see [`Origin`].
     sent: u64,
@@ -67,7 +71,10 @@ pub(crate) struct Session {
 /// Adjacent stanzas for one target.
 struct Run {
     len: usize,
-    target: usize,
+    /// `None` for responses to an unknown instance, which the queue worker handles.
+    target: Option<usize>,
+    /// The target of the next stanza, if only that ended the run.
+    next: Option<usize>,
     needs_inspection: bool,
 }
 
@@ -75,6 +82,7 @@ impl Session {
     pub(super) fn new(context: Arc<Context>, sender: Arc<Sender>) -> Self {
         Self {
             cache: RouteCache::new(Arc::clone(&context.cached)),
+            tagger: sender.outbox.close_reason().is_none().then(Tagger::default),
             context,
             sender,
             focus: Focus::default(),
@@ -144,13 +152,25 @@ impl Session {
     }
 
     /// The longest run at the start of `stanzas`. The first stanza is for `to`, which has the cache entry `slot`.
-    fn run(&self, slot: usize, to: &[u8], bytes: &[u8], stanzas: &[Stanza]) -> Run {
+    /// `known` is its target, if the previous run found that.
+    fn run(
+        &self,
+        slot: usize,
+        known: Option<usize>,
+        to: &[u8],
+        bytes: &[u8],
+        stanzas: &[Stanza],
+    ) -> Run {
         let entry = &self.cache.entries[slot];
         let target_of = |stanza| match &entry.route {
-            Route::Send(targets) => choose(targets, &entry.envelope.to, bytes, stanza),
-            _ => 0,
+            Route::Send(targets) => targets.selector.choose(&entry.envelope.to, bytes, stanza),
+            _ => Some(0),
         };
-        let (target, uplink) = (target_of(&stanzas[0]), entry.route.uplink());
+        let (target, uplink) = (
+            known.or_else(|| target_of(&stanzas[0])),
+            entry.route.uplink(),
+        );
+        let mut next = None;
         let shares_route = |before: &Stanza, stanza: &Stanza| {
             let is_same_source = || {
                 entry
@@ -182,9 +202,11 @@ impl Session {
         let pairs = stanzas.iter().zip(&stanzas[1..]);
         let len = 1 + pairs
             .take_while(|(before, it)| {
-                before.span.end == it.span.start
-                    && shares_route(before, it)
-                    && target_of(it) == target
+                before.span.end == it.span.start && shares_route(before, it) && {
+                    let its = target_of(it);
+                    next = its.filter(|_| its != target);
+                    its == target
+                }
             })
             .count();
         let is_respelled = entry.envelope.from.as_ref().is_some_and(|from| {
@@ -198,6 +220,7 @@ impl Session {
         Run {
             len,
             target,
+            next,
             needs_inspection,
         }
     }
@@ -218,17 +241,17 @@ impl Session {
     }
 
     /// Appends a run to the buffer of its target. True when that buffer is full.
-    fn coalesce(&mut self, slot: usize, run: &Run, bytes: &[u8]) -> bool {
+    fn coalesce(&mut self, slot: usize, target: usize, count: usize, bytes: &[u8]) -> bool {
         let buffers = &mut self.cache.entries[slot].buffers;
         if buffers.is_empty() {
             self.dirty.push(slot);
         }
-        if buffers.len() <= run.target {
-            buffers.resize_with(run.target + 1, Buffer::default);
+        if buffers.len() <= target {
+            buffers.resize_with(target + 1, Buffer::default);
         }
-        let buffer = &mut buffers[run.target];
+        let buffer = &mut buffers[target];
         buffer.bytes.extend_from_slice(bytes);
-        buffer.count += run.len as u32;
+        buffer.count += count as u32;
         buffer.bytes.len() >= MAX_TARGET_BYTES
     }
 
@@ -335,16 +358,28 @@ impl RouteSession for Session {
     }
 
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
+        let resolver = &self.context.dispatcher.resolver;
+        let tagged = self
+            .tagger
+            .as_mut()
+            .and_then(|it| it.tag(resolver, &self.sender.outbox, bytes, stanzas));
+        let tagged = tagged.map(|bytes| (stanzas_in(&bytes), bytes));
+        let (stanzas, bytes) = tagged
+            .as_ref()
+            .map_or((stanzas, bytes), |(stanzas, bytes)| (stanzas, bytes));
         let now = Timestamp::now();
         if self.dirty.is_empty() {
             self.read_at = now;
         }
         (self.ticket, self.has_confirmed) = (self.context.dispatcher.resolver.ticket(), false);
-        let (mut rest, mut buffered) = (stanzas, 0);
+        let (mut rest, mut buffered, mut known) = (stanzas, 0, None);
         while let Some(first) = rest.first() {
             let to = domain_of(first.recipient_in(bytes));
             let slot = match self.cached(to, bytes, first) {
-                None => Box::pin(self.resolve(domain_of(first.sender_in(bytes)), to)).await,
+                None => {
+                    known = None;
+                    Box::pin(self.resolve(domain_of(first.sender_in(bytes)), to)).await
+                }
                 cached => cached,
             };
             let Some(slot) = slot else {
@@ -355,7 +390,8 @@ impl RouteSession for Session {
                 rest = &rest[1..];
                 continue;
             };
-            let run = self.run(slot, to, bytes, rest);
+            let run = self.run(slot, known, to, bytes, rest);
+            known = run.next;
             let members;
             (members, rest) = rest.split_at(run.len);
             let range = first.span.start as usize..members[run.len - 1].span.end as usize;
@@ -369,10 +405,16 @@ impl RouteSession for Session {
             }
             let is_burst =
                 !self.dirty.is_empty() || stanzas.len() >= BURST && run.len < stanzas.len();
+            let Some(target) = run.target else {
+                self.flush().await;
+                let delivery = self.delivery(bytes.slice(range), run.len as u32);
+                Box::pin(self.retry_or_queue(slot, delivery, Refusal::Stale)).await;
+                continue;
+            };
             match entry.route {
                 Route::Send(_) if is_burst && !is_uplink && range.len() < SHORT_RUN => {
                     buffered += range.len();
-                    if self.coalesce(slot, &run, &bytes[range]) {
+                    if self.coalesce(slot, target, run.len, &bytes[range]) {
                         self.flush().await;
                     }
                 }
@@ -393,7 +435,7 @@ impl RouteSession for Session {
                         self.flush().await;
                     }
                     let delivery = self.delivery(bytes.slice(range), run.len as u32);
-                    if let Err((delivery, refusal)) = self.try_send(slot, run.target, delivery) {
+                    if let Err((delivery, refusal)) = self.try_send(slot, target, delivery) {
                         Box::pin(self.retry_or_queue(slot, delivery, refusal)).await;
                     }
                 }

@@ -3,7 +3,7 @@
 //! Prosody sends its queries once per process, waits for ever, and sends the presence of online users on each
 //! connection. ejabberd sends its queries on each connection, waits 32 s, and sends no initial presence.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ struct State {
     presence_bytes: usize,
     /// The stanzas that each known instance has yet to receive.
     unsent: HashMap<Instance, VecDeque<Bytes>>,
+    /// The instances that have been given the stored presence.
+    primed: HashSet<Instance>,
     is_closed: bool,
 }
 
@@ -157,16 +159,19 @@ impl Announcements {
         bytes <= MAX_PRESENCE_BYTES
     }
 
-    /// Passes to `send` each stanza that `instance` has not received, until `send` fails.
+    /// Passes to `send` each stanza that `instance` has not received, until `send` fails. `serves` selects the
+    /// users whose presence it gets. A standby has no such filter, and gets the presence when it is promoted.
     pub(crate) fn replay<E>(
         &self,
         instance: Instance,
+        serves: Option<impl Fn(&[u8]) -> bool>,
         mut send: impl FnMut(Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
         let State {
             entries,
             unsent,
             presence,
+            primed,
             ..
         } = &mut *self.state.lock();
         let stanzas = unsent.entry(instance).or_insert_with(|| {
@@ -174,8 +179,18 @@ impl Announcements {
                 .iter()
                 .filter(|it| !it.is_query())
                 .map(|it| &it.stanza);
-            grants.chain(presence.values()).cloned().collect()
+            grants.cloned().collect()
         });
+        if let Some(serves) = serves
+            && primed.insert(instance)
+        {
+            stanzas.extend(
+                presence
+                    .iter()
+                    .filter(|(from, _)| serves(from))
+                    .map(|(_, it)| it.clone()),
+            );
+        }
         while let Some(stanza) = stanzas.front() {
             send(stanza.clone())?;
             stanzas.pop_front();
@@ -202,9 +217,13 @@ impl Announcements {
     /// Forgets the instances that `is_known` rejects. Their queries go to another instance.
     pub(crate) fn retain(&self, is_known: impl Fn(Instance) -> bool) {
         let State {
-            entries, unsent, ..
+            entries,
+            unsent,
+            primed,
+            ..
         } = &mut *self.state.lock();
         unsent.retain(|instance, _| is_known(*instance));
+        primed.retain(|it| unsent.contains_key(it));
         for entry in entries {
             entry
                 .asked
@@ -328,7 +347,11 @@ mod tests {
             Ok::<_, ()>(())
         };
         announcements
-            .replay((Incarnation(1), RegistrationId(id)), send)
+            .replay(
+                (Incarnation(1), RegistrationId(id)),
+                Some(|_: &[u8]| true),
+                send,
+            )
             .unwrap();
         received
     }

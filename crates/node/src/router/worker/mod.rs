@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use self::blockers::{Blocker, Blockers};
 use self::timers::Timers;
-use super::balance::choose;
 use super::batch::{Batch, Envelope, split};
 use super::dispatcher::{Dispatcher, Generation, Refusal};
 use super::egress::Blocked;
@@ -165,16 +164,18 @@ impl Worker {
         delivery: Delivery,
         seen: Generation,
     ) -> Step {
-        if targets.all.len() == 1 {
+        if !targets.needs_choice(&delivery) {
             return self.send(targets, 0, envelope, delivery, seen);
         }
         let bytes = delivery.bytes.clone();
         let mut parts = split(delivery, |stanza| {
-            choose(targets, &envelope.to, &bytes, stanza)
+            targets.selector.choose(&envelope.to, &bytes, stanza)
         })
         .into_iter();
-        let sent =
-            parts.try_for_each(|(index, part)| self.send(targets, index, envelope, part, seen));
+        let sent = parts.try_for_each(|(index, part)| match index {
+            Some(index) => self.send(targets, index, envelope, part, seen),
+            None => self.drop_orphans(envelope, part, seen),
+        });
         for (_, delivery) in parts.rev() {
             self.dispatcher.pending.put_back(
                 &self.key,
@@ -185,6 +186,21 @@ impl Worker {
             );
         }
         sent
+    }
+
+    /// Drops responses to an unknown instance, unless that instance may be too new for this node's table.
+    fn drop_orphans(&self, envelope: &Envelope, responses: Delivery, seen: Generation) -> Step {
+        if self.dispatcher.resolver.may_be_behind(envelope) && !self.is_closing() {
+            return Err((responses, Next::Confirm));
+        }
+        if self.dispatcher.generation() != seen {
+            return Err((responses, Next::Retry));
+        }
+        self.dispatcher.egress.discard(
+            &responses,
+            "the instance that sent the request has disconnected",
+        );
+        Ok(())
     }
 
     fn send(

@@ -13,7 +13,7 @@ use crate::raft::codec::{self, Invalid};
 use crate::raft::replica::State;
 use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
 use crate::table::{Absence, Away, Name, NodeRow, Row, Table};
-use crate::{DomainKey, Incarnation, NodeId, NodeSecret, RegistrationId};
+use crate::{DomainKey, Incarnation, NodeId, NodeSecret, Rank, RegistrationId};
 
 /// The table at one log index, as it is sent and as it is kept: a header, then a protobuf message.
 ///
@@ -154,6 +154,8 @@ fn encode_row(name: &Name, row: &Row, message: &mut pb::SnapshotRow) {
     message.internal = row.internal;
     message.hold_ms = row.hold_ms;
     message.exclusive = row.exclusive;
+    message.placement = codec::encode_placement(row.placement);
+    (message.order, message.slot) = (row.rank.order, row.rank.slot);
 }
 
 fn encode_node((id, row): (NodeId, &NodeRow)) -> pb::SnapshotNode {
@@ -232,6 +234,11 @@ fn decode_row(row: pb::SnapshotRow) -> Result<(Name, Row), Invalid> {
         internal: row.internal,
         hold_ms: row.hold_ms,
         exclusive: row.exclusive,
+        placement: codec::placement(row.placement)?,
+        rank: Rank {
+            order: row.order,
+            slot: row.slot,
+        },
     };
     Ok((name, row))
 }

@@ -64,6 +64,8 @@ mod tests {
             internal: false,
             hold_ms: 0,
             exclusive: false,
+            placement: Default::default(),
+            rank: Default::default(),
         };
         let check = |rows: &[Row]| well_formed(&DomainKey::least(), rows, |node| node != NodeId(9));
         check(&[row(1, 1), row(2, 1)]).unwrap();

@@ -1,5 +1,7 @@
 //! Generated from `proto/`.
 
+pub mod registry_api;
+
 use serde::{Serialize, Serializer};
 
 use self::cluster::node::Role;
@@ -12,7 +14,7 @@ pub(crate) mod peer {
 
 /// `switchyard.registry.v1`: the component table, for programs.
 #[allow(missing_docs, unused_qualifications, clippy::all)]
-pub mod registry {
+pub(crate) mod registry {
     include!(concat!(env!("OUT_DIR"), "/switchyard.registry.v1.rs"));
 }
 
