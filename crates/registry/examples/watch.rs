@@ -115,7 +115,7 @@ impl LiveList {
     }
 }
 
-fn key(row: &Component) -> (String, bool, String) {
+fn key(row: &Component) -> (String, bool, String, u64) {
     (
         row.domain.clone(),
         row.is_subdomain,

@@ -162,6 +162,8 @@ mod tests {
             internal: false,
             hold_ms: 0,
             exclusive: false,
+            placement: Default::default(),
+            rank: Default::default(),
         };
         for (host, count) in [("b.org", 1), ("too.long.org", 0)] {
             let host = Domain::prepare(host).unwrap();

@@ -180,6 +180,8 @@ mod tests {
             internal: false,
             hold_ms: 0,
             exclusive: false,
+            placement: Default::default(),
+            rank: Default::default(),
         }
     }
 
