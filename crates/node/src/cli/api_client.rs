@@ -372,6 +372,7 @@ impl ApiClient {
         if let Code::Unauthenticated
         | Code::PermissionDenied
         | Code::FailedPrecondition
+        | Code::NotFound
         | Code::InvalidArgument = status.code()
         {
             return anyhow!("the node at {} refuses: {}", self.address, status.message());

@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use switchyard_listener::{Delivery, Domain, Progress, Sender, Stanza, jid};
 
 use crate::stanzas::stanzas_in;
@@ -94,6 +96,28 @@ pub(crate) fn split<K: PartialEq>(
     runs.into_iter()
         .map(|(key, size)| (key, delivery.take_first(size)))
         .collect()
+}
+
+/// Splits `delivery` into one part for each `key`. The stanzas of a part keep their order.
+pub(crate) fn group<K: Ord>(
+    mut delivery: Delivery,
+    mut key: impl FnMut(&Stanza) -> K,
+) -> Vec<(K, Delivery)> {
+    let mut groups = BTreeMap::<K, (u32, Vec<u8>)>::new();
+    for stanza in stanzas_in(&delivery.bytes) {
+        let (count, bytes) = groups.entry(key(&stanza)).or_default();
+        *count += 1;
+        bytes.extend_from_slice(stanza.span.of(&delivery.bytes));
+    }
+    let parts = groups.into_iter().map(|(key, (stanzas, bytes))| {
+        let mut part = delivery.take_first(Progress {
+            stanzas,
+            bytes: bytes.len(),
+        });
+        part.bytes = bytes.into_boxed_slice().into();
+        (key, part)
+    });
+    parts.collect()
 }
 
 /// The domain of an address as written. Equal bytes mean equal domains, and [`jid::prepared_domain`] accepts the result.

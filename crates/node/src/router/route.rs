@@ -111,11 +111,9 @@ impl Targets {
 
     /// Tells the instances on this node where new traffic goes, see [`Holder::note_active`].
     pub(crate) fn note_in_use(&self) {
-        let active = self
-            .components()
-            .filter(|it| it.is_active)
-            .map(|it| it.instance)
-            .collect();
+        let instance =
+            |(index, seed): (usize, u64)| Some((self.all.get(index)?.component()?.instance, seed));
+        let active = self.selector.seeds().filter_map(instance).collect();
         for target in self.components() {
             if let Some(holder) = &target.holder {
                 holder.note_active(target.instance, &active);

@@ -87,10 +87,11 @@ impl<'a> Disconnection<'a> {
     pub(super) async fn drain(&self, request: DrainInstanceRequest) -> Result<(), Status> {
         let holders = self.holders();
         let not_found = || {
-            let known: Vec<_> = holders
+            let mut known: Vec<_> = holders
                 .iter()
                 .map(|(node, it)| it.instance_id(node))
                 .collect();
+            known.sort();
             Status::not_found(match &known[..] {
                 [] => format!(
                     "{} is not connected: see \"switchyard components\"",

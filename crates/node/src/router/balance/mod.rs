@@ -110,6 +110,11 @@ impl Selector {
             .is_ok()
     }
 
+    /// The index and hash seed of each instance that takes new traffic.
+    pub(crate) fn seeds(&self) -> impl Iterator<Item = (usize, u64)> {
+        self.active.iter().map(|it| (it.index, it.seed))
+    }
+
     /// Whether the choice depends on the sender.
     pub(crate) fn needs_sender(&self) -> bool {
         self.active.len() > 1 && self.policy != Policy::Recipient

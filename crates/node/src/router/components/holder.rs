@@ -39,8 +39,8 @@ pub(crate) struct Replica {
 
 #[derive(Debug, Default)]
 struct Moves {
-    /// The instances that took new traffic on the last route.
-    active: Arc<[Instance]>,
+    /// The instances that took new traffic on the last route, with their hash seeds.
+    active: Arc<[(Instance, u64)]>,
     /// When another instance last took over conversations that had stanzas in this outbox.
     overtaken: Option<(Timestamp, Instant)>,
 }
@@ -56,15 +56,15 @@ impl Replica {
 
 impl Holder {
     /// Records that new traffic now goes to the `active` instances. This one is `own`.
-    pub(crate) fn note_active(&self, own: Instance, active: &Arc<[Instance]>) {
+    pub(crate) fn note_active(&self, own: Instance, active: &Arc<[(Instance, u64)]>) {
         let mut moves = self.replica.moves.lock();
         if moves.active == *active {
             return;
         }
-        let has_lost_traffic = !active.contains(&own)
-            || active
-                .iter()
-                .any(|it| *it != own && !moves.active.contains(it));
+        let is_shared = active.iter().any(|(it, _)| *it != own);
+        let is_own_inactive = active.iter().all(|(it, _)| *it != own);
+        let has_lost_traffic =
+            is_own_inactive || is_shared && active.iter().any(|it| !moves.active.contains(it));
         if has_lost_traffic && self.outbox.backlog().stanzas > 0 {
             moves.overtaken = Some((Timestamp::now(), Instant::now()));
         }

@@ -184,7 +184,8 @@ impl PendingQueues {
             domain: batch.envelope.to.clone(),
             slow: Some(slow),
         };
-        self.put(&mut inner, &key, batch, Lane::push);
+        // It may be old. Merging would give newer stanzas its number, ahead of those that the instance can still return.
+        self.put(&mut inner, &key, batch, Lane::insert);
         None
     }
 

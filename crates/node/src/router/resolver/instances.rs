@@ -82,13 +82,7 @@ pub(super) fn targets(
     let states = all.iter().zip(&candidates);
     Targets {
         lineup: states
-            .map(|(it, candidate)| {
-                (
-                    it.instance,
-                    it.is_active,
-                    candidate.rank.unwrap_or_default().slot,
-                )
-            })
+            .map(|(it, candidate)| (it.instance, it.is_active, candidate.rank.map(|it| it.slot)))
             .collect(),
         all: all.into_iter().map(Target::Component).collect(),
         selector,

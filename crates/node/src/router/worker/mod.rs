@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use self::blockers::{Blocker, Blockers};
 use self::timers::Timers;
-use super::batch::{Batch, Envelope, split};
+use super::batch::{Batch, Envelope, group};
 use super::dispatcher::{Dispatcher, Generation, Refusal};
 use super::egress::Blocked;
 use super::pending::{PendingQueues, QueueKey, SlowInstance};
@@ -168,7 +168,7 @@ impl Worker {
             return self.send(targets, 0, envelope, delivery, seen);
         }
         let bytes = delivery.bytes.clone();
-        let mut parts = split(delivery, |stanza| {
+        let mut parts = group(delivery, |stanza| {
             targets.selector.choose(&envelope.to, &bytes, stanza)
         })
         .into_iter();
