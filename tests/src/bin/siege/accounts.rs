@@ -1,5 +1,6 @@
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -30,6 +31,9 @@ struct Book {
     faults: Vec<String>,
     delivered: usize,
     answered: usize,
+    results: usize,
+    /// By domain and connection, when the last request was sent that got its result.
+    last_results: HashMap<String, HashMap<usize, Moment>>,
 }
 
 #[derive(Debug)]
@@ -53,9 +57,16 @@ struct Stanza {
     sent: Moment,
     /// No component may get it.
     is_spam: bool,
-    /// When, and by which node.
-    delivered: Option<(Moment, usize)>,
+    /// When, and to which connection.
+    delivered: Option<(Moment, Receiver)>,
     answered: Option<Moment>,
+}
+
+/// Identifies a connection across all rounds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Receiver {
+    pub(crate) node: usize,
+    pub(crate) connection: usize,
 }
 
 /// One connection of a component that is written to.
@@ -63,16 +74,18 @@ struct Stanza {
 pub(crate) struct Seat {
     /// Who, where, and since when.
     pub(crate) name: String,
-    node: usize,
+    pub(crate) receiver: Receiver,
     /// The last that it has got of each flow.
     last: HashMap<usize, usize>,
 }
 
 impl Seat {
     pub(crate) fn new(name: String, node: usize) -> Self {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let connection = NEXT.fetch_add(1, Ordering::Relaxed);
         Self {
             name,
-            node,
+            receiver: Receiver { node, connection },
             last: HashMap::new(),
         }
     }
@@ -133,7 +146,7 @@ impl Accounts {
         let Some(stanza) = book.stanza(flow, number) else {
             return;
         };
-        let before = stanza.delivered.replace((now, seat.node));
+        let before = stanza.delivered.replace((now, seat.receiver));
         let Stanza {
             answered, is_spam, ..
         } = *stanza;
@@ -174,13 +187,45 @@ impl Accounts {
             book.note(flow, number, &what);
         }
         let broken = book.broken.get(&book.flows[flow].to).copied();
-        if let Some((at, node)) = delivered
+        if let Some((at, Receiver { node, .. })) = delivered
             && broken.is_none_or(|broken| broken < at)
             && !book.is_troubled(node, at)
         {
             let what = format!("was answered at {now} and came at {at} by node{}", node + 1);
             book.note(flow, number, &what);
         }
+    }
+
+    /// The connection that received the first stanza of a flow.
+    pub(crate) fn receiver(&self, flow: usize) -> Option<Receiver> {
+        Some(self.book.lock().stanza(flow, 0)?.delivered?.1)
+    }
+
+    /// An instance got the result of the request that it sent at `sent`.
+    pub(crate) fn note_result(&self, domain: &str, seat: &Seat, sent: Moment) {
+        let mut book = self.book.lock();
+        book.results += 1;
+        book.last_results
+            .entry(domain.to_owned())
+            .or_default()
+            .insert(seat.receiver.connection, sent);
+    }
+
+    /// How many instances got the result of a request that they sent after `since`.
+    pub(crate) fn instances_with_result(&self, domain: &str, since: Moment) -> usize {
+        let book = self.book.lock();
+        book.last_results
+            .get(domain)
+            .map_or(0, |it| it.values().filter(|sent| **sent > since).count())
+    }
+
+    pub(crate) fn note_fault(&self, fault: String) {
+        self.book.lock().faults.push(fault);
+    }
+
+    /// Whether a node or link has failed in this round.
+    pub(crate) fn is_disturbed(&self) -> bool {
+        !self.book.lock().troubles.is_empty()
     }
 
     /// Something is about to be done to a node.
@@ -221,8 +266,8 @@ impl Accounts {
         let book = self.book.lock();
         let sent: usize = book.flows.iter().map(|flow| flow.stanzas.len()).sum();
         format!(
-            "{sent} sent, {} delivered, {} answered",
-            book.delivered, book.answered
+            "{sent} sent, {} delivered, {} answered, {} iq results",
+            book.delivered, book.answered, book.results
         )
     }
 }

@@ -1,6 +1,7 @@
 use clap::Parser;
 
 use super::faults::Fault;
+use super::policy::Policy;
 
 /// Besieges a cluster of three nodes, and accounts for every stanza.
 #[derive(Debug, Clone, Parser)]
@@ -9,9 +10,16 @@ pub(crate) struct Siege {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "kill,pause,blink,cut,cut,term,stampede,kill,stampede"
+        default_value = "blackout,kill,crash,pause,blink,cut,cut,isolate,term,stampede,kill,stampede"
     )]
     pub(crate) faults: Vec<Fault>,
+    /// The policies of the domains that have several instances.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "local,sender,recipient,standby"
+    )]
+    pub(crate) balance: Vec<Policy>,
     /// How often.
     #[arg(long, default_value_t = 5)]
     pub(crate) rounds: u64,

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use switchyard_tests::{Cluster, Cut};
 
 use super::accounts::Accounts;
-use super::people::Crowd;
+use super::people::{Crowd, INSTANCES};
 
 /// What can be done to a cluster. All but a cut are over when the next begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -26,6 +26,12 @@ pub(crate) enum Fault {
     Cut,
     /// Everybody connects anew at the same moment.
     Stampede,
+    /// A node exchanges no packets with the others, for a while.
+    Isolate,
+    /// One instance of each replicated domain is killed, and restarts.
+    Crash,
+    /// One instance of each replicated domain drops all packets for a while, then resets its connection.
+    Blackout,
 }
 
 impl Fault {
@@ -39,10 +45,12 @@ impl Fault {
     ) -> Result<String> {
         let node = chance.usize(..cluster.len());
         let other = (node + chance.usize(1..cluster.len())) % cluster.len();
+        let instance = chance.usize(..INSTANCES);
         let mut moment = |range| Duration::from_millis(chance.u64(range));
         let (name, at) = (cluster[node].name().to_owned(), accounts.now());
         match self {
-            Self::Stampede => {}
+            Self::Stampede | Self::Crash | Self::Blackout => {}
+            Self::Isolate => (0..cluster.len()).for_each(|node| accounts.disturb(node)),
             Self::Outage | Self::Cut => [node, other]
                 .into_iter()
                 .for_each(|node| accounts.disturb(node)),
@@ -88,6 +96,21 @@ impl Fault {
                     "{self:?} {name} to {} since {at}",
                     cluster[other].name()
                 ));
+            }
+            Self::Isolate => {
+                cluster.links().isolate(node, Cut::Silent);
+                thread::sleep(moment(500..15000));
+                cluster.links().heal_all();
+            }
+            Self::Crash => {
+                crowd.crash(instance);
+                return Ok(format!("{self:?} of instance {instance}"));
+            }
+            Self::Blackout => {
+                crowd.black_out(Some(instance));
+                thread::sleep(moment(1000..8000));
+                crowd.black_out(None);
+                return Ok(format!("{self:?} of instance {instance} since {at}"));
             }
             Self::Stampede => {
                 crowd.stampede();

@@ -1,10 +1,12 @@
 //! Besieges a cluster: hundreds of components come, go and move, some of them write to all others, and the nodes
 //! are killed, stopped, restarted and cut off from each other. Every stanza is accounted for (contract D1, D2).
+//! Some domains have several instances, under each `balance` policy, which send iq requests with equal ids (B1 to B3).
 //!
 //! ```sh
 //! cargo build --release --workspace
 //! target/release/siege                                    # five rounds
 //! target/release/siege --faults kill,cut,stampede --rounds 50 --seed 17
+//! target/release/siege --balance standby --faults crash,isolate
 //! ```
 //!
 //! Ends with 1 after a round in which a stanza had no outcome, two, or the wrong order, and leaves the logs
@@ -14,6 +16,9 @@ mod accounts;
 mod args;
 mod faults;
 mod people;
+mod policy;
+mod probes;
+mod requests;
 mod wire;
 
 use std::fs;
@@ -24,12 +29,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Parser;
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Listener, Node};
+use switchyard_tests::{Cluster, Listener, Node, PortBlock, SECRET};
 use tokio::runtime::Runtime;
 
 use self::accounts::Accounts;
 use self::args::Siege;
 use self::people::{Crowd, Doors, SPAMMER};
+use self::policy::Policy;
 
 const NODES: usize = 3;
 const KEYS: &str = "lease = 5000";
@@ -41,19 +47,47 @@ fn main() -> Result<()> {
     println!("seed {}", siege.seed);
     let runtime = Runtime::new()?;
     let mut cluster = Cluster::prepare_linked(NODES, KEYS)?;
+    let ports = siege
+        .balance
+        .iter()
+        .map(|_| PortBlock::reserve())
+        .collect::<Result<Vec<_>>>()?;
+    let shared = siege
+        .balance
+        .iter()
+        .zip(&ports)
+        .map(|(policy, ports)| Ok((*policy, add_listeners(&cluster, *policy, ports)?)))
+        .collect::<Result<Vec<_>>>()?;
     for node in cluster.iter() {
         deny_spam(node)?;
     }
     cluster.start_all()?;
     let mut chance = Rng::with_seed(siege.seed);
     for round in 1..=siege.rounds {
-        let outcome = play(&siege, round, &mut cluster, &runtime, &mut chance);
+        let outcome = play(&siege, round, &mut cluster, &shared, &runtime, &mut chance);
         if outcome.is_err() {
             keep_logs(&cluster)?;
         }
         println!("round {round}: {}", outcome?);
     }
     Ok(())
+}
+
+/// Gives every node a shared listener with this policy.
+fn add_listeners(cluster: &Cluster, policy: Policy, ports: &PortBlock) -> Result<Doors> {
+    let add = |(node, index): (&Node, u16)| {
+        let address = ports.address(index);
+        let listener = format!(
+            "\n[[listen.component]]\nport = {}\nip_address = \"{}\"\npassword = \"{SECRET}\"\n\
+             hold = 5000\nconflict_behaviour = \"share\"\nbalance = \"{}\"\n",
+            address.port(),
+            address.ip(),
+            policy.name()
+        );
+        node.edit(|text| text + &listener)?;
+        Ok(address)
+    };
+    cluster.iter().zip(0..).map(add).collect()
 }
 
 /// Access rules split what waits and what is under way (contract L2).
@@ -73,6 +107,7 @@ fn play(
     siege: &Siege,
     round: u64,
     cluster: &mut Cluster,
+    shared: &[(Policy, Doors)],
     runtime: &Runtime,
     chance: &mut Rng,
 ) -> Result<String> {
@@ -81,7 +116,7 @@ fn play(
         .iter()
         .map(|node| node.listener(Listener::Disconnect))
         .collect();
-    let crowd = runtime.block_on(async { Crowd::gather(siege, &doors, &accounts, chance) });
+    let crowd = runtime.block_on(async { Crowd::gather(siege, &doors, shared, &accounts, chance) });
     thread::sleep(Duration::from_secs(2));
     for fault in siege.faults.iter().copied() {
         let what = fault.strike(cluster, &crowd, &accounts, chance)?;
@@ -99,6 +134,7 @@ fn play(
     while accounts.open() > 0 && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(100));
     }
+    let probed = probes::check(cluster, &accounts, &crowd.replicated);
     crowd.disperse();
     let faults = accounts.faults();
     for fault in faults.iter().take(40) {
@@ -110,6 +146,7 @@ fn play(
         faults.len(),
         accounts.summary()
     );
+    probed?;
     Ok(accounts.summary())
 }
 

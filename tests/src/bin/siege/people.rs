@@ -11,10 +11,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{interval, sleep, timeout};
 
 use super::accounts::{Accounts, Seat};
 use super::args::Siege;
+use super::policy::Policy;
+use super::requests::{self, PERIOD, RESPONDER, Requests};
 use super::wire::{self, Ear};
 
 /// Where components connect, by node.
@@ -24,6 +26,8 @@ pub(crate) type Doors = Arc<[SocketAddr]>;
 pub(crate) struct Crowd {
     tasks: JoinSet<()>,
     signs: watch::Sender<Signs>,
+    /// The domains whose [`INSTANCES`] instances leave only during faults.
+    pub(crate) replicated: Vec<(String, Policy)>,
 }
 
 /// What is said to everybody.
@@ -32,6 +36,10 @@ struct Signs {
     /// Goes up when all have to connect anew.
     stampedes: u64,
     is_silent: bool,
+    /// How often each instance of the replicated domains has been killed.
+    crashes: [u64; INSTANCES],
+    /// The instance of the replicated domains that drops packets.
+    blackout: Option<usize>,
 }
 
 /// How a component behaves that is written to.
@@ -45,6 +53,10 @@ struct Manners {
     thinks: u64,
     /// Connections at a time, on several nodes.
     copies: usize,
+    /// The copies use a listener with `share` and a policy, and send iq requests.
+    is_shared: bool,
+    /// Its number among the instances of a replicated domain.
+    instance: Option<usize>,
 }
 
 /// What everybody needs.
@@ -60,7 +72,12 @@ struct Person {
 /// No component lets this user in.
 pub(crate) const SPAMMER: &str = "spam";
 
+/// Connections of a domain on a shared listener.
+pub(crate) const INSTANCES: usize = 3;
+
 const FOREVER: Range<u64> = 3_600_000..3_600_001;
+/// [`Manners`] repeat after this many domains.
+const KINDS: usize = 20;
 const BURST: Duration = Duration::from_millis(10);
 const MOMENT: Duration = Duration::from_millis(20);
 /// Longer than a node stands still.
@@ -74,8 +91,10 @@ impl Manners {
             is_abrupt: false,
             thinks: 0,
             copies: 1,
+            is_shared: false,
+            instance: None,
         };
-        match number % 20 {
+        match number % KINDS {
             0 => Self {
                 stays: 100..110,
                 ..most
@@ -100,6 +119,17 @@ impl Manners {
                 is_abrupt: true,
                 ..most
             },
+            12 => Self {
+                copies: INSTANCES,
+                is_shared: true,
+                ..most
+            },
+            13 => Self {
+                stays: 200..3000,
+                copies: INSTANCES,
+                is_shared: true,
+                ..most
+            },
             _ => most,
         }
     }
@@ -110,35 +140,63 @@ impl Crowd {
     pub(crate) fn gather(
         siege: &Siege,
         doors: &Doors,
+        shared: &[(Policy, Doors)],
         accounts: &Arc<Accounts>,
         chance: &mut Rng,
     ) -> Self {
         let (signs, _) = watch::channel(Signs::default());
         let mut tasks = JoinSet::new();
         let domains: Arc<[String]> = (0..siege.crowd).map(|n| format!("c{n}.example")).collect();
-        let mut person = |domain: &str| Person {
+        let mut person = |domain: &str, doors: &Doors| Person {
             domain: domain.to_owned(),
             doors: Arc::clone(doors),
             accounts: Arc::clone(accounts),
             signs: signs.subscribe(),
             chance: chance.fork(),
         };
+        let mut replicated = Vec::new();
         for (number, domain) in domains.iter().enumerate() {
             let manners = Manners::of(number);
-            for _ in 0..manners.copies {
-                tasks.spawn(person(domain).listen(manners.clone()));
+            let (policy, shared) = &shared[number / KINDS % shared.len()];
+            let doors = if manners.is_shared { shared } else { doors };
+            let is_replicated = manners.is_shared && manners.stays == FOREVER;
+            if is_replicated {
+                replicated.push((domain.clone(), *policy));
+            }
+            for copy in 0..manners.copies {
+                let instance = is_replicated.then_some(copy);
+                tasks.spawn(person(domain, doors).listen(Manners {
+                    instance,
+                    ..manners.clone()
+                }));
             }
         }
+        // With only one, most responses enter at another node than the asker's.
+        tasks.spawn(person(RESPONDER, doors).respond());
         for number in 0..siege.senders {
-            let writer = person(&format!("w{number}.example"));
+            let writer = person(&format!("w{number}.example"), doors);
             tasks.spawn(writer.write(Arc::clone(&domains), siege.rate));
         }
-        Self { tasks, signs }
+        Self {
+            tasks,
+            signs,
+            replicated,
+        }
     }
 
     /// Everybody connects anew, at the same moment.
     pub(crate) fn stampede(&self) {
         self.signs.send_modify(|signs| signs.stampedes += 1);
+    }
+
+    /// Kills this instance of every replicated domain.
+    pub(crate) fn crash(&self, instance: usize) {
+        self.signs.send_modify(|signs| signs.crashes[instance] += 1);
+    }
+
+    /// Makes this instance of every replicated domain drop packets. `None` makes it reconnect.
+    pub(crate) fn black_out(&self, instance: Option<usize>) {
+        self.signs.send_modify(|signs| signs.blackout = instance);
     }
 
     /// Nobody writes any more.
@@ -188,6 +246,10 @@ impl Person {
         let stays = Duration::from_millis(self.chance.u64(manners.stays.clone()));
         let mut leaving = pin!(has_to_leave(self.signs.clone(), stays));
         let mut is_leaving = false;
+        let mut is_dropping = false;
+        let crashes = self.signs.borrow_and_update().crashes;
+        let mut requests = Requests::new(seat.receiver.connection);
+        let mut ticks = interval(Duration::from_millis(PERIOD));
         loop {
             let heard = tokio::select! {
                 heard = ear.hear() => heard?,
@@ -197,15 +259,66 @@ impl Person {
                     is_leaving = true;
                     continue;
                 }
+                _ = ticks.tick(), if manners.is_shared && !is_leaving && !is_dropping => {
+                    if let Some(request) = requests.due(&self.domain, self.accounts.now()) {
+                        // The next read tells whether the stream ended cleanly.
+                        let _ = mouth.write_all(request.as_bytes()).await;
+                    }
+                    continue;
+                }
+                Ok(()) = self.signs.changed(), if manners.instance.is_some() => {
+                    let signs = *self.signs.borrow();
+                    ensure!(manners.instance.is_none_or(|it| signs.crashes[it] == crashes[it]), "it was killed");
+                    if signs.blackout == manners.instance {
+                        wire::drop_packets(mouth.as_ref())?;
+                        is_dropping = true;
+                    } else if is_dropping {
+                        // A dead host sends no FIN. Whatever it did not read must bounce (contract B3).
+                        mouth.forget();
+                        ensure!(!self.accounts.is_disturbed(), "the bounces may have no route");
+                        return Ok(());
+                    }
+                    continue;
+                }
             };
             let Some(heard) = heard else {
                 return Ok(());
             };
-            for it in heard.iter().filter(|it| it.round == self.accounts.round) {
+            for iq in &heard.iqs {
+                match requests.check(iq) {
+                    Ok(Some(sent)) => self.accounts.note_result(&self.domain, seat, sent),
+                    Ok(None) => {}
+                    Err(error) => self
+                        .accounts
+                        .note_fault(format!("{} got {iq}: {error}", seat.name)),
+                }
+            }
+            for it in heard
+                .messages
+                .iter()
+                .filter(|it| it.round == self.accounts.round)
+            {
                 self.accounts.deliver(seat, it.flow, it.number);
             }
             if manners.thinks > 0 {
                 sleep(Duration::from_millis(manners.thinks)).await;
+            }
+        }
+    }
+
+    /// Responds to every iq request.
+    async fn respond(mut self) {
+        loop {
+            let (mut ear, mut mouth, _) = self.connect().await;
+            while let Ok(Some(heard)) = ear.hear().await {
+                let results: String = heard
+                    .iqs
+                    .iter()
+                    .filter_map(|iq| requests::result_for(iq))
+                    .collect();
+                if mouth.write_all(results.as_bytes()).await.is_err() {
+                    break;
+                }
             }
         }
     }
@@ -246,7 +359,7 @@ impl Person {
                     let user = if is_spam { SPAMMER } else { "user" };
                     let number = self.accounts.send(flow, is_spam);
                     burst += &format!(
-                        "<message from='{user}@{}' to='{}' id='{}.{flow}.{number}'><body>tick</body></message>",
+                        "<message from='{user}@{}' to='u{flow}@{}' id='{}.{flow}.{number}'><body>tick</body></message>",
                         self.domain, domains[to], self.accounts.round,
                     );
                 }
@@ -270,6 +383,7 @@ async fn has_to_leave(mut signs: watch::Receiver<Signs>, stays: Duration) {
 async fn hear_errors(mut ear: Ear, accounts: Arc<Accounts>) {
     while let Ok(Some(heard)) = ear.hear().await {
         for it in heard
+            .messages
             .iter()
             .filter(|it| it.is_error && it.round == accounts.round)
         {

@@ -1,7 +1,9 @@
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use memchr::memmem;
+use socket2::{SockFilter, SockRef};
 use switchyard_tests::authenticate;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -16,6 +18,13 @@ pub(crate) struct Ear {
     bytes: Vec<u8>,
     /// So many of `bytes` have been handed out.
     heard: usize,
+}
+
+/// The complete stanzas of one read.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) messages: Vec<Heard>,
+    pub(crate) iqs: Vec<String>,
 }
 
 /// One of the numbered messages, or an error in answer to it.
@@ -41,12 +50,20 @@ pub(crate) async fn connect(address: SocketAddr, domain: &str) -> Result<(Ear, O
     Ok((ear, writer))
 }
 
+/// Makes the socket drop all incoming packets, and reset the connection when it is closed.
+pub(crate) fn drop_packets(socket: &TcpStream) -> Result<()> {
+    const BPF_RET: u16 = 6;
+    let socket = SockRef::from(socket);
+    socket.set_linger(Some(Duration::ZERO))?;
+    Ok(socket.attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)])?)
+}
+
 impl Ear {
-    /// The next messages. None: the stream has ended in good order.
-    pub(crate) async fn hear(&mut self) -> Result<Option<Vec<Heard>>> {
+    /// The next stanzas. None: the stream has ended in good order.
+    pub(crate) async fn hear(&mut self) -> Result<Option<Batch>> {
         loop {
-            let heard = self.whole_messages()?;
-            if !heard.is_empty() {
+            let heard = self.whole_stanzas()?;
+            if !heard.messages.is_empty() || !heard.iqs.is_empty() {
                 return Ok(Some(heard));
             }
             if memmem::find(&self.bytes[self.heard..], b"</stream:stream>").is_some() {
@@ -56,16 +73,25 @@ impl Ear {
         }
     }
 
-    fn whole_messages(&mut self) -> Result<Vec<Heard>> {
-        const END: &[u8] = b"</message>";
-        let mut heard = Vec::new();
-        while let Some(length) = memmem::find(&self.bytes[self.heard..], END) {
-            let message = &self.bytes[self.heard..self.heard + length];
-            let message = std::str::from_utf8(message)?;
-            self.heard += length + END.len();
-            heard.push(Heard::read(message).with_context(|| format!("what is {message}"))?);
+    fn whole_stanzas(&mut self) -> Result<Batch> {
+        let mut batch = Batch::default();
+        loop {
+            let rest = &self.bytes[self.heard..];
+            let is_iq = rest.trim_ascii_start().starts_with(b"<iq");
+            let end = if is_iq { "</iq>" } else { "</message>" };
+            let Some(length) = memmem::find(rest, end.as_bytes()) else {
+                return Ok(batch);
+            };
+            let stanza = std::str::from_utf8(&rest[..length])?;
+            self.heard += length + end.len();
+            if is_iq {
+                batch.iqs.push(stanza.to_owned());
+            } else {
+                batch
+                    .messages
+                    .push(Heard::read(stanza).with_context(|| format!("what is {stanza}"))?);
+            }
         }
-        Ok(heard)
     }
 
     async fn read(&mut self) -> Result<()> {
@@ -91,7 +117,7 @@ impl Heard {
     }
 }
 
-fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = tag.split_once(&format!(" {name}="))?;
     rest.get(1..)?.split(['\'', '"']).next()
 }
