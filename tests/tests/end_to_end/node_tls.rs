@@ -160,40 +160,54 @@ fn contract_a2_a_node_does_not_start_with_the_certificate_of_another() -> Result
 
 #[test]
 fn the_manual_starts_three_nodes_with_tls() -> Result<()> {
-    let page = include_str!("../../../docs/operations/tls.md");
-    let mut blocks = page
-        .split("```sh\n")
-        .skip(1)
-        .filter_map(|block| block.split("```").next());
-    let script = blocks.next().context("the page has no commands")?;
+    let page = include_str!("../../../docs/guides/cluster.md");
+    let block = |start: &str| {
+        page.split(start)
+            .skip(1)
+            .filter_map(|it| it.split("```").next())
+            .collect::<Vec<_>>()
+    };
+    let commands = block("```sh\n")[0]
+        .lines()
+        .filter(|line| !line.starts_with("cargo "));
+    let commands = commands.collect::<Vec<_>>().join("\n");
+    let script = format!("set -e\nswitchyard() {{ \"$0\" \"$@\"; }}\n{commands}\ncp tls/* .");
     Cluster::prepare(3)?.run(|cluster| {
-        let mut script = format!("set -e\nswitchyard() {{ \"$0\" \"$@\"; }}\n{script}");
-        for (node, n) in cluster.iter().zip(1..) {
-            script = script.replace(
-                &format!("127.0.0.1:737{n}"),
-                &node.config().peers.to_string(),
-            );
-        }
         let output = Command::new("sh")
             .args(["-c", &script])
             .arg(switchyard()?)
             .current_dir(cluster.dir())
             .output()?;
         ensure!(output.status.success(), "{output:?}");
-        for (node, n) in cluster.iter().zip(1..) {
+        for node in cluster.iter() {
             let config = node.config();
-            edit(node, |text| {
-                text.replace(&format!("127.0.0.1:737{n}"), &config.peers.to_string())
-                    .replace(&format!("127.0.0.1:738{n}"), &config.api.to_string())
-                    .replace(&format!("127.0.0.1:739{n}"), &config.http.to_string())
-                    .replace(
-                        &format!("= 888{n}"),
-                        &format!("= {}", config.components[0].port()),
-                    )
+            let listener = format!(
+                "port = {}\nip_address = \"127.0.0.1\"",
+                config.components[0].port()
+            );
+            let mut text = block("```text\n")
+                .concat()
+                .replace("${NODE}", node.name())
+                .replace(
+                    "[node]",
+                    &format!("[node]\ndata_dir = {:?}", config.data_dir),
+                )
+                .replace("0.0.0.0:7371", &config.peers.to_string())
+                .replace("127.0.0.1:7391", &config.http.to_string())
+                .replace("port = 8888", &listener);
+            for peer in &config.founders {
+                text = text.replace(
+                    &format!("{}.internal:7371", peer.name),
+                    &peer.address.to_string(),
+                );
+            }
+            edit(node, |_| {
+                format!("{text}[api]\nlisten = \"{}\"\n", config.api)
             })?;
         }
         cluster.start_all()?;
         let expected = tls::certificate(&certificates_of(cluster).join("node2.pem"))?;
+        tls::presents(cluster[1].config().components[0], "node2", &expected)?;
         tls::presents(cluster[1].config().peers, "node2", &expected)
     })
 }
