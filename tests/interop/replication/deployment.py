@@ -83,7 +83,7 @@ class Deployment:
             shutil.copy(account, account.with_stem(user))
 
     def start_nodes(self):
-        self.write("components.secret", SECRET)
+        self.write("components.secret", SECRET).chmod(0o600)
         servers.run(self.binary, "cluster", "certs", "--dir", self.directory / "tls", *(f"--node={it}" for it in NODES))
         for name, address in NODES.items():
             config = self.write(f"{name}.toml", node_config(address))

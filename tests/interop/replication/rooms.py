@@ -9,7 +9,7 @@ from .deployment import NODES, SECRET, ZONES
 
 PORT = 8890
 COPIES = ("node2", "node3")
-# Each copy announces a join with the name of its node.
+# The join notice names the copy. Only occupants that join without the MUC element receive it.
 CONFIG = """<jcr>
   <name>{domain}</name><host>{domain}</host><ip>{address}</ip><port>{port}</port><secret>{secret}</secret>
   <spool>{home}</spool><logdir>{home}</logdir><pidfile>{home}/pid</pidfile><logstderr/><loglevel>124</loglevel>
@@ -24,7 +24,7 @@ CONFIG = """<jcr>
 class Rooms:
     def __init__(self, deployment, route):
         self.deployment, self.route, self.domain = deployment, route, f"rooms.{ZONES[route]}"
-        self.copies, self.hosts, self.occupants = {}, {}, []
+        self.copies, self.hosts, self.users, self.observers = {}, {}, [], []
 
     def steps(self):
         return [
@@ -41,27 +41,31 @@ class Rooms:
 
     async def enter(self, room):
         """Joins all occupants and returns the node of the copy that hosts the room."""
+        for number, user in enumerate(self.users):
+            assert await join(user, room, f"guest{number}"), f"{user.jid} cannot join {room}"
         hosts = set()
-        for number, occupant in enumerate(self.occupants):
-            assert await join(occupant, room, f"guest{number}"), f"{occupant.jid} cannot join {room}"
-            notice = await occupant.expect(
+        for observer in self.observers:
+            observer.unclaimed.clear()
+            observer.post("presence", f"{room}/{observer.domain}")
+            notice = await observer.expect(
                 "a join notice", lambda it: it.get("from") == room and " joined on " in (body(it) or ""))
             hosts.add(body(notice).split()[-1])
         assert len(hosts) == 1, f"{room} is split over {hosts}"
         return hosts.pop()
 
     async def talk(self, room, text):
-        for number, occupant in enumerate(self.occupants):
-            await say(occupant, room, f"{text} {number} in {room}", self.occupants)
+        occupants = self.users + self.observers
+        for number, occupant in enumerate(occupants):
+            await say(occupant, room, f"{text} {number} in {room}", occupants)
 
     async def fill(self):
         for node in COPIES:
             self.start(node)
         await self.deployment.instances(self.domain, "active", "active")
-        self.occupants = await self.deployment.users(4)
+        self.users = await self.deployment.users(4)
         # The users' stanzas all enter at one node. These occupants make the copies' own nodes choose as well.
         for node in COPIES:
-            self.occupants.append(await connected(f"{node}-{self.route}.example", (NODES[node], PORT)))
+            self.observers.append(await connected(f"{node}-{self.route}.example", (NODES[node], PORT)))
         for room in (f"room{number}@{self.domain}" for number in range(8)):
             self.hosts[room] = await self.enter(room)
             await self.talk(room, "hello")
