@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http, switchyard, tls};
 
 /// Has `switchyard cluster certs` make certificates of these nodes in `dir`.
