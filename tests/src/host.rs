@@ -26,9 +26,11 @@ pub struct Host {
 pub enum SecondConnection {
     /// As Prosody by default.
     Refuse,
-    /// As a busy Prosody with `kick_old`: it reads slowly, and discards the first connection's unread input.
+    /// As a busy Prosody with `kick_old`: it is slow to read a component's message to itself, and
+    /// [`Host::expelled`] reports a connection that was replaced with unread input.
     KickOld,
     /// As ejabberd. The oldest connection receives everything, including the greeting for a newer one.
+    /// Closing a connection is slow.
     Share,
 }
 
@@ -50,6 +52,8 @@ struct State {
 
 /// The longest stanza that it takes.
 const LONGEST: usize = 262_144;
+/// Long enough for a node that does not wait for the server to get ahead of it.
+const DELAY: Duration = Duration::from_millis(800);
 
 impl Host {
     /// Starts one that says `greeting` to each component that it has accepted. It ends with the program.
@@ -168,6 +172,12 @@ impl Host {
         Ok(())
     }
 
+    /// How many connections `domain` has.
+    #[must_use]
+    pub fn connections(&self, domain: &str) -> usize {
+        self.state.connected.lock().get(domain).map_or(0, Vec::len)
+    }
+
     /// How often a component has closed or lost its domain's last connection.
     #[must_use]
     pub fn gaps(&self) -> u64 {
@@ -219,6 +229,9 @@ impl State {
             *self.accepted.lock() += 1;
         }
         let outcome = self.hear(&domain, &own, &mut reader);
+        if self.second == SecondConnection::Share {
+            thread::sleep(DELAY);
+        }
         let mut connected = self.connected.lock();
         if let Some(all) = connected.get_mut(&domain) {
             all.retain(|it| !Arc::ptr_eq(it, &own));
@@ -255,13 +268,15 @@ impl State {
                 return Err("policy-violation");
             }
             if self.second == SecondConnection::KickOld {
-                thread::sleep(Duration::from_millis(1));
+                if element.attribute("to") == domain {
+                    thread::sleep(DELAY);
+                }
                 let connected = self.connected.lock();
                 if !connected
                     .get(domain)
                     .is_some_and(|all| Arc::ptr_eq(&all[0], own))
                 {
-                    break;
+                    return Err("conflict");
                 }
             }
             if element.attribute("to") == domain {

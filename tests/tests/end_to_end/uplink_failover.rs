@@ -83,6 +83,7 @@ fn stop_during_traffic(host: &Host, uplink_keys: &str, gaps: u64) -> Result<()> 
         cluster[holder].wait_exit()?;
         host.wait_for(GATEWAY, 2)?;
         ensure!(host.gaps() == gaps);
+        ensure!(host.expelled().is_empty(), "{:?}", host.expelled());
         round_trip(host, &mut gateway)
     })
 }
@@ -199,5 +200,28 @@ fn contract_u5_u6_a_reconnect_for_changed_features_has_no_gap_or_reset() -> Resu
         round_trip(&host, &mut gateway)?;
         ensure!(host.gaps() == 0);
         host.wait_for(GATEWAY, 2)
+    })
+}
+
+#[test]
+fn contract_u5_queries_wait_until_another_domains_old_connection_has_closed() -> Result<()> {
+    const SIBLING: &str = "sibling.host.test";
+    let host = Host::start_with("", SecondConnection::Share)?;
+    let (cluster, node, _) = start(&host, &host.uplink(SIBLING), LONG_LEASE)?;
+    cluster.run(|cluster| {
+        let mut sibling = cluster[node].connect(SIBLING)?;
+        host.wait_for(GATEWAY, 2)?;
+        host.send(GATEWAY, QUERY)?;
+        for feature in ["old", "new"] {
+            let mut gateway = cluster[node].connect(GATEWAY)?;
+            respond(&mut gateway, feature)?;
+            host.receive()?;
+            gateway.close()?;
+        }
+        host.wait_for(GATEWAY, 3)?;
+        host.send(SIBLING, &QUERY.replace(GATEWAY, SIBLING))?;
+        expect_id(&mut sibling, "query")?;
+        ensure!(host.connections(GATEWAY) == 1);
+        Ok(())
     })
 }
