@@ -11,15 +11,18 @@ from driver import servers
 from driver.report import PATIENCE, expect
 
 from .endpoints import body, condition, element, eventually, kind
-from .privileges import Delegate
+from .privileges import INFO, Delegate
 from .topology import EJABBERD, NODE_PORT, NODES, PROSODY, SECRET
 
 KICK_OLD, REFUSING = "kick.prosody.example", "refusing.prosody.example"
 # These share a listener, so ejabberd revokes the delegations of both when either connection closes.
 SHARED = ("first.ejabberd.example", "second.ejabberd.example")
 SINGLE = "single.ejabberd.example"
-PORTS = {KICK_OLD: 5347, REFUSING: 5347, SINGLE: 5348, **dict.fromkeys(SHARED, 5349)}
-DELEGATED = (SINGLE, *SHARED)
+# These share another listener, and only the first has privileges.
+PRIVILEGED = ("privileged.ejabberd.example", "neighbour.ejabberd.example")
+WITH_GAP = (REFUSING, *PRIVILEGED)
+PORTS = {KICK_OLD: 5347, REFUSING: 5347, SINGLE: 5348, **dict.fromkeys(SHARED, 5349), **dict.fromkeys(PRIVILEGED, 5350)}
+DELEGATED = (SINGLE, *SHARED, PRIVILEGED[0])
 MESSAGE_INTERVAL = 0.05
 
 PROSODY_COMPONENTS = f"""
@@ -34,10 +37,11 @@ Component "{REFUSING}"
 EJABBERD_LISTENERS = "".join(
     f'  - {{port: {PORTS[domains[0]]}, ip: "{EJABBERD.address}", module: ejabberd_service, '
     f'hosts: {json.dumps({domain: {"password": SECRET} for domain in domains})}}}\n'
-    for domains in ([SINGLE], SHARED))
+    for domains in ([SINGLE], SHARED, PRIVILEGED))
 EJABBERD_MODULES = f"""
   mod_muc: {{hosts: ["rooms.ejabberd.example"]}}
   mod_delegation: {{namespaces: {json.dumps({f"urn:example:{it}": {"access": it} for it in DELEGATED})}}}
+  mod_privilege: {{roster: {{both: "{PRIVILEGED[0]}"}}}}
 access_rules: {json.dumps({it: {"allow": {"server": it}} for it in DELEGATED})}
 """
 
@@ -94,6 +98,7 @@ class Bot(Delegate):
     def __init__(self, domain, user):
         super().__init__(domain, 1)
         self.jid, self.user, self.resets = f"bot@{domain}/home", user, 0
+        self.roster_requests = []
         self.room = f"{domain.partition('.')[0]}@rooms.{user.domain}"
 
     def join(self, occupant, nick):
@@ -115,7 +120,7 @@ class Bot(Delegate):
                 await self.task
                 self.writer.close()
                 self.resets += "interrupted" in self.ended
-                must_join = self.domain == REFUSING or "system-shutdown" not in self.ended
+                must_join = self.domain in WITH_GAP or "system-shutdown" not in self.ended
             await asyncio.sleep(0.01)
 
     def say(self):
@@ -139,6 +144,17 @@ class Bot(Delegate):
     async def is_delegate(self):
         reply = await self.user.request(self.user.domain, element("query", xmlns=f"urn:example:{self.domain}"))
         expect((self.domain, condition(reply)), (self.domain, None))
+        account, feature = self.user.jid.partition("/")[0], f"urn:example:{self.domain}#{self.version}"
+        for entity in (self.user.domain, account):
+            info = await self.user.request(entity, element("query", xmlns=INFO))
+            assert feature in {it.get("var") for it in info.findall(".//{*}feature")}, f"{entity} lacks {feature}"
+
+    async def is_privileged(self):
+        request = self.post("iq", self.user.jid.partition("/")[0], "<query xmlns='jabber:iq:roster'/>", type="get")
+        self.roster_requests.append(request)
+        replies = [it for request in self.roster_requests for it in self.by_id.get(request, [])]
+        assert any(it.get("type") == "result" for it in replies), f"{self.domain} cannot read the roster"
+        self.roster_requests.clear()
 
 
 async def settle(cluster, bots):
@@ -146,6 +162,7 @@ async def settle(cluster, bots):
     await asyncio.gather(*(bot.responds() for bot in bots.values()))
     for domain in DELEGATED:
         await eventually(bots[domain].is_delegate)
+    await eventually(bots[PRIVILEGED[0]].is_privileged)
     return holders
 
 
@@ -175,7 +192,15 @@ async def restart(cluster, bots, times):
               f"{lost} of {len(sent[domain])} messages lost")
         # ejabberd discards a stanza that it routes to a connection at the moment it closes.
         faults[domain] = bounces + kicks + bot.resets + (lost if domain == KICK_OLD else 0)
-    expect([domain for domain in bots if faults[domain] and domain != REFUSING], [])
+    expect([domain for domain in bots if faults[domain] and domain not in WITH_GAP], [])
+
+
+async def change_features(cluster, bots, domain):
+    bot = bots[domain]
+    bot.version, bot.resets = bot.version + 1, 0
+    bot.send("</stream:stream>")
+    await settle(cluster, bots)
+    expect(bot.resets, 0)
 
 
 async def kill(cluster, bots, domain):
@@ -207,6 +232,11 @@ async def run(directory, binary, running, report, restarts):
     tasks = [asyncio.create_task(bot.stay_connected()) for bot in bots.values()]
     await report.check("failover", f"{restarts} restarts without bounces, kicks or lost delegations",
                        restart(cluster, bots, restarts), 3 * PATIENCE * restarts)
+    for domain in [SINGLE] * restarts:
+        if report.failed:
+            break
+        await report.check(domain, "changed features cause no reset", change_features(cluster, bots, domain),
+                           3 * PATIENCE)
     for domain in (KICK_OLD, SINGLE) * max(1, restarts // 4):
         if report.failed:
             break

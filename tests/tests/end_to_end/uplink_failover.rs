@@ -104,14 +104,13 @@ fn contract_u1_the_uplink_moves_if_the_server_refuses_a_second_connection() -> R
 
 #[test]
 fn contract_u1_u5_a_drained_node_passes_on_the_announcements_for_its_successor() -> Result<()> {
-    let host = Host::start_with(&[GRANT, QUERY].concat(), SecondConnection::Share)?;
+    let host = Host::start_with(QUERY, SecondConnection::Share)?;
     let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
     cluster.run(|cluster| {
         let drained = cluster[other].cluster(&["drain", cluster[holder].name()])?;
         ensure!(drained.code == 0, "{drained:?}");
         host.wait_for(GATEWAY, 2)?;
         let mut late = cluster[other].connect(GATEWAY)?;
-        expect_id(&mut late, "grant")?;
         respond(&mut late, "a")?;
         ensure!(host.receive()?.attribute("id") == "query");
         ensure!(host.gaps() == 0);
@@ -222,6 +221,20 @@ fn contract_u5_queries_wait_until_another_domains_old_connection_has_closed() ->
         host.send(SIBLING, &QUERY.replace(GATEWAY, SIBLING))?;
         expect_id(&mut sibling, "query")?;
         ensure!(host.connections(GATEWAY) == 1);
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u1_u5_connections_do_not_overlap_if_ejabberd_grants_privileges() -> Result<()> {
+    let host = Host::start_with(GRANT, SecondConnection::Share)?;
+    let (cluster, holder, [other, _]) = start(&host, "", LONG_LEASE)?;
+    cluster.run(|cluster| {
+        let mut gateway = cluster[other].connect(GATEWAY)?;
+        expect_id(&mut gateway, "grant")?;
+        cluster[holder].terminate()?;
+        expect_id(&mut gateway, "grant")?;
+        ensure!(host.gaps() == 1);
         Ok(())
     })
 }

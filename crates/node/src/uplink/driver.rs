@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::exchange::Exchange;
 use super::handover::{Successor, hand_over};
+use super::privileges;
 use super::rows::{self, Epoch, Row, RowError};
 use super::status::{LASTING, Progress};
 use super::turn::Turn;
@@ -163,8 +164,9 @@ impl Driver {
             }
             Vacancy::Offered(offer) => self.accept_offer(offer, own).await?,
         };
+        let mut privileged = None;
         loop {
-            accepted = self.hold(&turn, accepted, own).await?;
+            accepted = self.hold(&turn, &mut privileged, accepted, own).await?;
         }
     }
 
@@ -178,7 +180,7 @@ impl Driver {
         Ok((turn, Accepted::after_gap(stream)))
     }
 
-    /// Connects before the holder closes its connection, or immediately afterwards if the server refuses a second one.
+    /// Connects before the holder closes its connection, or immediately afterwards if the two cannot overlap.
     async fn accept_offer(
         &self,
         offer: &Registration,
@@ -186,8 +188,12 @@ impl Driver {
     ) -> Result<(Turn, Accepted), Failure> {
         let successor = Successor::elect(&self.switch, &self.uplink, offer);
         let successor = self.attempt(successor, own).await?;
-        let accepted = match self.attempt(self.dial(), own).await {
-            Ok(stream) => match successor.request_close().await {
+        let early = match Epoch::of(offer) {
+            Epoch::UNKNOWN => None,
+            _ => Some(self.attempt(self.dial(), own).await),
+        };
+        let accepted = match early {
+            Some(Ok(stream)) => match successor.request_close().await {
                 Some(inherited) => Accepted {
                     stream,
                     epoch: Epoch::of(offer),
@@ -195,11 +201,11 @@ impl Driver {
                 },
                 None => Accepted::after_gap(stream),
             },
-            Err(Failure::Dial(DialError::Refused(_))) => {
+            None | Some(Err(Failure::Dial(DialError::Refused(_)))) => {
                 successor.request_close().await;
                 Accepted::after_gap(self.attempt(self.dial(), own).await?)
             }
-            Err(failure) => return Err(failure),
+            Some(Err(failure)) => return Err(failure),
         };
         match successor.take_turn().await {
             Ok(turn) => Ok((turn, accepted)),
@@ -215,6 +221,7 @@ impl Driver {
     async fn hold(
         &self,
         turn: &Turn,
+        privileged: &mut Option<Row>,
         accepted: Accepted,
         own: Option<Incarnation>,
     ) -> Result<Accepted, Failure> {
@@ -236,6 +243,8 @@ impl Driver {
             .meters()
             .add(Kind::Uplink, server, Some(domain), &outbox);
         self.progress.opened(outbox);
+        let publishing =
+            privileges::publish(&self.switch, &self.uplink, &exchange.overlap, privileged);
         let failure = tokio::select! {
             reason = exchange.ended() => {
                 let lasted = since.elapsed();
@@ -244,6 +253,7 @@ impl Driver {
             () = exchange.reconnect.cancelled() => None,
             () = self.stop.cancelled() => Some(Failure::Stopped),
             () = self.superseded(own) => Some(Failure::Lapsed),
+            never = publishing => match never {},
             () = turn.lost() => Some(RowError::Taken.into()),
         };
         // From here on, stanzas for the server queue on their senders' nodes.
@@ -269,18 +279,24 @@ impl Driver {
     ) -> Result<Accepted, Failure> {
         // A hidden offer delays the queries on all nodes, and attracts no successor.
         let offer = Row::new(&self.switch, self.uplink.offer_name());
-        if rows::supports_handover(&self.switch) && offer.reserve(Claim::TakeOver).await.is_ok() {
+        let overlaps = rows::supports_handover(&self.switch)
+            && !privileges::forbid_overlap(&self.switch, &self.uplink, &old.overlap)
+            && offer.reserve(Claim::TakeOver).await.is_ok();
+        let mut early = None;
+        if overlaps {
             old.prepare_overlap().await;
-        } else {
-            old.close().await;
-            old.wait_for_cleanup().await;
+            early = self.attempt(self.dial(), own).await.ok();
+            old.wait_for_queries(&self.switch, &self.uplink).await;
         }
-        let stream = self.attempt(self.dial(), own).await;
         old.close().await;
         self.log_closed("reconnecting so that the server repeats its delegation queries");
         old.wait_for_cleanup().await;
+        let stream = match early {
+            Some(stream) => stream,
+            None => self.attempt(self.dial(), own).await?,
+        };
         Ok(Accepted {
-            stream: stream?,
+            stream,
             epoch,
             inherited: old.overlap.take_captured(),
         })

@@ -15,8 +15,8 @@ use super::overlap::{self, Overlap};
 use crate::router::{Switch, Uplink};
 use crate::stanzas::stanzas_in;
 
-/// ejabberd revokes delegations shortly after it closes a socket, and sends no signal when it has.
-const EJABBERD_CLEANUP: Duration = Duration::from_millis(200);
+/// ejabberd updates its grants shortly after a connection opens or closes, and sends no signal when it has.
+const EJABBERD_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Exchange {
     /// Cancelled when the server must repeat its delegation queries (contract U5).
@@ -97,6 +97,17 @@ impl Exchange {
         }
     }
 
+    /// Gives ejabberd time to send the queries for a new connection, if any are likely. It discards those that it routes
+    /// to a closing connection.
+    pub(super) async fn wait_for_queries(&self, switch: &Switch, uplink: &Uplink) {
+        let uplinks = &switch.dispatcher.resolver.uplinks;
+        let may_delegate = !uplinks.announcements(uplink.domain.as_str()).is_empty()
+            || uplinks.at_server(&uplink.server).len() > 1;
+        if self.is_ejabberd && may_delegate {
+            sleep(EJABBERD_DELAY).await;
+        }
+    }
+
     /// Flushes and closes the connection. Returns the reason for its end.
     pub(super) async fn close(&self) -> String {
         self.stop.cancel();
@@ -111,7 +122,7 @@ impl Exchange {
     /// Gives the server time to clean up after [`Self::close`].
     pub(super) async fn wait_for_cleanup(&self) {
         if self.is_ejabberd {
-            sleep(EJABBERD_CLEANUP).await;
+            sleep(EJABBERD_DELAY).await;
         }
     }
 }

@@ -8,9 +8,9 @@ use switchyard_registry::{Claim, Registration};
 use tokio::time::timeout;
 
 use super::exchange::Exchange;
-use super::overlap;
 use super::rows::{self, Epoch, Row, RowError};
 use super::turn::Turn;
+use super::{overlap, privileges};
 use crate::peer::{Destination, Lineup, Parcel};
 use crate::router::{Switch, Uplink};
 use crate::stanzas::stanzas_in;
@@ -20,15 +20,18 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long either node waits for the other's next step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Closes `exchange` once another node has dialled the server. Leaves it open if none does in time.
+/// Closes `exchange` once another node is ready to replace it. Leaves it open if none is in time.
 pub(super) async fn hand_over(switch: &Switch, uplink: &Uplink, exchange: &Exchange, epoch: Epoch) {
     if switch.is_last_node() || !rows::supports_handover(switch) {
         return;
     }
+    let closes_first = privileges::forbid_overlap(switch, uplink, &exchange.overlap);
+    // An offer without an epoch tells the successor not to dial yet.
+    let epoch = if closes_first { Epoch::UNKNOWN } else { epoch };
     let offer = Row::new(switch, uplink.offer_name());
     let successor =
         || rows::find(switch, &uplink.successor_name()).filter(|row| !rows::is_own(switch, row));
-    let dialled = async {
+    let ready = async {
         exchange.prepare_overlap().await;
         offer.publish(Claim::TakeOver, epoch).await.ok()?;
         timeout(OFFER_TIMEOUT, rows::wait_for(switch, successor))
@@ -36,15 +39,21 @@ pub(super) async fn hand_over(switch: &Switch, uplink: &Uplink, exchange: &Excha
             .ok()?;
         Some(rows::wait_for(switch, || successor().filter(|row| !row.hidden)).await)
     };
-    let dialled = tokio::select! {
+    let ready = tokio::select! {
         biased;
         () = exchange.failed() => return,
-        dialled = timeout(STEP_TIMEOUT, dialled) => dialled,
+        ready = timeout(STEP_TIMEOUT, ready) => ready,
     };
-    let Ok(Some(row)) = dialled else {
+    let Ok(Some(row)) = ready else {
         return;
     };
-    exchange.close().await;
+    if closes_first {
+        exchange.close().await;
+        exchange.wait_for_cleanup().await;
+    } else {
+        exchange.wait_for_queries(switch, uplink).await;
+        exchange.close().await;
+    }
     report_closed(switch, uplink, &row, &exchange.overlap.take_captured());
     let moved = rows::wait_until(switch, || successor().is_none());
     let _ = tokio::join!(timeout(STEP_TIMEOUT, moved), exchange.wait_for_cleanup());
@@ -74,7 +83,7 @@ pub(super) struct Successor<'a> {
     /// The holder's turn or offer.
     predecessor: &'a Registration,
     _elected: Row,
-    dialled: Row,
+    ready: Row,
 }
 
 impl<'a> Successor<'a> {
@@ -90,7 +99,7 @@ impl<'a> Successor<'a> {
             uplink,
             predecessor,
             _elected: elected,
-            dialled: Row::new(switch, uplink.successor_name()),
+            ready: Row::new(switch, uplink.successor_name()),
         };
         // An earlier successor may have finished before this election was committed.
         if successor.predecessor_has_turn() {
@@ -119,7 +128,7 @@ impl<'a> Successor<'a> {
             .expect_report(self.uplink.successor_name());
         let given_up = async {
             if self
-                .dialled
+                .ready
                 .publish(Claim::Exclusive, Epoch::UNKNOWN)
                 .await
                 .is_ok()

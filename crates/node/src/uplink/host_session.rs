@@ -121,6 +121,9 @@ impl HostSession {
             Action::Route => false,
             Action::Announce(..) if self.overlap.capture(stanza.span.of(bytes)) => true,
             Action::Announce(domain, announcement) => {
+                if self.reconnect.is_some() && announcement.is_privilege() {
+                    self.overlap.forbidden.cancel();
+                }
                 for earlier in self
                     .dispatcher
                     .resolver

@@ -3,6 +3,7 @@
 //! - `connections` starts a `driver` for each configured uplink, and `status` reports its state.
 //! - `vacancy`, `turn` and `handover` choose the node, through the registry's `rows`.
 //! - `exchange` runs a connection. `host_session`, `replay` and `overlap` handle the server's stanzas.
+//! - `privileges` decides whether an old and a new connection may overlap.
 //! - `reset` ends the components' streams after `gaps`.
 
 mod connections;
@@ -12,6 +13,7 @@ mod gaps;
 mod handover;
 mod host_session;
 mod overlap;
+mod privileges;
 mod replay;
 mod reset;
 mod rows;

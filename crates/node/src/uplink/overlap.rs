@@ -24,6 +24,8 @@ pub(super) struct Overlap {
     pub(super) begun: CancellationToken,
     /// The server has returned the [`marker`], so it has processed all earlier stanzas.
     pub(super) flushed: CancellationToken,
+    /// ejabberd has granted privileges, which an overlap would revoke.
+    pub(super) forbidden: CancellationToken,
     captured: Mutex<BytesMut>,
 }
 

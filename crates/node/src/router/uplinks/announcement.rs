@@ -30,6 +30,10 @@ impl Announcement {
         matches!(self.kind, Kind::Query { .. })
     }
 
+    pub(crate) fn is_privilege(&self) -> bool {
+        !self.is_query() && self.subject.contains(PRIVILEGE)
+    }
+
     pub(crate) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<Self> {
         let (from, xml) = (stanza.sender_in(buffer), stanza.span.of(buffer));
         let mentions = |namespace: &str| memmem::find(xml, namespace.as_bytes()).is_some();

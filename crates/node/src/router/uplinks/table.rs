@@ -69,6 +69,11 @@ impl Uplink {
         Name::of_domain(DomainKey::prepared(format!("successor/{}", self.name)))
     }
 
+    /// The name that the holder registers when ejabberd grants privileges on its connection.
+    pub(crate) fn privileged_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("privileged/{}", self.name)))
+    }
+
     /// The domain in `name`, if that is the name of an uplink.
     pub(crate) fn domain_in(name: &Name) -> Option<&str> {
         name.domain
