@@ -129,7 +129,8 @@ fn check(world: &World) {
 fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
     let seeds = std::env::var("ROUTER_SEEDS").map_or(60, |it| it.parse().unwrap());
     let (mut sent, mut delivered) = (0, 0);
-    for seed in 0..seeds {
+    // In seed 171 a link returns stanzas while newer ones are in the queue of the same slow instance.
+    for seed in [171].into_iter().chain(0..seeds) {
         println!("seed {seed}");
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()

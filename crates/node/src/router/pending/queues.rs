@@ -54,6 +54,8 @@ pub(crate) struct QueueState {
     /// Instances that returned stanzas because they have ended. The table may still list them.
     pub(crate) ended: Vec<Instance>,
     pub(crate) slow: Vec<SlowInstance>,
+    /// Older batches have returned, so the queues of slow instances must merge with them first.
+    pub(crate) must_merge: bool,
 }
 
 /// What waits.
@@ -89,6 +91,8 @@ struct Inner {
     queues: HashMap<QueueKey, Queue>,
     /// The instances that have a queue of their own.
     slow: HashMap<Domain, Vec<SlowInstance>>,
+    /// See [`QueueState::must_merge`].
+    must_merge: HashSet<Domain>,
     senders: HashMap<SenderKey, usize>,
     bytes: usize,
 }
@@ -129,6 +133,7 @@ impl PendingQueues {
         QueueState {
             has_backlog: queue.is_some(),
             ended: queue.map(|it| it.ended.clone()).unwrap_or_default(),
+            must_merge: inner.must_merge.contains(domain),
             slow: inner.slow.get(domain).cloned().unwrap_or_default(),
         }
     }
@@ -169,6 +174,9 @@ impl PendingQueues {
         let queue = self.put(&mut inner, &key, batch, Lane::insert);
         let ended = ended.filter(|it| !queue.ended.contains(it));
         queue.ended.extend(ended);
+        if inner.slow.contains_key(&key.domain) {
+            inner.must_merge.insert(key.domain.clone());
+        }
         self.changed(&inner, &key.domain);
         None
     }
@@ -396,6 +404,7 @@ impl Inner {
             slow.retain(|it| Some(*it) != key.slow);
             if slow.is_empty() {
                 self.slow.remove(&key.domain);
+                self.must_merge.remove(&key.domain);
             }
         }
         self.queues.remove(key)

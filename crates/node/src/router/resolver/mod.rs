@@ -148,7 +148,10 @@ impl Resolver {
     fn order_barrier(&self, to: &Domain, targets: &Targets, queue: &QueueState) -> Option<Wait> {
         let lineup = targets.lineup;
         let leaving = self.domains.locals.leaving(to.as_str());
-        if leaving.is_some() || queue.slow.iter().any(|slow| slow.lineup != lineup) {
+        if leaving.is_some()
+            || queue.must_merge
+            || queue.slow.iter().any(|slow| slow.lineup != lineup)
+        {
             return Some(Wait::InFlight(leaving));
         }
         let links = self.domains.topology.busy_links();
