@@ -233,6 +233,7 @@ impl Dispatcher {
             Some(false) => self.adopt(&mut delivery),
             None => {}
         }
+        self.egress.discard_orphans(&mut delivery);
         for batch in self.recover(delivery) {
             let locals = &self.resolver.domains.locals;
             if !batch.delivery.is_reply()
@@ -342,10 +343,16 @@ impl Dispatcher {
     pub(crate) fn reply(self: &Arc<Self>, connection: Option<&Outbox>, replies: Delivery) {
         let replies = match connection {
             _ if replies.count == 0 => return,
-            Some(outbox) => self
-                .egress
-                .reply_to(outbox, self.with_original_ids(outbox, replies))
-                .err(),
+            Some(outbox) => {
+                let had_tags = Tag::may_be_in(&replies.bytes);
+                let replies = self.with_original_ids(outbox, replies);
+                let mut refused = self.egress.reply_to(outbox, replies).err();
+                refused
+                    .iter_mut()
+                    .filter(|_| had_tags)
+                    .for_each(|it| self.egress.discard_orphans(it));
+                refused
+            }
             None => Some(replies),
         };
         let batches = replies.into_iter().flat_map(|it| self.recover(it));

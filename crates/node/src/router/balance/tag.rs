@@ -62,6 +62,12 @@ impl Tag {
         }
     }
 
+    /// Whether `stanza` is a response with the spaces that [`Self::remove`] leaves.
+    pub(crate) fn was_removed(bytes: &[u8], stanza: &Stanza) -> bool {
+        let after_id = stanza.id.and_then(|id| bytes.get(id.end as usize + 1..));
+        after_id.is_some_and(|it| it.starts_with(&[b' '; Self::LEN])) && is_response(bytes, stanza)
+    }
+
     /// Removes the tag of `stanza` and returns its original id. Spaces after the attribute keep the stanza's length,
     /// because links report partial writes by byte offset.
     pub(crate) fn remove<'a>(bytes: &'a mut [u8], stanza: &Stanza) -> Option<&'a [u8]> {

@@ -12,6 +12,7 @@ use switchyard_listener::{
 use switchyard_registry::Policy;
 
 pub(crate) use self::addresses::{canonical_sender, rewrite_addresses};
+use super::balance::Tag;
 use super::batch::Envelope;
 use super::metrics::RouterMetrics;
 use super::route::{ComponentTarget, Sink, Target, Targets};
@@ -388,6 +389,18 @@ impl Egress {
             return Ok(());
         }
         outbox.push_reply(replies)
+    }
+
+    /// Drops the responses that belong to the ended instance which returned `delivery`. They have their original ids
+    /// again, so another instance could take them for its own (contract B2).
+    pub(super) fn discard_orphans(&self, delivery: &mut Delivery) {
+        let portions = admission::select(delivery, |it| Tag::was_removed(&delivery.bytes, it));
+        if !portions.is_empty() {
+            self.discard(
+                &delivery.take_out(&portions),
+                "the instance that sent the request has disconnected",
+            );
+        }
     }
 
     /// Counts stanzas that are neither delivered nor bounced.

@@ -159,6 +159,12 @@ impl World {
             Vec::new(),
         );
         let tag = Tag::new(&Domain::prepare(&to).unwrap(), row.node, row.id);
+        let requests = &self.receivers[requester].holder.replica.requests;
+        requests.lock().sent(
+            Some(tag),
+            id.to_string().as_bytes(),
+            tokio::time::Instant::now(),
+        );
         tag.write(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0], &mut tagged);
         self.stanzas.push(Record {
             sender,
