@@ -354,7 +354,7 @@ impl Driver {
         loop {
             let (current, seen) = (*incarnation.borrow_and_update(), locals.generation());
             if current != own
-                && (current.is_some() || locals.at(self.uplink.domain.as_str()).is_none())
+                && (current.is_some() || !locals.serves_without_lease(self.uplink.domain.as_str()))
             {
                 return;
             }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use switchyard_registry::ClusterVersion;
 use switchyard_tests::{
-    Cluster, Component, Listener, Node, PATIENCE, SERVED_HOST, Traffic, eventually, switchyard,
+    Cluster, Component, Listener, Node, PATIENCE, SECRET, SERVED_HOST, Traffic, eventually,
+    switchyard,
 };
 
 use super::release::{Release, wait_for_cluster_version};
@@ -85,6 +86,7 @@ fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
         traffic(cluster, &[0, 1], "without")?.finish_delivered()?;
         cluster.start_all()?;
         traffic(cluster, &[0, 1, 2], "with")?.finish_delivered()?;
+        check_replicas_stay_off(cluster)?;
 
         // The release can still read everything that an upgraded node has stored.
         for binary in [&release.binary, switchyard()?] {
@@ -99,6 +101,34 @@ fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
         ensure!(removed.code == 0, "{removed:?}");
         wait_for_cluster_version(&cluster[0], ClusterVersion::CURRENT.0)
     })
+}
+
+/// The third node runs a release, which neither removes iq tags nor knows placements.
+fn check_replicas_stay_off(cluster: &Cluster) -> Result<()> {
+    let (_old, mut new) = (
+        cluster[2].connect("bot.example")?,
+        cluster[0].connect("bot.example")?,
+    );
+    let mut peer = cluster[2].connect("peer.example")?;
+    new.send("<iq type='get' id='1' from='bot.example' to='peer.example'><ping xmlns='urn:xmpp:ping'/></iq>")?;
+    ensure!(peer.receive()?.attribute("id") == "1");
+    cluster[0].reload(|text| text.replace("hidden_components = true", "balance = 'sender'"))?;
+    eventually("a refusal", PATIENCE, || {
+        let stream = Component::open(
+            cluster[0].listener(Listener::Hidden),
+            "balanced.example",
+            "",
+        )?;
+        let text = stream
+            .send_digest(SECRET)?
+            .receive_stream_error("resource-constraint")?;
+        ensure!(
+            text.contains("needs cluster version 3") && text.contains("node3"),
+            "{text}"
+        );
+        Ok(())
+    })?;
+    cluster[0].reload(|text| text.replace("balance = 'sender'", "hidden_components = true"))
 }
 
 /// The releases differ in how they replicate subdomain components and reject part of a stanza batch.

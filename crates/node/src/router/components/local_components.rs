@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
-use switchyard_registry::{DomainKey, Name, RegistrationId};
+use switchyard_registry::{DomainKey, Name, Policy, RegistrationId};
 
 use super::holder::Holder;
 use crate::peer::Destination;
@@ -219,6 +219,13 @@ impl LocalComponents {
             .iter()
             .find(|it| std::ptr::eq(&*it.outbox, outbox))
             .cloned()
+    }
+
+    /// Whether this node has an instance of `domain` that takes traffic without a lease (contract B1).
+    pub(crate) fn serves_without_lease(&self, domain: &str) -> bool {
+        self.all_at(domain)
+            .iter()
+            .any(|it| it.replica.placement.policy != Policy::Standby)
     }
 
     /// Every instance on this node.

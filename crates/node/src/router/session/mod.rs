@@ -8,6 +8,7 @@ mod cache;
 mod context;
 mod entity;
 mod focus;
+mod run;
 mod tagger;
 
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::{
-    Delivery, Origin, RouteSession, Sender, Stanza, StanzaBatch, Timestamp, filter, jid,
+    Delivery, Origin, RouteSession, Sender, Stanza, StanzaBatch, Timestamp, jid,
 };
 use tokio::time::timeout;
 
@@ -24,6 +25,7 @@ use self::backpressure::{Backpressure, wait_for_sink};
 use self::cache::{Buffer, RouteCache};
 pub(crate) use self::context::Context;
 use self::focus::Focus;
+use self::run::Run;
 use self::tagger::Tagger;
 use super::batch::{Batch, domain_of};
 use super::dispatcher::Refusal;
@@ -39,9 +41,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(100);
 const BURST: usize = 16;
 const SHORT_RUN: usize = 8 * 1024;
 /// Coalesced stanzas are sent when the input is drained, or at any of these limits.
-const MAX_DELAY: Duration = Duration::from_millis(10);
+const MAX_DELAY: Duration = Duration::from_millis(25);
 const MAX_TARGET_BYTES: usize = 48 * 1024;
-const MAX_SESSION_BYTES: usize = 1024 * 1024;
+const MAX_SESSION_BYTES: usize = 4 * 1024 * 1024;
 const MAX_NODE_BYTES: usize = 8 * 1024 * 1024;
 /// For [`Focus`], all domains behind uplinks are one receiver.
 const UPLINK: usize = usize::MAX;
@@ -66,16 +68,6 @@ pub(crate) struct Session {
     dirty: Vec<usize>,
     /// Bytes counted in [`Context::buffered`].
     buffered: usize,
-}
-
-/// Adjacent stanzas for one target.
-struct Run {
-    len: usize,
-    /// `None` for responses to an unknown instance, which the queue worker handles.
-    target: Option<usize>,
-    /// The target of the next stanza, if only that ended the run.
-    next: Option<usize>,
-    needs_inspection: bool,
 }
 
 impl Session {
@@ -148,80 +140,6 @@ impl Session {
             }
             // The next round finds the outcome, if there is one.
             let _outcome = timeout(CONFIRM_TIMEOUT, dispatcher.confirm()).await;
-        }
-    }
-
-    /// The longest run at the start of `stanzas`. The first stanza is for `to`, which has the cache entry `slot`.
-    /// `known` is its target, if the previous run found that.
-    fn run(
-        &self,
-        slot: usize,
-        known: Option<usize>,
-        to: &[u8],
-        bytes: &[u8],
-        stanzas: &[Stanza],
-    ) -> Run {
-        let entry = &self.cache.entries[slot];
-        let target_of = |stanza| match &entry.route {
-            Route::Send(targets) => targets.selector.choose(&entry.envelope.to, bytes, stanza),
-            _ => Some(0),
-        };
-        let (target, uplink) = (
-            known.or_else(|| target_of(&stanzas[0])),
-            entry.route.uplink(),
-        );
-        let mut next = None;
-        let shares_route = |before: &Stanza, stanza: &Stanza| {
-            let is_same_source = || {
-                entry
-                    .source
-                    .as_deref()
-                    .is_none_or(|it| it == domain_of(stanza.sender_in(bytes)))
-            };
-            let recipient = stanza.recipient_in(bytes);
-            if recipient == before.recipient_in(bytes) {
-                return is_same_source();
-            }
-            let other = domain_of(recipient);
-            if other == to {
-                return is_same_source();
-            }
-            // One uplink carries all remote domains, in the order in which they were sent.
-            uplink.is_some()
-                && self
-                    .cache
-                    .find(other)
-                    .map(|it| &self.cache.entries[it])
-                    .is_some_and(|it| {
-                        it.generation == entry.generation
-                            && it.route.uplink() == uplink
-                            && it.source == entry.source
-                    })
-                && is_same_source()
-        };
-        let pairs = stanzas.iter().zip(&stanzas[1..]);
-        let len = 1 + pairs
-            .take_while(|(before, it)| {
-                before.span.end == it.span.start && shares_route(before, it) && {
-                    let its = target_of(it);
-                    next = its.filter(|_| its != target);
-                    its == target
-                }
-            })
-            .count();
-        let is_respelled = entry.envelope.from.as_ref().is_some_and(|from| {
-            entry.source.as_deref() != Some(from.as_str().as_bytes())
-                || to != entry.envelope.to.as_str().as_bytes()
-        });
-        let needs_inspection = is_respelled
-            || stanzas[..len]
-                .iter()
-                .any(|it| filter::breaks_slixmpp(bytes, it));
-        Run {
-            len,
-            target,
-            next,
-            needs_inspection,
         }
     }
 
@@ -390,7 +308,7 @@ impl RouteSession for Session {
                 rest = &rest[1..];
                 continue;
             };
-            let run = self.run(slot, known, to, bytes, rest);
+            let run = Run::first(&self.cache, slot, known, to, bytes, rest);
             known = run.next;
             let members;
             (members, rest) = rest.split_at(run.len);
