@@ -14,16 +14,21 @@ use crate::units::{bytes, count, duration};
 const EXPLAINED: usize = 10;
 
 /// A row for each component, and how many there are. Figures that its node has not told are question marks.
-pub(super) fn table(listing: &Listing, connections: &[Connection]) -> String {
+/// A second table lists the instances of replicated components, or all instances if `is_detailed`.
+pub(super) fn table(listing: &Listing, connections: &[Connection], is_detailed: bool) -> String {
     let known = connections.iter().filter(|it| it.kind == "component");
     let known: HashMap<_, _> = known
         .map(|it| ((&it.name, &it.node, &*it.instance), it))
         .collect();
     let mut table = Table::new([
-        "DOMAIN", "NODE", "STATE", "UP", "IN/S", "OUT/S", "WAITING", "ERRORS", "INSTANCE",
-        "POLICY", "ROLE", "KIND",
+        "DOMAIN", "NODE", "STATE", "UP", "IN/S", "OUT/S", "WAITING", "ERRORS", "KIND",
     ]);
-    for component in &listing.components {
+    let mut instances = None;
+    for (component, copies) in listing
+        .components
+        .chunk_by(|a, b| a.domain == b.domain)
+        .flat_map(|all| all.iter().map(|it| (it, all.len())))
+    {
         // Older releases report no instance id.
         let mut ids = [&*component.instance, ""].into_iter();
         let connection = ids
@@ -39,17 +44,40 @@ pub(super) fn table(listing: &Listing, connections: &[Connection]) -> String {
             cell(|it| count(it.stanzas_out_rate)),
             cell(|it| bytes(it.waiting_bytes)),
             cell(|it| count(it.refused.values().chain(it.bounced.values()).sum::<u64>() as f64)),
-            component.instance.clone(),
-            component.policy.clone(),
-            component.role.clone(),
             kind(component),
         ]);
+        if !component.instance.is_empty()
+            && (is_detailed || copies > 1 || component.policy != "local")
+        {
+            let Component {
+                domain,
+                instance,
+                policy,
+                role,
+                ..
+            } = component.clone();
+            instances
+                .get_or_insert_with(|| {
+                    Table::new(["DOMAIN", "INSTANCE", "POLICY", "ROLE", "ADDRESS"])
+                })
+                .push([
+                    domain,
+                    instance,
+                    policy,
+                    role,
+                    cell(|it| it.address.clone()),
+                ]);
+        }
     }
+    let instances = instances.map(|it| format!("\n{it}")).unwrap_or_default();
     let count = match listing.components.len() {
         1 => "1 component".to_owned(),
         count => format!("{count} components"),
     };
-    format!("{table}{count} (revision {})\n", listing.revision)
+    format!(
+        "{table}{count} (revision {})\n{instances}",
+        listing.revision
+    )
 }
 
 fn kind(component: &Component) -> String {

@@ -68,7 +68,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
     let connections = traffic.connections;
     let table = match listing.components.is_empty() {
         true => describe_none(args, listing.revision),
-        false => listing::table(&listing, &connections),
+        false => listing::table(&listing, &connections, args.domain.is_some()),
     };
     let more = match args.domain {
         Some(_) => connections.iter().map(listing::details).collect(),
@@ -241,10 +241,16 @@ mod tests {
 
     #[test]
     fn people_see_a_table_or_that_there_is_nothing() {
-        let expected = "DOMAIN     NODE   STATE  UP  IN/S  OUT/S  WAITING  ERRORS  INSTANCE  POLICY  ROLE    KIND\n\
-                        a.example  node1  ?      ?   ?     ?      ?        ?       node1/3   local   active  subdomain, exclusive\n\
+        let expected = "DOMAIN     NODE   STATE  UP  IN/S  OUT/S  WAITING  ERRORS  KIND\n\
+                        a.example  node1  ?      ?   ?     ?      ?        ?       subdomain, exclusive\n\
                         1 component (revision 42)\n";
-        assert_eq!(listing::table(&listing(), &[]), expected);
+        assert_eq!(listing::table(&listing(), &[], false), expected);
+        let instances = "DOMAIN     INSTANCE  POLICY  ROLE    ADDRESS\n\
+                         a.example  node1/3   local   active  ?\n";
+        assert_eq!(
+            listing::table(&listing(), &[], true),
+            format!("{expected}\n{instances}")
+        );
         for (options, expected) in [
             (&[][..], "no components are connected (revision 9)\n"),
             (
