@@ -91,6 +91,10 @@ async fn contract_d4_who_takes_nothing_is_disconnected_and_its_queue_answered() 
     };
     let fixture = Fixture::start().await;
     let hasty = fixture.beside(impatient);
+    fixture
+        .switch
+        .drops_unacknowledged
+        .store(true, Ordering::Relaxed);
     let deaf = hasty.connect("deaf.example").await;
     let outbox = fixture.switch.outbox("deaf.example").unwrap();
     let sender = fixture.connect("a.example").await;
@@ -141,6 +145,10 @@ async fn contract_d1_each_stanza_is_written_or_answered_when_the_receiver_breaks
     for seed in 0..12 {
         let hasty = |config: &mut ListenerConfig| config.flush_timeout = Duration::from_millis(500);
         let fixture = Fixture::configured(hasty).await;
+        fixture
+            .switch
+            .drops_unacknowledged
+            .store(true, Ordering::Relaxed);
         let mut receiver = fixture.connect("b.example").await;
         let outbox = fixture.switch.outbox("b.example").unwrap();
         let sender = fixture.connect("a.example").await;

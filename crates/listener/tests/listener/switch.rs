@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -26,6 +26,8 @@ pub(crate) struct Switch {
     pub(crate) patience: Duration,
     /// Stanzas that could not be answered, because of what they are or because the sender left.
     pub(crate) unanswered: AtomicU64,
+    /// Set by tests that compare bounces with the number of written stanzas.
+    pub(crate) drops_unacknowledged: AtomicBool,
 }
 
 pub(crate) struct Session {
@@ -39,6 +41,7 @@ impl Switch {
             table: Mutex::default(),
             registrations: Semaphore::new(Semaphore::MAX_PERMITS),
             patience: Duration::from_secs(60),
+            drops_unacknowledged: AtomicBool::new(false),
             unanswered: AtomicU64::new(0),
         }
     }
@@ -118,7 +121,9 @@ impl Router for SwitchRouter {
     }
 
     fn unacknowledged(&self, delivery: Delivery) {
-        self.undelivered(vec![delivery]);
+        if !self.0.drops_unacknowledged.load(Ordering::Relaxed) {
+            self.undelivered(vec![delivery]);
+        }
     }
 
     fn undelivered(&self, deliveries: Vec<Delivery>) {
