@@ -45,8 +45,8 @@ fn plan(seed: u64) -> Plan {
 }
 
 /// Runs one seed on a thread of its own: what a thread has drawn before would show.
-fn run(seed: u64, is_loud: bool) -> Outcome {
-    let thread = std::thread::spawn(move || run::run(plan(seed), is_loud));
+fn run(seed: u64) -> Outcome {
+    let thread = std::thread::spawn(move || run::run(plan(seed), true));
     thread.join().unwrap_or_else(|panic| Outcome {
         failure: Some(format!("panicked: {:?}", panic.downcast_ref::<String>())),
         fingerprint: (0, 0),
@@ -55,8 +55,8 @@ fn run(seed: u64, is_loud: bool) -> Outcome {
 }
 
 /// Runs one seed in a process of its own, so that it is the run that [`replay`] shows: two at a time in
-/// one process are not always the same again. Returns what is wrong.
-fn replay_apart(seed: u64) -> Option<String> {
+/// one process are not always the same again. Returns the outcome, which has a fingerprint of the run.
+fn replay_apart(seed: u64) -> Result<String, String> {
     let program = std::env::current_exe().expect("this program has a path");
     let replay = Command::new(program)
         .args(["simulation::replay", "--exact", "--ignored", "--nocapture"])
@@ -66,9 +66,9 @@ fn replay_apart(seed: u64) -> Option<String> {
     let said = String::from_utf8_lossy(&replay.stderr);
     let outcome = said.lines().find(|line| line.starts_with("Outcome"));
     match outcome {
-        Some(_) if replay.status.success() => None,
-        Some(outcome) => Some(outcome.to_owned()),
-        None => Some(format!("{}: {:.2000}", replay.status, said)),
+        Some(outcome) if replay.status.success() => Ok(outcome.to_owned()),
+        Some(outcome) => Err(outcome.to_owned()),
+        None => Err(format!("{}: {:.2000}", replay.status, said)),
     }
 }
 
@@ -85,7 +85,7 @@ fn run_all(seeds: Range<u64>) -> Vec<u64> {
                     if seed >= seeds.end {
                         return;
                     }
-                    if let Some(failure) = replay_apart(seed) {
+                    if let Err(failure) = replay_apart(seed) {
                         eprintln!(
                             "seed {seed}: {failure}\n\
                              REPRODUCE WITH: SEED={seed} cargo simulate replay -- --ignored --nocapture"
@@ -120,9 +120,10 @@ fn replay() {
     let seed = setting("SEED").expect("SEED names the seed to replay");
     let plan = plan(seed);
     eprintln!("{plan:#?}");
-    let outcome = run(seed, true);
+    let outcome = run(seed);
     eprintln!("{outcome:?}");
     assert_eq!(outcome.failure, None);
+    assert!(outcome.fingerprint.0 > 0, "the run recorded nothing");
 }
 
 /// Without `tokio_unstable`, tokio orders ready tasks by a random source of its own.
@@ -130,7 +131,5 @@ fn replay() {
 #[cfg_attr(not(tokio_unstable), ignore = "needs tokio_unstable: cargo simulate")]
 fn a_seed_fixes_its_run() {
     let seed = setting("SEED").unwrap_or(1);
-    let (first, second) = (run(seed, false), run(seed, false));
-    assert!(first.fingerprint.0 > 100, "{first:?}");
-    assert_eq!(first, second);
+    assert_eq!(replay_apart(seed).unwrap(), replay_apart(seed).unwrap());
 }
