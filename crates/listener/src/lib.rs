@@ -35,7 +35,8 @@ mod wire;
 mod xmpp;
 
 pub use component::{
-    ConnectionId, RegisterError, RegisterRequest, Registrar, RouteSession, Router,
+    Admission, Arrival, ConnectionId, RegisterError, RegisterRequest, Registrar, ResumeToken,
+    Resumption, RouteSession, Router, Suspension,
 };
 pub use deprecated::*;
 pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};

@@ -11,6 +11,7 @@ mod give_back;
 mod handshake;
 mod listener;
 mod registrar;
+mod resumption;
 mod router;
 mod stream;
 
@@ -18,5 +19,6 @@ pub use connection_id::ConnectionId;
 pub(crate) use give_back::{bounce_unacknowledged, give_back};
 pub(crate) use handshake::digest;
 pub use registrar::{RegisterError, RegisterRequest, Registrar};
+pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub use router::{RouteSession, Router};
 pub use stream::Stream;

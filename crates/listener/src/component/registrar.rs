@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::connection_id::ConnectionId;
+use super::resumption::{Admission, Arrival, Resumption, Suspension};
 use crate::outbox::Outbox;
 use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
 use crate::xmpp::Component;
@@ -61,6 +62,41 @@ pub trait Registrar: Send + Sync + 'static {
         &self,
         request: RegisterRequest,
     ) -> impl Future<Output = Result<(), RegisterError>> + Send;
+
+    /// Like [`Self::register`], but the connection may continue an earlier instance. The listener calls only this
+    /// method. The default supports no resumption.
+    ///
+    /// # Errors
+    ///
+    /// Also [`RegisterError::Conflict`] if the instance cannot be resumed on any node.
+    fn admit(
+        &self,
+        request: RegisterRequest,
+        arrival: Arrival,
+    ) -> impl Future<Output = Result<Admission, RegisterError>> + Send {
+        async move {
+            if let Some(Resumption::Resume(_)) = arrival.resumption {
+                let text = "this server does not resume instances";
+                return Err(RegisterError::Conflict(text.to_owned()));
+            }
+            self.register(request).await.map(|()| Admission::Plain)
+        }
+    }
+
+    /// Like [`Self::unregister`], but the instance may keep its role. The client is told to reconnect only afterwards.
+    fn suspend(
+        &self,
+        component: &Component,
+        connection: ConnectionId,
+        _why: Suspension,
+    ) -> impl Future<Output = ()> + Send {
+        self.unregister(component, connection)
+    }
+
+    /// Whether this node has lost its quorum, so that resumable clients should try other nodes.
+    fn is_isolated(&self) -> bool {
+        false
+    }
 
     /// Gives up what `connection` registered, if it still holds it (contract R5). Returns when no
     /// further stanza will be pushed to its outbox from this node.

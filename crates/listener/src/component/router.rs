@@ -16,6 +16,11 @@ pub trait Router: Send + Sync + 'static {
     /// another node has its receipt still.
     fn undelivered(&self, deliveries: Vec<Delivery>);
 
+    /// Like [`Self::undelivered`], with the outbox that held the stanzas. The listener calls only this method.
+    fn undelivered_from(&self, _outbox: &Outbox, deliveries: Vec<Delivery>) {
+        self.undelivered(deliveries);
+    }
+
     /// Bounces stanzas that were written, but that the peer's TCP had not acknowledged when the connection ended
     /// (contract D1). They may have arrived and must not be resent. They have no receipt. The default drops them.
     fn unacknowledged(&self, _delivery: Delivery) {}

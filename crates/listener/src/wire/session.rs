@@ -1,3 +1,6 @@
+use std::sync::Weak;
+
+use crate::outbox::{Delivery, Sender};
 use crate::xmpp::StanzaBatch;
 
 /// Routing state of one connection, such as the last few destinations.
@@ -25,6 +28,21 @@ pub trait RouteSession: Send + 'static {
     /// Routes the stanzas that [`Self::feed`] buffered.
     fn flush(&mut self) -> impl Future<Output = ()> + Send {
         async {}
+    }
+
+    /// Marks the stanzas routed since the previous call. The result has no strong references left once each of them has
+    /// been delivered or bounced. Call [`Self::flush`] first.
+    fn checkpoint(&mut self) -> Weak<Sender> {
+        Weak::new()
+    }
+
+    /// Bounces stanzas that the client's previous node may or may not have delivered.
+    fn bounce_uncertain(&mut self, _batch: StanzaBatch<'_>) {}
+
+    /// Prepares the client's move to another node: takes back, in order, its stanzas that still wait for their
+    /// receivers, and waits briefly until later stanzas cannot overtake the rest. Call [`Self::flush`] first.
+    fn recall(&mut self) -> impl Future<Output = Vec<Delivery>> + Send {
+        async { Vec::new() }
     }
 
     /// Ready when all that was routed has its outcome, if the component could not hear of it any more after the

@@ -1,0 +1,86 @@
+//! What the listener and the registrar tell each other about an instance that outlives its connection.
+//!
+//! `docs/reference/resumption.md` describes the protocol.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use sha2::{Digest, Sha256};
+
+/// The secret with which a client resumes its instance.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ResumeToken([u8; 32]);
+
+impl ResumeToken {
+    /// A new token from the operating system's random source.
+    pub(crate) fn random() -> Result<Self, getrandom::Error> {
+        let mut token = [0; 32];
+        getrandom::fill(&mut token)?;
+        Ok(Self(token))
+    }
+
+    /// Reads the form of [`Self::to_hex`].
+    pub(crate) fn from_hex(text: &str) -> Option<Self> {
+        let mut token = [0; 32];
+        hex::decode_to_slice(text, &mut token).ok()?;
+        Some(Self(token))
+    }
+
+    pub(crate) fn to_hex(&self) -> String {
+        hex::encode(self.0)
+    }
+
+    /// A SHA-256 hash, which identifies the token and is safe to store.
+    #[must_use]
+    pub fn digest(&self) -> [u8; 32] {
+        Sha256::digest(self.0).into()
+    }
+}
+
+impl fmt::Debug for ResumeToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ResumeToken(***)")
+    }
+}
+
+/// What a client requested before its handshake.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Resumption {
+    /// A new instance that this token can resume.
+    Enable(ResumeToken),
+    /// The instance that has this token.
+    Resume(ResumeToken),
+}
+
+/// The facts that relate a connection to earlier ones.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Arrival {
+    /// The client's address, according to the PROXY header if there is one.
+    pub source: IpAddr,
+    /// `None` for plain XEP-0114.
+    pub resumption: Option<Resumption>,
+}
+
+/// How a connection was registered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Admission {
+    /// Without a token. A requested [`Resumption::Enable`] is not available.
+    Plain,
+    /// As the [`Resumption`] requested.
+    Resumable,
+}
+
+/// Why a connection ended whose instance is expected back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Suspension {
+    /// The node or its listener is stopping, or a resumption failed after it was registered.
+    Moved,
+    /// The node told the component to start a new stream. Its token is no longer valid.
+    Reset,
+    /// A resumable connection ended without `</stream:stream>`. Its client may have died.
+    Broken,
+}
