@@ -18,8 +18,10 @@
 //! - `component`: a component's stream, from its header to its end; [`Listener`] is the way in
 //! - `server`: streams between servers; [`Listener::serve_servers`] is the way in, [`dial`] the way out
 //! - `uplink`: connections to servers that take us for a component of theirs; see [`HostStream`]
+//! - `connector`: keeps a component connected while its instance moves between nodes; see [`Connector`]
 
 mod component;
+mod connector;
 mod deprecated;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -38,6 +40,7 @@ pub use component::{
     Admission, Arrival, ConnectionId, RegisterError, RegisterRequest, Registrar, ResumeToken,
     Resumption, RouteSession, Router, Suspension,
 };
+pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
 pub use deprecated::*;
 pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};
 pub use meter::{Backlog, Counts, Endpoint, HeldUp, Holdup, Meter, Observer, Timestamp};

@@ -69,7 +69,7 @@ impl Conversation {
         written.map_err(|error| DialError::Lost(error.to_string()))
     }
 
-    async fn read(&mut self) -> Result<(), DialError> {
+    pub(crate) async fn read(&mut self) -> Result<(), DialError> {
         let left = MOST - self.heard;
         if left == 0 {
             return Err(DialError::Refused(

@@ -32,5 +32,5 @@ pub(crate) use reader::{Party, ReadEnd, Reader, note_stream_error};
 pub use session::RouteSession;
 pub(crate) use shaper::Shaper;
 pub(crate) use tls_failure::TlsFailure;
-pub(crate) use transport::{ReadHalf, Transport, WriteHalf};
+pub(crate) use transport::{ReadHalf, Transport, WriteHalf, ask_tcp, is_hung_up};
 pub(crate) use writer::{Finished, Longest, Writer};

@@ -135,12 +135,12 @@ pub(super) fn bytes_taken(half: &WriteHalf) -> Option<u64> {
 }
 
 /// Whether the component has closed its side of the connection, whatever is left to be read.
-pub(super) fn is_hung_up(half: &WriteHalf) -> bool {
+pub(crate) fn is_hung_up(half: &WriteHalf) -> bool {
     ask_tcp(half, is_closed)
 }
 
 /// Calls `question` with the TCP connection under `half`.
-pub(super) fn ask_tcp<T>(half: &WriteHalf, question: impl FnOnce(&TcpStream) -> T) -> T {
+pub(crate) fn ask_tcp<T>(half: &WriteHalf, question: impl FnOnce(&TcpStream) -> T) -> T {
     match half {
         Either::Left(half) => question(half.as_ref()),
         Either::Right(half) => half.ask_tcp(question),

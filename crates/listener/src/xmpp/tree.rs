@@ -80,6 +80,11 @@ impl Tree {
         found.map(|(_, value)| &**value)
     }
 
+    /// Its attributes by their names as written, namespace declarations included.
+    pub(crate) fn attributes(&self) -> impl Iterator<Item = &(String, String)> {
+        self.attributes.iter()
+    }
+
     /// The first child of this name.
     pub fn child(&self, name: &str, namespace: &str) -> Option<&Self> {
         self.children.iter().find(|child| child.is(name, namespace))

@@ -1,3 +1,4 @@
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
@@ -33,6 +34,11 @@ pub(crate) enum Command {
     },
     /// List connected components and their state, or drain or disconnect one
     Components(ComponentsArgs),
+    /// Keep local components connected while nodes restart or fail
+    ///
+    /// Run it on the component's machine, and point the component at --listen with its usual secret. The connector keeps
+    /// the component's socket open and resumes its instance on another node.
+    Connect(ConnectArgs),
     /// Run three nodes on this machine and two components that exchange messages
     Demo(DemoArgs),
     /// Check whether a node is ready; exits 0 if it is, 1 if not
@@ -288,6 +294,31 @@ pub(crate) struct TopArgs {
     /// Whom to ask, and how to print
     #[command(flatten)]
     pub(crate) api: ApiArgs,
+}
+
+/// Arguments of `connect`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConnectArgs {
+    /// IP address and port for components
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:5347", value_parser = parse_listen)]
+    pub(crate) listen: SocketAddr,
+    /// File with the components' secret; read again for each component that connects
+    #[arg(long, value_name = "FILE")]
+    pub(crate) password_file: PathBuf,
+    /// Component listener of a node; repeat it in order of preference. A name may have several addresses
+    #[arg(long = "node", value_name = "HOST:PORT", required = true, num_args = 1.., value_delimiter = ',')]
+    pub(crate) nodes: Vec<HostPort>,
+    /// Require TLS, and verify each node's certificate against its HOST with the CAs in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca: Option<PathBuf>,
+    /// Keep a component connected for this long while no node is available
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
+    pub(crate) timeout: u64,
+}
+
+fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
+    let parsed = text.replacen("localhost:", "127.0.0.1:", 1).parse();
+    parsed.map_err(|_| "expected an IP address and a port, such as 127.0.0.1:5347")
 }
 
 /// Arguments of `demo`.

@@ -13,6 +13,8 @@ const CONFIGURATION: u8 = 64;
 pub(crate) enum Failure {
     /// The configuration is wrong: 64.
     Configuration(LoadError),
+    /// An option names a file or an address that cannot be used: 64.
+    Option(anyhow::Error),
     /// Anything else: 1, but 64 for a node that was removed, which cannot use its `data_dir` again.
     Other(anyhow::Error),
 }
@@ -23,6 +25,10 @@ impl Failure {
         match self {
             Self::Configuration(error) => {
                 last_words(&error.to_string());
+                ExitCode::from(CONFIGURATION)
+            }
+            Self::Option(error) => {
+                last_words(&format!("switchyard: {}", one_line(&error)));
                 ExitCode::from(CONFIGURATION)
             }
             Self::Other(error) => {

@@ -8,6 +8,7 @@ mod certs;
 mod check_config;
 mod cluster;
 mod components;
+mod connect;
 mod demo;
 mod exit;
 mod health;
@@ -37,6 +38,7 @@ pub fn main() -> ExitCode {
         Command::Cluster(command) => cluster::run(&command),
         Command::Completions { shell } => manual::print_completions(shell),
         Command::Components(args) => components::run(&args),
+        Command::Connect(args) => connect::run(&args),
         Command::Demo(args) => demo::run(&args),
         Command::Health(args) => health::run(&args),
         Command::ManPages { dir } => manual::write_pages(&dir),

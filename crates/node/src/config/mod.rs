@@ -42,7 +42,9 @@ pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, ListenerSecrets, SERV
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
 pub(crate) use node::{Node, is_name};
-pub(crate) use reading::{ConfigError, FileChange, FromFiles, HostPort, Keys, Snapshot, list, set};
+pub(crate) use reading::{
+    ConfigError, FileChange, FromFiles, HostPort, Keys, Snapshot, list, read_secret_file, set,
+};
 pub(crate) use registry::Registry;
 pub(crate) use routing_module::RoutingModule;
 pub(crate) use s2s::{OUTGOING_KEYS, ServerListener};

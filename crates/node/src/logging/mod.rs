@@ -13,7 +13,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 use self::filter::{START, filter};
 use self::layer::LineLayer;
 use self::line::Line;
-use crate::config::Config;
+use crate::config::{Config, LogLevel};
 use crate::version::{COMMIT, VERSION};
 
 /// Decides what is logged and how, from [`init`] on.
@@ -39,6 +39,12 @@ pub(crate) fn init(config: &Config) -> Result<Logging, TryInitError> {
         "Starting Switchyard"
     );
     Ok(Logging { filter })
+}
+
+/// Logs text at `info`, or as `RUST_LOG` says, for a command without a configuration file.
+pub(crate) fn init_default() -> Result<(), TryInitError> {
+    let filter = filter(LogLevel::default());
+    Registry::default().with(filter).with(LineLayer).try_init()
 }
 
 /// Says why the program ends, at every log level. Where a machine reads the log, that is a line like all others.

@@ -106,7 +106,7 @@ fn count(connections: u64) -> usize {
 }
 
 /// The hard limit, which is the soft one from here on; `None`: no limit.
-fn raise() -> Option<u64> {
+pub(crate) fn raise() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,

@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use switchyard_registry::{NodeSecret, Registry};
 
+pub(crate) use self::descriptors::raise as raise_file_limit;
 use self::node::Node;
 pub(crate) use self::node::Removed;
 use self::ports::Ports;

@@ -43,6 +43,11 @@ impl Signals {
         })
     }
 
+    /// Waits for SIGTERM or SIGINT. SIGHUP has no effect.
+    pub(crate) async fn stop_requested(&mut self) {
+        self.stop.wait().await;
+    }
+
     /// Ready at the next of them, for a process that has nothing to reload.
     pub(crate) async fn received(&mut self) {
         tokio::select! {

@@ -45,6 +45,10 @@ impl HostPort {
         }
     }
 
+    pub(crate) const fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Whether who connects there meets what listens at `address` on this machine, as far as that can be seen.
     pub(crate) fn meets(&self, address: SocketAddr) -> bool {
         let is_there = match &self.host {

@@ -21,6 +21,7 @@ pub(super) use key::key;
 pub(crate) use key::{Key, Keys, list, set};
 pub(crate) use problem::ConfigError;
 pub(super) use problem::Problems;
+pub(crate) use secret_file::read_secret_file;
 pub(super) use secret_file::{check_secret, secret_file};
 pub(crate) use section::{Section, refuse_plaintext};
 pub(crate) use snapshot::{FileChange, Snapshot};

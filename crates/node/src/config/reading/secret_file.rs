@@ -15,7 +15,7 @@ const MAX_LEN: usize = 4096;
 /// Why a file does not give a secret. Names neither the file nor what is in it: the one could
 /// be a secret by mistake, the other is one.
 #[derive(Debug, thiserror::Error)]
-enum SecretFileError {
+pub(crate) enum SecretFileError {
     #[error("{0}")]
     Contents(&'static str),
     #[error("it is not a file")]
@@ -34,7 +34,7 @@ pub(crate) fn secret_file(key: &str, section: &Section<'_>, value: Value<'_>) ->
     }
     let name = string(value)?;
     let path = section.directory_for(name).join(name);
-    let (secret, mode) = read(&path).or_else(|error| value.complain(error))?;
+    let (secret, mode) = read_secret_file(&path).or_else(|error| value.complain(error))?;
     if mode & 0o006 != 0 {
         let message = "the file is world-readable or world-writable: run chmod o-rw";
         section.warn(value.at(), key, message);
@@ -47,7 +47,7 @@ pub(crate) fn secret_file(key: &str, section: &Section<'_>, value: Value<'_>) ->
 }
 
 /// The secret that the file at `path` holds, and the file's mode. The end of its line does not belong to it.
-fn read(path: &Path) -> Result<(Secret, u32), SecretFileError> {
+pub(crate) fn read_secret_file(path: &Path) -> Result<(Secret, u32), SecretFileError> {
     // Before it is opened: to open a pipe would wait for its other end.
     let metadata = std::fs::metadata(path)?;
     if !metadata.is_file() {

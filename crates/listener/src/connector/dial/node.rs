@@ -1,0 +1,141 @@
+//! A node as configured. All sessions share it.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::net::lookup_host;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use crate::guard::{LogLimit, Printable};
+
+/// Sessions that search at the same time share one lookup.
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
+/// The previous addresses are used if a lookup takes longer.
+const LOOKUP_GRACE: Duration = Duration::from_millis(100);
+const MAX_LOG_LIMITS: usize = 64;
+
+/// Where a connector finds a node's component listener. A name with several addresses stands for several nodes.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct NodeAddress {
+    /// A DNS name, or an IP address without brackets.
+    pub host: String,
+    /// The listener's port.
+    pub port: u16,
+    /// Requires TLS, either direct or by STARTTLS, with this server name.
+    pub tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+}
+
+impl NodeAddress {
+    /// A node without TLS.
+    #[must_use]
+    pub const fn new(host: String, port: u16) -> Self {
+        Self {
+            host,
+            port,
+            tls: None,
+        }
+    }
+}
+
+pub(in crate::connector) struct Node {
+    pub(super) address: NodeAddress,
+    /// The listener used STARTTLS the last time.
+    pub(super) uses_starttls: AtomicBool,
+    /// When the last lookup ended, and its error. Locked during a lookup.
+    lookup: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
+    addresses: Mutex<Vec<SocketAddr>>,
+    log_limits: Mutex<HashMap<String, LogLimit>>,
+}
+
+impl Node {
+    pub(in crate::connector) fn new(address: NodeAddress) -> Self {
+        Self {
+            address,
+            uses_starttls: AtomicBool::new(false),
+            lookup: tokio::sync::Mutex::default(),
+            addresses: Mutex::default(),
+            log_limits: Mutex::default(),
+        }
+    }
+
+    /// The node's current addresses, or the previous ones while DNS is slow or fails.
+    pub(super) async fn resolve(self: Arc<Self>) -> Result<Vec<SocketAddr>, String> {
+        if let Ok(ip) = self.address.host.parse::<IpAddr>() {
+            return Ok(vec![SocketAddr::new(ip, self.address.port)]);
+        }
+        let lookup = tokio::spawn(Arc::clone(&self).look_up());
+        let is_known = !self.addresses.lock().is_empty();
+        let finished = match is_known {
+            true => timeout(LOOKUP_GRACE, lookup).await.ok(),
+            false => Some(lookup.await),
+        };
+        let error = finished.and_then(Result::ok).flatten();
+        match self.addresses.lock().clone() {
+            addresses if addresses.is_empty() => Err(format!(
+                "cannot resolve the name: {}",
+                error.as_deref().unwrap_or("it has no address")
+            )),
+            addresses => Ok(addresses),
+        }
+    }
+
+    /// Updates the addresses, or returns the error.
+    async fn look_up(self: Arc<Self>) -> Option<String> {
+        let mut last = self.lookup.lock().await;
+        if let Some((at, error)) = &*last
+            && at.elapsed() < LOOKUP_INTERVAL
+        {
+            return error.clone();
+        }
+        let found = lookup_host((&*self.address.host, self.address.port)).await;
+        let stored = found.map(|found| *self.addresses.lock() = found.collect());
+        let error = stored.err().map(|error| error.to_string());
+        *last = Some((Instant::now(), error.clone()));
+        error
+    }
+
+    /// Logs a failed attempt, once in a while for each address and cause. Returns a description of it.
+    pub(super) fn report(&self, address: Option<SocketAddr>, cause: &str) -> String {
+        let node = self.describe(address);
+        let description = format!("{node}: {}", Printable(cause));
+        let mut limits = self.log_limits.lock();
+        if limits.len() >= MAX_LOG_LIMITS && !limits.contains_key(&description) {
+            limits.clear();
+        }
+        if let Some(suppressed) = limits.entry(description.clone()).or_default().admit() {
+            tracing::warn!(
+                event = "connector_node_unavailable",
+                %node, reason = %Printable(cause), suppressed,
+                "Node is unavailable"
+            );
+        }
+        description
+    }
+
+    /// The configured name, and `address` if that adds something.
+    pub(in crate::connector) fn describe(&self, address: Option<SocketAddr>) -> String {
+        let name = self.to_string();
+        match address.filter(|address| address.to_string() != name) {
+            Some(address) => format!("{name} ({})", address.ip()),
+            None => name,
+        }
+    }
+}
+
+impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let NodeAddress { host, port, .. } = &self.address;
+        match host.contains(':') {
+            true => write!(f, "[{host}]:{port}"),
+            false => write!(f, "{host}:{port}"),
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Opens a stream to a node, up to the node's header. That registers nothing, so several can be opened at once.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+
+use super::node::Node;
+use crate::connector::failure::StreamFailure;
+use crate::connector::header::{Header, has_resumption};
+use crate::port::sockets;
+use crate::wire::{Conversation, DialError, Patience, TlsFailure, Transport, ask_tcp};
+use crate::xmpp::Tree;
+use crate::xmpp::xml::{COMPONENT_ACCEPT, Limits, STREAMS};
+
+/// For TCP, TLS and the headers together. The search does not wait this long before it tries the next node.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+const STARTTLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
+
+/// A stream that is ready for the handshake.
+pub(in crate::connector) struct Opened {
+    pub(in crate::connector) node: Arc<Node>,
+    pub(in crate::connector) address: SocketAddr,
+    pub(super) conversation: Conversation,
+    pub(super) id: String,
+    pub(super) has_resumption: bool,
+}
+
+#[derive(Debug)]
+pub(in crate::connector) enum AttemptError {
+    /// Another node or a later attempt may succeed.
+    Failed(String),
+    TimedOut,
+    /// The session must end.
+    Refused(StreamFailure),
+}
+
+impl AttemptError {
+    /// Logs a failure and adds the node to its text. A timeout becomes [`Self::Failed`].
+    pub(in crate::connector) fn reported(self, node: &Node, address: Option<SocketAddr>) -> Self {
+        match self {
+            Self::Failed(cause) => Self::Failed(node.report(address, &cause)),
+            Self::TimedOut => Self::Failed(node.report(address, "timed out without a response")),
+            refused @ Self::Refused(_) => refused,
+        }
+    }
+}
+
+impl From<DialError> for AttemptError {
+    fn from(error: DialError) -> Self {
+        match error {
+            DialError::TimedOut => Self::TimedOut,
+            DialError::Lost(cause) | DialError::Tls(cause) | DialError::Refused(cause) => {
+                Self::Failed(cause)
+            }
+        }
+    }
+}
+
+impl From<TlsFailure> for AttemptError {
+    fn from(failure: TlsFailure) -> Self {
+        match failure {
+            TlsFailure::TimedOut => Self::TimedOut,
+            failure => Self::Failed(format!("TLS failed: {failure}")),
+        }
+    }
+}
+
+pub(super) async fn open(
+    node: Arc<Node>,
+    address: SocketAddr,
+    header: Arc<Header>,
+) -> Result<Opened, AttemptError> {
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    let transport = match &node.address.tls {
+        None => Transport::tcp(connect(address, deadline).await?),
+        Some((config, name)) => {
+            let tls = |socket| Transport::dial_tls(socket, config.clone(), name.clone(), deadline);
+            // Only an attempt shows which of the two a listener expects. A failure resets the choice.
+            let direct = match node.uses_starttls.swap(false, Ordering::Relaxed) {
+                true => None,
+                false => match tls(connect(address, deadline).await?).await {
+                    Err(TlsFailure::NotTls(_)) => None,
+                    direct => Some(direct?),
+                },
+            };
+            match direct {
+                Some(transport) => transport,
+                None => {
+                    let socket = request_tls(address, &header, deadline).await?;
+                    node.uses_starttls.store(true, Ordering::Relaxed);
+                    tls(socket).await?
+                }
+            }
+        }
+    };
+    let mut conversation = converse(transport, deadline);
+    let exchanged = exchange_headers(&mut conversation, &header.open()).await;
+    let (id, has_resumption) = exchanged.map_err(|error| match error {
+        AttemptError::Failed(cause) if node.address.tls.is_none() => {
+            AttemptError::Failed(format!("{cause} (a listener with TLS needs --ca)"))
+        }
+        error => error,
+    })?;
+    Ok(Opened {
+        node,
+        address,
+        conversation,
+        id,
+        has_resumption,
+    })
+}
+
+/// Closes a connection so that the node discards its unread input.
+pub(in crate::connector) fn reset(transport: Transport) {
+    let _best_effort = ask_tcp(&transport.writing, |socket| {
+        SockRef::from(socket).set_linger(Some(Duration::ZERO))
+    });
+    // A write half that is dropped alone sends FIN first.
+    drop(transport.into_tcp());
+}
+
+/// The next element other than stream features. A stream error is an error.
+pub(super) async fn next_element(conversation: &mut Conversation) -> Result<Tree, AttemptError> {
+    loop {
+        let element = checked(conversation.element().await?)?;
+        if !element.is("features", STREAMS) {
+            return Ok(element);
+        }
+    }
+}
+
+fn checked(element: Tree) -> Result<Tree, AttemptError> {
+    if !element.is("error", STREAMS) {
+        return Ok(element);
+    }
+    Err(match StreamFailure::read(&element) {
+        failure if failure.is_temporary() => AttemptError::Failed(failure.to_string()),
+        failure => AttemptError::Refused(failure),
+    })
+}
+
+async fn connect(address: SocketAddr, deadline: Instant) -> Result<TcpStream, AttemptError> {
+    let connected = timeout_at(deadline, TcpStream::connect(address)).await;
+    let socket = connected
+        .map_err(|_| AttemptError::TimedOut)?
+        .map_err(|error| AttemptError::Failed(error.to_string()))?;
+    // No write timeout: a node may apply backpressure for any time.
+    let _best_effort = sockets::set_options(&socket, Duration::ZERO);
+    Ok(socket)
+}
+
+/// Negotiates STARTTLS. The next byte on the socket belongs to TLS.
+async fn request_tls(
+    address: SocketAddr,
+    header: &Header,
+    deadline: Instant,
+) -> Result<TcpStream, AttemptError> {
+    let no_tls = || AttemptError::Failed("the listener offers no TLS, which --ca requires".into());
+    let socket = connect(address, deadline).await?;
+    let mut conversation = converse(Transport::tcp(socket), deadline);
+    conversation
+        .write(header.open_before_tls().as_bytes())
+        .await?;
+    let response = conversation.header().await?;
+    // Without a version, only a stream error can follow.
+    if response.version.is_none() && conversation.buffer.as_slice().is_empty() {
+        return Err(no_tls());
+    }
+    let features = checked(conversation.element().await?)?;
+    features.child("starttls", STARTTLS).ok_or_else(no_tls)?;
+    let request = format!("<starttls xmlns='{STARTTLS}'/>");
+    conversation.write(request.as_bytes()).await?;
+    if !checked(conversation.element().await?)?.is("proceed", STARTTLS) {
+        return Err(no_tls());
+    }
+    conversation.transport.into_tcp().ok_or_else(no_tls)
+}
+
+fn converse(transport: Transport, deadline: Instant) -> Conversation {
+    let limits = Limits {
+        features: true,
+        ..Limits::forwarded()
+    };
+    Conversation::new(transport, limits, until(deadline))
+}
+
+pub(super) fn until(deadline: Instant) -> Patience {
+    Patience {
+        answer: deadline.saturating_duration_since(Instant::now()),
+        deadline,
+    }
+}
+
+/// Returns the stream's id, and whether the node supports resumption.
+async fn exchange_headers(
+    conversation: &mut Conversation,
+    own: &str,
+) -> Result<(String, bool), AttemptError> {
+    let not_a_listener = || AttemptError::Failed("this is not a component listener".to_owned());
+    conversation.write(own.as_bytes()).await?;
+    let header = loop {
+        let read = conversation
+            .framer
+            .read_header(conversation.buffer.as_slice());
+        match read.map_err(|_| not_a_listener())? {
+            Some(header) => break header,
+            None => conversation.read().await?,
+        }
+    };
+    let bytes = conversation.buffer.split_to(header.len);
+    if header.content_namespace.as_deref() != Some(COMPONENT_ACCEPT) {
+        return Err(not_a_listener());
+    }
+    Ok((header.id.unwrap_or_default(), has_resumption(&bytes)))
+}

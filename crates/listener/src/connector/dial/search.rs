@@ -1,0 +1,164 @@
+//! Opens streams to the nodes in order, in rounds. A node that is slow to respond does not delay the next for long.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::node::Node;
+use super::opening::{AttemptError, Opened, open};
+use crate::connector::header::Header;
+
+/// How long a node has before the next one is tried too: for a new component, and for one that is paused.
+const FIRST_HEAD_START: Duration = Duration::from_millis(500);
+const RESUME_HEAD_START: Duration = Duration::from_millis(150);
+/// The pause after a round doubles between these.
+const MIN_PAUSE: Duration = Duration::from_millis(25);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// How to treat the address that the session has used last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::connector) enum Avoid {
+    Nothing,
+    TryLast(SocketAddr),
+    /// Unless it is the only one, which may belong to a load balancer.
+    Skip(SocketAddr),
+}
+
+/// A node's index, and one of its addresses. Without an address, the name is to be resolved.
+type Step = (usize, Option<SocketAddr>);
+
+enum Progress {
+    Resolved(Vec<SocketAddr>),
+    Opened(Box<Opened>),
+}
+
+pub(in crate::connector) struct Search {
+    nodes: Arc<[Arc<Node>]>,
+    header: Arc<Header>,
+    avoid: Avoid,
+    /// The rest of this round.
+    queue: VecDeque<Step>,
+    /// The steps in `tasks`, oldest first.
+    running: Vec<Step>,
+    tasks: JoinSet<(Step, Result<Progress, AttemptError>)>,
+    next_step_at: Instant,
+    pause: Duration,
+}
+
+impl Search {
+    pub(in crate::connector) fn new(
+        nodes: Arc<[Arc<Node>]>,
+        header: Arc<Header>,
+        avoid: Avoid,
+        start_at: Instant,
+    ) -> Self {
+        Self {
+            nodes,
+            header,
+            avoid,
+            queue: VecDeque::new(),
+            running: Vec::new(),
+            tasks: JoinSet::new(),
+            next_step_at: start_at,
+            pause: MIN_PAUSE,
+        }
+    }
+
+    /// The next stream that is open, or the next failure, which has been logged.
+    pub(in crate::connector) async fn next(&mut self) -> Result<Opened, AttemptError> {
+        loop {
+            // A timer would round a step that is due up to the next millisecond.
+            if self.next_step_at <= Instant::now() {
+                self.start_step();
+            }
+            let (step, outcome) = tokio::select! {
+                biased;
+                Some(Ok(finished)) = self.tasks.join_next() => finished,
+                () = sleep_until(self.next_step_at) => continue,
+            };
+            let is_latest = self.running.last() == Some(&step);
+            self.running.retain(|it| *it != step);
+            if let Ok(Progress::Resolved(addresses)) = &outcome {
+                self.enqueue(step.0, addresses);
+            }
+            if is_latest || matches!(outcome, Ok(Progress::Resolved(_))) {
+                self.schedule();
+            }
+            match outcome {
+                Ok(Progress::Resolved(_)) => {}
+                Ok(Progress::Opened(opened)) => return Ok(*opened),
+                Err(error) => return Err(error.reported(&self.nodes[step.0], step.1)),
+            }
+        }
+    }
+
+    /// Ends the search, and logs the nodes that have not responded.
+    pub(in crate::connector) fn finish(mut self) {
+        while let Some(Ok((step, _))) = self.tasks.try_join_next() {
+            self.running.retain(|it| *it != step);
+        }
+        for (index, address) in self.running {
+            AttemptError::TimedOut.reported(&self.nodes[index], address);
+        }
+    }
+
+    fn start_step(&mut self) {
+        if self.queue.is_empty() {
+            self.queue = (0..self.nodes.len()).map(|index| (index, None)).collect();
+        }
+        while let Some(step) = self.queue.pop_front() {
+            if self.running.contains(&step) {
+                continue;
+            }
+            self.running.push(step);
+            let (node, header) = (Arc::clone(&self.nodes[step.0]), Arc::clone(&self.header));
+            self.tasks.spawn(async move {
+                let outcome = match step.1 {
+                    Some(address) => {
+                        let opened = open(node, address, header).await;
+                        opened.map(|it| Progress::Opened(Box::new(it)))
+                    }
+                    None => {
+                        let resolved = node.resolve().await;
+                        resolved
+                            .map(Progress::Resolved)
+                            .map_err(AttemptError::Failed)
+                    }
+                };
+                (step, outcome)
+            });
+            break;
+        }
+        let head_start = match self.avoid {
+            Avoid::Nothing => FIRST_HEAD_START,
+            Avoid::TryLast(_) | Avoid::Skip(_) => RESUME_HEAD_START,
+        };
+        self.next_step_at = Instant::now() + head_start;
+    }
+
+    /// Starts the next step now, or the next round after a pause.
+    fn schedule(&mut self) {
+        self.next_step_at = Instant::now();
+        if self.queue.is_empty() {
+            self.next_step_at += self.pause;
+            self.pause = (self.pause * 2).min(MAX_PAUSE);
+        }
+    }
+
+    fn enqueue(&mut self, index: usize, addresses: &[SocketAddr]) {
+        let is_only = self.nodes.len() == 1 && addresses.len() == 1;
+        for &address in addresses.iter().rev() {
+            let step = (index, Some(address));
+            match self.avoid {
+                _ if self.queue.contains(&step) => {}
+                Avoid::Skip(avoided) if avoided == address && !is_only => {}
+                Avoid::TryLast(avoided) if avoided == address => self.queue.push_back(step),
+                _ => self.queue.push_front(step),
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! A stream error for a component: the connector's own, or one that a node sent.
+
+use std::fmt::{self, Write};
+
+use bytes::BytesMut;
+
+use crate::guard::Printable;
+use crate::xmpp::Tree;
+use crate::xmpp::xml::escape;
+
+const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-streams";
+
+/// The condition is text, because a newer node may send one that this version does not know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct StreamFailure {
+    condition: String,
+    text: String,
+}
+
+impl StreamFailure {
+    pub(super) fn new(condition: &str, text: impl Into<String>) -> Self {
+        Self {
+            condition: condition.to_owned(),
+            text: text.into(),
+        }
+    }
+
+    /// No node serves the component.
+    pub(super) fn no_node(text: impl Into<String>) -> Self {
+        Self::new("remote-connection-failed", text)
+    }
+
+    /// Reads a `<stream:error/>`.
+    pub(super) fn read(error: &Tree) -> Self {
+        let mut names = error.children.iter().map(Tree::name);
+        let condition = names.find(|name| *name != "text");
+        let text = error.child("text", CONDITIONS).map(|it| it.text.clone());
+        Self::new(
+            condition.unwrap_or("undefined-condition"),
+            text.unwrap_or_default(),
+        )
+    }
+
+    /// Whether another node, or a later attempt, may accept the stream.
+    pub(super) fn is_temporary(&self) -> bool {
+        matches!(
+            &*self.condition,
+            "resource-constraint"
+                | "system-shutdown"
+                | "connection-timeout"
+                | "internal-server-error"
+        )
+    }
+
+    pub(super) fn is_conflict(&self) -> bool {
+        self.condition == "conflict"
+    }
+
+    pub(super) fn to_xml(&self) -> BytesMut {
+        let mut out = BytesMut::new();
+        let _infallible = write!(
+            out,
+            "<stream:error><{} xmlns='{CONDITIONS}'/><text xmlns='{CONDITIONS}' xml:lang='en'>",
+            self.condition
+        );
+        let is_unprintable = |it: char| it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}');
+        escape(&self.text.replace(is_unprintable, " "), &mut out);
+        out.extend_from_slice(b"</text></stream:error>");
+        out
+    }
+}
+
+impl fmt::Display for StreamFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (condition, text) = (Printable(&self.condition), Printable(&self.text));
+        write!(f, "{condition}: {text}")
+    }
+}

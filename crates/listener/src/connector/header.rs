@@ -1,0 +1,106 @@
+//! The stream header that the connector sends for a component.
+
+use std::fmt::Write;
+
+use quick_xml::Reader;
+use quick_xml::events::{BytesStart, Event};
+
+use crate::xmpp::xml::{Framer, Limits};
+
+/// The parts of a component's header that name it or give its stanzas their meaning, as it wrote them.
+#[derive(Debug, Clone)]
+pub(super) struct Header {
+    root: String,
+    attributes: String,
+}
+
+impl Header {
+    /// Reads a header that a [`Framer`] has accepted.
+    pub(super) fn read(header: &[u8]) -> Option<Self> {
+        let tag = start_tag(header)?;
+        let mut attributes = String::new();
+        for attribute in tag.attributes() {
+            let attribute = attribute.ok()?;
+            let (name, value): (&str, &str) = (attribute.key.as_ref(), &attribute.value);
+            if matches!(name, "to" | "is_subdomain" | "xml:lang" | "xmlns")
+                || name.starts_with("xmlns:")
+            {
+                let quote = if value.contains('\'') { '"' } else { '\'' };
+                let _infallible = write!(attributes, " {name}={quote}{value}{quote}");
+            }
+        }
+        Some(Self {
+            root: tag.name().as_ref().to_owned(),
+            attributes,
+        })
+    }
+
+    /// Opens a stream that offers resumption.
+    pub(super) fn open(&self) -> String {
+        format!("<{}{} resumption='1'>", self.root, self.attributes)
+    }
+
+    /// Opens a stream for STARTTLS. The version requests stream features.
+    pub(super) fn open_before_tls(&self) -> String {
+        format!("<{}{} version='1.0'>", self.root, self.attributes)
+    }
+
+    pub(super) fn end_tag(&self) -> String {
+        format!("</{}>", self.root)
+    }
+
+    /// A framer for the elements after this header. It accepts all that any node accepts.
+    pub(super) fn framer(&self) -> Framer {
+        let limits = Limits {
+            max_stanza_size: u32::MAX,
+            max_header_size: u32::MAX,
+            ..Limits::routed()
+        };
+        let mut framer = Framer::new(limits).lenient();
+        // `read` took these parts from a valid header.
+        let _valid = framer.read_header(self.open().as_bytes());
+        framer
+    }
+}
+
+/// Whether a node's header accepts the offer of resumption.
+pub(super) fn has_resumption(header: &[u8]) -> bool {
+    let tag = start_tag(header);
+    let attribute = tag.as_ref().map(|tag| tag.try_get_attribute("resumption"));
+    matches!(attribute, Some(Ok(Some(attribute))) if &*attribute.value == "1")
+}
+
+fn start_tag(header: &[u8]) -> Option<BytesStart<'_>> {
+    let mut reader = Reader::from_str(std::str::from_utf8(header).ok()?);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) | Event::Empty(tag) => return Some(tag),
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_name_and_what_stanzas_inherit_reach_the_node() {
+        let header = Header::read(
+            b"<?xml version='1.0'?>\n<s:stream xmlns:s=\"http://etherx.jabber.org/streams\" \
+              xmlns = 'jabber:component:accept' to='a&#46;b' version='1.0' resumption='9' \
+              xmlns:x=\"urn:it's\" x:y='z' xml:lang='de' is_subdomain='true'>",
+        );
+        let header = header.unwrap();
+        assert_eq!(
+            header.open(),
+            "<s:stream xmlns:s='http://etherx.jabber.org/streams' \
+             xmlns='jabber:component:accept' to='a&#46;b' xmlns:x=\"urn:it's\" xml:lang='de' \
+             is_subdomain='true' resumption='1'>"
+        );
+        assert_eq!(header.end_tag(), "</s:stream>");
+        assert!(has_resumption(header.open().as_bytes()));
+        assert!(!has_resumption(header.open_before_tls().as_bytes()));
+    }
+}

@@ -1,0 +1,163 @@
+//! Authenticates a component as a node does, so that the connector can repeat the handshake on any node.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::header::Header;
+use crate::component::Stream;
+use crate::guard::{LogLimit, Secret};
+use crate::settings::{ListenerConfig, Secrets};
+use crate::wire::{ReadBuffer, Transport};
+use crate::xmpp::xml::{Framer, Limits, Outcome};
+use crate::xmpp::{Domain, Farewell, StreamCondition, StreamError, StreamId};
+
+/// Input before authentication (contract S7).
+const MAX_BYTES: usize = 8 * 1024;
+
+/// Returns the current secret, or why it cannot be read. It is called for each component's handshake.
+pub type SecretSource = Box<dyn Fn() -> Result<Secret, String> + Send + Sync>;
+
+/// A component that has proved its secret.
+pub(super) struct Login {
+    pub(super) domain: Domain,
+    pub(super) header: Header,
+    /// Every handshake for this component uses it, so that revoking it on the nodes affects the component.
+    pub(super) secret: Secret,
+    /// What the component sent after its handshake.
+    pub(super) input: Bytes,
+}
+
+pub(super) struct Authenticator {
+    config: Arc<ListenerConfig>,
+    source: SecretSource,
+    last_secret: Mutex<Secret>,
+    log_limit: LogLimit,
+}
+
+struct Negotiation<'a> {
+    transport: &'a mut Transport,
+    stream: Stream,
+    buffer: ReadBuffer,
+    received: usize,
+}
+
+impl Authenticator {
+    /// Fails if `source` does.
+    pub(super) fn new(address: SocketAddr, source: SecretSource) -> Result<Self, String> {
+        Ok(Self {
+            config: Arc::new(ListenerConfig::new(address, Secrets::default())),
+            last_secret: Mutex::new(source()?),
+            source,
+            log_limit: LogLimit::default(),
+        })
+    }
+
+    /// Exchanges headers and verifies the handshake. The error holds the bytes that end the stream.
+    pub(super) async fn log_in(
+        &self,
+        transport: &mut Transport,
+        id: StreamId,
+        stop: &CancellationToken,
+    ) -> Result<Login, Farewell> {
+        let deadline = Instant::now() + self.config.state_timeout;
+        let mut negotiation = Negotiation {
+            transport,
+            stream: Stream::new(Arc::clone(&self.config), id),
+            buffer: ReadBuffer::default(),
+            received: 0,
+        };
+        let negotiating = timeout_at(deadline, negotiation.run(self));
+        match stop.run_until_cancelled(negotiating).await {
+            Some(Ok(outcome)) => outcome,
+            Some(Err(_)) => Err(negotiation.stream.timeout()),
+            None => Err(negotiation.stream.fail(StreamError::new(
+                StreamCondition::SystemShutdown,
+                "The connector is shutting down",
+            ))),
+        }
+    }
+
+    fn secret(&self) -> Secret {
+        let mut last = self.last_secret.lock();
+        match (self.source)() {
+            Ok(secret) => *last = secret,
+            Err(reason) => {
+                if let Some(suppressed) = self.log_limit.admit() {
+                    tracing::warn!(
+                        event = "connector_secret_unreadable",
+                        %reason, suppressed,
+                        "Cannot read the password file: using the previous secret"
+                    );
+                }
+            }
+        }
+        last.clone()
+    }
+}
+
+impl Negotiation<'_> {
+    async fn run(&mut self, authenticator: &Authenticator) -> Result<Login, Farewell> {
+        let mut framer = Framer::new(Limits::routed()).lenient();
+        let parsed = loop {
+            let read = framer.read_header(self.buffer.as_slice());
+            match read.map_err(|error| self.stream.xml_error(&error))? {
+                Some(header) => break header,
+                None => self.read().await?,
+            }
+        };
+        let response = self.stream.header(&parsed)?;
+        if self.transport.writing.write_all(&response).await.is_err() {
+            return Err(self.stream.end());
+        }
+        let header = Header::read(&self.buffer.split_to(parsed.len)).ok_or_else(|| {
+            let text = "The stream header cannot be parsed";
+            let error = StreamError::new(StreamCondition::NotWellFormed, text);
+            self.stream.fail(error)
+        })?;
+        let element = self.element(&mut framer).await?;
+        let secrets = authenticator.secret().into();
+        let authenticated = self.stream.handshake(&element, &secrets)?;
+        Ok(Login {
+            domain: authenticated.component.domain,
+            header,
+            secret: authenticated.secret,
+            input: Bytes::copy_from_slice(self.buffer.as_slice()),
+        })
+    }
+
+    async fn element(&mut self, framer: &mut Framer) -> Result<BytesMut, Farewell> {
+        let (mut found, mut element) = (Vec::new(), BytesMut::new());
+        loop {
+            let progress = framer.read_elements(self.buffer.as_slice(), 1, &mut found);
+            let bytes = self.buffer.split_to(progress.consumed);
+            match (found.first(), progress.outcome) {
+                (Some(first), _) if !first.is_stream_error() => {
+                    framer.rewrite(&bytes, first, &mut element);
+                    return Ok(element);
+                }
+                (Some(_), _) | (None, Outcome::End) => return Err(self.stream.end()),
+                (None, Outcome::Error(error)) => return Err(self.stream.xml_error(&error)),
+                (None, Outcome::More | Outcome::Limit) => self.read().await?,
+            }
+        }
+    }
+
+    async fn read(&mut self) -> Result<(), Farewell> {
+        let left = MAX_BYTES - self.received;
+        if left == 0 {
+            return Err(self.stream.flooded());
+        }
+        let reading = &mut self.transport.reading;
+        match self.buffer.read_from(reading, left).await {
+            Ok(0) | Err(_) => return Err(self.stream.end()),
+            Ok(read) => self.received += read,
+        }
+        Ok(())
+    }
+}

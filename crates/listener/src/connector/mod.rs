@@ -1,0 +1,20 @@
+//! `switchyard connect`: keeps a component's connection open while its instance moves between nodes.
+//!
+//! `docs/reference/resumption.md` describes the protocol between connector and node.
+//!
+//! - `header`, `failure`: the stream header that goes to a node, and the stream error that goes to a component
+//! - `session`: one component's session as a state machine, without I/O
+//! - `dial`: finds a node and opens a stream to it
+//! - `login`: authenticates a component; `relay`: runs its session on sockets; `server`: the port
+
+mod dial;
+mod failure;
+mod header;
+mod login;
+mod relay;
+mod server;
+mod session;
+
+pub use dial::NodeAddress;
+pub use login::SecretSource;
+pub use server::{Connector, ConnectorConfig};

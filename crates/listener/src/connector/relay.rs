@@ -1,0 +1,411 @@
+//! Runs a [`Session`] on the component's socket and on one node's socket after another.
+
+use std::future::{pending, poll_fn};
+use std::io;
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::dial::{AttemptError, Avoid, Joined, Node, Opened, Search, handshake, reset};
+use super::header::Header;
+use super::login::Login;
+use super::session::{Need, Session};
+use crate::guard::{Printable, Secret};
+use crate::wire::{Transport, closing, is_hung_up};
+use crate::xmpp::{Domain, Farewell};
+
+const READ_SIZE: usize = 64 * 1024;
+/// A node holds a handshake for up to four seconds during an election. The timeout doubles when it expires.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Keeps a node that accepts and disconnects from causing a busy loop.
+const MIN_CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
+/// At the end of a session, a component must accept some bytes within this time.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+
+type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Only one handshake runs at a time: a second would register another instance, or fence the first.
+enum Dial {
+    Idle,
+    Searching(Task<(Search, Result<Opened, AttemptError>)>),
+    Joining(Box<Joining>),
+}
+
+struct Joining {
+    search: Search,
+    node: Arc<Node>,
+    address: SocketAddr,
+    handshake: Task<Result<Joined, AttemptError>>,
+}
+
+struct Upstream {
+    transport: Transport,
+    /// TLS may hold written bytes.
+    needs_flush: bool,
+}
+
+/// The node that has accepted the session last.
+struct LastNode {
+    description: String,
+    address: SocketAddr,
+    accepted_at: Instant,
+}
+
+pub(super) struct Relay {
+    session: Session,
+    domain: Domain,
+    header: Arc<Header>,
+    secret: Secret,
+    nodes: Arc<[Arc<Node>]>,
+    component: Transport,
+    upstream: Option<Upstream>,
+    last_node: Option<LastNode>,
+    dial: Dial,
+    handshake_timeout: Duration,
+    /// Called when a node accepts the component without resumption.
+    on_plain: Box<dyn Fn(&str) + Send>,
+}
+
+impl Relay {
+    pub(super) fn new(
+        component: Transport,
+        login: Login,
+        nodes: Arc<[Arc<Node>]>,
+        timeout: Duration,
+        on_plain: Box<dyn Fn(&str) + Send>,
+    ) -> Self {
+        let now = Instant::now();
+        let mut session = Session::new(login.header.clone(), timeout, now);
+        session.component_input(&login.input, now);
+        Self {
+            session,
+            domain: login.domain,
+            header: Arc::new(login.header),
+            secret: login.secret,
+            nodes,
+            component,
+            upstream: None,
+            last_node: None,
+            dial: Dial::Idle,
+            handshake_timeout: HANDSHAKE_TIMEOUT,
+            on_plain,
+        }
+    }
+
+    /// Runs until the component's stream has ended. Cancelling `stop` ends it.
+    pub(super) async fn run(mut self, stop: &CancellationToken) {
+        let mut timer = pin!(sleep(Duration::ZERO));
+        let relaying = poll_fn(|cx| self.poll(cx, timer.as_mut()));
+        if stop.run_until_cancelled(relaying).await.is_none() {
+            self.session.stop(Instant::now());
+            poll_fn(|cx| self.poll(cx, timer.as_mut())).await;
+        }
+        self.log_end(stop.is_cancelled());
+        self.close().await;
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Poll<()> {
+        let mut buffer = [MaybeUninit::uninit(); READ_SIZE];
+        loop {
+            let now = Instant::now();
+            // Input comes before timers, so that a node whose data is waiting does not count as silent.
+            let mut has_progressed = self.read_component(cx, &mut buffer, now);
+            has_progressed |= self.read_node(cx, &mut buffer, now);
+            self.session.advance(now);
+            if !self.session.has_node() {
+                self.upstream = None;
+            }
+            has_progressed |= self.poll_dial(cx, now);
+            if self.session.is_ended() {
+                return Poll::Ready(());
+            }
+            has_progressed |= self.write_node(cx);
+            has_progressed |= self.write_component(cx, now);
+            if has_progressed {
+                continue;
+            }
+            let Some(deadline) = self.session.deadline() else {
+                return Poll::Pending;
+            };
+            // A timer that fires early costs less than moving it for every stanza.
+            if timer.is_elapsed() || deadline < timer.deadline() {
+                timer.as_mut().reset(deadline);
+            }
+            if timer.as_mut().poll(cx).is_pending() {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    fn read_component(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut [MaybeUninit<u8>],
+        now: Instant,
+    ) -> bool {
+        if !self.session.wants_component_input() {
+            if is_hung_up(&self.component.writing) {
+                self.session.component_hung_up();
+            }
+            if !self.session.wants_component_input() {
+                return false;
+            }
+        }
+        let mut buffer = ReadBuf::uninit(buffer);
+        match Pin::new(&mut self.component.reading).poll_read(cx, &mut buffer) {
+            Poll::Pending => return false,
+            Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
+                self.session.component_input(buffer.filled(), now);
+            }
+            Poll::Ready(_) => self.session.component_closed(),
+        }
+        true
+    }
+
+    fn read_node(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut [MaybeUninit<u8>],
+        now: Instant,
+    ) -> bool {
+        let wanted = self.session.wants_node_input();
+        let Some(upstream) = self.upstream.as_mut().filter(|_| wanted) else {
+            return false;
+        };
+        let mut buffer = ReadBuf::uninit(buffer);
+        match Pin::new(&mut upstream.transport.reading).poll_read(cx, &mut buffer) {
+            Poll::Pending => return false,
+            Poll::Ready(Err(error)) => self.session.node_lost(error.to_string(), now),
+            Poll::Ready(Ok(())) if buffer.filled().is_empty() => {
+                let cause = "the node closed the connection".to_owned();
+                self.session.node_lost(cause, now);
+            }
+            Poll::Ready(Ok(())) => self.session.node_input(buffer.filled(), now),
+        }
+        true
+    }
+
+    fn write_node(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(upstream) = &mut self.upstream else {
+            return false;
+        };
+        let mut socket = Pin::new(&mut upstream.transport.writing);
+        let bytes = self.session.for_node();
+        if bytes.is_empty() {
+            upstream.needs_flush = upstream.needs_flush && socket.poll_flush(cx).is_pending();
+            return false;
+        }
+        let Poll::Ready(written) = socket.as_mut().poll_write(cx, bytes) else {
+            return false;
+        };
+        upstream.needs_flush = true;
+        // Reading reports the loss, after any stream error that explains it.
+        self.session.wrote_to_node(written.unwrap_or(bytes.len()));
+        true
+    }
+
+    fn write_component(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let bytes = self.session.for_component();
+        if bytes.is_empty() {
+            return false;
+        }
+        let length = bytes.len();
+        let Poll::Ready(written) = Pin::new(&mut self.component.writing).poll_write(cx, bytes)
+        else {
+            return false;
+        };
+        if written.is_err() {
+            self.session.component_hung_up();
+        }
+        self.session
+            .wrote_to_component(written.unwrap_or(length), now);
+        true
+    }
+
+    fn poll_dial(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let need = self.session.need();
+        self.dial = match (std::mem::replace(&mut self.dial, Dial::Idle), need) {
+            (Dial::Idle, Some(need)) => searching(self.start_search(need)),
+            (Dial::Searching(mut task), Some(_)) => match task.as_mut().poll(cx) {
+                Poll::Ready((search, Ok(opened))) => self.join(search, opened),
+                Poll::Ready((search, Err(error))) => self.attempt_failed(search, error, now),
+                Poll::Pending => {
+                    self.dial = Dial::Searching(task);
+                    return false;
+                }
+            },
+            (Dial::Joining(mut joining), _) if self.session.is_active() => {
+                let Poll::Ready(outcome) = joining.handshake.as_mut().poll(cx) else {
+                    self.dial = Dial::Joining(joining);
+                    return false;
+                };
+                self.handshake_ended(*joining, outcome, now)
+            }
+            _ => return false,
+        };
+        true
+    }
+
+    fn start_search(&self, need: Need) -> Search {
+        let (nodes, header) = (Arc::clone(&self.nodes), Arc::clone(&self.header));
+        let Some(last) = &self.last_node else {
+            return Search::new(nodes, header, Avoid::Nothing, Instant::now());
+        };
+        let (avoid, reason) = match need {
+            Need::Disconnected => (Avoid::TryLast(last.address), self.session.cause()),
+            Need::Silent => (Avoid::TryLast(last.address), "the node is silent"),
+            Need::Isolated => (Avoid::Skip(last.address), "the node has no quorum"),
+        };
+        tracing::info!(
+            event = "connector_resuming",
+            domain = %self.domain, node = %last.description, reason = %Printable(reason),
+            "Looking for another node"
+        );
+        let start_at = last.accepted_at + MIN_CONNECTION_INTERVAL;
+        Search::new(nodes, header, avoid, start_at)
+    }
+
+    fn join(&mut self, search: Search, opened: Opened) -> Dial {
+        let (node, address) = (Arc::clone(&opened.node), opened.address);
+        let (secret, token) = (self.secret.clone(), self.session.begin_handshake());
+        Dial::Joining(Box::new(Joining {
+            search,
+            node,
+            address,
+            handshake: Box::pin(handshake(opened, secret, token, self.handshake_timeout)),
+        }))
+    }
+
+    fn handshake_ended(
+        &mut self,
+        joining: Joining,
+        outcome: Result<Joined, AttemptError>,
+        now: Instant,
+    ) -> Dial {
+        let Joining {
+            search,
+            node,
+            address,
+            ..
+        } = joining;
+        let joined = match outcome {
+            Ok(joined) => joined,
+            Err(error) => {
+                if matches!(error, AttemptError::TimedOut) {
+                    self.handshake_timeout = (self.handshake_timeout * 2).min(FLUSH_TIMEOUT);
+                }
+                return self.attempt_failed(search, error.reported(&node, Some(address)), now);
+            }
+        };
+        search.finish();
+        let (domain, node) = (&self.domain, node.describe(Some(address)));
+        match self.last_node {
+            None => tracing::info!(
+                event = "connector_connected",
+                %domain, %node,
+                "Component connected"
+            ),
+            Some(_) => tracing::info!(
+                event = "connector_resumed",
+                %domain, %node,
+                "Component resumed"
+            ),
+        }
+        if joined.accepted.token.is_none() {
+            (self.on_plain)(&node);
+        }
+        self.last_node = Some(LastNode {
+            description: node,
+            address,
+            accepted_at: now,
+        });
+        self.handshake_timeout = HANDSHAKE_TIMEOUT;
+        let previous = self.upstream.replace(Upstream {
+            transport: joined.transport,
+            needs_flush: false,
+        });
+        if let Some(previous) = previous {
+            reset(previous.transport);
+        }
+        self.session.accepted(joined.accepted, now);
+        Dial::Idle
+    }
+
+    fn attempt_failed(&mut self, search: Search, error: AttemptError, now: Instant) -> Dial {
+        match error {
+            AttemptError::Refused(failure) => self.session.refused(failure, now),
+            AttemptError::Failed(cause) => self.session.attempt_failed(cause),
+            AttemptError::TimedOut => {}
+        }
+        searching(search)
+    }
+
+    fn log_end(&self, is_stopping: bool) {
+        let (domain, undelivered) = (&self.domain, self.session.undelivered());
+        let failure = self.session.failure().filter(|_| !is_stopping);
+        if failure.is_none() && undelivered == 0 {
+            return tracing::info!(
+                event = "connector_disconnected",
+                %domain,
+                "Component disconnected"
+            );
+        }
+        let reason = failure.map_or_else(|| self.session.cause().to_owned(), ToString::to_string);
+        tracing::warn!(
+            event = "connector_stream_ended",
+            %domain, %reason, undelivered,
+            "Ended a component's stream"
+        );
+    }
+
+    /// Writes the rest of the component's stream and closes its socket.
+    async fn close(self) {
+        let Self {
+            mut session,
+            mut component,
+            upstream,
+            dial,
+            ..
+        } = self;
+        drop((upstream, dial));
+        let flush = async {
+            while !session.for_component().is_empty() {
+                let write = component.writing.write(session.for_component());
+                let written = timeout(FLUSH_TIMEOUT, write).await??;
+                session.wrote_to_component(written, Instant::now());
+            }
+            io::Result::Ok(())
+        };
+        // A component that is blocked in a write does not read.
+        let discard = async {
+            let _ended = closing::drain(&mut component.reading).await;
+            pending().await
+        };
+        let flushed = tokio::select! {
+            flushed = flush => flushed,
+            never = discard => never,
+        };
+        if flushed.is_ok() {
+            let nothing = Farewell {
+                bytes: Bytes::new(),
+                error: None,
+            };
+            closing::close(component, &nothing).await;
+        }
+    }
+}
+
+fn searching(mut search: Search) -> Dial {
+    Dial::Searching(Box::pin(async move {
+        let outcome = search.next().await;
+        (search, outcome)
+    }))
+}

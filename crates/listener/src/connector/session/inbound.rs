@@ -1,0 +1,109 @@
+//! The bytes that wait for a component, and how many of the current node's stanzas it has taken.
+
+use std::collections::VecDeque;
+
+use tokio::time::Instant;
+
+use super::elements::Element;
+use super::fifo::Fifo;
+use super::repeats::Repeats;
+use crate::xmpp::may_be_answered;
+
+#[derive(Default)]
+pub(super) struct Inbound {
+    bytes: Fifo,
+    /// The total written to the component.
+    written: u64,
+    /// The next write ends here, if that lies ahead.
+    write_boundary: u64,
+    /// Where each stanza of the current connection ends that is not completely written.
+    ends: VecDeque<u64>,
+    /// The stanzas of the current connection that can be acknowledged, modulo 2³².
+    taken: u32,
+    /// No further stanza of the current connection will be acknowledged, so the node bounces them.
+    is_closed: bool,
+    pub(super) repeats: Repeats,
+}
+
+impl Inbound {
+    pub(super) const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) const fn taken(&self) -> u32 {
+        self.taken
+    }
+
+    pub(super) const fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Starts to count the stanzas of a new connection. Those of the previous one stay ahead of them.
+    pub(super) fn restart(&mut self) {
+        self.ends.clear();
+        self.taken = 0;
+        self.is_closed = false;
+    }
+
+    /// Queues bytes of the connector's own.
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.bytes.push(bytes);
+    }
+
+    /// Queues bytes that share no write with later ones.
+    pub(super) fn push_separately(&mut self, bytes: &[u8]) {
+        self.push(bytes);
+        self.write_boundary = self.end();
+    }
+
+    /// Queues a stanza from the node.
+    pub(super) fn push_stanza(&mut self, element: &Element<'_>, now: Instant) {
+        if self.is_closed {
+            if !may_be_answered(element.buffer, element.stanza) {
+                self.push(element.bytes());
+            }
+            return;
+        }
+        if !self.repeats.is_repeat(element.buffer, element.stanza, now) {
+            self.push(element.bytes());
+        }
+        self.ends.push_back(self.end());
+        self.count_taken();
+    }
+
+    /// Counts the queued stanzas as taken, because the connection is about to end and they will still be written.
+    pub(super) fn take_all(&mut self) {
+        self.taken = self.taken.wrapping_add(self.ends.len() as u32);
+        self.ends.clear();
+    }
+
+    /// Stops counting. From now on only stanzas that cannot bounce are queued.
+    pub(super) fn close(&mut self) {
+        self.ends.clear();
+        self.is_closed = true;
+    }
+
+    pub(super) fn unwritten(&self) -> &[u8] {
+        let bytes = self.bytes.as_slice();
+        match self.write_boundary.saturating_sub(self.written) {
+            0 => bytes,
+            length => &bytes[..length as usize],
+        }
+    }
+
+    pub(super) fn wrote(&mut self, count: usize) {
+        self.bytes.consume(count);
+        self.written += count as u64;
+        self.count_taken();
+    }
+
+    fn count_taken(&mut self) {
+        while self.ends.pop_front_if(|end| *end <= self.written).is_some() {
+            self.taken = self.taken.wrapping_add(1);
+        }
+    }
+
+    const fn end(&self) -> u64 {
+        self.written + self.bytes.len() as u64
+    }
+}

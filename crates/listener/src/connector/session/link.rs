@@ -1,0 +1,278 @@
+//! The protocol state of one connection to a node.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::elements::{Element, RS, SM};
+use super::fifo::Fifo;
+use super::inbound::Inbound;
+use super::outbound::Outbound;
+use crate::connector::failure::StreamFailure;
+use crate::xmpp::Tree;
+
+/// Further stanzas stay in the queue while this much is unwritten.
+const MAX_UNWRITTEN: usize = 64 * 1024;
+/// One stalled receiver delays all acknowledgements, so this is large enough for other traffic to continue.
+const MAX_UNACKNOWLEDGED: usize = 16 * 1024 * 1024;
+/// An incomplete stanza above this size is passed on in pieces, so that the node can apply its size limit.
+pub(super) const LARGE_STANZA: usize = 1024 * 1024;
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
+/// An acknowledgement is sent after this delay, or once the component has taken `ACK_BYTES`.
+const ACK_DELAY: Duration = Duration::from_millis(15);
+const ACK_BYTES: u64 = 32 * 1024;
+/// A node is silent after both periods. The second starts when the connector notices the end of the first, so time
+/// during which the connector was suspended is not enough.
+const SILENCE: [Duration; 2] = [Duration::from_millis(1400), Duration::from_millis(600)];
+/// A node repeats `<isolated/>` more often than this.
+const ISOLATION: Duration = Duration::from_millis(1200);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Open,
+    /// `<move/>` has arrived.
+    Pausing,
+    /// `<paused/>` is queued.
+    Paused,
+    /// The stream's end tag is queued.
+    Closed,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Liveness {
+    Heard(Instant),
+    Suspected(Instant),
+    Silent,
+}
+
+pub(super) struct Link {
+    pub(super) is_resumable: bool,
+    /// A resumption was attempted elsewhere, so `conflict` may only mean that it fenced this connection.
+    pub(super) may_be_fenced: bool,
+    pub(super) unwritten: Fifo,
+    /// How much of the next stanza was passed on before its end arrived. Nothing else can be sent meanwhile.
+    pub(super) begun: usize,
+    stage: Stage,
+    liveness: Liveness,
+    isolated_at: Option<Instant>,
+    /// The node's last `h`.
+    acknowledged: u32,
+    is_request_needed: bool,
+    next_request: Instant,
+    /// The last `h` that was sent, and how much the component had taken by then.
+    last_ack: (u32, u64),
+    ack_due: Option<Instant>,
+    /// The stanzas that the node has returned in a move, and how many are still to come.
+    unsent: Outbound,
+    unsent_left: usize,
+}
+
+impl Link {
+    /// Starts with the stanzas that the previous node did not acknowledge.
+    pub(super) fn new(is_resumable: bool, outbound: &Outbound, now: Instant) -> Self {
+        let mut unwritten = Fifo::default();
+        let count = outbound.sent_count();
+        if count > 0 {
+            unwritten.push(format!("<uncertain xmlns='{RS}' count='{count}'/>").as_bytes());
+            unwritten.push(outbound.sent());
+        }
+        Self {
+            is_resumable,
+            may_be_fenced: false,
+            unwritten,
+            begun: 0,
+            stage: Stage::Open,
+            liveness: Liveness::Heard(now),
+            isolated_at: None,
+            acknowledged: 0,
+            is_request_needed: count > 0,
+            next_request: now,
+            last_ack: (0, 0),
+            ack_due: None,
+            unsent: Outbound::default(),
+            unsent_left: 0,
+        }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.stage == Stage::Closed
+    }
+
+    pub(super) const fn is_silent(&self) -> bool {
+        matches!(self.liveness, Liveness::Silent)
+    }
+
+    pub(super) fn is_isolated(&self) -> bool {
+        self.isolated_at.is_some() && self.stage == Stage::Open
+    }
+
+    pub(super) const fn heard(&mut self, now: Instant) {
+        self.liveness = Liveness::Heard(now);
+    }
+
+    /// Handles an element from the node. Returns the error if it is a stream error.
+    pub(super) fn receive(
+        &mut self,
+        element: &Element<'_>,
+        (inbound, outbound): (&mut Inbound, &mut Outbound),
+        now: Instant,
+    ) -> Option<StreamFailure> {
+        match element.as_control() {
+            Some(error) if element.stanza.is_stream_error() => {
+                return Some(StreamFailure::read(&error));
+            }
+            Some(control) if self.is_resumable => self.control(&control, outbound, now),
+            _ if self.unsent_left > 0 => {
+                self.unsent_left -= 1;
+                self.unsent.push(element.bytes());
+            }
+            _ => inbound.push_stanza(element, now),
+        }
+        None
+    }
+
+    fn control(&mut self, element: &Tree, outbound: &mut Outbound, now: Instant) {
+        let number = |name| {
+            element
+                .attribute(name)
+                .and_then(|it| it.parse::<u32>().ok())
+        };
+        match (element.namespace(), element.name()) {
+            (SM, "a") => {
+                let new = number("h").map(|h| h.wrapping_sub(self.acknowledged));
+                if let Some(new) = new.filter(|new| *new as usize <= outbound.sent_count()) {
+                    self.acknowledged = self.acknowledged.wrapping_add(new);
+                    outbound.forget(new as usize);
+                }
+                if self.unsent.len() > 0 && self.unsent_left == 0 && outbound.sent_count() == 0 {
+                    outbound.prepend(std::mem::take(&mut self.unsent));
+                }
+            }
+            (SM, "r") => self.ack_due = Some(now),
+            (RS, "move") if self.stage == Stage::Open => self.stage = Stage::Pausing,
+            (RS, "unsent") => self.unsent_left = number("count").unwrap_or(0) as usize,
+            (RS, "isolated") => self.isolated_at = Some(now),
+            _ => {}
+        }
+    }
+
+    /// Updates what depends on time alone.
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.isolated_at.take_if(|at| now >= *at + ISOLATION);
+        self.liveness = match self.liveness {
+            _ if self.liveness_deadline().is_none_or(|at| now < at) => return,
+            Liveness::Heard(_) => Liveness::Suspected(now),
+            Liveness::Suspected(_) | Liveness::Silent => Liveness::Silent,
+        };
+    }
+
+    fn liveness_deadline(&self) -> Option<Instant> {
+        match self.liveness {
+            Liveness::Heard(at) if self.is_resumable => Some(at + SILENCE[0]),
+            Liveness::Suspected(at) => Some(at + SILENCE[1]),
+            _ => None,
+        }
+    }
+
+    /// Queues waiting stanzas, and then `incomplete` if it is large.
+    pub(super) fn send_stanzas(&mut self, outbound: &mut Outbound, incomplete: &[u8]) {
+        while self.unwritten.len() < MAX_UNWRITTEN && !self.is_closed() {
+            let may_begin = self.stage == Stage::Open
+                && !self.is_silent()
+                && outbound.sent().len() < MAX_UNACKNOWLEDGED;
+            if self.begun == 0 && !may_begin {
+                return;
+            }
+            let Some(stanza) = outbound.send() else {
+                if incomplete.len() > LARGE_STANZA {
+                    self.unwritten.push(&incomplete[self.begun..]);
+                    self.begun = incomplete.len();
+                }
+                return;
+            };
+            self.unwritten
+                .push(&stanza[std::mem::take(&mut self.begun)..]);
+            match self.is_resumable {
+                true => self.is_request_needed = true,
+                false => outbound.forget(1),
+            }
+        }
+    }
+
+    /// Queues the protocol elements that are due.
+    pub(super) fn send_controls(&mut self, inbound: &mut Inbound, now: Instant) {
+        if !self.can_send_controls() {
+            return;
+        }
+        if self.stage == Stage::Pausing {
+            self.stage = Stage::Paused;
+            self.unwritten
+                .push(format!("<paused xmlns='{RS}'/>").as_bytes());
+        }
+        if self.stage == Stage::Paused {
+            inbound.take_all();
+        }
+        if self.is_request_needed && now >= self.next_request {
+            self.request(now);
+        }
+        if inbound.taken() != self.last_ack.0 {
+            let is_urgent =
+                self.stage == Stage::Paused || inbound.written() - self.last_ack.1 >= ACK_BYTES;
+            let due = self.ack_due.get_or_insert(now + ACK_DELAY);
+            if is_urgent {
+                *due = now;
+            }
+        }
+        if self.ack_due.is_some_and(|due| now >= due) {
+            self.acknowledge(inbound);
+        }
+    }
+
+    /// Ends the instance, unless the node may still return stanzas in a move.
+    pub(super) fn close(&mut self, end_tag: &str, inbound: &mut Inbound, now: Instant) {
+        if self.stage != Stage::Open {
+            return;
+        }
+        if self.can_send_controls() {
+            inbound.take_all();
+            self.acknowledge(inbound);
+            if self.is_request_needed {
+                self.request(now);
+            }
+        }
+        if self.is_resumable {
+            inbound.close();
+        }
+        self.unwritten.push(end_tag.as_bytes());
+        self.begun = 0;
+        self.stage = Stage::Closed;
+    }
+
+    /// When [`Self::expire`] or [`Self::send_controls`] has something to do.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let request = self.is_request_needed.then_some(self.next_request);
+        let controls = [request, self.ack_due].into_iter().flatten().min();
+        let controls = controls.filter(|_| self.can_send_controls());
+        let isolation = self.isolated_at.map(|at| at + ISOLATION);
+        let deadlines = [controls, isolation, self.liveness_deadline()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn can_send_controls(&self) -> bool {
+        self.is_resumable && self.begun == 0 && !self.is_closed()
+    }
+
+    fn request(&mut self, now: Instant) {
+        self.is_request_needed = false;
+        self.next_request = now + REQUEST_INTERVAL;
+        self.unwritten.push(format!("<r xmlns='{SM}'/>").as_bytes());
+    }
+
+    fn acknowledge(&mut self, inbound: &Inbound) {
+        let count = inbound.taken();
+        self.last_ack = (count, inbound.written());
+        self.ack_due = None;
+        self.unwritten
+            .push(format!("<a xmlns='{SM}' h='{count}'/>").as_bytes());
+    }
+}

@@ -1,0 +1,487 @@
+//! One component's session, from its handshake to the end of its stream, without I/O.
+//!
+//! The caller reports what happened on the sockets, calls [`Session::advance`], and then does what the queries ask for.
+//! The session does not know how the component or a node was reached.
+
+mod elements;
+mod fifo;
+mod inbound;
+mod link;
+mod outbound;
+mod repeats;
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::elements::Elements;
+pub(super) use self::elements::SM;
+use self::inbound::Inbound;
+use self::link::{LARGE_STANZA, Link};
+use self::outbound::Outbound;
+use super::failure::StreamFailure;
+use super::header::Header;
+use crate::xmpp::StanzaCondition;
+use crate::xmpp::xml::{Framer, Outcome};
+
+/// The node limits unacknowledged bytes. This bounds what adds up over several connections and moves.
+const MAX_INBOUND: usize = 32 * 1024 * 1024;
+/// Without acknowledgements, only TCP can slow the node down.
+const MAX_PLAIN_INBOUND: usize = 128 * 1024;
+/// Some libraries end a stream after a minute without input.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+/// How long a node may take to close a plain stream after the connector has.
+const PLAIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a stopping connector tries to hand the waiting stanzas to a node.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// A session without a node ends once the component's socket has shown no backlog for this long.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
+/// A read of this size indicates a backlog.
+const BACKLOG_READ: usize = 4096;
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NOT_DELIVERED: &str = "the connector has no connection to a node";
+
+/// A stream on which a node has accepted the handshake.
+pub(super) struct Accepted {
+    /// It has read the node's header.
+    pub(super) framer: Framer,
+    /// The input that followed the negotiation.
+    pub(super) input: Vec<u8>,
+    /// `None` for a plain XEP-0114 stream.
+    pub(super) token: Option<String>,
+}
+
+/// Why the session needs a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Disconnected,
+    Silent,
+    Isolated,
+}
+
+/// What happens to the component's input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Intake {
+    Forward,
+    Bounce,
+    Closed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// No node has accepted the component yet.
+    Starting,
+    Running,
+    /// The instance is lost, and the stanzas that backpressure kept in the socket bounce.
+    Bouncing {
+        until: Instant,
+        limit: Instant,
+    },
+    /// The end of the component's stream is queued.
+    Ended,
+}
+
+pub(super) struct Session {
+    header: Header,
+    timeout: Duration,
+    phase: Phase,
+    input: Elements,
+    intake: Intake,
+    /// The component has closed its socket, so it may never read what is written to it.
+    is_hung_up: bool,
+    inbound: Inbound,
+    outbound: Outbound,
+    link: Option<(Link, Elements)>,
+    token: Option<String>,
+    /// Why the last connection ended, or why the last attempt failed.
+    cause: String,
+    offline_since: Option<Instant>,
+    close_by: Option<Instant>,
+    keepalive_at: Instant,
+    /// The error that ends the component's stream. The first one wins.
+    failure: Option<StreamFailure>,
+    undelivered: usize,
+}
+
+// === the component ===
+
+impl Session {
+    /// The component has proved its secret and waits for `<handshake/>`.
+    pub(super) fn new(header: Header, timeout: Duration, now: Instant) -> Self {
+        Self {
+            input: Elements::new(header.framer()),
+            header,
+            timeout,
+            phase: Phase::Starting,
+            intake: Intake::Forward,
+            is_hung_up: false,
+            inbound: Inbound::default(),
+            outbound: Outbound::default(),
+            link: None,
+            token: None,
+            cause: "no response".to_owned(),
+            offline_since: Some(now),
+            close_by: None,
+            keepalive_at: now + KEEPALIVE,
+            failure: None,
+            undelivered: 0,
+        }
+    }
+
+    /// False means backpressure.
+    pub(super) fn wants_component_input(&self) -> bool {
+        let incomplete = self.input.incomplete().len();
+        let waiting = self.outbound.waiting().len() + incomplete - self.begun();
+        let has_room = waiting <= LARGE_STANZA && self.inbound.len() < MAX_INBOUND;
+        self.intake != Intake::Closed && (has_room || self.is_hung_up)
+    }
+
+    pub(super) fn component_input(&mut self, bytes: &[u8], now: Instant) {
+        if let Phase::Bouncing { until, limit } = &mut self.phase
+            && bytes.len() >= BACKLOG_READ
+        {
+            *until = (now + BACKLOG_PAUSE).min(*limit);
+        }
+        let mut is_begun = self.begun() > 0 && self.outbound.waiting().is_empty();
+        let outcome = self.input.read(bytes, |element| match self.intake {
+            Intake::Closed => {}
+            _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
+            _ if element.stanza.is_stream_error() => self.intake = Intake::Closed,
+            Intake::Bounce => {
+                self.undelivered += 1;
+                let condition = StanzaCondition::RemoteServerTimeout;
+                self.inbound.push(&element.bounce(condition, NOT_DELIVERED));
+            }
+            // The node would take these for the connector's.
+            Intake::Forward if element.as_control().is_some() => {
+                if self.phase == Phase::Running {
+                    let (condition, text) = (StanzaCondition::BadRequest, "this is not a stanza");
+                    self.inbound.push(&element.bounce(condition, text));
+                }
+            }
+            Intake::Forward => self.outbound.push(element.bytes()),
+        });
+        match outcome {
+            Outcome::More | Outcome::Limit => {}
+            Outcome::End => self.intake = Intake::Closed,
+            Outcome::Error(error) => {
+                self.intake = Intake::Closed;
+                let condition = error.kind.condition().into();
+                self.fail_with(StreamFailure::new(condition, error.to_string()));
+            }
+        }
+    }
+
+    /// The component has closed its socket. Input may still be unread.
+    pub(super) fn component_hung_up(&mut self) {
+        self.is_hung_up = true;
+        if self.token.is_some() {
+            self.inbound.close();
+        }
+        if self.phase == Phase::Starting {
+            self.end();
+        }
+    }
+
+    /// The component's input has ended.
+    pub(super) fn component_closed(&mut self) {
+        self.intake = Intake::Closed;
+        self.component_hung_up();
+    }
+
+    pub(super) fn for_component(&self) -> &[u8] {
+        self.inbound.unwritten()
+    }
+
+    pub(super) fn wrote_to_component(&mut self, count: usize, now: Instant) {
+        self.inbound.wrote(count);
+        self.keepalive_at = now + KEEPALIVE;
+    }
+
+    /// The connector is shutting down.
+    pub(super) fn stop(&mut self, now: Instant) {
+        let text = "The connector is shutting down";
+        self.fail_with(StreamFailure::new("system-shutdown", text));
+        if self.intake == Intake::Forward {
+            self.intake = Intake::Bounce;
+        }
+        self.close_by = Some(now + STOP_TIMEOUT);
+        if self.phase == Phase::Starting {
+            self.end();
+        }
+    }
+
+    fn begun(&self) -> usize {
+        self.link.as_ref().map_or(0, |(link, _)| link.begun)
+    }
+}
+
+// === the node ===
+
+impl Session {
+    /// Whether to look for a node. A handshake that was sent must be completed even if this becomes `None`.
+    pub(super) fn need(&self) -> Option<Need> {
+        match &self.link {
+            _ if !self.is_active() => None,
+            None => Some(Need::Disconnected),
+            Some((link, _)) if link.is_silent() => Some(Need::Silent),
+            Some((link, _)) => link.is_isolated().then_some(Need::Isolated),
+        }
+    }
+
+    /// False once the session needs no node any more.
+    pub(super) const fn is_active(&self) -> bool {
+        matches!(self.phase, Phase::Starting | Phase::Running)
+    }
+
+    /// A handshake is about to be sent. Returns the token to resume with.
+    pub(super) fn begin_handshake(&mut self) -> Option<String> {
+        if let Some((link, _)) = &mut self.link {
+            link.may_be_fenced = true;
+        }
+        self.token.clone()
+    }
+
+    /// An attempt has failed, and the search continues.
+    pub(super) fn attempt_failed(&mut self, cause: String) {
+        self.cause = cause;
+    }
+
+    /// A node has accepted the handshake. Its connection replaces the previous one.
+    pub(super) fn accepted(&mut self, accepted: Accepted, now: Instant) {
+        match self.phase {
+            Phase::Starting => self.inbound.push_separately(b"<handshake/>"),
+            Phase::Running => self.inbound.repeats.expect(now),
+            Phase::Bouncing { .. } | Phase::Ended => return,
+        }
+        self.phase = Phase::Running;
+        self.token = accepted.token;
+        self.inbound.restart();
+        if self.is_hung_up {
+            self.inbound.close();
+        }
+        let link = Link::new(self.token.is_some(), &self.outbound, now);
+        self.link = Some((link, Elements::new(accepted.framer)));
+        self.node_input(&accepted.input, now);
+    }
+
+    /// A node has refused the handshake for good.
+    pub(super) fn refused(&mut self, failure: StreamFailure, now: Instant) {
+        // A session that is closing resumes only to end its instance.
+        if self.intake == Intake::Forward || self.phase == Phase::Starting {
+            self.fail_with(failure);
+        }
+        self.give_up(now);
+    }
+
+    pub(super) const fn has_node(&self) -> bool {
+        self.link.is_some()
+    }
+
+    pub(super) const fn wants_node_input(&self) -> bool {
+        match self.token {
+            Some(_) => self.inbound.len() < MAX_INBOUND,
+            None => self.inbound.len() < MAX_PLAIN_INBOUND,
+        }
+    }
+
+    pub(super) fn node_input(&mut self, bytes: &[u8], now: Instant) {
+        let Some((link, elements)) = &mut self.link else {
+            return;
+        };
+        link.heard(now);
+        if !bytes.is_empty() && bytes.trim_ascii().is_empty() && elements.incomplete().is_empty() {
+            self.keepalive_at = now;
+        }
+        let mut failure = None;
+        let outcome = elements.read(bytes, |element| {
+            if failure.is_none() {
+                failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
+            }
+        });
+        match (failure, outcome) {
+            (Some(failure), _) => {
+                let is_fence = failure.is_conflict() && link.may_be_fenced;
+                if link.is_resumable && (failure.is_temporary() || is_fence) {
+                    return self.node_lost(failure.to_string(), now);
+                }
+                self.fail_with(failure);
+                self.node_ended();
+            }
+            (None, Outcome::End) if link.is_closed() || !link.is_resumable => self.node_ended(),
+            (None, Outcome::End) => self.node_lost("the node ended the stream".to_owned(), now),
+            (None, Outcome::Error(error)) => self.node_lost(format!("invalid XML: {error}"), now),
+            (None, Outcome::More | Outcome::Limit) => {}
+        }
+    }
+
+    /// The connection to the node has ended, and the instance may not have.
+    pub(super) fn node_lost(&mut self, cause: String, now: Instant) {
+        let Some((link, _)) = self.link.take() else {
+            return;
+        };
+        self.cause = cause;
+        if !link.is_resumable {
+            let text = format!("The connection to the node was lost: {}", self.cause);
+            self.refused(StreamFailure::no_node(text), now);
+        }
+    }
+
+    /// The node has ended the instance, after it has handled or discarded what it was sent.
+    fn node_ended(&mut self) {
+        if self.begun() > 0 {
+            self.outbound.send();
+        }
+        self.outbound.forget(usize::MAX);
+        self.end();
+    }
+
+    pub(super) fn for_node(&self) -> &[u8] {
+        let link = self.link.as_ref();
+        link.map_or(&[], |(link, _)| link.unwritten.as_slice())
+    }
+
+    pub(super) fn wrote_to_node(&mut self, count: usize) {
+        if let Some((link, _)) = &mut self.link {
+            link.unwritten.consume(count);
+        }
+    }
+}
+
+// === time and the end ===
+
+impl Session {
+    /// Queues what is due. Call it after each event, and at [`Self::deadline`].
+    pub(super) fn advance(&mut self, now: Instant) {
+        self.advance_link(now);
+        let is_offline = matches!(self.need(), Some(Need::Disconnected | Need::Silent));
+        self.offline_since = is_offline.then(|| self.offline_since.unwrap_or(now));
+        if self.give_up_at().is_some_and(|at| now >= at) {
+            let (seconds, cause) = (self.timeout.as_secs(), &self.cause);
+            let text = format!("No node accepted the connection within {seconds} s: {cause}");
+            self.refused(StreamFailure::no_node(text), now);
+        }
+        match self.phase {
+            Phase::Bouncing { until, .. } if now >= until || self.intake == Intake::Closed => {
+                self.end();
+            }
+            Phase::Running if now >= self.keepalive_at => {
+                self.keepalive_at = now + KEEPALIVE;
+                if self.inbound.len() == 0 {
+                    self.inbound.push(b" ");
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn advance_link(&mut self, now: Instant) {
+        let is_reading = self.wants_node_input();
+        let Some((link, _)) = &mut self.link else {
+            return;
+        };
+        if !is_reading {
+            link.heard(now);
+        }
+        link.expire(now);
+        let incomplete = match self.intake {
+            Intake::Forward => self.input.incomplete(),
+            Intake::Bounce | Intake::Closed => &[],
+        };
+        link.send_stanzas(&mut self.outbound, incomplete);
+        if self.intake != Intake::Forward && self.outbound.waiting().is_empty() {
+            link.close(&self.header.end_tag(), &mut self.inbound, now);
+        }
+        link.send_controls(&mut self.inbound, now);
+        if !link.is_resumable && link.is_closed() && link.unwritten.is_empty() {
+            self.close_by.get_or_insert(now + PLAIN_CLOSE_TIMEOUT);
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let own = match self.phase {
+            Phase::Running => Some(self.keepalive_at),
+            Phase::Bouncing { until, .. } => Some(until),
+            Phase::Starting | Phase::Ended => None,
+        };
+        let link = self.link.as_ref().and_then(|(link, _)| link.deadline());
+        [own, link, self.give_up_at()].into_iter().flatten().min()
+    }
+
+    fn give_up_at(&self) -> Option<Instant> {
+        let timeout = self.offline_since.map(|since| since + self.timeout);
+        let first = [timeout, self.close_by].into_iter().flatten().min();
+        first.filter(|_| self.is_active())
+    }
+
+    /// True once [`Self::for_component`] holds the end of the stream.
+    pub(super) fn is_ended(&self) -> bool {
+        self.phase == Phase::Ended
+    }
+
+    pub(super) const fn failure(&self) -> Option<&StreamFailure> {
+        self.failure.as_ref()
+    }
+
+    pub(super) fn cause(&self) -> &str {
+        &self.cause
+    }
+
+    /// The number of the component's stanzas that no node has taken responsibility for.
+    pub(super) const fn undelivered(&self) -> usize {
+        self.undelivered
+    }
+
+    fn fail_with(&mut self, failure: StreamFailure) {
+        self.failure.get_or_insert(failure);
+    }
+
+    fn give_up(&mut self, now: Instant) {
+        match self.phase {
+            Phase::Starting => self.end(),
+            Phase::Running => {
+                self.bounce_outbound();
+                if self.intake == Intake::Forward {
+                    self.intake = Intake::Bounce;
+                }
+                self.phase = Phase::Bouncing {
+                    until: now + BACKLOG_PAUSE,
+                    limit: now + BACKLOG_TIMEOUT,
+                };
+            }
+            Phase::Bouncing { .. } | Phase::Ended => {}
+        }
+    }
+
+    fn bounce_outbound(&mut self) {
+        self.link = None;
+        let outbound = std::mem::take(&mut self.outbound);
+        self.undelivered += outbound.len();
+        let mut elements = Elements::new(self.header.framer());
+        for stanzas in [outbound.sent(), outbound.waiting()] {
+            elements.read(stanzas, |element| {
+                let condition = StanzaCondition::RemoteServerTimeout;
+                self.inbound.push(&element.bounce(condition, NOT_DELIVERED));
+            });
+        }
+    }
+
+    fn end(&mut self) {
+        match self.phase {
+            Phase::Ended => return,
+            // Nothing may precede `<handshake/>`.
+            Phase::Starting => {}
+            Phase::Running | Phase::Bouncing { .. } => self.bounce_outbound(),
+        }
+        self.phase = Phase::Ended;
+        self.intake = Intake::Closed;
+        if let Some(failure) = &self.failure {
+            self.inbound.push(&failure.to_xml());
+        }
+        self.inbound.push(b"</stream:stream>");
+    }
+}

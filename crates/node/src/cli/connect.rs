@@ -1,0 +1,103 @@
+//! `switchyard connect`: keeps components connected while nodes restart or fail.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use sd_notify::NotifyState;
+use switchyard_listener::tls::{
+    CipherSuites, DialTls, RevocationLists, ServerProof, TlsVersion, TrustAnchors, Wanted,
+    server_name,
+};
+use switchyard_listener::{Connector, ConnectorConfig, NodeAddress, SecretSource};
+use tokio::runtime::Builder;
+use tokio_util::sync::CancellationToken;
+
+use super::args::ConnectArgs;
+use super::exit::Failure;
+use crate::config::{HostPort, read_secret_file};
+use crate::serve::{Signals, raise_file_limit};
+use crate::{allocator, logging};
+
+/// Serves components until SIGTERM or SIGINT.
+pub(crate) fn run(args: &ConnectArgs) -> Result<(), Failure> {
+    let config = configure(args).map_err(Failure::Option)?;
+    logging::init_default().context("cannot start logging")?;
+    raise_file_limit();
+    allocator::start_purging().context("cannot start the thread that releases memory")?;
+    let runtime = Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start the runtime")?;
+    let served = runtime.block_on(serve(config));
+    // A DNS lookup may still be blocked.
+    runtime.shutdown_background();
+    Ok(served?)
+}
+
+async fn serve(config: ConnectorConfig) -> anyhow::Result<()> {
+    let mut signals = Signals::install()?;
+    let listen = config.listen;
+    let connector =
+        Connector::bind(config).with_context(|| format!("cannot listen on {listen}"))?;
+    tracing::info!(
+        event = "connector_listening",
+        address = %connector.local_addr().unwrap_or(listen), version = %crate::version::VERSION,
+        "Listening for components"
+    );
+    let _without_systemd = sd_notify::notify(&[NotifyState::Ready]);
+    let stop = CancellationToken::new();
+    tokio::join!(connector.serve(stop.clone()), async {
+        signals.stop_requested().await;
+        stop.cancel();
+    });
+    Ok(())
+}
+
+fn configure(args: &ConnectArgs) -> anyhow::Result<ConnectorConfig> {
+    let path = args.password_file.clone();
+    let secret: SecretSource = Box::new(move || match read_secret_file(&path) {
+        Ok((secret, _mode)) => Ok(secret),
+        // The path is not shown, because it may be the secret by mistake.
+        Err(error) => Err(error.to_string()),
+    });
+    secret().map_err(|error| anyhow!("--password-file: {error}"))?;
+    let ca = args
+        .ca
+        .as_deref()
+        .map(|path| read_ca(path).with_context(|| format!("--ca {}", path.display())));
+    let tls = ca.transpose()?;
+    let nodes = args.nodes.iter().map(|node| {
+        node_address(node, tls.as_ref(), args).with_context(|| format!("--node {node}"))
+    });
+    let mut config = ConnectorConfig::new(args.listen, nodes.collect::<Result<_, _>>()?, secret);
+    config.timeout = Duration::from_secs(args.timeout);
+    Ok(config)
+}
+
+fn read_ca(path: &Path) -> anyhow::Result<DialTls> {
+    let anchors = TrustAnchors::from_pem(&std::fs::read(path)?)?;
+    Ok(DialTls {
+        wanted: Wanted::Proof(ServerProof::new(anchors, &RevocationLists::default())?),
+        versions: TlsVersion::ALL.to_vec(),
+        ciphers: CipherSuites::default(),
+    })
+}
+
+fn node_address(
+    node: &HostPort,
+    tls: Option<&DialTls>,
+    args: &ConnectArgs,
+) -> anyhow::Result<NodeAddress> {
+    let is_own = node.host() == args.listen.ip().to_string() && node.port() == args.listen.port();
+    anyhow::ensure!(!is_own, "this is the connector's own --listen address");
+    let mut address = NodeAddress::new(node.host(), node.port());
+    if let Some(tls) = tls {
+        let host = match address.host.contains(':') {
+            true => format!("[{}]", address.host),
+            false => address.host.trim_end_matches('.').to_owned(),
+        };
+        let name = server_name(&host).context("no certificate can have this name")?;
+        address.tls = Some((Arc::new(tls.client(&host, None)?), name));
+    }
+    Ok(address)
+}
