@@ -12,10 +12,12 @@ impl ClusterVersion {
     pub const V1: Self = Self(1);
     /// Release 566df52: adds expected domains, hold times, internal registrations and uplinks.
     pub const V2: Self = Self(2);
-    /// Nodes newer than release 566df52, which record their version in the log. Adds [`Placement`](crate::Placement).
+    /// Release 72cffac, the first whose nodes record their version in the log. Adds [`Placement`](crate::Placement).
     pub const V3: Self = Self(3);
+    /// Adds [`Seat`](crate::Seat).
+    pub const V4: Self = Self(4);
     /// The highest version that this build supports.
-    pub const CURRENT: Self = Self::V3;
+    pub const CURRENT: Self = Self::V4;
 }
 
 impl fmt::Display for ClusterVersion {

@@ -46,6 +46,7 @@ mod registrations;
 mod registry;
 #[cfg(test)]
 mod registry_test;
+mod seat;
 mod service;
 #[cfg(test)]
 mod simulation;
@@ -71,6 +72,9 @@ pub use raft::wire::ClusterId;
 pub use registration::{Incarnation, NewRegistration, NodeId, Registration, RegistrationId};
 pub use registrations::RegistrationError;
 pub use registry::Registry;
+pub use seat::{
+    ConnectionKey, InstanceId, Seat, SeatRequest, Seated, Succession, TokenDigest, Vacancy,
+};
 pub use service::peer::{PeerGate, PeerServices};
 pub use service::{API_DESCRIPTOR_SET, API_SERVICES, ApiServices, Balancer, LONGEST_QUESTION};
-pub use table::{Loss, NodeEvent, NodeInfo, Routes};
+pub use table::{Listing, Loss, NodeEvent, NodeInfo, Routes};

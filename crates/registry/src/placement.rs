@@ -32,8 +32,8 @@ pub struct Placement {
 pub struct Rank {
     /// Higher than that of every older instance.
     pub order: u64,
-    /// The instance's input to the hash policies. It is the lowest free number, so a replacement inherits the share of
-    /// the instance that left.
+    /// The instance's input to the hash policies. A replacement inherits the slot, and so the share, of the instance
+    /// that left.
     pub slot: u32,
 }
 
@@ -48,6 +48,8 @@ pub enum InstanceRole {
     Standby,
     /// It is about to be disconnected.
     Draining,
+    /// It has no connection, and keeps its role and share for the listener's `hold`.
+    Awaited,
 }
 
 impl Rank {

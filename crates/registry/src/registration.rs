@@ -13,7 +13,7 @@ pub struct NodeId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Incarnation(pub u64);
 
-/// Tells the registrations of one life of a node apart. The node numbers them: of two of one name the
+/// Tells the registrations of a node apart. The node numbers them: of two of one name the
 /// table keeps the later one. The API calls it the component's `connection`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RegistrationId(pub u64);

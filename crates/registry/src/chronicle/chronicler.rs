@@ -89,7 +89,7 @@ impl Chronicler {
                     voters: self.voters(),
                 })
             }
-            Change::Added(_) | Change::Updated(_) | Change::Removed(_) => None,
+            Change::Added(_) | Change::Updated(_) | Change::Removed(_) | Change::Awaited(_) => None,
         }
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct Core {
     pub(crate) identity: Arc<Identity>,
     /// The clusters that an operator has given up for the one that this node has begun.
     pub(crate) former_clusters: Arc<[u64]>,
+    /// The number of this node's last incarnation before this process, or 0.
+    pub(crate) last_boot: u64,
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
     /// Held by each write to the log, and by nobody else unless leadership is handed over.
@@ -280,11 +282,24 @@ impl Core {
         })
     }
 
+    /// Whether the cluster has version `needed`. From version 3 on, members that have never joined do not count.
+    pub(crate) fn supports(&self, needed: ClusterVersion) -> bool {
+        self.replica.cluster_version() >= needed
+            || needed >= ClusterVersion::V3
+                && self.replica.read(|state| {
+                    let mut versions = state.member_versions().filter_map(|(_, version)| version);
+                    versions.all(|version| version >= needed)
+                })
+    }
+
     /// Puts `batch` into the log as its leader. Returns its log index once it is committed.
     pub(crate) async fn write(&self, batch: Batch) -> Result<u64, AppendError> {
         let _writing = self.writes.read().await;
         for command in &batch.0 {
-            self.check_version(command.required_version(), "this log entry")?;
+            let needed = command.required_version();
+            if !self.supports(needed) {
+                self.check_version(needed, "this log entry")?;
+            }
         }
         let written = self.raft.client_write(batch).await;
         Ok(written?.log_id.index)

@@ -33,6 +33,8 @@ impl Core {
         let cluster = Arc::new(AtomicU64::new(saved.unwrap_or(0)));
         let former = dir.log.former_clusters();
         let former = former.map_err(|error| corrupted(&path, error.to_string()))?;
+        let last_boot = dir.log.last_boot();
+        let last_boot = last_boot.map_err(|error| corrupted(&path, error.to_string()))?;
         let purged = dir.log.purged();
         let replica = Arc::new(Replica::with_hosts(Arc::new(config.hosts.clone())));
         let machine = StateMachine::open(
@@ -77,6 +79,7 @@ impl Core {
         Ok(Self {
             identity,
             former_clusters: former.into(),
+            last_boot,
             replica,
             quorum: Quorum::new(raft.clone(), config.timings, Arc::clone(&peers)),
             config: Arc::new(config),

@@ -2,6 +2,7 @@
 
 mod address_check;
 mod admission;
+mod holds;
 mod lease;
 mod liveness;
 mod membership;
@@ -11,6 +12,7 @@ mod transfer;
 mod upkeep;
 
 pub(crate) use self::address_check::AddressCheck;
+pub(crate) use self::holds::end_holds;
 pub(crate) use self::liveness::{Liveness, Renewal, lease_ms};
 pub(crate) use self::membership::Membership;
 pub(crate) use self::operations::Operations;

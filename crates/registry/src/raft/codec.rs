@@ -6,10 +6,10 @@ use openraft::{CommittedLeaderId, EntryPayload, LeaderId};
 
 use super::types::{Entry, LogId, Member, Membership, StoredMembership, Vote};
 use crate::pb::peer as pb;
-use crate::table::{Batch, Changes, Command, Name, RowChange};
+use crate::table::{Batch, Changes, Command, Lapse, Name, RowChange};
 use crate::{
     Claim, ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, Placement,
-    Policy, RegistrationId,
+    Policy, RegistrationId, SeatRequest,
 };
 
 /// A message that no version of this program would have written.
@@ -218,6 +218,11 @@ impl From<&Command> for pb::Command {
                 incarnation: changes.incarnation.0,
                 sequence: changes.sequence,
                 changes: changes.changes.iter().map(Into::into).collect(),
+                lapses: Vec::new(),
+            }),
+            Command::Lapse(lapses) => Kind::Changes(pb::Changes {
+                lapses: lapses.iter().map(encode_lapse).collect(),
+                ..pb::Changes::default()
             }),
         };
         Self { kind: Some(kind) }
@@ -258,6 +263,10 @@ impl TryFrom<pb::Command> for Command {
                     domains.map(|expected| Ok((domain(&expected.domain)?, expected.hold_ms)));
                 Self::Expected(domains.collect::<Result<_, Invalid>>()?)
             }
+            Kind::Changes(changes) if !changes.lapses.is_empty() => {
+                let lapses = changes.lapses.into_iter().map(lapse);
+                Self::Lapse(lapses.collect::<Result<_, _>>()?)
+            }
             Kind::Changes(changes) => Self::Changes(Changes {
                 node: NodeId(changes.node),
                 incarnation: Incarnation(changes.incarnation),
@@ -275,7 +284,7 @@ impl TryFrom<pb::Command> for Command {
 impl From<&RowChange> for pb::RowChange {
     fn from(change: &RowChange) -> Self {
         use pb::row_change::Kind;
-        let register = |new: &NewRegistration, placement| {
+        let register = |new: &NewRegistration, placement, seat| {
             Kind::Register(pb::Register {
                 domain: new.name.domain.to_string(),
                 is_subdomain: new.name.is_subdomain,
@@ -285,16 +294,25 @@ impl From<&RowChange> for pb::RowChange {
                 hold_ms: new.hold_ms,
                 claim: pb::Claim::from(new.claim).into(),
                 placement,
+                seat,
             })
         };
-        let kind = match change {
-            RowChange::Register(new) => register(new, None),
-            RowChange::Place(new, placement) => register(new, encode_placement(*placement)),
-            RowChange::Unregister { name, id } => Kind::Unregister(pb::Unregister {
+        let unregister = |name: &Name, id: &RegistrationId, vacancy| {
+            Kind::Unregister(pb::Unregister {
                 domain: name.domain.to_string(),
                 is_subdomain: name.is_subdomain,
                 connection: id.0,
-            }),
+                vacancy,
+            })
+        };
+        let kind = match change {
+            RowChange::Register(new) => register(new, None, None),
+            RowChange::Place(new, placement) => register(new, encode_placement(*placement), None),
+            RowChange::Seat(new, placement, request) => {
+                register(new, encode_placement(*placement), Some(request.into()))
+            }
+            RowChange::Vacate { name, id, vacancy } => unregister(name, id, Some(vacancy.into())),
+            RowChange::Unregister { name, id } => unregister(name, id, None),
         };
         Self { kind: Some(kind) }
     }
@@ -306,23 +324,48 @@ impl TryFrom<pb::RowChange> for RowChange {
     fn try_from(change: pb::RowChange) -> Result<Self, Invalid> {
         use pb::row_change::Kind;
         Ok(match change.kind.ok_or(Invalid::UnknownCommand)? {
-            Kind::Register(register) => Self::register(
-                NewRegistration {
+            Kind::Register(register) => {
+                let new = NewRegistration {
                     name: name(&register.domain, register.is_subdomain)?,
                     id: RegistrationId(register.connection),
                     hidden: register.hidden,
                     internal: register.internal,
                     hold_ms: register.hold_ms,
                     claim: claim(register.claim)?,
-                },
-                placement(register.placement)?,
-            ),
-            Kind::Unregister(unregister) => Self::Unregister {
-                name: name(&unregister.domain, unregister.is_subdomain)?,
-                id: RegistrationId(unregister.connection),
-            },
+                };
+                let placement = placement(register.placement)?;
+                match register.seat {
+                    Some(request) => Self::Seat(new, placement, SeatRequest::decode(request)?),
+                    None => Self::register(new, placement),
+                }
+            }
+            Kind::Unregister(unregister) => {
+                let name = name(&unregister.domain, unregister.is_subdomain)?;
+                let id = RegistrationId(unregister.connection);
+                match unregister.vacancy.map(Into::into) {
+                    Some(vacancy) => Self::Vacate { name, id, vacancy },
+                    None => Self::Unregister { name, id },
+                }
+            }
         })
     }
+}
+
+fn encode_lapse(lapse: &Lapse) -> pb::Lapse {
+    pb::Lapse {
+        domain: lapse.name.domain.to_string(),
+        is_subdomain: lapse.name.is_subdomain,
+        key: Some(lapse.key.into()),
+        is_final: lapse.is_final,
+    }
+}
+
+fn lapse(message: pb::Lapse) -> Result<Lapse, Invalid> {
+    Ok(Lapse {
+        name: name(&message.domain, message.is_subdomain)?,
+        key: message.key.ok_or(Invalid::Missing("a connection"))?.into(),
+        is_final: message.is_final,
+    })
 }
 
 impl From<Claim> for pb::Claim {

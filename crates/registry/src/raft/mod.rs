@@ -6,6 +6,7 @@
 mod codec;
 pub(crate) mod disk;
 mod replica;
+mod seat_codec;
 mod types;
 pub(crate) mod wire;
 

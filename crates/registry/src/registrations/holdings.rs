@@ -5,7 +5,10 @@ use tokio::sync::oneshot;
 
 use super::error::RegistrationError;
 use crate::table::{Change, Delta, FullRow, Row, RowChange, Table};
-use crate::{DomainKey, Name, NewRegistration, NodeId, Placement, RegistrationId};
+use crate::{
+    DomainKey, Name, NewRegistration, NodeId, Placement, Policy, RegistrationId, SeatRequest,
+    Succession, Vacancy,
+};
 
 /// What the components of this node hold and ask for, and where the table may differ from that.
 ///
@@ -23,6 +26,8 @@ pub(crate) struct Holdings {
     /// The names of which the table may not have what is wanted, in the order in which that came about.
     unsettled: BTreeMap<Turn, Name>,
     last_turn: Turn,
+    /// Whether the cluster has version 4. Otherwise entries leave out seats and vacancies.
+    has_seats: bool,
 }
 
 /// When a name became unsettled: larger is later.
@@ -50,6 +55,8 @@ struct Place {
     turn: Option<Turn>,
     /// The table has, or may get, a row of this node that nobody wants once all of them have gone.
     may_have_row: bool,
+    /// The released registrations whose instances are expected back.
+    vacated: Vec<(RegistrationId, Vacancy)>,
 }
 
 /// What the table has for this node. What becomes of somebody who wants the name:
@@ -67,6 +74,7 @@ struct Seen<'a> {
     rows: &'a [Row],
     /// The latest one that has it, or shares a domain with it (contract R4), and which replaces older ones.
     latest: Option<RegistrationId>,
+    has_seats: bool,
 }
 
 #[derive(Debug)]
@@ -74,6 +82,7 @@ struct Claimant {
     /// How it is registered next.
     new: NewRegistration,
     placement: Placement,
+    seat: Option<Box<SeatRequest>>,
     /// None once it has been told that it holds the name.
     asker: Option<Asker>,
 }
@@ -92,11 +101,18 @@ impl Holdings {
             names: BTreeMap::new(),
             unsettled: BTreeMap::new(),
             last_turn: Turn::default(),
+            has_seats: false,
         }
     }
 
     /// Somebody asks for a name; `asker` is told what comes of it.
-    pub(crate) fn ask(&mut self, new: NewRegistration, placement: Placement, asker: Asker) {
+    pub(crate) fn ask(
+        &mut self,
+        new: NewRegistration,
+        placement: Placement,
+        seat: Option<SeatRequest>,
+        asker: Asker,
+    ) {
         let name = new.name.clone();
         let place = self.names.entry(name.clone()).or_default();
         let at = place
@@ -106,6 +122,7 @@ impl Holdings {
         let claimant = Claimant {
             new,
             placement,
+            seat: seat.map(Box::new),
             asker,
         };
         place.claimants.reserve_exact(1);
@@ -121,11 +138,42 @@ impl Holdings {
         }
     }
 
+    /// Makes an heir an instance of its own.
+    pub(crate) fn disinherit(&mut self, name: &Name, id: RegistrationId) {
+        let claimant = self.names.get_mut(name).and_then(|place| place.find(id));
+        if let Some(seat) = claimant.and_then(|it| it.seat.as_mut())
+            && matches!(seat.succession, Succession::HeirTo(_))
+        {
+            seat.succession = Succession::Any;
+            self.unsettle(name.clone());
+        }
+    }
+
+    /// Notes whether the cluster has version 4. Connections from before an upgrade then get their seats.
+    pub(crate) fn set_has_seats(&mut self, has_seats: bool) {
+        if !std::mem::replace(&mut self.has_seats, has_seats) && has_seats {
+            self.doubt_everything();
+        }
+    }
+
+    /// Like [`Self::release`], but the instance is expected back.
+    pub(crate) fn vacate(&mut self, name: &Name, id: RegistrationId, vacancy: Vacancy) {
+        if let Some(place) = self.names.get_mut(name).filter(|place| place.has(id)) {
+            place.vacated.push((id, vacancy));
+        }
+        self.release(name, id);
+    }
+
     /// Somebody holds or wants the name no longer.
     pub(crate) fn release(&mut self, name: &Name, id: RegistrationId) {
         let Some(place) = self.names.get_mut(name) else {
             return;
         };
+        // A resumption that timed out may still be committed, and must not end the instance.
+        if let Some(failed) = place.find(id).filter(|it| it.is_resuming()) {
+            let vacancy = Vacancy::new(failed.new.hold_ms, true);
+            place.vacated.push((id, vacancy));
+        }
         place.claimants.retain(|claimant| claimant.new.id != id);
         if !place.claimants.is_empty() || place.may_have_row {
             self.unsettle(name.clone());
@@ -139,11 +187,16 @@ impl Holdings {
     pub(crate) fn accept_locally(&mut self, name: &Name, id: RegistrationId) -> bool {
         let place = self.names.get_mut(name);
         let claimant = place.and_then(|place| place.find(id));
-        claimant.is_some_and(|claimant| {
-            let asks = claimant.asker.is_some();
-            claimant.tell(Ok(()));
-            asks
-        })
+        claimant
+            .filter(|it| !it.is_resuming())
+            .is_some_and(|claimant| {
+                let asks = claimant.asker.is_some();
+                if asks {
+                    claimant.drop_token();
+                }
+                claimant.tell(Ok(()));
+                asks
+            })
     }
 
     /// True while `id` holds or asks for the name.
@@ -161,7 +214,7 @@ impl Holdings {
     /// How many names are held here and missing in the table.
     pub(crate) fn unpublished(&self, table: &Table) -> usize {
         let is_missing = |name: &&Name| {
-            let seen = Seen::of(name, table, self.node);
+            let seen = Seen::of(name, table, self.node, self.has_seats);
             let mut wanted = self
                 .names
                 .get(name)
@@ -183,23 +236,26 @@ impl Holdings {
             let Some(place) = self.names.get_mut(name) else {
                 continue;
             };
-            let seen = Seen::of(name, table, self.node);
+            let seen = Seen::of(name, table, self.node, self.has_seats);
             let unwanted = place.unwanted(seen);
-            entry
-                .changes
-                .extend(unwanted.map(|id| RowChange::Unregister {
-                    name: name.clone(),
-                    id,
-                }));
+            entry.changes.extend(unwanted.map(|id| {
+                let vacated = place.vacated.iter().find(|it| it.0 == id && seen.has_seats);
+                let name = name.clone();
+                match vacated {
+                    Some(&(_, vacancy)) => RowChange::Vacate { name, id, vacancy },
+                    None => RowChange::Unregister { name, id },
+                }
+            }));
             entry.names.push((
                 name.clone(),
                 place.wanted(seen).map(|it| it.new.id).collect(),
             ));
-            entry.changes.extend(
-                place
-                    .wanted(seen)
-                    .map(|it| RowChange::register(it.new.clone(), it.placement)),
-            );
+            entry.changes.extend(place.wanted(seen).map(|it| {
+                match it.seat.as_deref().filter(|_| seen.has_seats) {
+                    Some(seat) => RowChange::Seat(it.new.clone(), it.placement, *seat),
+                    None => RowChange::register(it.new.clone(), it.placement),
+                }
+            }));
             place.may_have_row = true;
         }
         (!entry.names.is_empty()).then_some(entry)
@@ -213,12 +269,13 @@ impl Holdings {
             let Some(place) = self.names.get_mut(&name) else {
                 continue;
             };
-            let seen = Seen::of(&name, table, self.node);
+            let seen = Seen::of(&name, table, self.node, self.has_seats);
             let refused = place.settle(&asked_for, seen);
             lost.extend(refused.into_iter().map(|id| (name.clone(), id)));
             if place.unwanted(seen).next().is_some() || place.wanted(seen).next().is_some() {
                 continue;
             }
+            place.vacated = Vec::new();
             if let Some(turn) = place.turn.take() {
                 self.unsettled.remove(&turn);
             }
@@ -313,8 +370,9 @@ impl Holdings {
 // === impl Seen ===
 
 impl<'a> Seen<'a> {
-    fn of(name: &Name, table: &'a Table, node: NodeId) -> Self {
+    fn of(name: &Name, table: &'a Table, node: NodeId, has_seats: bool) -> Self {
         Self {
+            has_seats,
             rows: table.rows_on(name, node),
             latest: table.newest(name, node),
         }
@@ -343,7 +401,7 @@ impl Place {
             .iter()
             .filter(
                 move |it| match seen.rows.iter().find(|row| row.id == it.new.id) {
-                    Some(row) => it.placement.is_draining && !row.placement.is_draining,
+                    Some(row) => it.is_ahead_of(row, seen.has_seats),
                     None => latest < Some(it.new.id),
                 },
             )
@@ -362,7 +420,8 @@ impl Place {
         self.claimants.retain_mut(|claimant| {
             let id = Some(claimant.new.id);
             let is_held = claimant.asker.is_none();
-            if seen.rows.iter().any(|row| row.id == claimant.new.id) {
+            if let Some(row) = seen.rows.iter().find(|row| row.id == claimant.new.id) {
+                claimant.confirm(row);
                 claimant.tell(Ok(()));
             } else if latest > id && !is_held {
                 claimant.tell(Err(RegistrationError::Superseded));
@@ -393,6 +452,44 @@ impl Place {
 // === impl Claimant ===
 
 impl Claimant {
+    /// Whether it waits for the outcome of a resumption.
+    fn is_resuming(&self) -> bool {
+        let resumes = |it: &SeatRequest| matches!(it.succession, Succession::Resumes(_));
+        self.asker.is_some() && self.seat.as_deref().is_some_and(resumes)
+    }
+
+    /// Whether `row`, which is its own, needs an update.
+    fn is_ahead_of(&self, row: &Row, has_seats: bool) -> bool {
+        let is_outdated = |request: &SeatRequest| {
+            row.seat.is_none_or(|seat| {
+                seat.heir_to.is_some() && !matches!(request.succession, Succession::HeirTo(_))
+            })
+        };
+        self.placement.is_draining && !row.placement.is_draining
+            || has_seats && self.seat.as_deref().is_some_and(is_outdated)
+    }
+
+    /// The table has its `row`. If it must register again, it continues only its own instance.
+    fn confirm(&mut self, row: &Row) {
+        if row.seat.is_none() {
+            self.drop_token();
+        }
+        let is_heir = row.seat.is_some_and(|it| it.heir_to.is_some());
+        if let Some(seat) = self.seat.as_mut().filter(|_| !is_heir) {
+            seat.succession = match seat.token {
+                Some(_) => Succession::Resumes(row.key()),
+                None => Succession::Any,
+            };
+        }
+    }
+
+    /// The client gets no token, so from now on it counts as a plain connection.
+    fn drop_token(&mut self) {
+        self.seat
+            .take_if(|_| self.placement.policy == Policy::Local);
+        self.seat.iter_mut().for_each(|it| it.token = None);
+    }
+
     /// Tells who asks, once. From then on the name is not taken from other nodes any more.
     fn tell(&mut self, outcome: Result<(), RegistrationError>) {
         if let Some(asker) = self.asker.take() {

@@ -178,7 +178,7 @@ impl World {
             hold_ms: 0,
             claim,
         };
-        self.holdings.ask(new, placement, asker);
+        self.holdings.ask(new, placement, None, asker);
         self.components.push(Component {
             name,
             id,

@@ -14,7 +14,10 @@ use crate::config::OnNoQuorum;
 use crate::life::Life;
 use crate::raft::State;
 use crate::table::{Batch, Changes, Command, Delta, Loss};
-use crate::{Incarnation, Name, NewRegistration, Placement, RegistrationId};
+use crate::{
+    ClusterVersion, Incarnation, Name, NewRegistration, Placement, RegistrationId, SeatRequest,
+    Vacancy,
+};
 
 /// Keeps what the components of this node hold, and what the table has of it, the same.
 #[derive(Clone)]
@@ -52,11 +55,12 @@ impl Reconciler {
         &self,
         new: NewRegistration,
         placement: Placement,
+        seat: Option<SeatRequest>,
     ) -> Result<(), RegistrationError> {
         let deadline = Instant::now() + self.core.config.timings.propose;
         let (name, id) = (new.name.clone(), new.id);
         let (asker, mut outcome) = oneshot::channel();
-        self.holdings.lock().ask(new, placement, asker);
+        self.holdings.lock().ask(new, placement, seat, asker);
         self.unsettled.notify_one();
         tokio::select! {
             biased;
@@ -85,6 +89,18 @@ impl Reconciler {
     /// See [`crate::Registry::unregister`].
     pub(crate) fn unregister(&self, name: &Name, id: RegistrationId) {
         self.holdings.lock().release(name, id);
+        self.unsettled.notify_one();
+    }
+
+    /// See [`crate::Registry::vacate`].
+    pub(crate) fn vacate(&self, name: &Name, id: RegistrationId, vacancy: Vacancy) {
+        self.holdings.lock().vacate(name, id, vacancy);
+        self.unsettled.notify_one();
+    }
+
+    /// See [`crate::Registry::disinherit`].
+    pub(crate) fn disinherit(&self, name: &Name, id: RegistrationId) {
+        self.holdings.lock().disinherit(name, id);
         self.unsettled.notify_one();
     }
 
@@ -225,6 +241,8 @@ impl Reconciler {
     }
 
     fn next_entry(&self, incarnation: Incarnation) -> Next {
+        let has_seats = self.core.supports(ClusterVersion::V4);
+        self.holdings.lock().set_has_seats(has_seats);
         let next = self.core.replica.read(|state| {
             let is_current = state.table.is_current(self.core.id(), incarnation);
             is_current.then(|| self.holdings.lock().next_entry(&state.table))

@@ -1,3 +1,4 @@
+mod continuity;
 mod replicas;
 
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use crate::chronicle;
 use crate::cluster::{self, Core, Drain, NoQuorum, RaftStatus, ReadGate};
 use crate::config::Config;
 use crate::joining::{JoinError, become_member, end_if_superseded};
-use crate::leader::{Liveness, Membership, Operations, keep_all_heard, keep_membership};
+use crate::leader::{Liveness, Membership, Operations, end_holds, keep_all_heard, keep_membership};
 use crate::life::{LeaseKeeper, Life, Lifecycle, OwnLease};
 use crate::pb::cluster::StatusResponse;
 use crate::raft::Member;
@@ -30,7 +31,7 @@ use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, Reg
 use crate::table::{Loss, Routes};
 use crate::{
     ClusterVersion, DomainKey, Incarnation, Name, NewRegistration, NodeId, NodeInfo, NodeSecret,
-    PeerAddress, Placement, PrepareDomain, Profile, RegistrationId, UpgradeRequired,
+    PeerAddress, Placement, PrepareDomain, Profile, RegistrationId, SeatRequest, UpgradeRequired,
 };
 
 /// One node's part of the registry: its copy of the component table, and the way to change it.
@@ -91,6 +92,7 @@ impl Registry {
         let keeper = LeaseKeeper::new(core.clone(), liveness.clone(), lease.clone());
         tasks.spawn(keeper.keep_lease(life.subscribe(), alive_tx, stale_tx));
         tasks.spawn(liveness.clone().expire_leases());
+        tasks.spawn(end_holds(core.clone()));
         tasks.spawn(chronicle::follow(core.clone(), alive.clone()));
 
         let gate = PeerGate::new(&core);
@@ -273,6 +275,21 @@ impl Registry {
         new: NewRegistration,
         placement: Placement,
     ) -> Result<(), RegistrationError> {
+        self.register_seated(new, placement, None).await
+    }
+
+    /// Like [`Self::register_instance`], with a seat if there is a request for one. Below cluster version 4 the request
+    /// waits for the upgrade, without its token.
+    ///
+    /// # Errors
+    ///
+    /// Also [`RegistrationError::Taken`] if the instance cannot be resumed.
+    pub async fn register_seated(
+        &self,
+        new: NewRegistration,
+        placement: Placement,
+        seat: Option<SeatRequest>,
+    ) -> Result<(), RegistrationError> {
         if placement != Placement::default() {
             self.require_replicas("a listener with balance or conflict_behaviour = \"share\"")?;
         }
@@ -288,7 +305,7 @@ impl Registry {
             supported.map_err(|error| RegistrationError::Refused(error.to_string()))?;
         }
         let start = Instant::now();
-        self.names.register(new, placement).await?;
+        self.names.register(new, placement, seat).await?;
         self.registration_time
             .observe(start.elapsed().as_secs_f64());
         Ok(())

@@ -53,6 +53,6 @@ fn change(change: &Change) -> Option<pb::Change> {
             kind: pb::change::Kind::Removed.into(),
             component: Some(component(&row.registration, row.role, &row.node_name)),
         }),
-        Change::NodeJoined { .. } | Change::NodeGone { .. } => None,
+        Change::Awaited(_) | Change::NodeJoined { .. } | Change::NodeGone { .. } => None,
     }
 }

@@ -262,6 +262,7 @@ mod tests {
                 exclusive: false,
                 placement: Default::default(),
                 rank: Default::default(),
+                seat: None,
             };
             (name, row)
         });

@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 
 pub(crate) use crate::name::Name;
 use crate::{
-    ClusterVersion, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret, Placement,
-    RegistrationId,
+    ClusterVersion, ConnectionKey, DomainKey, Incarnation, NewRegistration, NodeId, NodeSecret,
+    Placement, RegistrationId, SeatRequest, Vacancy,
 };
 
 /// What changes the component table. Each command is conditional, so that repeats, late arrivals
@@ -43,6 +43,17 @@ pub(crate) enum Command {
     Expected(Vec<(DomainKey, u32)>),
     /// A node changes its own registrations.
     Changes(Changes),
+    /// These instances are no longer awaited.
+    Lapse(Vec<Lapse>),
+}
+
+/// Ends the hold of the instance whose last connection was `key`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Lapse {
+    pub(crate) name: Name,
+    pub(crate) key: ConnectionKey,
+    /// An operator has dismissed it, so it cannot resume either.
+    pub(crate) is_final: bool,
 }
 
 impl Command {
@@ -52,8 +63,12 @@ impl Command {
             Self::NodeJoined { .. }
             | Self::NodeLeft { .. }
             | Self::NodeExpired { .. }
-            | Self::NodeRemoved { .. }
-            | Self::Changes(_) => ClusterVersion::V1,
+            | Self::NodeRemoved { .. } => ClusterVersion::V1,
+            Self::Changes(changes) => {
+                let versions = changes.changes.iter().map(RowChange::required_version);
+                versions.max().unwrap_or(ClusterVersion::V1)
+            }
+            Self::Lapse(_) => ClusterVersion::V4,
             Self::HourPassed | Self::Expected(_) => ClusterVersion::V2,
         }
     }
@@ -80,11 +95,28 @@ pub(crate) enum RowChange {
     Register(NewRegistration),
     /// The same with a placement other than the default. Repeated for a row, it can start draining it.
     Place(NewRegistration, Placement),
+    /// The same for an instance that can outlive its connection. Repeated for a row, it can also give it a seat or end
+    /// its wait as an heir.
+    Seat(NewRegistration, Placement, SeatRequest),
+    /// Like [`Self::Unregister`], but an instance with a seat is awaited.
+    Vacate {
+        name: Name,
+        id: RegistrationId,
+        vacancy: Vacancy,
+    },
     /// Without effect if another registration holds the name (contract R5).
     Unregister { name: Name, id: RegistrationId },
 }
 
 impl RowChange {
+    fn required_version(&self) -> ClusterVersion {
+        match self {
+            Self::Register(_) | Self::Unregister { .. } => ClusterVersion::V1,
+            Self::Place(..) => ClusterVersion::V3,
+            Self::Seat(..) | Self::Vacate { .. } => ClusterVersion::V4,
+        }
+    }
+
     pub(crate) fn register(new: NewRegistration, placement: Placement) -> Self {
         if placement == Placement::default() {
             Self::Register(new)

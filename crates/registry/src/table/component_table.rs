@@ -3,12 +3,13 @@ use std::iter;
 use std::sync::Arc;
 
 use super::away::Away;
-use super::command::{Changes, Command, Name, RowChange};
+use super::command::Name;
 use super::delta::{Change, Delta, Ending, FullRow, NodeInfo};
 use super::rows::{Hosts, NodeRow, Row};
+use super::vacancies::{Awaited, Vacancies};
 use crate::{
-    Claim, ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy, Rank,
-    Registration, RegistrationId,
+    ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy, Registration,
+    RegistrationId, Seated,
 };
 
 /// The replicated state machine: which node is in which life, and which domains it holds.
@@ -31,6 +32,7 @@ pub(crate) struct Table {
     pub(super) removed: BTreeMap<NodeId, Arc<str>>,
     /// Domains that somebody held lately, and nobody holds now (contract P1).
     pub(crate) away: Away,
+    pub(crate) vacancies: Vacancies,
 }
 
 // === reading ===
@@ -101,6 +103,78 @@ impl Table {
         instances
     }
 
+    /// The awaited instances that were reached at `domain`.
+    pub(crate) fn awaited_at(&self, domain: &DomainKey) -> Vec<(Name, &Awaited)> {
+        if !self.vacancies.has_awaited() {
+            return Vec::new();
+        }
+        let mut found = Vec::new();
+        for name in Name::all_with(domain) {
+            let is_reached =
+                |it: &&Awaited| name.domains(&*self.hosts(it.row.node)).contains(domain);
+            let awaited = self.vacancies.awaited(&name).iter().filter(is_reached);
+            found.extend(awaited.map(|it| (name.clone(), it)));
+        }
+        found
+    }
+
+    /// The same as [`Self::rivals`] among the awaited instances. One may appear twice.
+    pub(super) fn awaited_rivals(&self, name: &Name, node: NodeId) -> Vec<(Name, Row)> {
+        let same = self.vacancies.awaited(name).iter();
+        let domains = name.domains(&*self.hosts(node));
+        let others = domains.iter().flat_map(|domain| self.awaited_at(domain));
+        same.map(|it| (name.clone(), it))
+            .chain(others)
+            .map(|(name, it)| (name, it.row))
+            .collect()
+    }
+
+    /// Every instance at `domain` that has a seat, whether connected or awaited.
+    pub(crate) fn seated_at(&self, domain: &DomainKey) -> Vec<Seated> {
+        let connected = self
+            .instances(domain)
+            .into_iter()
+            .filter_map(|(name, row)| {
+                let seat = row.seat?;
+                Some(Seated::new(self.registration(&name, row), seat, false))
+            });
+        let awaited = self
+            .awaited_at(domain)
+            .into_iter()
+            .filter_map(|(name, it)| {
+                let registration = self.awaited_row(&name, it).registration;
+                Some(Seated::new(registration, it.row.seat?, true))
+            });
+        connected.chain(awaited).collect()
+    }
+
+    /// The id by which operators refer to the instance of `row`: the node and number of its first connection.
+    pub(crate) fn instance_name(&self, row: &Row) -> String {
+        let (node, id) = row.seat.map_or_else(|| row.key(), |seat| seat.instance.0);
+        let name = self.node(node).map(|it| &it.name);
+        let name = name.or_else(|| self.removed.get(&node));
+        format!("{}/{id}", name.map_or("", |it| it))
+    }
+
+    /// The lowest cluster version whose nodes route the connected instances correctly, and the names that need it.
+    pub(crate) fn required_version(&self) -> (ClusterVersion, Vec<&Name>) {
+        let version = |row: &Row| {
+            if row.seat.is_some_and(|it| it.has_inherited_rank) {
+                ClusterVersion::V4
+            } else if row.placement != Placement::default() {
+                ClusterVersion::V3
+            } else {
+                ClusterVersion::V1
+            }
+        };
+        let all = self.rows.values().flatten().map(version);
+        let highest = all.max().unwrap_or(ClusterVersion::V1);
+        let names = self.names().filter(|(_, rows)| {
+            highest > ClusterVersion::V1 && rows.iter().any(|it| version(it) == highest)
+        });
+        (highest, names.map(|(name, _)| name).collect())
+    }
+
     /// What a question for `domain` is about, sorted: who is reached there, and who has it as a prefix.
     pub(crate) fn find(&self, domain: &DomainKey) -> BTreeMap<Name, Vec<Row>> {
         let prefix = Name::of_prefix(domain.clone());
@@ -114,7 +188,11 @@ impl Table {
     }
 
     /// Who has `name`, or would share a domain with `node` if that held it.
-    fn rivals(&self, name: &Name, node: NodeId) -> BTreeMap<(Name, (NodeId, RegistrationId)), Row> {
+    pub(super) fn rivals(
+        &self,
+        name: &Name,
+        node: NodeId,
+    ) -> BTreeMap<(Name, (NodeId, RegistrationId)), Row> {
         let same = self.holders(name).iter().map(|row| (name.clone(), row));
         let domains = name.domains(&*self.hosts(node));
         let others = domains.iter().flat_map(|domain| self.instances(domain));
@@ -166,11 +244,16 @@ impl Table {
     }
 
     pub(crate) fn role(&self, name: &Name, row: &Row) -> InstanceRole {
-        let is_ahead = |(_, active): (Name, Row)| active.rank.order < row.rank.order;
+        let is_ahead = |other: &Row| other.rank.order < row.rank.order;
+        let has_older = || {
+            let awaited = self.awaited_rivals(name, row.node);
+            let mut others = self.oldest(name, row.node).into_iter().chain(awaited);
+            others.any(|(_, other)| is_ahead(&other))
+        };
         if row.placement.is_draining {
             InstanceRole::Draining
-        } else if row.placement.policy == Policy::Standby
-            && self.oldest(name, row.node).is_some_and(is_ahead)
+        } else if row.seat.is_some_and(|it| it.heir_to.is_some())
+            || row.placement.policy == Policy::Standby && has_older()
         {
             InstanceRole::Standby
         } else {
@@ -194,7 +277,8 @@ impl Table {
     pub(super) fn repeat_affected(&self, delta: &mut Delta, start: usize) {
         let mut affected = BTreeMap::new();
         for change in &delta.changes[start..] {
-            let (Change::Removed(row) | Change::Updated(row)) = change else {
+            let (Change::Removed(row) | Change::Updated(row) | Change::Awaited(row)) = change
+            else {
                 continue;
             };
             let Registration {
@@ -222,228 +306,29 @@ impl Table {
         delta.changes.extend(rows.map(Change::Updated));
     }
 
-    pub(super) fn full_row(&self, name: &Name, row: &Row) -> FullRow {
+    pub(crate) fn full_row(&self, name: &Name, row: &Row) -> FullRow {
         let node_name = self.node(row.node).map(|node| Arc::clone(&node.name));
         FullRow {
             registration: self.registration(name, row),
             role: self.role(name, row),
             node_name: node_name.unwrap_or_default(),
+            seat: row.seat,
+            instance: self.instance_name(row),
             hosts: self.hosts(row.node),
         }
     }
+
+    pub(crate) fn awaited_row(&self, name: &Name, awaited: &Awaited) -> FullRow {
+        let mut row = self.full_row(name, &awaited.row);
+        row.registration.incarnation = awaited.incarnation;
+        row.role = InstanceRole::Awaited;
+        row
+    }
 }
 
-// === applying ===
+// === rows ===
 
 impl Table {
-    /// Applies the command of log index `revision` and says in `delta` what it changed.
-    pub(crate) fn apply(&mut self, revision: u64, command: &Command, delta: &mut Delta) {
-        let start = delta.changes.len();
-        match command {
-            Command::NodeJoined {
-                node,
-                name,
-                address,
-                boot,
-                hosts,
-                secret,
-                version,
-            } => {
-                let row = NodeRow {
-                    name: name.as_str().into(),
-                    address: address.as_str().into(),
-                    boot: *boot,
-                    incarnation: Some(Incarnation(revision)),
-                    sequence: 0,
-                    hosts: Arc::new(hosts.clone()),
-                    secret: secret.clone(),
-                    version: *version,
-                };
-                self.join(Incarnation(revision), *node, row, delta);
-            }
-            Command::NodeLeft { node, incarnation } => {
-                self.end_if_current(*node, *incarnation, Ending::Left, delta);
-            }
-            Command::NodeExpired { node, incarnation } => {
-                self.end_if_current(*node, *incarnation, Ending::LeaseEnded, delta);
-            }
-            Command::NodeRemoved { node, name } => self.remove(*node, name, delta),
-            Command::HourPassed => self.away.hour_passed(),
-            Command::Expected(domains) => {
-                for (domain, hold_ms) in domains {
-                    if self.instances(domain).is_empty() {
-                        self.away.left(domain.clone(), *hold_ms);
-                    }
-                }
-            }
-            Command::Changes(changes) => self.change(changes, delta),
-        }
-        self.repeat_affected(delta, start);
-    }
-
-    /// Fills in the hosts of nodes recorded at cluster version 1. That version does not replicate them, and expects
-    /// `general.hosts` to be the same on every node.
-    pub(crate) fn assume_hosts(&mut self, hosts: &Hosts) {
-        for row in self.nodes.values_mut() {
-            if row.version == ClusterVersion::V1 && row.hosts.is_empty() {
-                row.hosts = Arc::clone(hosts);
-            }
-        }
-    }
-
-    /// True while `incarnation` is the present life of `node`.
-    pub(crate) fn is_current(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.node(node)
-            .is_some_and(|row| row.incarnation == Some(incarnation))
-    }
-
-    fn join(&mut self, incarnation: Incarnation, node: NodeId, row: NodeRow, delta: &mut Delta) {
-        if let Some(known) = self.nodes.get_mut(&node)
-            && known.boot == row.boot
-            && known.version < row.version
-        {
-            (known.version, known.secret) = (row.version, row.secret);
-            return;
-        }
-        if self.is_removed(node) || self.node(node).is_some_and(|old| old.boot >= row.boot) {
-            return;
-        }
-        self.end_life(node, Ending::Renewed, delta);
-        self.forget_namesakes(node, &row.name, delta);
-        delta.push_joined(node, &row, incarnation);
-        self.nodes.insert(node, row);
-    }
-
-    /// A node that lost its data comes back with another id under its old name.
-    fn forget_namesakes(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
-        let namesakes: Vec<NodeId> = self
-            .nodes()
-            .filter(|(id, row)| *id != node && &*row.name == name)
-            .map(|(id, _)| id)
-            .collect();
-        for id in namesakes {
-            self.remove(id, name, delta);
-        }
-    }
-
-    /// Forgets a node for good. One that never joined is noted all the same, as `name`: it must not.
-    fn remove(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
-        self.end_life(node, Ending::Removed, delta);
-        let row = self.nodes.remove(&node);
-        let name = row.map_or_else(|| name.into(), |row| row.name);
-        self.removed.entry(node).or_insert(name);
-    }
-
-    fn end_if_current(
-        &mut self,
-        node: NodeId,
-        incarnation: Incarnation,
-        ending: Ending,
-        delta: &mut Delta,
-    ) {
-        if self.is_current(node, incarnation) {
-            self.end_life(node, ending, delta);
-        }
-    }
-
-    /// Ends the present life of a node, if it is in one, and removes what it holds.
-    fn end_life(&mut self, node: NodeId, ending: Ending, delta: &mut Delta) {
-        for name in self.held.remove(&node).unwrap_or_default() {
-            while let Some(row) = self.rows_on(&name, node).last() {
-                self.remove_row(&name, row.key(), delta);
-            }
-        }
-        let Some(row) = self.nodes.get_mut(&node) else {
-            return;
-        };
-        if let Some(incarnation) = row.incarnation.take() {
-            delta.push_gone(node, incarnation, &row.name, ending);
-        }
-    }
-
-    fn change(&mut self, changes: &Changes, delta: &mut Delta) {
-        let Some(node) = self.nodes.get_mut(&changes.node) else {
-            return;
-        };
-        if node.incarnation != Some(changes.incarnation) || changes.sequence <= node.sequence {
-            return;
-        }
-        node.sequence = changes.sequence;
-        for change in &changes.changes {
-            let (new, placement) = match change {
-                RowChange::Register(new) => (new, Placement::default()),
-                RowChange::Place(new, placement) => (new, *placement),
-                RowChange::Unregister { name, id } => {
-                    self.remove_row(name, (changes.node, *id), delta);
-                    continue;
-                }
-            };
-            let row = Row {
-                node: changes.node,
-                id: new.id,
-                hidden: new.hidden,
-                internal: new.internal,
-                hold_ms: new.hold_ms,
-                exclusive: new.claim.is_exclusive(),
-                placement,
-                rank: Rank::default(),
-            };
-            if !self.update(&new.name, row, delta)
-                && let Some(others) =
-                    self.make_room(&new.name, &row, new.claim == Claim::TakeOver, delta)
-            {
-                let rank = Rank::after(&others, placement.policy);
-                self.insert_row(&new.name, Row { rank, ..row }, delta);
-            }
-        }
-    }
-
-    /// Applies a repeated registration, which can only start a drain. False if `new` is not a repeat.
-    fn update(&mut self, name: &Name, mut new: Row, delta: &mut Delta) -> bool {
-        let Some(row) = self
-            .rows
-            .get_mut(name)
-            .into_iter()
-            .flatten()
-            .find(|it| it.key() == new.key())
-        else {
-            return false;
-        };
-        new.rank = row.rank;
-        if new.placement.is_draining && !row.placement.is_draining {
-            row.placement.is_draining = true;
-            let row = *row;
-            delta
-                .changes
-                .push(Change::Updated(self.full_row(name, &row)));
-            return true;
-        }
-        *row == new
-    }
-
-    /// Removes the rows that `new` replaces, and returns the ranks of the others. `None` if a row blocks it.
-    pub(super) fn make_room(
-        &mut self,
-        name: &Name,
-        new: &Row,
-        takes_over: bool,
-        delta: &mut Delta,
-    ) -> Option<Vec<Rank>> {
-        let rivals = self.rivals(name, new.node);
-        if rivals.values().any(|it| it.blocks(new, takes_over)) {
-            return None;
-        }
-        let mut ranks = Vec::new();
-        for ((name, key), rival) in rivals {
-            if rival.yields_to(new, takes_over) {
-                self.remove_row(&name, key, delta);
-            } else {
-                ranks.push(rival.rank);
-            }
-        }
-        Some(ranks)
-    }
-
     /// Adds a row that nothing is in the way of.
     pub(super) fn insert_row(&mut self, name: &Name, row: Row, delta: &mut Delta) {
         // Most names have one holder.
@@ -459,7 +344,12 @@ impl Table {
     }
 
     /// Removes a row, if the table has it.
-    fn remove_row(&mut self, name: &Name, (node, id): (NodeId, RegistrationId), delta: &mut Delta) {
+    pub(super) fn remove_row(
+        &mut self,
+        name: &Name,
+        (node, id): (NodeId, RegistrationId),
+        delta: &mut Delta,
+    ) {
         let on_node = self.rows_on(name, node);
         let Some(row) = on_node.iter().find(|it| it.id == id).copied() else {
             return;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use super::command::Name;
 use super::loss::Loss;
 use super::rows::Hosts;
-use crate::{Incarnation, InstanceRole, NodeId, Registration};
+use crate::{Incarnation, InstanceRole, NodeId, Registration, Seat};
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,10 +18,12 @@ pub(crate) struct Delta {
 pub(crate) enum Change {
     /// A node holds a name.
     Added(FullRow),
-    /// A node holds a name no longer.
+    /// A node holds a name no longer. The role is [`InstanceRole::Awaited`] if the instance is expected back.
     Removed(FullRow),
     /// The role of a row may have changed, or another instance on its node has left.
     Updated(FullRow),
+    /// An instance is no longer awaited. A snapshot also reports a newly awaited one this way.
+    Awaited(FullRow),
     /// A life of a node has begun.
     NodeJoined { id: NodeId, info: NodeInfo },
     /// A life of a node has ended. What it held was removed before, in the same delta.
@@ -39,6 +41,9 @@ pub(crate) struct FullRow {
     pub(crate) registration: Registration,
     pub(crate) role: InstanceRole,
     pub(crate) node_name: Arc<str>,
+    pub(crate) seat: Option<Seat>,
+    /// See [`Table::instance_name`](super::Table::instance_name).
+    pub(crate) instance: String,
     /// What the node serves.
     pub(crate) hosts: Hosts,
 }

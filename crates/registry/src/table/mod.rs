@@ -1,5 +1,6 @@
 //! What is replicated: who holds which name, and what changes that. Pure: no Raft, no I/O.
 
+mod applying;
 mod away;
 mod command;
 mod component_table;
@@ -12,12 +13,17 @@ mod replicas_test;
 mod restore;
 mod routes;
 mod rows;
+mod seating;
+#[cfg(test)]
+pub(crate) mod seating_test;
+mod vacancies;
 
 pub(crate) use self::away::{Absence, Away};
-pub(crate) use self::command::{Batch, Changes, Command, Name, RowChange};
+pub(crate) use self::command::{Batch, Changes, Command, Lapse, Name, RowChange};
 pub(crate) use self::component_table::Table;
 pub use self::delta::NodeInfo;
 pub(crate) use self::delta::{Change, Delta, Ending, FullRow};
 pub use self::loss::Loss;
-pub use self::routes::{NodeEvent, Routes};
+pub use self::routes::{Listing, NodeEvent, Routes};
 pub(crate) use self::rows::{Hosts, NodeRow, Row};
+pub(crate) use self::vacancies::{Awaited, Lapsed};

@@ -52,7 +52,7 @@ impl Model {
                 hosts,
                 ..
             } => self.join(index, node.0, name, *boot, hosts),
-            Command::HourPassed | Command::Expected(_) => {}
+            Command::HourPassed | Command::Expected(_) | Command::Lapse(_) => {}
             Command::NodeLeft { node, incarnation }
             | Command::NodeExpired { node, incarnation } => {
                 let current = self.nodes.get(&node.0).and_then(|node| node.incarnation);
@@ -120,7 +120,9 @@ impl Model {
                     );
                     self.register(fact, new.claim == Claim::TakeOver);
                 }
-                RowChange::Place(..) => unreachable!("this model has no placements"),
+                RowChange::Place(..) | RowChange::Seat(..) | RowChange::Vacate { .. } => {
+                    unreachable!("this model has no placements")
+                }
                 RowChange::Unregister { name, id } => {
                     self.facts
                         .retain(|fact| (&fact.0, fact.1, fact.3) != (name, node, id.0));
@@ -199,7 +201,9 @@ impl Follower {
                 Change::Removed(FullRow { registration, .. }) => {
                     assert!(self.facts.remove(&fact(registration)), "removed twice");
                 }
-                Change::Updated(row) => panic!("{row:?} is repeated without a placement"),
+                Change::Updated(row) | Change::Awaited(row) => {
+                    panic!("{row:?} is repeated without a placement")
+                }
                 Change::NodeJoined { id, info } => {
                     let before = self.joined.insert(id.0, info.incarnation.0);
                     assert_eq!(before, None, "joined twice");

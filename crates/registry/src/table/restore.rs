@@ -23,7 +23,11 @@ impl Table {
             let joined = table
                 .node(row.node)
                 .is_some_and(|node| node.incarnation.is_some());
-            if joined && table.make_room(&name, &row, false, &mut ignored).is_some() {
+            let rivals = table.rivals(&name, row.node);
+            if joined && !rivals.values().any(|it| it.blocks(&row, false)) {
+                for ((name, key), _) in rivals.iter().filter(|(_, it)| it.yields_to(&row, false)) {
+                    table.remove_row(name, *key, &mut ignored);
+                }
                 table.insert_row(&name, row, &mut ignored);
             }
         }
@@ -71,6 +75,12 @@ impl Table {
             for row in rows.iter().filter(|row| !self.holds(newer, name, row)) {
                 delta.changes.push(Change::Added(newer.full_row(name, row)));
             }
+        }
+        for (table, other) in [(self, newer), (newer, self)] {
+            let awaited = table.vacancies.all_awaited();
+            let changed = awaited.filter(|(name, it)| !other.vacancies.awaited(name).contains(it));
+            let rows = changed.map(|(name, it)| table.awaited_row(name, it));
+            delta.changes.extend(rows.map(Change::Awaited));
         }
         newer.repeat_affected(&mut delta, 0);
         delta

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::component_table::Table;
 use super::delta::{Change, Delta, FullRow, NodeInfo};
-use crate::{DomainKey, Incarnation, NodeId, Registration};
+use crate::{DomainKey, Incarnation, NodeId, Registration, Seated};
 
 /// The read side of the component table, for routing: this node's copy, as far as it has applied
 /// the log. Reading never waits for Raft.
@@ -20,13 +20,38 @@ pub struct Routes {
     /// Notified with each change.
     changed: Notify,
     /// Who is reached at a domain, by that name or by a prefix of it (contract R4).
-    domains: DashMap<DomainKey, Arc<[Registration]>>,
+    domains: DashMap<DomainKey, Listing>,
     /// Who holds a prefix: to be listed.
-    prefixes: DashMap<DomainKey, Arc<[Registration]>>,
+    prefixes: DashMap<DomainKey, Listing>,
     /// Registrations in both.
     count: AtomicUsize,
     nodes: Mutex<Nodes>,
     departures: Departures,
+}
+
+/// The instances of one domain at one moment.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Listing {
+    /// The connected ones.
+    pub rows: Arc<[Registration]>,
+    /// Those that have a seat, including the awaited ones.
+    pub seats: Arc<[Seated]>,
+}
+
+impl Listing {
+    /// A listing with these fields.
+    #[must_use]
+    pub fn new(rows: Vec<Registration>, seats: Vec<Seated>) -> Self {
+        Self {
+            rows: rows.into(),
+            // The default needs no allocation.
+            seats: match seats.is_empty() {
+                true => Arc::default(),
+                false => seats.into(),
+            },
+        }
+    }
 }
 
 /// When domains were left by their last holders, as far as this process has seen it: a table has no clock.
@@ -97,7 +122,15 @@ impl Routes {
     /// node serves (contract R4). One for each instance; never empty.
     #[must_use]
     pub fn lookup(&self, domain: &str) -> Option<Arc<[Registration]>> {
-        self.domains.get(domain).map(|routes| Arc::clone(&routes))
+        let rows = Arc::clone(&self.domains.get(domain)?.rows);
+        (!rows.is_empty()).then_some(rows)
+    }
+
+    /// Like [`Self::lookup`], with the seats.
+    #[must_use]
+    pub fn listing(&self, domain: &str) -> Listing {
+        let listing = self.domains.get(domain);
+        listing.map(|it| it.clone()).unwrap_or_default()
     }
 
     /// A node that is joined.
@@ -134,7 +167,7 @@ impl Routes {
         let mut all = Vec::with_capacity(self.count());
         for (index, is_subdomain) in [(&self.domains, false), (&self.prefixes, true)] {
             for entry in index {
-                let routes = entry.value().iter();
+                let routes = entry.value().rows.iter();
                 let is_shown = |route: &&Registration| {
                     route.name.is_subdomain == is_subdomain && route.name.domain.is_domain()
                 };
@@ -168,14 +201,14 @@ impl Routes {
         for change in &delta.changes {
             match change {
                 Change::Added(row) => {
-                    self.refresh(table, row);
+                    self.refresh(table, row, false);
                     self.count.fetch_add(of_component(row), Ordering::Relaxed);
                 }
                 Change::Removed(row) => {
-                    self.refresh(table, row);
+                    self.refresh(table, row, true);
                     self.count.fetch_sub(of_component(row), Ordering::Relaxed);
                 }
-                Change::Updated(row) => self.refresh(table, row),
+                Change::Updated(row) | Change::Awaited(row) => self.refresh(table, row, false),
                 Change::NodeJoined { id, info } => self.nodes.lock().join(*id, info),
                 Change::NodeGone {
                     id, incarnation, ..
@@ -189,7 +222,7 @@ impl Routes {
     }
 
     /// Looks up anew who has the name of `row`, which is in the table or was.
-    fn refresh(&self, table: &Table, row: &FullRow) {
+    fn refresh(&self, table: &Table, row: &FullRow, has_left: bool) {
         let name = &row.registration.name;
         for domain in name.domains(&*row.hosts) {
             let mut routes: Vec<Registration> = table
@@ -200,15 +233,17 @@ impl Routes {
             routes.sort_unstable_by_key(|route| (route.node, route.id));
             // Who was about to be there has not left.
             let is_routable = |it: &Registration| domain.is_domain() || !it.hidden;
-            if is_routable(&row.registration) && !routes.iter().any(is_routable) {
+            if has_left && is_routable(&row.registration) && !routes.iter().any(is_routable) {
                 self.departures.note(domain.clone());
             }
-            set(&self.domains, domain, routes.into());
+            let listing = Listing::new(routes, table.seated_at(&domain));
+            set(&self.domains, domain, listing);
         }
         if name.is_subdomain {
             let holders = table.holders(name).iter();
             let routes = holders.map(|row| table.registration(name, row));
-            set(&self.prefixes, name.domain.clone(), routes.collect());
+            let listing = Listing::new(routes.collect(), Vec::new());
+            set(&self.prefixes, name.domain.clone(), listing);
         }
     }
 }
@@ -218,15 +253,11 @@ fn of_component(row: &FullRow) -> usize {
     usize::from(row.registration.name.domain.is_domain())
 }
 
-fn set(
-    index: &DashMap<DomainKey, Arc<[Registration]>>,
-    domain: DomainKey,
-    routes: Arc<[Registration]>,
-) {
-    if routes.is_empty() {
+fn set(index: &DashMap<DomainKey, Listing>, domain: DomainKey, listing: Listing) {
+    if listing.rows.is_empty() && listing.seats.is_empty() {
         index.remove(&domain);
     } else {
-        index.insert(domain, routes);
+        index.insert(domain, listing);
     }
 }
 

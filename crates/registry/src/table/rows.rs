@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use crate::{
     ClusterVersion, DomainKey, Incarnation, NodeId, NodeSecret, Placement, Rank, RegistrationId,
+    Seat,
 };
 
 /// A node that the table knows.
@@ -40,6 +41,8 @@ pub(crate) struct Row {
     pub(crate) exclusive: bool,
     pub(crate) placement: Placement,
     pub(crate) rank: Rank,
+    /// Present if the instance can outlive this connection.
+    pub(crate) seat: Option<Seat>,
 }
 
 impl Row {

@@ -364,9 +364,14 @@ impl LogDb {
 
     /// Begins another life of the node and returns its number, never the same twice.
     pub(crate) fn next_boot(&mut self) -> Result<u64, LogDbError> {
-        let boot = self.number(KEY_BOOT)?.unwrap_or(0) + 1;
+        let boot = self.last_boot()? + 1;
         self.write(|write| put(write, KEY_BOOT, &boot.to_le_bytes()))?;
         Ok(boot)
+    }
+
+    /// The latest result of [`Self::next_boot`], or 0.
+    pub(crate) fn last_boot(&self) -> Result<u64, LogDbError> {
+        Ok(self.number(KEY_BOOT)?.unwrap_or(0))
     }
 
     /// Puts the error of the disk that was behind it in place of "previous I/O error occurred".

@@ -21,5 +21,7 @@ pub(crate) use self::environment::{Environment, Machine, run_blocking};
 pub(crate) use self::log_db::{LogDb, LogDbError};
 pub(crate) use self::log_store::LogStore;
 pub(crate) use self::snapshot::SnapshotContent;
+#[cfg(test)]
+pub(crate) use self::snapshot::encode as encode_snapshot;
 pub(crate) use self::state_machine::StateMachine;
 pub(crate) use self::survivor::Survivor;

@@ -12,8 +12,8 @@ use crate::pb::peer as pb;
 use crate::raft::codec::{self, Invalid};
 use crate::raft::replica::State;
 use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
-use crate::table::{Absence, Away, Name, NodeRow, Row, Table};
-use crate::{DomainKey, Incarnation, NodeId, NodeSecret, Rank, RegistrationId};
+use crate::table::{Absence, Awaited, Away, Lapsed, Name, NodeRow, Row, Table};
+use crate::{DomainKey, Incarnation, NodeId, NodeSecret, Rank, RegistrationId, Seat};
 
 /// The table at one log index, as it is sent and as it is kept: a header, then a protobuf message.
 ///
@@ -84,6 +84,7 @@ impl SnapshotContent {
         let removed = message.removed.into_iter();
         table.restore_removed(removed.map(|node| (NodeId(node.id), node.name.into())));
         table.away = decode_away(message.away)?;
+        decode_vacancies(message.awaited, message.lapsed, &mut table)?;
         Ok(Self {
             cluster: message.cluster_id,
             id: message.id,
@@ -114,6 +115,18 @@ pub(crate) fn encode(cluster: u64, state: &State) -> (SnapshotMeta, Bytes) {
         rows: Vec::new(),
         removed: encode_removed(&state.table),
         away: Some(encode_away(&state.table.away)),
+        awaited: state
+            .table
+            .vacancies
+            .all_awaited()
+            .map(encode_awaited)
+            .collect(),
+        lapsed: state
+            .table
+            .vacancies
+            .all_lapsed()
+            .map(encode_lapsed)
+            .collect(),
     };
     append(&head, &mut bytes);
     append_rows(&state.table, &mut bytes);
@@ -156,6 +169,52 @@ fn encode_row(name: &Name, row: &Row, message: &mut pb::SnapshotRow) {
     message.exclusive = row.exclusive;
     message.placement = codec::encode_placement(row.placement);
     (message.order, message.slot) = (row.rank.order, row.rank.slot);
+    message.seat = row.seat.map(Into::into);
+}
+
+fn row_message(name: &Name, row: &Row) -> pb::SnapshotRow {
+    let mut message = pb::SnapshotRow::default();
+    encode_row(name, row, &mut message);
+    message
+}
+
+fn encode_awaited((name, awaited): (&Name, &Awaited)) -> pb::AwaitedRow {
+    pb::AwaitedRow {
+        row: Some(row_message(name, &awaited.row)),
+        incarnation: awaited.incarnation.0,
+    }
+}
+
+fn encode_lapsed((name, lapsed): (&Name, &Lapsed)) -> pb::LapsedRow {
+    pb::LapsedRow {
+        row: Some(row_message(name, &lapsed.row)),
+        hour: lapsed.hour,
+        was_active: lapsed.was_active,
+    }
+}
+
+fn decode_vacancies(
+    awaited: Vec<pb::AwaitedRow>,
+    lapsed: Vec<pb::LapsedRow>,
+    table: &mut Table,
+) -> Result<(), Invalid> {
+    let decode = |row: Option<_>| decode_row(row.ok_or(Invalid::Missing("a row"))?);
+    for message in awaited {
+        let ((name, row), incarnation) = (decode(message.row)?, Incarnation(message.incarnation));
+        table
+            .vacancies
+            .add_awaited(name, Awaited { row, incarnation });
+    }
+    for message in lapsed {
+        let (name, row) = decode(message.row)?;
+        let lapsed = Lapsed {
+            row,
+            hour: message.hour,
+            was_active: message.was_active,
+        };
+        table.vacancies.add_lapsed(name, lapsed);
+    }
+    Ok(())
 }
 
 fn encode_node((id, row): (NodeId, &NodeRow)) -> pb::SnapshotNode {
@@ -239,6 +298,7 @@ fn decode_row(row: pb::SnapshotRow) -> Result<(Name, Row), Invalid> {
             order: row.order,
             slot: row.slot,
         },
+        seat: row.seat.map(Seat::decode).transpose()?,
     };
     Ok((name, row))
 }

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// Which peers do not answer and why, so that the log says so once for each time and not for each
 /// try.
@@ -9,6 +10,8 @@ pub(crate) struct Reachability {
     unreachable: Mutex<BTreeMap<u64, String>>,
     /// Those that hear nothing of this node as their leader.
     hushed: Mutex<BTreeSet<u64>>,
+    /// When each peer last responded.
+    heard: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// Some peers hear nothing of this node as their leader; see [`Reachability::hush`].
@@ -31,7 +34,12 @@ impl Reachability {
         self.hushed.lock().contains(&id)
     }
 
+    pub(crate) fn last_heard(&self, id: u64) -> Option<Instant> {
+        self.heard.lock().get(&id).copied()
+    }
+
     pub(crate) fn reached(&self, id: u64, peer: &str) {
+        self.heard.lock().insert(id, Instant::now());
         if self.unreachable.lock().remove(&id).is_some() {
             tracing::info!(
                 event = "peer_reachable",

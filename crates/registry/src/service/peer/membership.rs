@@ -134,7 +134,7 @@ fn speaks_for_itself(from: NodeId, name: Option<&str>, batch: &Batch) -> bool {
         } => *node == from && name == Some(given),
         Command::NodeLeft { node, .. } => *node == from,
         Command::Changes(changes) => changes.node == from,
-        Command::Expected(_) => true,
+        Command::Expected(_) | Command::Lapse(_) => true,
         Command::NodeExpired { .. } | Command::NodeRemoved { .. } | Command::HourPassed => false,
     })
 }

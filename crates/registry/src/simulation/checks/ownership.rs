@@ -66,6 +66,7 @@ mod tests {
             exclusive: false,
             placement: Default::default(),
             rank: Default::default(),
+            seat: None,
         };
         let check = |rows: &[Row]| well_formed(&DomainKey::least(), rows, |node| node != NodeId(9));
         check(&[row(1, 1), row(2, 1)]).unwrap();

@@ -1,0 +1,150 @@
+//! The leader's clock for awaited instances. The table has none.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use openraft::ServerState;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Core;
+use crate::table::{Command, Lapse, Table};
+use crate::{ConnectionKey, Incarnation, NodeId};
+
+const TICK: Duration = Duration::from_millis(50);
+/// Lapses in one log entry at most.
+const BATCH: usize = 512;
+
+/// Ends each hold in time, whenever this node leads. Never returns.
+pub(crate) async fn end_holds(core: Core) {
+    let timings = core.config.timings;
+    let mut leading: Option<(u64, HoldClock)> = None;
+    loop {
+        sleep(TICK).await;
+        let (state, term) = {
+            let metrics = core.raft.metrics();
+            let metrics = metrics.borrow();
+            (metrics.state, metrics.current_term)
+        };
+        leading.take_if(|(its, _)| state != ServerState::Leader || *its != term);
+        if state != ServerState::Leader {
+            continue;
+        }
+        let now = Instant::now();
+        let (_, clock) =
+            leading.get_or_insert_with(|| (term, HoldClock::new(timings.election_max, now)));
+        let last_heard = |node: NodeId| match node == core.id() {
+            true => Some(now),
+            false => core.peers.last_heard(node.0),
+        };
+        let due = core
+            .replica
+            .read(|state| clock.tick(&state.table, last_heard, now));
+        if !due.is_empty()
+            && let Err(error) = core
+                .submit(&Command::Lapse(due).into(), now + timings.propose)
+                .await
+        {
+            tracing::debug!(%error, "Failed to end the hold of an instance");
+        }
+    }
+}
+
+/// Times each hold from the loss of the connection, during one term of this node as leader. No I/O.
+#[derive(Debug)]
+struct HoldClock {
+    /// A node that does not respond for this long may be dead.
+    silence: Duration,
+    /// The earliest time at which a node can have been lost, as far as this leader knows.
+    horizon: Instant,
+    /// The last silence of each incarnation: when it began, and when it was last observed.
+    silences: BTreeMap<(NodeId, Incarnation), (Instant, Instant)>,
+    deadlines: BTreeMap<ConnectionKey, Instant>,
+}
+
+impl HoldClock {
+    fn new(election_max: Duration, now: Instant) -> Self {
+        Self {
+            silence: election_max,
+            // The election began this long after the previous leader fell silent.
+            horizon: now.checked_sub(election_max * 3 / 2).unwrap_or(now),
+            silences: BTreeMap::new(),
+            deadlines: BTreeMap::new(),
+        }
+    }
+
+    /// The holds that have ended by `now`.
+    fn tick(
+        &mut self,
+        table: &Table,
+        last_heard: impl Fn(NodeId) -> Option<Instant>,
+        now: Instant,
+    ) -> Vec<Lapse> {
+        let (known, mut due) = (std::mem::take(&mut self.deadlines), Vec::new());
+        for (name, awaited) in table.vacancies.all_awaited() {
+            let (key, incarnation) = (awaited.row.key(), awaited.incarnation);
+            let silence = self.silences.get(&(key.0, incarnation));
+            let silence = silence.filter(|_| !table.is_current(key.0, incarnation));
+            let hold = Duration::from_millis(awaited.row.hold_ms.into());
+            let first = silence.map_or(now, |(began, _)| *began) + hold;
+            let deadline = known.get(&key).copied().unwrap_or(first);
+            self.deadlines.insert(key, deadline);
+            if deadline <= now && due.len() < BATCH {
+                due.push(Lapse {
+                    name: name.clone(),
+                    key,
+                    is_final: false,
+                });
+            }
+        }
+        // A restarted node responds shortly before its old incarnation ends.
+        self.silences
+            .retain(|_, (_, seen)| now < *seen + self.silence * 3);
+        for (node, row) in table.nodes() {
+            let heard = last_heard(node).map_or(self.horizon, |at| at.max(self.horizon));
+            if let Some(incarnation) = row.incarnation
+                && now >= heard + self.silence
+            {
+                self.silences.insert((node, incarnation), (heard, now));
+            }
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::seating_test::{World, plain};
+    use crate::{Policy, Succession, Vacancy};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The second in which the hold of 15 s ends, if node 0 falls silent at 5 s and `event` happens at 12 s.
+    fn lapses_at(event: fn(&mut World, ConnectionKey)) -> Option<u32> {
+        let (mut world, start) = (World::new(Policy::Standby), Instant::now());
+        let key = world.connect(0, plain(1, Succession::Any)).unwrap();
+        let mut clock = HoldClock::new(SECOND, start);
+        (0..60).find(|&second| {
+            let now = start + SECOND * second;
+            if second == 12 {
+                event(&mut world, key);
+            }
+            let heard = |node: NodeId| {
+                Some(if node.0 == 0 {
+                    now.min(start + 5 * SECOND)
+                } else {
+                    now
+                })
+            };
+            !clock.tick(&world.table, heard, now).is_empty()
+        })
+    }
+
+    #[test]
+    fn contract_c1_a_hold_counts_from_the_loss_of_the_connection() {
+        assert_eq!(lapses_at(|world, _| world.restart(0)), Some(20));
+        let vacate = |world: &mut World, key| world.leave(key, Some(Vacancy::new(15_000, true)));
+        assert_eq!(lapses_at(vacate), Some(27));
+        assert_eq!(lapses_at(|world, key| world.leave(key, None)), None);
+    }
+}

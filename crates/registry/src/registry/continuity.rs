@@ -1,0 +1,101 @@
+//! Instances that outlive their connections.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::Registry;
+use crate::table::{Command, Lapse};
+use crate::{
+    ClusterVersion, ConnectionKey, Name, NoQuorum, NodeId, RegistrationId, Seat, TokenDigest,
+    Vacancy,
+};
+
+/// The registration ids that one process may use.
+const IDS_PER_PROCESS: u64 = 1_000_000_000;
+
+impl Registry {
+    /// Whether the features of cluster version `needed` are available.
+    #[must_use]
+    pub fn supports(&self, needed: ClusterVersion) -> bool {
+        self.core.supports(needed)
+    }
+
+    /// A registration id above all that earlier processes of this node have used. Count upwards from it.
+    #[must_use]
+    pub fn first_registration(&self) -> RegistrationId {
+        RegistrationId(
+            self.core
+                .last_boot
+                .saturating_mul(IDS_PER_PROCESS)
+                .saturating_add(1),
+        )
+    }
+
+    /// Like [`Self::unregister`], but an instance with a seat is awaited. Returns before the change is committed.
+    pub fn vacate(&self, name: &Name, id: RegistrationId, vacancy: Vacancy) {
+        self.names.vacate(name, id, vacancy);
+    }
+
+    /// Ends the wait of an [heir](crate::Succession::HeirTo), whose predecessor is alive after all.
+    pub fn disinherit(&self, name: &Name, id: RegistrationId) {
+        self.names.disinherit(name, id);
+    }
+
+    /// The seat of a connection of this node, once it is committed.
+    #[must_use]
+    pub fn seat(&self, name: &Name, id: RegistrationId) -> Option<Seat> {
+        self.core.replica.read(|state| {
+            let rows = state.table.rows_on(name, self.node_id());
+            rows.iter().find(|it| it.id == id)?.seat
+        })
+    }
+
+    /// The present or last connection of the instance of `name` that has `token`, according to this node's table.
+    #[must_use]
+    pub fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<ConnectionKey> {
+        let read = |state: &crate::raft::State| state.table.find_token(name, token);
+        self.core.replica.read(read)
+    }
+
+    /// The last connections of the instances of `name` that are not connected, and are awaited or could still resume.
+    #[must_use]
+    pub fn absent_instances(&self, name: &Name) -> Vec<ConnectionKey> {
+        self.core.replica.read(|state| {
+            let vacancies = &state.table.vacancies;
+            let lapsed = vacancies.lapsed(name).iter().map(|it| it.row);
+            let resumable = lapsed.filter(|row| row.seat.is_some_and(|it| it.token.is_some()));
+            let awaited = vacancies.awaited(name).iter().map(|it| it.row);
+            awaited.chain(resumable).map(|row| row.key()).collect()
+        })
+    }
+
+    /// Ends the [absent instances](Self::absent_instances) whose last connections were `keys`. Their roles pass on, and
+    /// they cannot resume.
+    ///
+    /// # Errors
+    ///
+    /// When the change is not committed in time.
+    pub async fn dismiss(&self, name: &Name, keys: &[ConnectionKey]) -> Result<(), NoQuorum> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let lapses = keys.iter().map(|key| Lapse {
+            name: name.clone(),
+            key: *key,
+            is_final: true,
+        });
+        let batch = Command::Lapse(lapses.collect()).into();
+        let deadline = Instant::now() + self.core.config.timings.propose;
+        let committed = self.core.submit(&batch, deadline).await;
+        committed.map(drop).map_err(|_| NoQuorum)
+    }
+
+    /// Whether the member `node` responds to a request within `limit`.
+    pub async fn responds(&self, node: NodeId, limit: Duration) -> bool {
+        matches!(
+            timeout(limit, self.core.ask_member(node.0)).await,
+            Ok(Ok(_))
+        )
+    }
+}

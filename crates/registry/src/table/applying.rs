@@ -1,0 +1,181 @@
+//! Applies commands to the table.
+
+use std::sync::Arc;
+
+use super::command::{Changes, Command, RowChange};
+use super::component_table::Table;
+use super::delta::{Delta, Ending};
+use super::rows::{Hosts, NodeRow, Row};
+use crate::{Claim, ClusterVersion, Incarnation, NodeId, Placement, Rank, Vacancy};
+
+impl Table {
+    /// Applies the command of log index `revision` and says in `delta` what it changed.
+    pub(crate) fn apply(&mut self, revision: u64, command: &Command, delta: &mut Delta) {
+        let start = delta.changes.len();
+        match command {
+            Command::NodeJoined {
+                node,
+                name,
+                address,
+                boot,
+                hosts,
+                secret,
+                version,
+            } => {
+                let row = NodeRow {
+                    name: name.as_str().into(),
+                    address: address.as_str().into(),
+                    boot: *boot,
+                    incarnation: Some(Incarnation(revision)),
+                    sequence: 0,
+                    hosts: Arc::new(hosts.clone()),
+                    secret: secret.clone(),
+                    version: *version,
+                };
+                self.join(Incarnation(revision), *node, row, delta);
+            }
+            Command::NodeLeft { node, incarnation } => {
+                self.end_if_current(*node, *incarnation, Ending::Left, delta);
+            }
+            Command::NodeExpired { node, incarnation } => {
+                self.end_if_current(*node, *incarnation, Ending::LeaseEnded, delta);
+            }
+            Command::NodeRemoved { node, name } => self.remove(*node, name, delta),
+            Command::HourPassed => {
+                self.away.hour_passed();
+                self.vacancies.expire(self.away.hour());
+            }
+            Command::Expected(domains) => {
+                for (domain, hold_ms) in domains {
+                    if self.instances(domain).is_empty() {
+                        self.away.left(domain.clone(), *hold_ms);
+                    }
+                }
+            }
+            Command::Changes(changes) => self.change(changes, delta),
+            Command::Lapse(lapses) => lapses.iter().for_each(|it| self.lapse(it, delta)),
+        }
+        self.repeat_affected(delta, start);
+    }
+
+    /// Fills in the hosts of nodes recorded at cluster version 1. That version does not replicate them, and expects
+    /// `general.hosts` to be the same on every node.
+    pub(crate) fn assume_hosts(&mut self, hosts: &Hosts) {
+        for row in self.nodes.values_mut() {
+            if row.version == ClusterVersion::V1 && row.hosts.is_empty() {
+                row.hosts = Arc::clone(hosts);
+            }
+        }
+    }
+
+    /// True while `incarnation` is the present life of `node`.
+    pub(crate) fn is_current(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.node(node)
+            .is_some_and(|row| row.incarnation == Some(incarnation))
+    }
+
+    fn join(&mut self, incarnation: Incarnation, node: NodeId, row: NodeRow, delta: &mut Delta) {
+        if let Some(known) = self.nodes.get_mut(&node)
+            && known.boot == row.boot
+            && known.version < row.version
+        {
+            (known.version, known.secret) = (row.version, row.secret);
+            return;
+        }
+        if self.is_removed(node) || self.node(node).is_some_and(|old| old.boot >= row.boot) {
+            return;
+        }
+        self.end_life(node, Ending::Renewed, delta);
+        self.forget_namesakes(node, &row.name, delta);
+        if row.version < ClusterVersion::V4 {
+            self.remove_seats(delta);
+        }
+        delta.push_joined(node, &row, incarnation);
+        self.nodes.insert(node, row);
+    }
+
+    /// A node that lost its data comes back with another id under its old name.
+    fn forget_namesakes(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
+        let namesakes: Vec<NodeId> = self
+            .nodes()
+            .filter(|(id, row)| *id != node && &*row.name == name)
+            .map(|(id, _)| id)
+            .collect();
+        for id in namesakes {
+            self.remove(id, name, delta);
+        }
+    }
+
+    /// Forgets a node for good. One that never joined is noted all the same, as `name`: it must not.
+    fn remove(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
+        self.end_life(node, Ending::Removed, delta);
+        let row = self.nodes.remove(&node);
+        let name = row.map_or_else(|| name.into(), |row| row.name);
+        self.removed.entry(node).or_insert(name);
+    }
+
+    fn end_if_current(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        ending: Ending,
+        delta: &mut Delta,
+    ) {
+        if self.is_current(node, incarnation) {
+            self.end_life(node, ending, delta);
+        }
+    }
+
+    /// Ends the present life of a node, if it is in one, and removes what it holds.
+    fn end_life(&mut self, node: NodeId, ending: Ending, delta: &mut Delta) {
+        for name in self.held.remove(&node).unwrap_or_default() {
+            while let Some(row) = self.rows_on(&name, node).last() {
+                let vacancy = Vacancy::new(row.hold_ms, true);
+                self.depart(&name, row.key(), Some(vacancy), delta);
+            }
+        }
+        let Some(row) = self.nodes.get_mut(&node) else {
+            return;
+        };
+        if let Some(incarnation) = row.incarnation.take() {
+            delta.push_gone(node, incarnation, &row.name, ending);
+        }
+    }
+
+    fn change(&mut self, changes: &Changes, delta: &mut Delta) {
+        let Some(node) = self.nodes.get_mut(&changes.node) else {
+            return;
+        };
+        if node.incarnation != Some(changes.incarnation) || changes.sequence <= node.sequence {
+            return;
+        }
+        node.sequence = changes.sequence;
+        for change in &changes.changes {
+            let (new, placement, request) = match change {
+                RowChange::Register(new) => (new, Placement::default(), None),
+                RowChange::Place(new, placement) => (new, *placement, None),
+                RowChange::Seat(new, placement, request) => (new, *placement, Some(*request)),
+                RowChange::Vacate { name, id, vacancy } => {
+                    self.depart(name, (changes.node, *id), Some(*vacancy), delta);
+                    continue;
+                }
+                RowChange::Unregister { name, id } => {
+                    self.depart(name, (changes.node, *id), None, delta);
+                    continue;
+                }
+            };
+            let row = Row {
+                node: changes.node,
+                id: new.id,
+                hidden: new.hidden,
+                internal: new.internal,
+                hold_ms: new.hold_ms,
+                exclusive: new.claim.is_exclusive(),
+                placement,
+                rank: Rank::default(),
+                seat: None,
+            };
+            self.register(&new.name, row, new.claim == Claim::TakeOver, request, delta);
+        }
+    }
+}

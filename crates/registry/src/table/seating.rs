@@ -1,0 +1,381 @@
+//! Decides which instance a connection belongs to, and what remains of an instance when its connection ends.
+
+use super::command::{Lapse, Name};
+use super::component_table::Table;
+use super::delta::{Change, Delta};
+use super::rows::Row;
+use super::vacancies::{Awaited, Lapsed};
+use crate::{
+    ConnectionKey, InstanceId, InstanceRole, Policy, Rank, Seat, SeatRequest, Succession,
+    TokenDigest, Vacancy,
+};
+
+/// The last row of the instance that a connection continues.
+#[derive(Clone, Copy)]
+struct Predecessor {
+    row: Row,
+    /// The instance is connected or awaited, so it still has its rank.
+    has_rank: bool,
+}
+
+impl Table {
+    /// The last connection of the instance of `name` that has `token`.
+    pub(crate) fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<ConnectionKey> {
+        let has_token = |it: &Predecessor| it.row.seat.and_then(|it| it.token) == Some(*token);
+        Some(self.known(name).find(has_token)?.row.key())
+    }
+
+    /// Adds `new`, unless another instance or `request` prevents it.
+    pub(super) fn register(
+        &mut self,
+        name: &Name,
+        mut new: Row,
+        takes_over: bool,
+        request: Option<SeatRequest>,
+        delta: &mut Delta,
+    ) {
+        if self.update(name, new, request, delta) {
+            return;
+        }
+        let predecessor = request.and_then(|it| self.predecessor(name, &new, &it));
+        let is_other = |row: &Row| predecessor.is_none_or(|it| it.row.key() != row.key());
+        let mut rivals = self.rivals(name, new.node);
+        rivals.retain(|_, row| is_other(row));
+        let mut awaited = self.awaited_rivals(name, new.node);
+        awaited.retain(|(_, row)| is_other(row));
+
+        let has_other_policy = |row: &Row| row.placement.policy != new.placement.policy;
+        let is_displaced = |row: &Row| takes_over || has_other_policy(row);
+        let excludes = |row: &Row| (row.exclusive || new.exclusive) && !is_displaced(row);
+        let must_resume = request.is_some_and(|it| matches!(it.succession, Succession::Resumes(_)));
+        if rivals.values().any(|it| it.blocks(&new, takes_over))
+            || awaited.iter().any(|(_, it)| excludes(it))
+            || must_resume && predecessor.is_none()
+        {
+            return;
+        }
+
+        // Version 3 knows neither seats nor predecessors.
+        let connected = self.rivals(name, new.node).into_values();
+        let staying = connected.filter(|it| !it.yields_to(&new, takes_over));
+        let version_3_rivals: Vec<_> = staying.collect();
+        for ((name, key), rival) in rivals {
+            if rival.yields_to(&new, takes_over) {
+                self.depart(&name, key, None, delta);
+            }
+        }
+        for (name, row) in awaited.iter().filter(|(_, it)| is_displaced(it)) {
+            self.stop_awaiting(name, row.key(), delta);
+        }
+        if let Some(Predecessor { row, .. }) = predecessor {
+            self.remove_row(name, row.key(), delta);
+            self.stop_awaiting(name, row.key(), delta);
+            self.disinherit(name, row.key(), delta);
+        }
+
+        new.rank = match predecessor {
+            Some(it) if it.has_rank && !has_other_policy(&it.row) => it.row.rank,
+            _ => self.next_rank(name, &new, request.as_ref(), predecessor),
+        };
+        let is_hashed = matches!(new.placement.policy, Policy::Sender | Policy::Recipient);
+        self.vacancies.retain_lapsed(name, |it| {
+            let has_lost_slot = is_hashed && it.row.rank.slot == new.rank.slot;
+            is_other(&it.row) && !is_displaced(&it.row) && !has_lost_slot
+        });
+        new.seat = request.map(|request| {
+            let former = predecessor.and_then(|it| Some((it.row.key(), it.row.seat?)));
+            Seat {
+                resumptions: former.map_or(0, |(key, seat)| {
+                    seat.resumptions.saturating_add(u32::from(key != new.key()))
+                }),
+                heir_to: match request.succession {
+                    Succession::HeirTo(key) if former.is_none() => {
+                        let silent = self.rows_until(name, key).iter();
+                        let unclaimed =
+                            silent.filter(|it| self.heirs(name, it.key()).next().is_none());
+                        oldest_open(unclaimed, &new, &request).map(|it| it.key())
+                    }
+                    _ => None,
+                },
+                has_inherited_rank: differs_from_version_3(&new, &version_3_rivals),
+                ..Seat::new(
+                    former.map_or_else(|| InstanceId(new.key()), |(_, seat)| seat.instance),
+                    request.source,
+                    request.token,
+                )
+            }
+        });
+        self.insert_row(name, new, delta);
+    }
+
+    /// Applies a repeated registration. False if `new` is not a repeat.
+    fn update(
+        &mut self,
+        name: &Name,
+        new: Row,
+        request: Option<SeatRequest>,
+        delta: &mut Delta,
+    ) -> bool {
+        let Some(before) = self.row(name, new.key()) else {
+            return false;
+        };
+        let mut row = before;
+        row.placement.is_draining |= new.placement.is_draining;
+        if let Some(request) = request {
+            let first = Seat::new(InstanceId(new.key()), request.source, request.token);
+            let seat = row.seat.get_or_insert(first);
+            seat.heir_to
+                .take_if(|_| !matches!(request.succession, Succession::HeirTo(_)));
+        }
+        if row != before {
+            self.set_row(name, row, delta);
+            return true;
+        }
+        let (rank, seat) = (row.rank, row.seat);
+        row == Row { rank, seat, ..new }
+    }
+
+    fn predecessor(&self, name: &Name, new: &Row, request: &SeatRequest) -> Option<Predecessor> {
+        let find = |key| self.known(name).find(|it| it.row.key() == key);
+        // A node that was declared dead registers its connections again.
+        let own = find(new.key());
+        if let Succession::Resumes(key) = request.succession {
+            return own.or_else(|| find(key)).filter(|it| {
+                it.row.seat.is_some_and(|seat| seat.token == request.token)
+                    && !it.row.placement.is_draining
+                    && !self.has_lost_role(name, &it.row)
+            });
+        }
+        let dead = match request.succession {
+            Succession::Replaces(key) => self.rows_until(name, key),
+            _ => &[],
+        };
+        let awaited = self.vacancies.awaited(name).iter().map(|it| &it.row);
+        let oldest = oldest_open(awaited.chain(dead), new, request);
+        own.or_else(|| {
+            Some(Predecessor {
+                row: oldest?,
+                has_rank: true,
+            })
+        })
+    }
+
+    /// Whether `row` lapsed as the active instance under `standby`, and another has taken its place.
+    fn has_lost_role(&self, name: &Name, row: &Row) -> bool {
+        let mut lapsed = self.vacancies.lapsed(name).iter();
+        lapsed.any(|it| it.row.key() == row.key() && it.was_active)
+            && !(self.rivals(name, row.node).is_empty()
+                && self.awaited_rivals(name, row.node).is_empty())
+    }
+
+    /// The rank of a new instance. It prefers the slot that it had, then that of the latest instance to leave from its
+    /// address, then that of the latest to leave at all.
+    fn next_rank(
+        &self,
+        name: &Name,
+        new: &Row,
+        request: Option<&SeatRequest>,
+        predecessor: Option<Predecessor>,
+    ) -> Rank {
+        let awaited = self.awaited_rivals(name, new.node).into_iter();
+        let others = self.rivals(name, new.node).into_values();
+        let ranks: Vec<_> = others
+            .chain(awaited.map(|(_, row)| row))
+            .map(|it| it.rank)
+            .collect();
+        let rank = Rank::after(&ranks, new.placement.policy);
+        let Some(request) = request else { return rank };
+        let lapsed = self.vacancies.lapsed(name).iter().map(|it| it.row);
+        let free = lapsed.filter(|row| {
+            row.placement.policy == new.placement.policy
+                && ranks.iter().all(|it| it.slot != row.rank.slot)
+        });
+        let preferred = free.max_by_key(|row| {
+            (
+                predecessor.is_some_and(|it| it.row.key() == row.key()),
+                row.seat.is_some_and(|it| it.token.is_none()),
+                row.seat.is_some_and(|it| it.source == request.source),
+            )
+        });
+        Rank {
+            slot: preferred.map_or(rank.slot, |it| it.rank.slot),
+            ..rank
+        }
+    }
+
+    /// Removes a row. Its heir takes its place; otherwise it is awaited, if it has a `vacancy` and can return.
+    pub(super) fn depart(
+        &mut self,
+        name: &Name,
+        key: ConnectionKey,
+        vacancy: Option<Vacancy>,
+        delta: &mut Delta,
+    ) {
+        let Some(mut row) = self.row(name, key) else {
+            return;
+        };
+        let incarnation = self.registration(name, &row).incarnation;
+        self.remove_row(name, key, delta);
+        let Some(mut seat) = row.seat else { return };
+        let heir = self.heirs(name, key).min_by_key(|it| it.rank.order);
+        if let Some(heir) = heir.filter(|_| !row.placement.is_draining) {
+            self.remove_row(name, heir.key(), delta);
+            let seat = heir.seat.map(|own| Seat {
+                instance: seat.instance,
+                resumptions: seat.resumptions.saturating_add(1),
+                heir_to: None,
+                has_inherited_rank: true,
+                ..own
+            });
+            let rank = row.rank;
+            self.insert_row(name, Row { rank, seat, ..heir }, delta);
+            return self.disinherit(name, key, delta);
+        }
+        self.disinherit(name, key, delta);
+        if seat.heir_to.is_some() {
+            // It never had a role or a share.
+            return;
+        }
+        let vacancy = vacancy.filter(|_| !row.placement.is_draining);
+        seat.token = seat
+            .token
+            .filter(|_| vacancy.is_some_and(|it| it.keeps_token));
+        row.seat = Some(seat);
+        match vacancy.filter(|_| seat.token.is_some() || row.placement.policy != Policy::Local) {
+            Some(vacancy) => {
+                row.hold_ms = vacancy.hold_ms;
+                if let Some(Change::Removed(removed)) = last_removal(delta) {
+                    removed.role = InstanceRole::Awaited;
+                }
+                let awaited = Awaited { row, incarnation };
+                self.vacancies.add_awaited(name.clone(), awaited);
+            }
+            None => self.remember(name, row, false),
+        }
+    }
+
+    pub(super) fn lapse(&mut self, lapse: &Lapse, delta: &mut Delta) {
+        let Lapse { name, key, .. } = lapse;
+        if let Some(mut row) = self.stop_awaiting(name, *key, delta) {
+            if let Some(seat) = row.seat.as_mut().filter(|_| lapse.is_final) {
+                seat.token = None;
+            }
+            let was_active = row.placement.policy == Policy::Standby
+                && self.role(name, &row) == InstanceRole::Active;
+            self.remember(name, row, was_active);
+        } else if lapse.is_final {
+            self.vacancies
+                .retain_lapsed(name, |it| it.row.key() != *key);
+        }
+    }
+
+    /// Forgets all seats, because a member that cannot read them has joined.
+    pub(super) fn remove_seats(&mut self, delta: &mut Delta) {
+        let vacancies = std::mem::take(&mut self.vacancies);
+        for (name, awaited) in vacancies.all_awaited() {
+            delta
+                .changes
+                .push(Change::Awaited(self.awaited_row(name, awaited)));
+        }
+        let rows = self.names().flat_map(|(name, rows)| {
+            let seated = rows.iter().filter(|it| it.seat.is_some());
+            seated.map(|row| (name.clone(), *row))
+        });
+        for (name, row) in rows.collect::<Vec<_>>() {
+            self.set_row(&name, Row { seat: None, ..row }, delta);
+        }
+    }
+
+    fn remember(&mut self, name: &Name, row: Row, was_active: bool) {
+        let lapsed = Lapsed {
+            row,
+            hour: self.away.hour(),
+            was_active,
+        };
+        self.vacancies.add_lapsed(name.clone(), lapsed);
+    }
+
+    fn stop_awaiting(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) -> Option<Row> {
+        let awaited = self.vacancies.take_awaited(name, key)?;
+        let change = Change::Awaited(self.awaited_row(name, &awaited));
+        delta.changes.push(change);
+        Some(awaited.row)
+    }
+
+    fn heirs(&self, name: &Name, key: ConnectionKey) -> impl Iterator<Item = Row> {
+        let rows = self.holders(name).iter().copied();
+        rows.filter(move |row| row.seat.is_some_and(|it| it.heir_to == Some(key)))
+    }
+
+    /// Makes the remaining heirs of `key` instances of their own.
+    fn disinherit(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) {
+        for mut row in self.heirs(name, key).collect::<Vec<_>>() {
+            row.seat.iter_mut().for_each(|it| it.heir_to = None);
+            self.set_row(name, row, delta);
+        }
+    }
+
+    /// The connected, awaited and lapsed instances of `name`.
+    fn known(&self, name: &Name) -> impl Iterator<Item = Predecessor> {
+        let awaited = self.vacancies.awaited(name).iter().map(|it| &it.row);
+        let ranked = self.holders(name).iter().chain(awaited);
+        let lapsed = self.vacancies.lapsed(name).iter();
+        ranked
+            .map(|row| (*row, true))
+            .chain(lapsed.map(|it| (it.row, false)))
+            .map(|(row, has_rank)| Predecessor { row, has_rank })
+    }
+
+    fn row(&self, name: &Name, key: ConnectionKey) -> Option<Row> {
+        let rows = self.rows_on(name, key.0);
+        rows.iter().find(|it| it.key() == key).copied()
+    }
+
+    /// The rows of the node of `key`, up to `key`.
+    fn rows_until(&self, name: &Name, (node, id): ConnectionKey) -> &[Row] {
+        let rows = self.rows_on(name, node);
+        &rows[..rows.partition_point(|it| it.id <= id)]
+    }
+
+    fn set_row(&mut self, name: &Name, row: Row, delta: &mut Delta) {
+        let rows = self.rows.get_mut(name).into_iter().flatten();
+        rows.filter(|it| it.key() == row.key())
+            .for_each(|it| *it = row);
+        let change = Change::Updated(self.full_row(name, &row));
+        delta.changes.push(change);
+    }
+}
+
+/// The oldest of `rows` that `new` may continue without a token.
+fn oldest_open<'a>(
+    rows: impl Iterator<Item = &'a Row>,
+    new: &Row,
+    request: &SeatRequest,
+) -> Option<Row> {
+    let open = rows.filter(|row| {
+        row.placement.policy == new.placement.policy
+            && !row.placement.is_draining
+            && row.seat.is_some_and(|it| it.is_open_to(request.source))
+    });
+    open.min_by_key(|row| row.rank.order).copied()
+}
+
+fn last_removal(delta: &mut Delta) -> Option<&mut Change> {
+    let mut changes = delta.changes.iter_mut();
+    changes.rfind(|it| matches!(it, Change::Removed(_)))
+}
+
+/// Whether a node of cluster version 3, which has `rivals`, would route differently after registering `new`.
+fn differs_from_version_3(new: &Row, rivals: &[Row]) -> bool {
+    let ranks: Vec<_> = rivals.iter().map(|it| it.rank).collect();
+    match new.placement.policy {
+        Policy::Local => false,
+        Policy::Standby => ranks.iter().any(|it| it.order >= new.rank.order),
+        policy @ (Policy::Sender | Policy::Recipient) => {
+            Rank::after(&ranks, policy).slot != new.rank.slot
+                || rivals
+                    .iter()
+                    .any(|it| it.seat.is_some_and(|it| it.has_inherited_rank))
+        }
+    }
+}
