@@ -1,7 +1,7 @@
 use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
 
-/// One connection in the cluster. Registration ids repeat across incarnations.
-pub(crate) type Instance = (Incarnation, RegistrationId);
+/// One connection in the cluster. On released nodes, registration ids repeat across incarnations.
+pub(crate) type ConnectionRef = (Incarnation, RegistrationId);
 
 /// A component's connection to another node, by what it has registered there: all domains of the name share
 /// one queue. It ends with the connection and never comes back, so whatever comes too late for it is

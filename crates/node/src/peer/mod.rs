@@ -22,7 +22,7 @@ mod transport;
 
 pub(crate) use config::{PeersConfig, Timings, WindowLimits};
 pub(crate) use counters::LinkCounters;
-pub(crate) use destination::{Destination, Instance};
+pub(crate) use destination::{ConnectionRef, Destination};
 pub(crate) use ends::{Life, Peer};
 pub(crate) use lineup::Lineup;
 pub(crate) use parcel::Parcel;

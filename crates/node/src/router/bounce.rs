@@ -3,12 +3,15 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
+use memchr::memmem;
 use switchyard_listener::jid::{self, strict};
 use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter};
 
 use super::egress::rewrite_addresses;
 use super::undeliverable::Undeliverable;
 use crate::telemetry::trace::{Event, Step, Tracer};
+
+const MUC_USER: &[u8] = b"http://jabber.org/protocol/muc#user";
 
 /// The errors for one delivery.
 pub(super) struct Errors {
@@ -18,10 +21,12 @@ pub(super) struct Errors {
     pub(super) substitutes: Delivery,
 }
 
+/// `is_remote` tells whether an address is outside the cluster.
 pub(super) fn errors(
     delivery: &Delivery,
     stanzas: &[Stanza],
     why: Undeliverable,
+    is_remote: impl Fn(&[u8]) -> bool,
     tracer: &Tracer,
 ) -> Errors {
     let (buffer, (condition, reason)) = (&delivery.bytes, why.error());
@@ -37,9 +42,18 @@ pub(super) fn errors(
         });
         let traced = std::slice::from_ref(stanza);
         // A room removes an occupant that bounces its presence or its messages.
-        if is_filtered
-            && (stanza.kind == StanzaKind::Presence || stanza.type_in(buffer) == "groupchat")
-        {
+        let would_kick = match why {
+            Undeliverable::Filtered => {
+                stanza.kind == StanzaKind::Presence || stanza.type_in(buffer) == "groupchat"
+            }
+            Undeliverable::PeerGone | Undeliverable::Uncertain => {
+                is_room_broadcast(buffer, stanza)
+                    && (is_remote(stanza.recipient_in(buffer))
+                        || is_remote(stanza.sender_in(buffer)))
+            }
+            _ => false,
+        };
+        if would_kick {
             tracer.note_framed(buffer, traced, || Event::new(Step::Dropped, &*text));
             continue;
         }
@@ -67,6 +81,17 @@ pub(super) fn errors(
     Errors {
         bounces: Delivery::reply(bounces, bounced),
         substitutes: Delivery::reply(substitutes, substituted),
+    }
+}
+
+/// Whether a room sends `stanza` to an occupant (XEP-0045).
+fn is_room_broadcast(buffer: &[u8], stanza: &Stanza) -> bool {
+    match stanza.kind {
+        StanzaKind::Message => {
+            stanza.type_in(buffer) == "groupchat" && stanza.recipient_in(buffer).contains(&b'/')
+        }
+        StanzaKind::Presence => memmem::find(stanza.span.of(buffer), MUC_USER).is_some(),
+        _ => false,
     }
 }
 

@@ -1,8 +1,10 @@
 //! Joins the resolver, the egress and the pending queues, and gives every failed stanza its outcome (contract D1).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use memchr::memmem;
 use switchyard_listener::xml::{Framer, Limits};
 use switchyard_listener::{Delivery, Domain, Origin, Outbox, Receipt, Sender, jid};
 use switchyard_registry::Policy;
@@ -12,13 +14,14 @@ use tokio::time::Instant;
 use super::balance::Tag;
 use super::batch::{Batch, Envelope};
 use super::bounce::{self, Errors};
-use super::egress::{Blocked, Egress, rewrite_addresses};
-use super::pending::{PendingQueues, QueueKey, SlowInstance};
+use super::egress::{Blocked, Egress, Rejections, rewrite_addresses};
+use super::fenced::Fenced;
+use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{self, Request, Resolver};
 use super::route::{Route, Sink, Target, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use crate::federation::{Answering, FailureKind};
-use crate::peer::{Instance, ReturnReason};
+use crate::peer::{ConnectionRef, ReturnReason};
 use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{Event, Step};
@@ -32,6 +35,7 @@ pub(crate) struct Dispatcher {
     pub(super) is_stopping: AtomicBool,
     /// The node is about to exit, so queued stanzas are bounced.
     pub(super) is_closing: AtomicBool,
+    pub(super) fenced: Fenced,
     /// Stands in as the sender of stanzas from nodes that have left.
     departed: Arc<Sender>,
     departed_batches: AtomicU64,
@@ -44,10 +48,13 @@ pub(super) struct Generation {
     pub(super) queues: u64,
 }
 
+/// Replies of the router, with the connection that caused them.
+type Replies = (Option<Arc<Outbox>>, Delivery);
+
 /// Why [`Dispatcher::send`] did not send a batch.
 pub(super) enum Refusal {
     Blocked(Blocked),
-    /// One of several instances is full or has a backlog. The batch belongs in that instance's queue (contract D4).
+    /// One of several instances is full, has a backlog or is awaited. The batch belongs in that instance's queue (contract D4).
     Slow(SlowInstance),
     /// The queues changed after the route was resolved.
     Stale,
@@ -62,6 +69,7 @@ impl Dispatcher {
             meters,
             is_stopping: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            fenced: Fenced::default(),
             departed: Sender::server(Arc::default(), false),
             departed_batches: AtomicU64::new(0),
         }
@@ -111,16 +119,54 @@ impl Dispatcher {
         envelope: &Envelope,
         delivery: Delivery,
     ) -> Result<(), (Delivery, Refusal)> {
+        self.bouncing(|rejected| self.offer(targets, index, seen, envelope, delivery, rejected))
+    }
+
+    /// Sends `delivery` regardless of queues.
+    pub(super) fn send_to(
+        self: &Arc<Self>,
+        targets: &Targets,
+        target: &Target,
+        envelope: &Envelope,
+        delivery: Delivery,
+    ) -> Result<(), (Delivery, Blocked)> {
+        self.bouncing(|rejected| self.offer_to(targets, target, envelope, delivery, rejected))
+    }
+
+    /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued instead.
+    pub(super) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
+        self.bouncing(|rejected| self.offer_batch(batch, rejected))
+    }
+
+    /// Runs `send`, and bounces the stanzas that it rejects.
+    fn bouncing<T>(self: &Arc<Self>, send: impl FnOnce(&mut Rejections) -> T) -> T {
+        let mut rejected = Vec::new();
+        let sent = send(&mut rejected);
+        for (delivery, why) in rejected {
+            self.bounce(&delivery, why);
+        }
+        sent
+    }
+
+    fn offer(
+        self: &Arc<Self>,
+        targets: &Targets,
+        index: usize,
+        seen: Generation,
+        envelope: &Envelope,
+        delivery: Delivery,
+        rejected: &mut Rejections,
+    ) -> Result<(), (Delivery, Refusal)> {
         let target = &targets.all[index];
         let several = target.component().filter(|_| targets.all.len() > 1);
         let slow = several.map(|it| SlowInstance {
-            instance: it.instance,
+            connection: it.connection,
             lineup: targets.lineup,
         });
         if let Some(slow) = slow {
             if self.pending.contains(&QueueKey {
                 domain: envelope.to.clone(),
-                slow: Some(slow),
+                kind: QueueKind::Instance(slow),
             }) {
                 return Err((delivery, Refusal::Slow(slow)));
             }
@@ -128,20 +174,22 @@ impl Dispatcher {
                 return Err((delivery, Refusal::Stale));
             }
         }
-        self.send_to(targets, target, envelope, delivery)
+        let is_held = several.is_some_and(|it| it.held.is_some());
+        self.offer_to(targets, target, envelope, delivery, rejected)
             .map_err(|(delivery, blocked)| match (blocked, slow) {
                 (Blocked::Full(_), Some(slow)) => (delivery, Refusal::Slow(slow)),
+                (Blocked::Gone, Some(slow)) if is_held => (delivery, Refusal::Slow(slow)),
                 (blocked, _) => (delivery, Refusal::Blocked(blocked)),
             })
     }
 
-    /// Sends `delivery` regardless of queues, and bounces the stanzas that the egress rejects.
-    pub(super) fn send_to(
+    fn offer_to(
         self: &Arc<Self>,
         targets: &Targets,
         target: &Target,
         envelope: &Envelope,
         delivery: Delivery,
+        rejected: &mut Rejections,
     ) -> Result<(), (Delivery, Blocked)> {
         if let Target::Uplink {
             uplink,
@@ -160,16 +208,13 @@ impl Dispatcher {
         {
             return Err((delivery, Blocked::Gone));
         }
-        let mut rejected = Vec::new();
-        let sent = self
+        let is_held = target.component().is_some_and(|it| it.held.is_some());
+        match self
             .egress
-            .try_send((targets, target), envelope, delivery, self, &mut rejected);
-        for (delivery, why) in rejected {
-            self.bounce(&delivery, why);
-        }
-        match sent {
+            .try_send((targets, target), envelope, delivery, self, rejected)
+        {
             // Waiting for this instance would block the traffic of the others.
-            Err((responses, Blocked::Gone)) if !is_active => {
+            Err((responses, Blocked::Gone)) if !is_active && !is_held => {
                 self.egress.discard(
                     &responses,
                     "the instance that sent the request is unreachable",
@@ -180,13 +225,12 @@ impl Dispatcher {
         }
     }
 
-    /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued instead.
-    pub(super) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
+    fn offer_batch(self: &Arc<Self>, batch: Batch, rejected: &mut Rejections) -> Option<Batch> {
         let seen = self.generation();
         let why = match self.route(&batch.envelope, batch.sender()) {
             Route::Send(targets) if !targets.needs_choice(&batch.delivery) => {
                 let (delivery, _) = self
-                    .send(&targets, 0, seen, &batch.envelope, batch.delivery)
+                    .offer(&targets, 0, seen, &batch.envelope, batch.delivery, rejected)
                     .err()?;
                 return Some(Batch { delivery, ..batch });
             }
@@ -194,7 +238,7 @@ impl Dispatcher {
             Route::Entity => Undeliverable::UnknownDomain,
             Route::Bounce(why) => why,
         };
-        self.bounce(&batch.delivery, why);
+        rejected.push((batch.delivery, why));
         None
     }
 
@@ -221,8 +265,12 @@ impl Dispatcher {
         })
     }
 
-    /// Takes back stanzas that an ended connection of this node did not write.
-    pub(super) fn take_back_unwritten(self: &Arc<Self>, mut delivery: Delivery) {
+    /// Takes back stanzas that the ended connection of `outbox` did not write.
+    pub(super) fn take_back_unwritten(
+        self: &Arc<Self>,
+        mut delivery: Delivery,
+        outbox: Option<&Outbox>,
+    ) {
         let returned = || Event::new(Step::Returned, "the connection ended before it was written");
         self.egress
             .tracer
@@ -233,9 +281,14 @@ impl Dispatcher {
             Some(false) => self.adopt(&mut delivery),
             None => {}
         }
-        self.egress.discard_orphans(&mut delivery);
-        for batch in self.recover(delivery) {
-            let locals = &self.resolver.domains.locals;
+        for mut batch in self.recover(delivery) {
+            let (locals, to) = (&self.resolver.domains.locals, &batch.envelope.to);
+            let instance = outbox.and_then(|it| locals.leaving_with(to.as_str(), it));
+            if let Some(bytes) =
+                instance.and_then(|it| it.state.lock().retag(&batch.delivery.bytes, to))
+            {
+                batch.delivery.bytes = bytes;
+            }
             if !batch.delivery.is_reply()
                 && locals.is_overtaken(batch.envelope.to.as_str(), &batch.delivery)
             {
@@ -256,7 +309,7 @@ impl Dispatcher {
     }
 
     /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance that refused it.
-    pub(super) fn take_back(&self, batch: Batch, ended: Option<Instance>) {
+    pub(super) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) {
         if self.egress.is_announcement(&batch.delivery) {
             return;
         }
@@ -268,7 +321,18 @@ impl Dispatcher {
 
     /// Bounces each stanza of `delivery`, or counts it as dropped if it must not be bounced.
     pub(super) fn bounce(self: &Arc<Self>, delivery: &Delivery, why: Undeliverable) {
-        if self.egress.is_announcement(delivery) {
+        let mut replies = VecDeque::new();
+        self.build_errors(delivery, why, &mut replies);
+        self.send_replies(replies);
+    }
+
+    fn build_errors(
+        &self,
+        delivery: &Delivery,
+        why: Undeliverable,
+        replies: &mut VecDeque<Replies>,
+    ) {
+        if self.egress.is_announcement(delivery) || self.fenced.sent(delivery) {
             return self.egress.discard(delivery, why.error().1);
         }
         let sender = delivery.origin.as_ref().map(|origin| &*origin.sender);
@@ -282,10 +346,13 @@ impl Dispatcher {
             .first()
             .and_then(|first| jid::prepared_domain(first.recipient_in(&delivery.bytes)).ok());
         self.meters.count_refused(delivery, to.clone(), why.into());
+        let is_remote = |address: &[u8]| {
+            jid::prepared_domain(address).is_ok_and(|it| !self.resolver.domains.contains(&it))
+        };
         let Errors {
             mut bounces,
             substitutes,
-        } = bounce::errors(delivery, &stanzas, why, &self.egress.tracer);
+        } = bounce::errors(delivery, &stanzas, why, is_remote, &self.egress.tracer);
         self.egress.metrics.bounced(why, bounces.count.into());
         self.egress
             .metrics
@@ -307,12 +374,12 @@ impl Dispatcher {
                     |_| None,
                 );
             }
-            None => self.reply(None, substitutes),
+            None => replies.push_back((None, substitutes)),
         }
         if let (Undeliverable::RemoteUnknown, Some(to)) = (why, &to) {
             self.resolver.forget_remote(to);
         }
-        self.reply(sender.map(|it| &*it.outbox), bounces);
+        replies.push_back((sender.map(|it| Arc::clone(&it.outbox)), bounces));
     }
 
     /// Bounces many deliveries without blocking other tasks.
@@ -323,45 +390,70 @@ impl Dispatcher {
         }
     }
 
-    fn with_original_ids(&self, outbox: &Outbox, mut replies: Delivery) -> Delivery {
-        if Tag::may_be_in(&replies.bytes) && outbox.close_reason().is_none() {
-            let holder = stanzas_in(&replies.bytes).iter().find_map(|stanza| {
-                let to = jid::prepared_domain(stanza.recipient_in(&replies.bytes)).ok()?;
+    /// Sends the router's own replies to `connection` if it is open, and otherwise by their addresses.
+    pub(crate) fn reply(self: &Arc<Self>, connection: Option<&Outbox>, replies: Delivery) {
+        let refused = match connection {
+            Some(outbox) => self.reply_directly(outbox, replies),
+            None => Some(replies),
+        };
+        self.send_replies(refused.map(|it| (None, it)).into_iter().collect());
+    }
+
+    /// The one loop that sends replies, including the errors for replies that are rejected in turn.
+    fn send_replies(self: &Arc<Self>, mut queue: VecDeque<Replies>) {
+        while let Some((connection, replies)) = queue.pop_front() {
+            let unsent = match connection {
+                _ if replies.count == 0 => None,
+                Some(outbox) => self.reply_directly(&outbox, replies),
+                None => Some(replies),
+            };
+            let mut rejected = Vec::new();
+            for batch in unsent.into_iter().flat_map(|it| self.recover(it)) {
+                if let Some(batch) = self.offer_batch(batch, &mut rejected)
+                    && let Some(refused) = self.enqueue(&batch.envelope.to.clone().into(), batch)
+                {
+                    self.egress
+                        .discard(&refused.delivery, "too many replies are queued");
+                }
+            }
+            for (delivery, why) in rejected {
+                self.build_errors(&delivery, why, &mut queue);
+            }
+        }
+    }
+
+    /// Queues `replies` for the connection of `outbox`. Returns them, with their tags, if it has ended.
+    fn reply_directly(&self, outbox: &Outbox, mut replies: Delivery) -> Option<Delivery> {
+        if outbox.close_reason().is_some() {
+            return self.egress.reply_to(outbox, replies).err();
+        }
+        let has_responses =
+            memmem::find(&replies.bytes, b"<iq").is_some() || Tag::may_be_in(&replies.bytes);
+        let stanzas = if has_responses {
+            stanzas_in(&replies.bytes)
+        } else {
+            Vec::new()
+        };
+        let instance = stanzas.iter().find_map(|stanza| {
+            let to = jid::prepared_domain(stanza.recipient_in(&replies.bytes)).ok()?;
+            Some((
                 self.resolver
                     .domains
                     .locals
-                    .with_outbox(to.as_str(), outbox)
-            });
-            if let Some(holder) = holder {
-                holder.restore_ids(&mut replies);
-            }
+                    .with_outbox(to.as_str(), outbox)?,
+                to,
+            ))
+        });
+        if let Some((instance, _)) = &instance {
+            instance.receive(&mut replies);
         }
-        replies
-    }
-
-    /// Sends the router's own replies to `connection` if it is open, and otherwise by their addresses.
-    pub(crate) fn reply(self: &Arc<Self>, connection: Option<&Outbox>, replies: Delivery) {
-        let replies = match connection {
-            _ if replies.count == 0 => return,
-            Some(outbox) => {
-                let had_tags = Tag::may_be_in(&replies.bytes);
-                let replies = self.with_original_ids(outbox, replies);
-                let mut refused = self.egress.reply_to(outbox, replies).err();
-                refused
-                    .iter_mut()
-                    .filter(|_| had_tags)
-                    .for_each(|it| self.egress.discard_orphans(it));
-                refused
-            }
-            None => Some(replies),
-        };
-        let batches = replies.into_iter().flat_map(|it| self.recover(it));
-        for batch in batches.filter_map(|it| self.try_route(it)) {
-            if let Some(refused) = self.enqueue(&batch.envelope.to.clone().into(), batch) {
-                self.egress
-                    .discard(&refused.delivery, "too many replies are queued");
-            }
+        let mut refused = self.egress.reply_to(outbox, replies).err()?;
+        if let Some(bytes) =
+            instance.and_then(|(it, to)| it.state.lock().retag(&refused.bytes, &to))
+        {
+            refused.bytes = bytes;
         }
+        Some(refused)
     }
 }
 

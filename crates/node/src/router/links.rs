@@ -10,7 +10,7 @@ use super::batch::{Batch, Envelope};
 use super::dispatcher::Dispatcher;
 use super::switch::Switch;
 use super::undeliverable::Undeliverable;
-use super::uplinks::Uplink;
+use super::uplinks::{StreamKey, Uplink};
 use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
 use crate::telemetry::trace::{Event, Step};
 
@@ -20,7 +20,7 @@ impl LocalDelivery for Switch {
             let uplinks = &self.dispatcher.resolver.uplinks;
             return uplinks.accept_report(&to.name, delivery);
         };
-        holder.restore_ids(&mut delivery);
+        holder.receive(&mut delivery);
         if let Some(domain) = Uplink::domain_in(&to.name) {
             self.dispatcher
                 .resolver
@@ -117,7 +117,7 @@ impl Returns for Arc<Dispatcher> {
             if reason == ReturnReason::Unreachable && self.egress.is_announcement(&delivery) {
                 // The instance gets all announcements again when its node is back.
                 for announcements in self.resolver.uplinks.announcements(domain.as_str()) {
-                    announcements.retain(|it| it != instance);
+                    announcements.retain(|it| matches!(it, StreamKey::Plain(it) if it != instance));
                 }
             }
             if !may_retry || is_overtaken {

@@ -25,7 +25,7 @@ impl Balancer for Switch {
         };
         Ok(targets
             .serving(&domain, &from, &to)
-            .map(|it| (it.node, it.instance.1)))
+            .map(|it| (it.node, it.connection.1)))
     }
 }
 

@@ -1,10 +1,13 @@
 //! Names of this node's components that another node has taken (contract S8).
 
+use std::sync::Arc;
+
 use switchyard_listener::CloseReason;
 use switchyard_registry::{Loss, Name, RegistrationId};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 
+use super::components::LocalInstance;
 use super::switch::Switch;
 
 /// Closes the connections that lose their names to other nodes, until the registry ends. Also refreshes routes when
@@ -30,19 +33,27 @@ impl Switch {
             let domains = loss.name.domains(self.hosts());
             self.damper.lock().note(&domains, Instant::now());
         }
-        if loss.node == own {
-            self.lose(&loss.name, loss.registration);
+        if loss.node == own
+            && let Some(instance) = self.lose(&loss.name, loss.registration)
+            // Nobody took the name, so the instance has resumed on another node.
+            && instance.token.is_some()
+            && loss.by.is_none()
+        {
+            self.dispatcher.fenced.insert(&instance.outbox);
         }
     }
 
     /// Ends the connection that held `name` by `registration`, if it still does: nothing is handed
     /// to it any more.
-    pub(super) fn lose(&self, name: &Name, registration: RegistrationId) {
-        let Some(holder) = self.locals().release_registration(name, registration) else {
-            return;
-        };
+    pub(super) fn lose(
+        &self,
+        name: &Name,
+        registration: RegistrationId,
+    ) -> Option<Arc<LocalInstance>> {
+        let holder = self.locals().release_registration(name, registration)?;
         self.metrics().names_lost.add(1);
         tracing::debug!(domain = %name.domain, "Another node has the name, closing its connection here");
         holder.outbox.close(CloseReason::Replaced);
+        Some(holder)
     }
 }

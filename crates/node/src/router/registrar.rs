@@ -3,26 +3,38 @@
 use std::sync::Arc;
 
 use switchyard_listener::{
-    Balance, CloseReason, Component, ConflictBehaviour, ConflictScope, ConnectionId, RegisterError,
-    RegisterRequest, Registrar,
+    Admission, Arrival, CloseReason, Component, ConflictBehaviour, ConnectionId, RegisterError,
+    RegisterRequest, Registrar, Resumption, Suspension,
 };
 use switchyard_registry::{
-    Claim, DomainKey, Name, NewRegistration, Placement, Policy, Registration, RegistrationError,
+    Claim, Name, Policy, Registration, RegistrationError, SeatRequest, Succession,
 };
 use tokio::time::Instant;
 
-use super::components::{Damping, Holder, Replica, Superseded};
+use super::claims::{claim, name, placement};
+use super::components::{Damping, LocalInstance, Superseded};
 use super::switch::Switch;
 use crate::telemetry::meters::Kind;
 
 impl Registrar for Switch {
     async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
-        self.take_name(&request).await?;
-        let name = request.component.domain.as_str();
-        self.dispatcher
-            .meters
-            .add(Kind::Component, name, None, &request.outbox);
-        Ok(())
+        self.connect_instance(&request, None).await.map(drop)
+    }
+
+    async fn admit(
+        &self,
+        request: RegisterRequest,
+        arrival: Arrival,
+    ) -> Result<Admission, RegisterError> {
+        self.connect_instance(&request, Some(&arrival)).await
+    }
+
+    fn is_isolated(&self) -> bool {
+        *self.registry().quorum_lost().borrow()
+    }
+
+    async fn suspend(&self, component: &Component, connection: ConnectionId, why: Suspension) {
+        self.vacate(&name(component), connection, why).await;
     }
 
     fn has_other_instance(&self, component: &Component) -> bool {
@@ -34,14 +46,18 @@ impl Registrar for Switch {
 
     async fn unregister(&self, component: &Component, connection: ConnectionId) {
         let name = name(component);
-        if let Some(registration) = self.locals().release(&name, connection) {
-            self.registry().unregister(&name, registration);
+        if let Some(instance) = self.locals().release(&name, connection) {
+            self.registry().unregister(&name, instance.registration);
         }
     }
 }
 
 impl Switch {
-    async fn take_name(&self, request: &RegisterRequest) -> Result<(), RegisterError> {
+    async fn connect_instance(
+        &self,
+        request: &RegisterRequest,
+        arrival: Option<&Arrival>,
+    ) -> Result<Admission, RegisterError> {
         let name = name(&request.component);
         self.refuse_served_hosts(&name)?;
         if self.check_policy(&name, request).is_err() {
@@ -49,15 +65,61 @@ impl Switch {
             let _revision = self.registry().confirm().await;
             self.check_policy(&name, request)?;
         }
-        self.settle_with_other_nodes(&name, request).await?;
+        let source = arrival.map(|it| it.source.to_canonical());
+        let instance = match (source, arrival.and_then(|it| it.resumption.as_ref())) {
+            (Some(source), Some(Resumption::Resume(token))) => {
+                self.resume_instance(&name, request, source, token.digest())
+                    .await?
+            }
+            (source, resumption) => {
+                let token = match resumption {
+                    Some(Resumption::Enable(token)) => Some(token.digest()),
+                    _ => None,
+                };
+                let seat = match source {
+                    Some(source) if placement(request).policy != Policy::Local => Some(
+                        SeatRequest::new(source, token, self.succession(&name, source).await),
+                    ),
+                    Some(source) if token.is_some() => {
+                        Some(SeatRequest::new(source, token, Succession::Any))
+                    }
+                    _ => None,
+                };
+                self.take_name(name.clone(), request, seat).await?
+            }
+        };
+        let domain = request.component.domain.as_str();
+        self.dispatcher
+            .meters
+            .add(Kind::Component, domain, None, &request.outbox);
+        let seat = self.registry().seat(&name, instance.registration);
+        if seat.is_some_and(|it| it.heir_to.is_some()) {
+            self.watch_predecessor(instance);
+        }
+        Ok(match seat.and_then(|it| it.token) {
+            Some(_) => Admission::Resumable,
+            None => Admission::Plain,
+        })
+    }
+
+    async fn take_name(
+        &self,
+        name: Name,
+        request: &RegisterRequest,
+        seat: Option<SeatRequest>,
+    ) -> Result<Arc<LocalInstance>, RegisterError> {
+        // The row of a dead node is not in the way of its own successor.
+        if !seat.is_some_and(|it| matches!(it.succession, Succession::Replaces(_))) {
+            self.settle_with_other_nodes(&name, request).await?;
+        }
         loop {
-            let holder = Arc::new(self.holder(&name, request));
+            let holder = self.local_instance(&name, request, seat.as_ref());
             let Err(present) = self.locals().take(&holder) else {
-                let committed = self.commit(&holder, request).await;
+                let committed = self.commit(&holder, request, seat).await;
                 if committed.is_err() {
                     self.locals().release(&name, request.connection);
                 }
-                return committed;
+                return committed.map(|()| holder);
             };
             self.check_policy(&name, request)?;
             if request.conflict == ConflictBehaviour::Disconnect {
@@ -66,7 +128,7 @@ impl Switch {
             self.wait_before_kick(&name, request.deadline).await;
             // They may have ended meanwhile, or have been kicked by somebody else.
             if present.iter().any(|holder| self.locals().has(holder)) {
-                return self.take_over(&name, request).await;
+                return self.take_over(&name, request, seat).await;
             }
         }
     }
@@ -91,7 +153,7 @@ impl Switch {
             .locals()
             .present(name)
             .iter()
-            .map(|it| it.replica.placement.policy)
+            .map(|it| it.placement.policy)
             .collect();
         for domain in name.domains(self.hosts()) {
             let rows = registry
@@ -110,16 +172,6 @@ impl Switch {
                 name.domain
             )))
         })
-    }
-
-    fn holder(&self, name: &Name, request: &RegisterRequest) -> Holder {
-        Holder {
-            name: name.clone(),
-            connection: request.connection,
-            registration: self.locals().next_registration(),
-            outbox: Arc::clone(&request.outbox),
-            replica: Replica::new(placement(request)),
-        }
     }
 
     /// What can be said before the log decides. A newcomer that will be refused must not have the
@@ -159,20 +211,12 @@ impl Switch {
 
     async fn commit(
         &self,
-        holder: &Holder,
+        holder: &LocalInstance,
         request: &RegisterRequest,
+        seat: Option<SeatRequest>,
     ) -> Result<(), RegisterError> {
-        let new = NewRegistration {
-            name: holder.name.clone(),
-            id: holder.registration,
-            hidden: request.component.hidden,
-            internal: !request.outbox.is_federated(),
-            hold_ms: u32::try_from(request.hold.as_millis()).unwrap_or(u32::MAX),
-            claim: claim(request),
-        };
         let committed = self
-            .registry()
-            .register_instance(new, holder.replica.placement)
+            .register_row(holder, request, claim(request), seat)
             .await;
         if committed == Err(RegistrationError::Taken) {
             self.check_policy(&holder.name, request)?;
@@ -188,15 +232,20 @@ impl Switch {
 
     /// Takes the name over on this node (contract S8, `kick_old`): in the cluster first, so that
     /// the old connections go on if there is no quorum (contract R6).
-    async fn take_over(&self, name: &Name, request: &RegisterRequest) -> Result<(), RegisterError> {
-        let holder = Arc::new(self.holder(name, request));
+    async fn take_over(
+        &self,
+        name: &Name,
+        request: &RegisterRequest,
+        seat: Option<SeatRequest>,
+    ) -> Result<Arc<LocalInstance>, RegisterError> {
+        let holder = self.local_instance(name, request, seat.as_ref());
         self.locals().announce(&holder);
         let mut takeover = Takeover {
             switch: self,
             holder: &holder,
             is_done: false,
         };
-        self.commit(&holder, request).await?;
+        self.commit(&holder, request, seat).await?;
         // Who came later may have one domain of the name, and leave the others to who had them.
         let superseded = self.locals().supersede(&holder);
         let former = superseded.map_err(|Superseded| replaced())?;
@@ -211,7 +260,7 @@ impl Switch {
             self.lose(name, holder.registration);
             return Err(replaced());
         }
-        Ok(())
+        Ok(Arc::clone(&holder))
     }
 
     /// Waits, if the name is fought for, and counts the kick that follows. A newcomer that does not
@@ -244,7 +293,7 @@ impl Switch {
 /// A registration under way of a name that somebody holds.
 struct Takeover<'a> {
     switch: &'a Switch,
-    holder: &'a Arc<Holder>,
+    holder: &'a Arc<LocalInstance>,
     is_done: bool,
 }
 
@@ -253,7 +302,7 @@ impl Drop for Takeover<'_> {
     fn drop(&mut self) {
         if !self.is_done {
             self.switch.locals().withdraw(self.holder);
-            let Holder {
+            let LocalInstance {
                 name, registration, ..
             } = &**self.holder;
             self.switch.registry().unregister(name, *registration);
@@ -261,37 +310,8 @@ impl Drop for Takeover<'_> {
     }
 }
 
-fn name(component: &Component) -> Name {
-    Name {
-        domain: DomainKey::prepared(component.domain.clone()),
-        is_subdomain: component.is_subdomain,
-    }
-}
-
-/// What the newcomer's listener makes of other nodes (contract R3, S8).
-fn claim(request: &RegisterRequest) -> Claim {
-    match (request.scope, request.conflict) {
-        (ConflictScope::Node, _) => Claim::Shared,
-        (ConflictScope::Cluster, ConflictBehaviour::Disconnect) => Claim::Exclusive,
-        (ConflictScope::Cluster, ConflictBehaviour::KickOld) => Claim::TakeOver,
-    }
-}
-
-fn placement(request: &RegisterRequest) -> Placement {
-    Placement {
-        policy: match request.balance {
-            Balance::Local => Policy::Local,
-            Balance::Sender => Policy::Sender,
-            Balance::Recipient => Policy::Recipient,
-            Balance::Standby => Policy::Standby,
-        },
-        shares_node: request.share,
-        is_draining: false,
-    }
-}
-
 /// Says as what the name is taken, if that reads differently (contract R4).
-fn taken_here(name: &Name, present: &[Arc<Holder>]) -> RegisterError {
+fn taken_here(name: &Name, present: &[Arc<LocalInstance>]) -> RegisterError {
     let other = present.iter().find(|holder| holder.name != *name);
     let other = other.map_or_else(String::new, |holder| format!(" as {}", holder.name));
     RegisterError::Conflict(format!(

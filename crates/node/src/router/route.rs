@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::{Delivery, Domain, Outbox};
-use switchyard_registry::NodeId;
+use switchyard_listener::{Delivery, Domain, Outbox, Timestamp};
+use switchyard_registry::{InstanceId, NodeId};
 use tokio::time::Instant;
 
 use super::balance::{Selector, Tag};
-use super::components::Holder;
+use super::components::{ActiveSet, LocalInstance};
 use super::undeliverable::Undeliverable;
-use super::uplinks::{Announcements, Uplink};
+use super::uplinks::{Announcements, StreamKey, Uplink};
 use crate::federation::Federation;
-use crate::peer::{Destination, Instance, Lineup, Link};
+use crate::peer::{ConnectionRef, Destination, Lineup, Link};
 
 #[derive(Clone)]
 pub(crate) enum Route {
@@ -53,7 +53,7 @@ pub(crate) enum Target {
     Component(ComponentTarget),
     Uplink {
         uplink: Arc<Uplink>,
-        connection: Instance,
+        connection: ConnectionRef,
         sink: Option<Sink>,
     },
     /// The s2s stream for the batch's pair of domains.
@@ -62,15 +62,29 @@ pub(crate) enum Target {
 
 pub(crate) struct ComponentTarget {
     pub(crate) node: NodeId,
-    pub(crate) instance: Instance,
+    pub(crate) id: InstanceId,
+    /// Its present connection, or its last one if it is awaited.
+    pub(crate) connection: ConnectionRef,
+    pub(crate) stream: StreamKey,
+    /// Present while it has no connection and is expected back.
+    pub(crate) held: Option<Held>,
     /// Present if it is on this node.
-    pub(crate) holder: Option<Arc<Holder>>,
+    pub(crate) holder: Option<Arc<LocalInstance>>,
     /// It takes new traffic. The others only receive responses to their own requests.
     pub(crate) is_active: bool,
     /// Its listener has `s2s = false`.
     pub(crate) is_internal: bool,
     /// `None` if the connection or the link has ended.
     pub(crate) sink: Option<Sink>,
+}
+
+/// Why stanzas wait for an instance instead of going to another (contract C1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Held {
+    /// The table awaits it.
+    Awaited,
+    /// The link to its node is down, and its `hold` ends at this time.
+    Unreachable(Instant),
 }
 
 /// A bounded queue that leads to one connection.
@@ -109,14 +123,19 @@ impl Targets {
             .filter(|it| it.is_active)
     }
 
-    /// Tells the instances on this node where new traffic goes, see [`Holder::note_active`].
+    /// Tells the instances on this node where new traffic goes.
     pub(crate) fn note_in_use(&self) {
         let instance =
-            |(index, seed): (usize, u64)| Some((self.all.get(index)?.component()?.instance, seed));
-        let active = self.selector.seeds().filter_map(instance).collect();
+            |(index, seed): (usize, u64)| Some((self.all.get(index)?.component()?.id, seed));
+        let active: ActiveSet = self.selector.seeds().filter_map(instance).collect();
         for target in self.components() {
             if let Some(holder) = &target.holder {
-                holder.note_active(target.instance, &active);
+                let has_backlog = || holder.outbox.backlog().stanzas > 0;
+                let now = (Timestamp::now(), Instant::now());
+                holder
+                    .state
+                    .lock()
+                    .note_active(target.id, &active, has_backlog, now);
             }
         }
     }
@@ -137,7 +156,7 @@ impl Target {
 
 impl Route {
     /// The uplink connection that the route leads to.
-    pub(crate) fn uplink(&self) -> Option<Instance> {
+    pub(crate) fn uplink(&self) -> Option<ConnectionRef> {
         match self {
             Self::Send(targets) => match targets.all[..] {
                 [Target::Uplink { connection, .. }] => Some(connection),

@@ -68,7 +68,10 @@ impl Switch {
             no_events: LinkEvents::default(),
         });
         let resolver = Resolver::new(Domains {
-            locals: LocalComponents::new(Arc::clone(&config.hosts)),
+            locals: LocalComponents::new(
+                Arc::clone(&config.hosts),
+                topology.registry.first_registration(),
+            ),
             hosts: config.hosts,
             chain: config.chain,
             route_subdomains: config.route_subdomains,
@@ -244,7 +247,13 @@ impl Router for Switch {
 
     fn undelivered(&self, deliveries: Vec<Delivery>) {
         for delivery in deliveries {
-            self.dispatcher.take_back_unwritten(delivery);
+            self.dispatcher.take_back_unwritten(delivery, None);
+        }
+    }
+
+    fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>) {
+        for delivery in deliveries {
+            self.dispatcher.take_back_unwritten(delivery, Some(outbox));
         }
     }
 

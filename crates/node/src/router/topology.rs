@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchyard_listener::Domain;
-use switchyard_registry::{DomainKey, Name, NodeId, Registration, Registry};
+use switchyard_registry::{DomainKey, Listing, Name, NodeId, Registration, Registry};
 use tokio::time::Instant;
 
 use crate::federation::Federation;
@@ -32,6 +32,9 @@ pub(crate) trait Topology: Send + Sync {
 
     /// The rows for a domain or an uplink name. Never empty.
     fn lookup(&self, name: &str) -> Option<Arc<[Registration]>>;
+
+    /// The same with the seats, including those of awaited instances.
+    fn listing(&self, name: &str) -> Listing;
 
     /// The names under which a component can serve `domain` (contract R4).
     fn names_of(&self, domain: &Domain) -> Vec<Name>;
@@ -94,6 +97,10 @@ impl Topology for LiveTopology {
 
     fn lookup(&self, name: &str) -> Option<Arc<[Registration]>> {
         self.registry.routes().lookup(name)
+    }
+
+    fn listing(&self, name: &str) -> Listing {
+        self.registry.routes().listing(name)
     }
 
     fn names_of(&self, domain: &Domain) -> Vec<Name> {

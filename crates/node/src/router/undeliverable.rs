@@ -46,6 +46,8 @@ pub(crate) enum Undeliverable {
     RemoteUnreachable,
     /// The connection of a component or uplink ended before its TCP acknowledged the stanza.
     Unacknowledged,
+    /// The sender has resumed, and its previous node had not acknowledged the stanza.
+    Uncertain,
     /// Nobody in the cluster holds the domain.
     UnknownDomain,
     /// The sender of an iq request would end the stream of slixmpp (contract G2).
@@ -140,6 +142,10 @@ impl Undeliverable {
             Self::Unacknowledged => (
                 RemoteServerTimeout,
                 "the connection ended before the receiver acknowledged the stanza",
+            ),
+            Self::Uncertain => (
+                RemoteServerTimeout,
+                "the stanza may not have been delivered: the connection to the sender's node broke",
             ),
             Self::UplinkDown => (
                 RemoteServerTimeout,

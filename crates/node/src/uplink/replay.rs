@@ -20,7 +20,7 @@ async fn run(dispatcher: Arc<Dispatcher>, announcements: Arc<Announcements>) {
     loop {
         let seen = resolver.generation();
         // Looked up for each instance, so that one which the egress has just served is not forgotten.
-        announcements.retain(|instance| instances().components().any(|it| it.instance == instance));
+        announcements.retain(|instance| instances().components().any(|it| it.stream == instance));
         let (targets, mut full) = (instances(), FuturesUnordered::new());
         for component in targets.components() {
             if let Err(Blocked::Full(sink)) = dispatcher.egress.announce(&targets, component) {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::gaps::Gaps;
 use super::rows::{self, Epoch};
-use crate::peer::Instance;
+use crate::peer::ConnectionRef;
 use crate::router::{Sink, Switch, Uplink};
 
 const TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
@@ -42,7 +42,7 @@ pub(super) async fn run(switch: Switch, mut domains: watch::Receiver<Vec<Domain>
 }
 
 /// Each connection of a node that publishes no epochs counts as an epoch of its own.
-fn open_epochs(switch: &Switch, domain: &Domain) -> Vec<(Epoch, Option<Instance>)> {
+fn open_epochs(switch: &Switch, domain: &Domain) -> Vec<(Epoch, Option<ConnectionRef>)> {
     let epoch = |uplink: &Arc<Uplink>| {
         let row = rows::find(switch, &uplink.name).filter(|row| !row.hidden)?;
         let epoch = Epoch::of(&row);

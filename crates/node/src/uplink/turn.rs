@@ -6,7 +6,7 @@ use switchyard_listener::{ConnectionId, Outbox};
 use switchyard_registry::Claim;
 
 use super::rows::{self, Epoch, Row, RowError};
-use crate::router::{Holder, Switch, Uplink};
+use crate::router::{LocalInstance, Switch, Uplink};
 
 /// This node's exclusive right to connect. Dropping it gives the right up.
 pub(super) struct Turn {
@@ -18,7 +18,7 @@ pub(super) struct Turn {
 /// Publishes an open connection until it is dropped. All nodes send the server's stanzas there.
 pub(super) struct OpenUplink {
     switch: Switch,
-    holder: Arc<Holder>,
+    holder: Arc<LocalInstance>,
     row: Row,
 }
 
@@ -45,13 +45,9 @@ impl Turn {
         epoch: Epoch,
     ) -> Result<OpenUplink, RowError> {
         let row = Row::new(&self.switch, self.uplink.name.clone());
-        let holder = Arc::new(Holder {
-            replica: Default::default(),
-            name: self.uplink.name.clone(),
-            connection: ConnectionId(0),
-            registration: row.id,
-            outbox: Arc::clone(outbox),
-        });
+        let name = self.uplink.name.clone();
+        let holder = LocalInstance::new(name, ConnectionId(0), row.id, Arc::clone(outbox));
+        let holder = Arc::new(holder);
         // Other nodes can send before the registration returns.
         self.switch.locals().announce(&holder);
         let open = OpenUplink {

@@ -5,7 +5,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use switchyard_listener::{Backlog, Meter};
+use switchyard_listener::{Backlog, Meter, Outbox};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -160,6 +160,17 @@ impl Link {
     /// Not connected, and not likely to be soon.
     pub(crate) fn is_down(&self) -> bool {
         matches!(self.state.lock().phase, Phase::Down | Phase::Gone)
+    }
+
+    /// When its connection ended, if it [is down](Self::is_down).
+    pub(crate) fn down_since(&self) -> Option<Instant> {
+        let state = self.state.lock();
+        (!state.is_reachable()).then_some(state.lost_at)
+    }
+
+    /// Whether the peer has yet to take stanzas from the connection of `outbox`.
+    pub(crate) fn carries(&self, outbox: &Arc<Outbox>) -> bool {
+        self.state.lock().window.carries(outbox)
     }
 
     /// Something may still come back from it that would be sent elsewhere.
@@ -360,7 +371,10 @@ impl Link {
         }
         match (is_changed, state.phase) {
             (true, Phase::Open) => self.meter.connected(self.address(), self.tls),
-            (true, _) => self.meter.disconnected(),
+            (true, _) => {
+                state.lost_at = Instant::now();
+                self.meter.disconnected();
+            }
             (false, _) => {}
         }
         // Under the lock, so that no cached route outlives the phase it was resolved in.

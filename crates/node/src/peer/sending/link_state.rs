@@ -15,6 +15,8 @@ pub(crate) struct LinkState {
     pub(crate) phase: Phase,
     /// The stream that may take parcels from the window once the phase is `Open`; 0: none.
     pub(crate) stream: u64,
+    /// When the last connection ended, or the link began.
+    pub(crate) lost_at: Instant,
     /// Wakes that stream.
     pub(crate) waker: Option<Waker>,
     /// Somebody waits until the window is empty.
@@ -55,6 +57,7 @@ impl LinkState {
             window: Window::new(limits),
             phase: Phase::Waiting { until },
             stream: 0,
+            lost_at: until - patience,
             waker: None,
             flushing: false,
             patience,

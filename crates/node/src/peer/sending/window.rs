@@ -1,6 +1,7 @@
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use switchyard_listener::{Backlog, Portion};
+use switchyard_listener::{Backlog, Outbox, Portion};
 
 use super::flows::Flows;
 use super::held;
@@ -327,6 +328,13 @@ impl Window {
             .flatten()
             .map(|it| it.delivery.backlog())
             .sum()
+    }
+
+    /// Whether any of these parcels comes from the connection of `outbox`.
+    pub(crate) fn carries(&self, outbox: &Arc<Outbox>) -> bool {
+        let parcels = self.entries.iter().flatten();
+        let mut origins = parcels.filter_map(|it| it.delivery.origin.as_ref());
+        origins.any(|it| Arc::ptr_eq(&it.sender.outbox, outbox))
     }
 
     /// Senders wait for the link itself, whatever their destination.

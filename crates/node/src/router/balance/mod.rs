@@ -6,7 +6,7 @@ mod tag;
 mod tests;
 
 use switchyard_listener::{Domain, Stanza, jid};
-use switchyard_registry::{NodeId, Placement, Policy, Rank, RegistrationId};
+use switchyard_registry::{InstanceId, NodeId, Placement, Policy, Rank, RegistrationId};
 
 use self::hash::{hash, mix};
 pub(crate) use self::tag::{Tag, is_request, is_response};
@@ -16,10 +16,15 @@ pub(crate) use self::tag::{Tag, is_request, is_response};
 pub(crate) struct Candidate {
     pub(crate) node: NodeId,
     pub(crate) id: RegistrationId,
+    pub(crate) instance: InstanceId,
     pub(crate) placement: Placement,
     /// `None` for an instance of this node that the table does not list.
     pub(crate) rank: Option<Rank>,
     pub(crate) is_reachable: bool,
+    /// It has no connection at the moment, and keeps its role and share (contract C1).
+    pub(crate) is_held: bool,
+    /// It waits to continue an instance on a silent node (contract C2).
+    pub(crate) is_heir: bool,
 }
 
 /// The rule that maps stanzas to indexes in a list of candidates.
@@ -28,8 +33,8 @@ pub(crate) struct Selector {
     pub(crate) policy: Policy,
     /// The instances that take new traffic.
     active: Vec<Active>,
-    /// By index.
-    tags: Vec<Tag>,
+    /// With the index of their instance.
+    tags: Vec<(Tag, usize)>,
     /// Receives untagged responses. Only a sole instance sends untagged requests, and all others joined after it.
     oldest: Option<usize>,
 }
@@ -61,13 +66,15 @@ impl Selector {
                 active.retain(|(_, it)| is_better(it));
             }
         };
+        prefer(&|it| !it.is_heir);
         if policy == Policy::Local {
+            prefer(&|it| !it.is_held);
             prefer(&|it| !it.placement.is_draining);
             prefer(&|it| Some(it.node) == preferred);
         }
         // Under `standby`, an unreachable node may feed its instance until the table drops that instance.
         if policy != Policy::Standby {
-            prefer(&|it| it.is_reachable);
+            prefer(&|it| it.is_reachable || it.is_held);
         }
         prefer(&|it| it.rank.is_some());
         prefer(&|it| !it.placement.is_draining);
@@ -77,7 +84,7 @@ impl Selector {
         }
         let seed = |it: &Candidate| match it.rank.filter(|_| policy != Policy::Local) {
             Some(rank) => hash(&[&rank.slot.to_be_bytes()]),
-            None => hash(&[&it.id.0.to_be_bytes()]),
+            None => hash(&[&it.instance.0.1.0.to_be_bytes()]),
         };
         let oldest = candidates
             .iter()
@@ -95,10 +102,17 @@ impl Selector {
                 .collect(),
             tags: candidates
                 .iter()
-                .map(|it| Tag::new(domain, it.node, it.id))
+                .enumerate()
+                .flat_map(|(index, it)| {
+                    // An heir tags its requests with its own id until it inherits.
+                    let own = Some(InstanceId((it.node, it.id))).filter(|own| *own != it.instance);
+                    own.into_iter()
+                        .chain([it.instance])
+                        .map(move |id| (Tag::new(domain, id), index))
+                })
                 .collect(),
             oldest: oldest
-                .filter(|(_, it)| uses_tags && it.is_reachable)
+                .filter(|(_, it)| uses_tags && (it.is_reachable || it.is_held))
                 .map(|(index, _)| index),
         })
     }
@@ -124,9 +138,13 @@ impl Selector {
     #[inline]
     pub(crate) fn choose(&self, domain: &Domain, bytes: &[u8], stanza: &Stanza) -> Option<usize> {
         if is_response(bytes, stanza) {
-            let is_ours = |tag: &Tag| self.tags.first().is_some_and(|it| it.has_domain_of(*tag));
+            let is_ours = |tag: &Tag| {
+                self.tags
+                    .first()
+                    .is_some_and(|(it, _)| it.has_domain_of(*tag))
+            };
             if let Some(tag) = Tag::of(bytes, stanza).filter(is_ours) {
-                return self.tags.iter().position(|it| *it == tag);
+                return self.tags.iter().find(|(it, _)| *it == tag).map(|it| it.1);
             }
             if self.oldest.is_some() {
                 return self.oldest;

@@ -6,7 +6,7 @@
 
 use memchr::memmem;
 use switchyard_listener::{Domain, Stanza, StanzaKind};
-use switchyard_registry::{NodeId, RegistrationId};
+use switchyard_registry::InstanceId;
 
 use super::hash::hash;
 
@@ -19,7 +19,7 @@ pub(crate) struct Tag(u64);
 impl Tag {
     pub(crate) const LEN: usize = PREFIX.len() + DIGITS + 1;
 
-    pub(crate) fn new(domain: &Domain, node: NodeId, id: RegistrationId) -> Self {
+    pub(crate) fn new(domain: &Domain, InstanceId((node, id)): InstanceId) -> Self {
         let instance = hash(&[&node.0.to_be_bytes(), &id.0.to_be_bytes()]);
         Self(hash(&[domain.as_str().as_bytes()]) << 32 | instance >> 32)
     }
@@ -42,8 +42,12 @@ impl Tag {
         memmem::find(bytes, PREFIX.as_bytes()).is_some()
     }
 
-    pub(super) const fn has_domain_of(self, other: Self) -> bool {
+    pub(crate) const fn has_domain_of(self, other: Self) -> bool {
         self.0 >> 32 == other.0 >> 32
+    }
+
+    pub(crate) fn is_for(self, domain: &Domain) -> bool {
+        self.has_domain_of(Self(hash(&[domain.as_str().as_bytes()]) << 32))
     }
 
     /// Appends `stanza` to `out` with this tag before its id.
@@ -53,12 +57,23 @@ impl Tag {
             return out.extend_from_slice(xml);
         };
         let (head, tail) = xml.split_at((id.start - stanza.span.start) as usize);
-        for part in [
-            head,
-            format!("{PREFIX}{:0DIGITS$x}-", self.0).as_bytes(),
-            tail,
-        ] {
+        for part in [head, self.text().as_bytes(), tail] {
             out.extend_from_slice(part);
+        }
+    }
+
+    fn text(self) -> String {
+        format!("{PREFIX}{:0DIGITS$x}-", self.0)
+    }
+
+    /// Undoes [`Self::remove`] for a `stanza` of which [`Self::was_removed`] holds.
+    pub(crate) fn put_back(self, bytes: &mut [u8], stanza: &Stanza) {
+        let range = stanza
+            .id
+            .map(|id| id.start as usize..=id.end as usize + Self::LEN);
+        if let Some(padded) = range.and_then(|it| bytes.get_mut(it)) {
+            padded.rotate_right(Self::LEN);
+            padded[..Self::LEN].copy_from_slice(self.text().as_bytes());
         }
     }
 

@@ -10,6 +10,7 @@ fn candidates(policy: Policy, instances: &[u64]) -> Vec<Candidate> {
     let candidate = |n: &u64| Candidate {
         node: NodeId(11 * (1 + n / 2)),
         id: RegistrationId(*n),
+        instance: InstanceId((NodeId(11 * (1 + n / 2)), RegistrationId(*n))),
         placement: Placement {
             policy,
             ..Placement::default()
@@ -19,6 +20,8 @@ fn candidates(policy: Policy, instances: &[u64]) -> Vec<Candidate> {
             slot: *n as u32,
         }),
         is_reachable: true,
+        is_held: false,
+        is_heir: false,
     };
     instances.iter().map(candidate).collect()
 }
@@ -78,7 +81,7 @@ fn contract_b2_a_response_follows_the_tag_of_its_own_domain() {
     all[0].placement.is_draining = true;
     let tagged = |domain: &str, kind: &str| {
         let (xml, mut out) = (format!("<iq type='{kind}' id=\"a'&amp;\"/>"), Vec::new());
-        let tag = Tag::new(&Domain::prepare(domain).unwrap(), all[2].node, all[2].id);
+        let tag = Tag::new(&Domain::prepare(domain).unwrap(), all[2].instance);
         tag.write(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0], &mut out);
         String::from_utf8(out).unwrap()
     };
@@ -93,5 +96,30 @@ fn contract_b2_a_response_follows_the_tag_of_its_own_domain() {
     assert_eq!(
         bytes,
         format!("<iq type='result' id=\"a'&amp;\"{:22}/>", "").as_bytes()
+    );
+}
+
+/// Releases must agree on these values, or traffic moves and responses are lost during an upgrade.
+#[test]
+fn contract_b1_b2_golden_choices_and_tags() {
+    for (policy, expected) in [
+        (Policy::Local, "44323044211414222330420001032231"),
+        (Policy::Sender, "41221340131104101220244300442442"),
+        (Policy::Recipient, "31020122240110441020012301213340"),
+    ] {
+        let all = candidates(policy, &[0, 1, 2, 3, 4]);
+        let chosen = (0..32).map(|user| {
+            let xml =
+                format!("<message from='u{user}@chat.example/a' to='r{user}@bot.example/b'/>");
+            choice(&all, &xml).unwrap().to_string()
+        });
+        assert_eq!(chosen.collect::<String>(), expected, "{policy}");
+    }
+    let (xml, mut out) = (b"<iq id='1'/>", Vec::new());
+    let tag = Tag::new(&bot(), InstanceId((NodeId(11), RegistrationId(7))));
+    tag.write(xml, &stanzas_in(xml)[0], &mut out);
+    assert_eq!(
+        String::from_utf8(out).unwrap(),
+        "<iq id='swyd-faaba128faef72f3-1'/>"
     );
 }

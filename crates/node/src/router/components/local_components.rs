@@ -6,8 +6,9 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
 use switchyard_registry::{DomainKey, Name, Policy, RegistrationId};
+use tokio::time::Instant;
 
-use super::holder::Holder;
+use super::local_instance::LocalInstance;
 use crate::peer::Destination;
 use crate::signal::Signal;
 
@@ -30,19 +31,19 @@ pub(crate) struct Local {
 pub(crate) struct LocalComponents {
     /// `general.hosts`.
     hosts: Arc<[Domain]>,
-    names: DashMap<Name, Vec<Arc<Holder>>>,
+    names: DashMap<Name, Vec<Arc<LocalInstance>>>,
     /// The same holders by the domains at which they are reached.
-    domains: DashMap<DomainKey, Vec<Arc<Holder>>>,
+    domains: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
     /// The same by their registrations, and those who are about to take a name over: other nodes may know of
     /// them first.
-    registrations: DashMap<RegistrationId, Arc<Holder>>,
+    registrations: DashMap<RegistrationId, Arc<LocalInstance>>,
     /// Those who have held a domain, until their outboxes are settled.
-    leaving: DashMap<DomainKey, Vec<Arc<Holder>>>,
+    leaving: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
     /// Locked for each change, so that who asks for one of several domains at the same instant finds
     /// all of them free or none.
     changing: Mutex<()>,
     pub(crate) changes: Signal,
-    registration_count: AtomicU64,
+    next_registration: AtomicU64,
 }
 
 /// Among so many domains those are looked for that nobody needs to remember.
@@ -53,8 +54,8 @@ const LEAVING: usize = 1024;
 pub(crate) struct Superseded;
 
 impl LocalComponents {
-    /// No components yet, on a node that serves `hosts`.
-    pub(crate) fn new(hosts: Arc<[Domain]>) -> Self {
+    /// No components yet, on a node that serves `hosts` and numbers its registrations from `first`.
+    pub(crate) fn new(hosts: Arc<[Domain]>, first: RegistrationId) -> Self {
         Self {
             hosts,
             names: DashMap::default(),
@@ -63,7 +64,7 @@ impl LocalComponents {
             leaving: DashMap::default(),
             changing: Mutex::default(),
             changes: Signal::default(),
-            registration_count: AtomicU64::new(0),
+            next_registration: AtomicU64::new(first.0),
         }
     }
 
@@ -72,12 +73,12 @@ impl LocalComponents {
     /// # Errors
     ///
     /// With the present holders: a prefix may meet one at each of its domains.
-    pub(crate) fn take(&self, holder: &Arc<Holder>) -> Result<(), Vec<Arc<Holder>>> {
+    pub(crate) fn take(&self, holder: &Arc<LocalInstance>) -> Result<(), Vec<Arc<LocalInstance>>> {
         let _changing = self.changing.lock();
         let present = self.present(&holder.name);
-        let placement = holder.replica.placement;
-        let may_join = |it: &Arc<Holder>| {
-            placement.shares_node && it.replica.placement.policy == placement.policy
+        let placement = holder.placement;
+        let may_join = |it: &Arc<LocalInstance>| {
+            placement.shares_node && it.placement.policy == placement.policy
         };
         if !present.iter().all(may_join) {
             return Err(present);
@@ -91,10 +92,13 @@ impl LocalComponents {
     /// # Errors
     ///
     /// When a later registration has it.
-    pub(crate) fn supersede(&self, holder: &Arc<Holder>) -> Result<Vec<Arc<Holder>>, Superseded> {
+    pub(crate) fn supersede(
+        &self,
+        holder: &Arc<LocalInstance>,
+    ) -> Result<Vec<Arc<LocalInstance>>, Superseded> {
         let _changing = self.changing.lock();
         let former = self.present(&holder.name);
-        let is_later = |other: &Arc<Holder>| other.registration > holder.registration;
+        let is_later = |other: &Arc<LocalInstance>| other.registration > holder.registration;
         if former.iter().any(is_later) {
             return Err(Superseded);
         }
@@ -107,11 +111,14 @@ impl LocalComponents {
         Ok(former)
     }
 
-    /// Frees `name` if `connection` still holds it, and returns by what registration: a late end of
+    /// Frees `name` if `connection` still holds it, and returns its instance: a late end of
     /// an old connection leaves its successor alone (contract R5).
-    pub(crate) fn release(&self, name: &Name, connection: ConnectionId) -> Option<RegistrationId> {
-        let holder = self.remove_if(name, |holder| holder.connection == connection)?;
-        Some(holder.registration)
+    pub(crate) fn release(
+        &self,
+        name: &Name,
+        connection: ConnectionId,
+    ) -> Option<Arc<LocalInstance>> {
+        self.remove_if(name, |holder| holder.connection == connection)
     }
 
     /// Frees `name` if it is held by `registration`, and returns who held it.
@@ -119,26 +126,26 @@ impl LocalComponents {
         &self,
         name: &Name,
         registration: RegistrationId,
-    ) -> Option<Arc<Holder>> {
+    ) -> Option<Arc<LocalInstance>> {
         self.remove_if(name, |holder| holder.registration == registration)
     }
 
     /// `holder` is about to take its name over: what other nodes send to it by its registration waits in its
     /// outbox.
-    pub(crate) fn announce(&self, holder: &Arc<Holder>) {
+    pub(crate) fn announce(&self, holder: &Arc<LocalInstance>) {
         self.registrations
             .insert(holder.registration, Arc::clone(holder));
     }
 
     /// It has not come to that.
-    pub(crate) fn withdraw(&self, holder: &Arc<Holder>) {
+    pub(crate) fn withdraw(&self, holder: &Arc<LocalInstance>) {
         self.note_leaving(holder);
         self.registrations.remove(&holder.registration);
         self.changed();
     }
 
     /// The connection to which stanzas from other nodes go.
-    pub(crate) fn holder(&self, to: &Destination) -> Option<Arc<Holder>> {
+    pub(crate) fn holder(&self, to: &Destination) -> Option<Arc<LocalInstance>> {
         match to.registration {
             RegistrationId(0) => self.names.get(&to.name)?.last().cloned(),
             id => self
@@ -155,12 +162,12 @@ impl LocalComponents {
 
     /// A new registration id, higher than all earlier ones.
     pub(crate) fn next_registration(&self) -> RegistrationId {
-        RegistrationId(self.registration_count.fetch_add(1, Ordering::Relaxed) + 1)
+        RegistrationId(self.next_registration.fetch_add(1, Ordering::Relaxed))
     }
 
     /// The outbox of a former connection of `domain` that can still return stanzas.
     pub(crate) fn leaving(&self, domain: &str) -> Option<Arc<Outbox>> {
-        let is_unsettled = |it: &Arc<Holder>| !it.outbox.is_settled();
+        let is_unsettled = |it: &Arc<LocalInstance>| !it.outbox.is_settled();
         let leaving = self.leaving.get(domain)?;
         if let Some(holder) = leaving.iter().find(|it| is_unsettled(it)) {
             return Some(Arc::clone(&holder.outbox));
@@ -171,21 +178,31 @@ impl LocalComponents {
         None
     }
 
-    /// Whether `delivery`, which an ended connection of `domain` returned, is [overtaken](Holder::is_overtaken).
-    pub(crate) fn is_overtaken(&self, domain: &str, delivery: &Delivery) -> bool {
-        let holders = self.leaving.get(domain);
-        holders.is_some_and(|it| {
-            it.iter()
-                .any(|it| !it.outbox.is_settled() && it.is_overtaken(delivery))
-        })
+    /// The former connection of `domain` that has `outbox`, until that is settled.
+    pub(crate) fn leaving_with(&self, domain: &str, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
+        let leaving = self.leaving.get(domain)?;
+        leaving
+            .iter()
+            .find(|it| std::ptr::eq(&*it.outbox, outbox))
+            .cloned()
     }
 
-    fn note_leaving(&self, holder: &Arc<Holder>) {
+    /// Whether newer stanzas may have reached another instance than `delivery`, which an ended connection of `domain`
+    /// returned, so that rerouting it would break their order.
+    pub(crate) fn is_overtaken(&self, domain: &str, delivery: &Delivery) -> bool {
+        let is_overtaken = |it: &Arc<LocalInstance>| {
+            !it.outbox.is_settled() && it.state.lock().is_overtaken(delivery.since, Instant::now())
+        };
+        let leaving = self.leaving.get(domain);
+        leaving.is_some_and(|it| it.iter().any(is_overtaken))
+    }
+
+    fn note_leaving(&self, holder: &Arc<LocalInstance>) {
         if holder.outbox.is_settled() {
             return;
         }
         if self.leaving.len() >= LEAVING && self.leaving.len().is_multiple_of(LEAVING) {
-            let is_unsettled = |it: &Arc<Holder>| !it.outbox.is_settled();
+            let is_unsettled = |it: &Arc<LocalInstance>| !it.outbox.is_settled();
             self.leaving
                 .retain(|_, holders| holders.iter().any(is_unsettled));
         }
@@ -205,7 +222,7 @@ impl LocalComponents {
     }
 
     /// Every instance that is reached at `domain`.
-    pub(crate) fn all_at(&self, domain: &str) -> Vec<Arc<Holder>> {
+    pub(crate) fn all_at(&self, domain: &str) -> Vec<Arc<LocalInstance>> {
         self.domains
             .get(domain)
             .map(|it| it.clone())
@@ -213,7 +230,7 @@ impl LocalComponents {
     }
 
     /// The instance at `domain` that has `outbox`.
-    pub(crate) fn with_outbox(&self, domain: &str, outbox: &Outbox) -> Option<Arc<Holder>> {
+    pub(crate) fn with_outbox(&self, domain: &str, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
         self.domains
             .get(domain)?
             .iter()
@@ -225,11 +242,11 @@ impl LocalComponents {
     pub(crate) fn serves_without_lease(&self, domain: &str) -> bool {
         self.all_at(domain)
             .iter()
-            .any(|it| it.replica.placement.policy != Policy::Standby)
+            .any(|it| it.placement.policy != Policy::Standby)
     }
 
     /// Every instance on this node.
-    pub(crate) fn all(&self) -> Vec<Arc<Holder>> {
+    pub(crate) fn all(&self) -> Vec<Arc<LocalInstance>> {
         self.names
             .iter()
             .flat_map(|it| it.value().clone())
@@ -237,7 +254,7 @@ impl LocalComponents {
     }
 
     /// Whether the connection of `holder` still has its name.
-    pub(crate) fn has(&self, holder: &Holder) -> bool {
+    pub(crate) fn has(&self, holder: &LocalInstance) -> bool {
         let present = self.names.get(&holder.name);
         present.is_some_and(|all| all.iter().any(|it| it.connection == holder.connection))
     }
@@ -253,7 +270,7 @@ impl LocalComponents {
     }
 
     /// Who has `name`, or one that is the same, each once.
-    pub(crate) fn present(&self, name: &Name) -> Vec<Arc<Holder>> {
+    pub(crate) fn present(&self, name: &Name) -> Vec<Arc<LocalInstance>> {
         let mut present = self
             .names
             .get(name)
@@ -267,7 +284,7 @@ impl LocalComponents {
         present
     }
 
-    fn insert(&self, holder: &Arc<Holder>) {
+    fn insert(&self, holder: &Arc<LocalInstance>) {
         self.announce(holder);
         attach(&self.names, holder.name.clone(), holder);
         for domain in holder.name.domains(&*self.hosts) {
@@ -277,7 +294,7 @@ impl LocalComponents {
     }
 
     /// Frees what `holder` has and no other has taken over.
-    fn remove(&self, holder: &Arc<Holder>) {
+    fn remove(&self, holder: &Arc<LocalInstance>) {
         // First, so that whoever finds nobody there knows that something may come back.
         self.note_leaving(holder);
         self.registrations.remove(&holder.registration);
@@ -288,7 +305,11 @@ impl LocalComponents {
         self.changed();
     }
 
-    fn remove_if(&self, name: &Name, is_it: impl Fn(&Holder) -> bool) -> Option<Arc<Holder>> {
+    fn remove_if(
+        &self,
+        name: &Name,
+        is_it: impl Fn(&LocalInstance) -> bool,
+    ) -> Option<Arc<LocalInstance>> {
         let _changing = self.changing.lock();
         let holder = self.names.get(name)?.iter().find(|it| is_it(it)).cloned()?;
         self.remove(&holder);
@@ -301,14 +322,22 @@ impl LocalComponents {
     }
 }
 
-fn attach<K: Hash + Eq>(index: &DashMap<K, Vec<Arc<Holder>>>, key: K, holder: &Arc<Holder>) {
+fn attach<K: Hash + Eq>(
+    index: &DashMap<K, Vec<Arc<LocalInstance>>>,
+    key: K,
+    holder: &Arc<LocalInstance>,
+) {
     index
         .entry(key)
         .or_insert_with(|| Vec::with_capacity(1))
         .push(Arc::clone(holder));
 }
 
-fn detach<K: Hash + Eq>(index: &DashMap<K, Vec<Arc<Holder>>>, key: &K, holder: &Arc<Holder>) {
+fn detach<K: Hash + Eq>(
+    index: &DashMap<K, Vec<Arc<LocalInstance>>>,
+    key: &K,
+    holder: &Arc<LocalInstance>,
+) {
     index.remove_if_mut(key, |_, holders| {
         holders.retain(|it| !Arc::ptr_eq(it, holder));
         holders.is_empty()
@@ -331,23 +360,19 @@ mod tests {
         }
     }
 
-    fn holder_of(name: Name, connection: u64, registration: u64) -> Arc<Holder> {
-        Arc::new(Holder {
-            name,
-            connection: ConnectionId(connection),
-            registration: RegistrationId(registration),
-            outbox: Arc::new(Outbox::new(OutboxLimits::default())),
-            replica: Default::default(),
-        })
+    fn holder_of(name: Name, connection: u64, registration: u64) -> Arc<LocalInstance> {
+        let outbox = Arc::new(Outbox::new(OutboxLimits::default()));
+        let (connection, id) = (ConnectionId(connection), RegistrationId(registration));
+        Arc::new(LocalInstance::new(name, connection, id, outbox))
     }
 
-    fn holder(connection: u64, registration: u64) -> Arc<Holder> {
+    fn holder(connection: u64, registration: u64) -> Arc<LocalInstance> {
         holder_of(name("a.example", false), connection, registration)
     }
 
     fn locals() -> LocalComponents {
         let hosts = ["one.org", "x.one.org", "two.org"].map(|host| Domain::prepare(host).unwrap());
-        LocalComponents::new(hosts.into())
+        LocalComponents::new(hosts.into(), RegistrationId(1))
     }
 
     #[test]
@@ -376,9 +401,11 @@ mod tests {
         locals.take(&holder(1, 1)).unwrap();
         locals.supersede(&holder(2, 2)).unwrap();
         let before = locals.generation();
-        assert_eq!(locals.release(&name, ConnectionId(1)), None);
+        assert!(locals.release(&name, ConnectionId(1)).is_none());
         assert_eq!(locals.generation(), before);
-        let released = locals.release(&name, ConnectionId(2));
+        let released = locals
+            .release(&name, ConnectionId(2))
+            .map(|it| it.registration);
         assert_eq!(released, Some(RegistrationId(2)));
         assert_eq!(locals.len(), 0);
         locals.take(&holder(3, 3)).unwrap();
@@ -422,7 +449,7 @@ mod tests {
                     .cloned()
                     .partition(|(other, _)| !reach(other).is_disjoint(&domains));
                 let new = holder_of(name.clone(), number, number);
-                let connections = |holders: Vec<Arc<Holder>>| -> HashSet<u64> {
+                let connections = |holders: Vec<Arc<LocalInstance>>| -> HashSet<u64> {
                     holders.iter().map(|holder| holder.connection.0).collect()
                 };
                 let expected: HashSet<u64> = same.iter().map(|(_, number)| *number).collect();
@@ -443,7 +470,7 @@ mod tests {
                         let held = model.iter().position(|(other, _)| *other == name);
                         let held = held.map(|at| model.remove(at).1);
                         let connection = ConnectionId(held.unwrap_or(number));
-                        let released = locals.release(&name, connection);
+                        let released = locals.release(&name, connection).map(|it| it.registration);
                         prop_assert_eq!(released, held.map(RegistrationId));
                     }
                 }

@@ -1,10 +1,14 @@
-//! The components that are connected to this node, and their fights over names.
+//! The instances that are connected to this node, and their fights over names.
 
-mod holder;
+mod instance;
+#[cfg(test)]
+mod instance_test;
 mod kick_damper;
 mod local_components;
-mod requests;
+mod local_instance;
+mod response_ids;
 
-pub(crate) use holder::{Holder, Replica};
+pub(crate) use instance::{ActiveSet, DrainStep, Requester};
 pub(crate) use kick_damper::{Damping, KickDamper};
 pub(crate) use local_components::{Local, LocalComponents, Superseded};
+pub(crate) use local_instance::LocalInstance;

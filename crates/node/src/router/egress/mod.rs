@@ -12,7 +12,6 @@ use switchyard_listener::{
 use switchyard_registry::Policy;
 
 pub(crate) use self::addresses::{canonical_sender, rewrite_addresses};
-use super::balance::Tag;
 use super::batch::Envelope;
 use super::metrics::RouterMetrics;
 use super::route::{ComponentTarget, Sink, Target, Targets};
@@ -101,10 +100,10 @@ impl Egress {
                 serves_all
                     || targets
                         .serving(domain, from, domain.as_str().as_bytes())
-                        .is_some_and(|it| it.instance == component.instance)
+                        .is_some_and(|it| it.connection == component.connection)
             };
             let serves = (serves_all || component.is_active).then_some(serves);
-            announcements.replay(component.instance, serves, |stanza| {
+            announcements.replay(component.stream, serves, |stanza| {
                 let delivery = self.announcement(stanza, 1);
                 let envelope = Envelope {
                     needs_inspection: true,
@@ -176,11 +175,10 @@ impl Egress {
         if let Sink::Outbox(outbox) = sink {
             self.screen(outbox, &mut delivery, rejected);
         }
-        let restored = component
+        let tagged = component
             .holder
             .as_ref()
-            .and_then(|it| it.replica.requests.lock().restore_ids(&delivery.bytes));
-        let tagged = restored.map(|it| std::mem::replace(&mut delivery.bytes, it));
+            .and_then(|it| it.receive(&mut delivery));
         self.push(sink, lineup, &envelope.to, delivery, &self.metrics.to_local)
             .map_err(|(mut delivery, blocked)| {
                 // The next attempt routes by the tags again.
@@ -389,18 +387,6 @@ impl Egress {
             return Ok(());
         }
         outbox.push_reply(replies)
-    }
-
-    /// Drops the responses that belong to the ended instance which returned `delivery`. They have their original ids
-    /// again, so another instance could take them for its own (contract B2).
-    pub(super) fn discard_orphans(&self, delivery: &mut Delivery) {
-        let portions = admission::select(delivery, |it| Tag::was_removed(&delivery.bytes, it));
-        if !portions.is_empty() {
-            self.discard(
-                &delivery.take_out(&portions),
-                "the instance that sent the request has disconnected",
-            );
-        }
     }
 
     /// Counts stanzas that are neither delivered nor bounced.

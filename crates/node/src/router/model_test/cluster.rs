@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchyard_listener::Domain;
-use switchyard_registry::{DomainKey, Name, NodeId, Registration};
+use switchyard_registry::{
+    ConnectionKey, DomainKey, Listing, Name, NodeId, Registration, Seat, Seated,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::federation::Federation;
@@ -19,33 +21,67 @@ use crate::signal::Signal;
 pub(super) const OWN: NodeId = NodeId(0);
 pub(super) const HOLD: Duration = Duration::from_secs(2);
 
+/// A committed change of the table.
+pub(super) enum Entry {
+    /// Adds or updates a row, in place of any other row of its instance.
+    Put(Registration, Option<Seat>),
+    /// The instance of this connection is awaited.
+    Await(ConnectionKey),
+    Remove(ConnectionKey),
+}
+
+struct Row {
+    registration: Registration,
+    seat: Option<Seat>,
+    is_awaited: bool,
+}
+
+impl Row {
+    fn key(&self) -> ConnectionKey {
+        (self.registration.node, self.registration.id)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Cluster {
-    rows: Mutex<Vec<Registration>>,
+    rows: Mutex<Vec<Row>>,
     left: Mutex<BTreeMap<String, Instant>>,
-    /// Committed changes that this node has not applied. Each adds or updates its row, or removes it if it is there.
-    pub(super) log: Mutex<VecDeque<Registration>>,
+    /// The entries that this node has not applied.
+    pub(super) log: Mutex<VecDeque<Entry>>,
     pub(super) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     pub(super) events: Arc<LinkEvents>,
     pub(super) has_no_quorum: AtomicBool,
+    /// Quorum reads are slow, and the lease still runs.
+    pub(super) is_electing: AtomicBool,
     changes: Signal,
 }
 
 impl Cluster {
     /// Applies one committed change. False if there is none.
     pub(super) fn apply(&self) -> bool {
-        let Some(row) = self.log.lock().pop_front() else {
+        let Some(entry) = self.log.lock().pop_front() else {
             return false;
         };
         let mut rows = self.rows.lock();
-        if rows.contains(&row) {
-            rows.retain(|it| *it != row);
-            self.left
-                .lock()
-                .insert(row.name.domain.to_string(), Instant::now());
-        } else {
-            rows.retain(|it| it.id != row.id);
-            rows.push(row);
+        match entry {
+            Entry::Put(registration, seat) => {
+                let new = Row {
+                    registration,
+                    seat,
+                    is_awaited: false,
+                };
+                let instance = |row: &Row| row.seat.map_or_else(|| row.key(), |it| it.instance.0);
+                rows.retain(|it| instance(it) != instance(&new));
+                rows.push(new);
+            }
+            Entry::Await(key) | Entry::Remove(key) => {
+                if let Some(row) = rows.iter_mut().find(|it| it.key() == key && !it.is_awaited) {
+                    row.is_awaited = true;
+                    let name = row.registration.name.domain.to_string();
+                    self.left.lock().insert(name, Instant::now());
+                }
+                rows.retain(|it| it.key() != key || matches!(entry, Entry::Await(_)));
+            }
         }
         self.changes.raise();
         true
@@ -78,14 +114,29 @@ impl Topology for Cluster {
     }
 
     fn lookup(&self, name: &str) -> Option<Arc<[Registration]>> {
-        let rows: Arc<[_]> = self
-            .rows
-            .lock()
-            .iter()
-            .filter(|it| it.name.domain.as_str() == name)
-            .cloned()
-            .collect();
-        (!rows.is_empty()).then_some(rows)
+        Some(self.listing(name).rows).filter(|it| !it.is_empty())
+    }
+
+    fn listing(&self, name: &str) -> Listing {
+        let rows = self.rows.lock();
+        let rows = || {
+            rows.iter()
+                .filter(|it| it.registration.name.domain.as_str() == name)
+        };
+        let seated = |it: &Row| {
+            Some(Seated::new(
+                it.registration.clone(),
+                it.seat?,
+                it.is_awaited,
+            ))
+        };
+        Listing::new(
+            rows()
+                .filter(|it| !it.is_awaited)
+                .map(|it| it.registration.clone())
+                .collect(),
+            rows().filter_map(seated).collect(),
+        )
     }
 
     fn names_of(&self, domain: &Domain) -> Vec<Name> {
@@ -108,7 +159,8 @@ impl Topology for Cluster {
         Box::pin(async {
             let has_quorum = !self.has_no_quorum.load(Ordering::Relaxed);
             while has_quorum && self.apply() {}
-            sleep(Duration::from_millis(if has_quorum { 5 } else { 2000 })).await;
+            let is_quick = has_quorum && !self.is_electing.load(Ordering::Relaxed);
+            sleep(Duration::from_millis(if is_quick { 5 } else { 2000 })).await;
             has_quorum
         })
     }

@@ -3,6 +3,7 @@
 //! `ROUTER_SEEDS=N` runs more seeds.
 
 mod cluster;
+mod continuity;
 mod replicas;
 mod world;
 
@@ -12,10 +13,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fastrand::Rng;
+use switchyard_listener::Domain;
 use switchyard_registry::Policy;
 use tokio::time::sleep;
 
-use self::world::{NODES, Record, SENDERS, SHARE, UPLINK, World};
+use self::world::{Life, NODES, Record, SENDERS, SHARE, UPLINK, World};
+use super::balance::{Candidate, Selector};
 
 const POLICIES: [Policy; 4] = [
     Policy::Local,
@@ -38,7 +41,29 @@ const DESTINATIONS: [&str; 6] = [
 async fn step(world: &mut World, rng: &mut Rng) {
     let peer = rng.u64(1..NODES);
     let receiver = rng.usize(world.receivers.len().saturating_sub(8)..world.receivers.len());
-    match rng.u8(..100) {
+    let mut awaited = world
+        .instances
+        .iter()
+        .enumerate()
+        .filter(|it| it.1.is_awaited);
+    let awaited = awaited.next().map(|it| it.0);
+    match (rng.u8(..if world.has_seats { 116 } else { 100 }), awaited) {
+        (100..103, _) => world.suspend(receiver),
+        (103..112, Some(instance)) => drop(world.resume(instance, rng.u64(..NODES))),
+        (112, Some(instance)) => world.end(instance),
+        (113, _) => world.move_sender(rng.usize(..SENDERS)),
+        (action, _) => step_without_seats(world, rng, action, peer, receiver).await,
+    }
+}
+
+async fn step_without_seats(
+    world: &mut World,
+    rng: &mut Rng,
+    action: u8,
+    peer: u64,
+    receiver: usize,
+) {
+    match action {
         0..20 => {
             let burst: Vec<_> = (0..rng.usize(1..30))
                 .map(|_| (rng.usize(..6), rng.choice(DESTINATIONS).unwrap()))
@@ -62,17 +87,95 @@ async fn step(world: &mut World, rng: &mut Rng) {
         }
         66..68 => world.disconnect(receiver),
         68..70 => world.receivers[receiver].is_stalled ^= true,
-        70..72 => world.cut(peer),
+        70..72 => {
+            world.cut(peer);
+            for instance in 0..world.instances.len() {
+                let row = &world.receivers[world.instances[instance].receiver].row;
+                if row.node.0 == peer && !world.has_seats {
+                    world.excuse(instance);
+                }
+            }
+        }
         72..76 => world.heal(peer),
         76 => world.restart_node(peer),
         77..80 => world.read_bounces(),
-        80..82 => sleep(Duration::from_millis(rng.u64(..3000))).await,
+        80..82 => {
+            // Time passes for the table too, and ends the hold of instances that are not back.
+            while world.has_seats && world.cluster.apply() {}
+            for instance in 0..world.instances.len() {
+                let life = &world.instances[instance];
+                let row = &world.receivers[life.receiver].row;
+                let link = world.cluster.links.lock().get(&row.node).cloned();
+                if life.is_awaited || link.is_some_and(|it| !it.is_open()) {
+                    world.excuse(instance);
+                }
+            }
+            sleep(Duration::from_millis(rng.u64(..3000))).await;
+        }
         82 => world.drain(receiver),
-        83..86 if world.receivers[receiver].row.name.domain.as_str() == SHARED => {
+        83..86
+            if world.receivers[receiver].row.name.domain.as_str() == SHARED
+                && world.receivers[receiver].is_open =>
+        {
             world.respond(rng.usize(..SENDERS), receiver)
         }
         _ => sleep(Duration::from_millis(rng.u64(1..20))).await,
     }
+}
+
+/// Whether the policy gives the traffic of `user` to `a` rather than to `b`.
+fn outranks(policy: Policy, stanza: &Record, a: &Life, b: &Life) -> bool {
+    let candidate = |life: &Life| Candidate {
+        node: life.id.0.0,
+        id: life.id.0.1,
+        instance: life.id,
+        placement: switchyard_registry::Placement {
+            policy,
+            ..Default::default()
+        },
+        rank: Some(life.rank),
+        is_reachable: true,
+        is_held: false,
+        is_heir: false,
+    };
+    let domain = Domain::prepare(SHARED).unwrap();
+    let Record { user, sender, .. } = stanza;
+    let (from, to) = (format!("{user}@s{sender}.test"), format!("{user}@{SHARED}"));
+    let selector = Selector::new(&domain, &[candidate(a), candidate(b)], None, true).unwrap();
+    a.rank.order != b.rank.order
+        && (policy == Policy::Standby || a.rank.slot != b.rank.slot)
+        && selector.for_pair(&domain, from.as_bytes(), to.as_bytes()) == 0
+}
+
+/// No stanza has gone to another instance while the one that the policy selects was connected or awaited.
+fn check_policy(world: &World) -> usize {
+    let is_shared =
+        |life: &&Life| world.receivers[life.receiver].row.name.domain.as_str() == SHARED;
+    let mut compared = 0;
+    for &(id, receiver) in &world.deliveries {
+        let (stanza, chosen) = (
+            &world.stanzas[id],
+            &world.instances[world.receivers[receiver].instance],
+        );
+        if stanza.to != SHARED || stanza.requester.is_some() || world.policy == Policy::Local {
+            continue;
+        }
+        for other in world.instances.iter().filter(is_shared) {
+            if other.listed_at.is_some_and(|at| at <= stanza.sent_at)
+                && other.excused_at.is_none_or(|at| at > stanza.delivered_at)
+                && other.id != chosen.id
+            {
+                compared += 1;
+                assert!(
+                    !outranks(world.policy, stanza, other, chosen),
+                    "stanza {id} reached {:?}, not {:?}: {stanza:?}",
+                    chosen.id,
+                    other.id
+                );
+            }
+        }
+    }
+    compared
 }
 
 fn check(world: &World) {
@@ -81,6 +184,20 @@ fn check(world: &World) {
     assert!(
         dropped as u64 <= world.dispatcher.egress.metrics.dropped.get(),
         "a dropped response was not counted"
+    );
+    // Otherwise a response is dropped only where a message would bounce.
+    let is_reliable = |it: &&Record| {
+        let is_safe = |life: &Life| life.excused_at.is_none() && life.killed_at < it.sent_at;
+        it.requester.is_some_and(|it| is_safe(&world.instances[it]))
+    };
+    let lost = world
+        .stanzas
+        .iter()
+        .filter(is_reliable)
+        .find(|it| is_dropped(it));
+    assert!(
+        lost.is_none(),
+        "a response was dropped without a reason: {lost:?}"
     );
     for (id, stanza) in world
         .stanzas
@@ -112,14 +229,17 @@ fn check(world: &World) {
             }
         );
         assert!(
-            stanza.requester.is_none_or(|it| it == receiver),
+            stanza
+                .requester
+                .is_none_or(|it| it == world.receivers[receiver].instance),
             "stanza {id} reached {receiver}: {stanza:?}"
         );
         // With several instances, order holds for each conversation on each connection.
-        let conversation = (name == SHARED).then_some((stanza.user, receiver));
+        let instance = world.receivers[receiver].instance;
+        let conversation = (name == SHARED).then_some((stanza.user, instance));
         let before = latest.insert((stanza.sender, &stanza.to, conversation), id);
         assert!(
-            before < Some(id),
+            before < Some(id) || stanza.requester.is_some(),
             "stanza {id} after {before:?}: {stanza:?}"
         );
     }
@@ -128,7 +248,7 @@ fn check(world: &World) {
 #[test]
 fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
     let seeds = std::env::var("ROUTER_SEEDS").map_or(60, |it| it.parse().unwrap());
-    let (mut sent, mut delivered) = (0, 0);
+    let (mut sent, mut delivered, mut compared) = (0, 0, 0);
     // In seed 171 a link returns stanzas while newer ones are in the queue of the same slow instance.
     for seed in [171].into_iter().chain(0..seeds) {
         println!("seed {seed}");
@@ -139,6 +259,7 @@ fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
         runtime.unwrap().block_on(async {
             let (mut world, mut rng) = (World::new(), Rng::with_seed(seed));
             world.policy = POLICIES[seed as usize % POLICIES.len()];
+            world.has_seats = seed % 8 >= 4;
             for name in NAMES.into_iter().chain([SHARED]) {
                 world.connect(name, rng.u64(..NODES));
             }
@@ -146,6 +267,9 @@ fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
                 step(&mut world, &mut rng).await;
             }
             (1..NODES).for_each(|node| world.heal(node));
+            while let Some(instance) = world.instances.iter().position(|it| it.is_awaited) {
+                world.resume(instance, rng.u64(..NODES));
+            }
             world
                 .receivers
                 .iter_mut()
@@ -161,12 +285,14 @@ fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
                 world.settle(|_| is_busy()).await;
             }
             check(&world);
+            compared += check_policy(&world);
             assert_eq!(world.dispatcher.pending.total().bytes, 0);
             sent += world.stanzas.len();
             delivered += world.deliveries.len();
         });
     }
     assert!(delivered > sent / 2, "{delivered} of {sent} were delivered");
+    assert!(compared > 1000, "the policy was checked {compared} times");
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep};
 use super::world::World;
 use super::{POLICIES, SHARED};
 
-fn start(policy: Policy, nodes: &[u64]) -> World {
+pub(super) fn start(policy: Policy, nodes: &[u64]) -> World {
     let mut world = World::new();
+    world.has_seats = true;
     world.policy = policy;
     for node in nodes {
         world.connect(SHARED, *node);
@@ -20,8 +21,13 @@ fn start(policy: Policy, nodes: &[u64]) -> World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn contract_b1_a_standby_takes_over_before_the_table_changes() {
-    let mut world = start(Policy::Standby, &[1, 0, 2]);
+async fn contract_b1_without_seats_a_standby_takes_over_before_the_table_changes() {
+    let mut world = World::new();
+    world.policy = Policy::Standby;
+    for node in [1, 0, 2] {
+        world.connect(SHARED, node);
+        world.cluster.apply();
+    }
     for closed in 0..2 {
         let start = Instant::now();
         world.disconnect(closed);
@@ -64,4 +70,19 @@ async fn contract_b2_a_response_waits_for_a_table_that_lists_the_requester() {
         world.settle(|_| true).await;
         assert_eq!(world.deliveries, [(0, new)]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_b2_a_stray_response_delays_nothing() {
+    let mut world = start(Policy::Local, &[0]);
+    let stray = world.connect(SHARED, 1);
+    world.cluster.log.lock().clear();
+    world.cluster.is_electing.store(true, Ordering::Relaxed);
+    let start = Instant::now();
+    world.respond(1, stray);
+    world.send(2, 0, [(0, SHARED)]);
+    world.settle(|it| it.requester.is_none()).await;
+    assert!(start.elapsed() < Duration::from_millis(100));
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(world.dispatcher.egress.metrics.dropped.get(), 1);
 }

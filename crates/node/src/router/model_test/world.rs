@@ -12,20 +12,22 @@ use switchyard_listener::{
     Tree,
 };
 use switchyard_registry::{
-    DomainKey, Incarnation, Name, NodeId, Placement, Policy, Rank, Registration,
+    DomainKey, Incarnation, InstanceId, Name, NodeId, Placement, Policy, Rank, Registration,
+    RegistrationId, Seat,
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
 
-use super::cluster::{Cluster, HOLD, OWN};
+use super::cluster::{Cluster, Entry, HOLD, OWN};
 use crate::config::{Disco, RoutingModule, WaitingLimits};
 use crate::entity::Entity;
 use crate::peer::proto::{self, reject::Reason};
 use crate::peer::{Destination, Link, Peer, PeersConfig};
 use crate::router::balance::Tag;
-use crate::router::components::{Holder, LocalComponents, Replica};
+use crate::router::components::{LocalComponents, LocalInstance, Requester};
 use crate::router::resolver::{Chain, Domains, Resolver};
 use crate::router::session::{Context, Session};
+use crate::router::topology::Topology;
 use crate::router::{Dispatcher, Uplink, worker};
 use crate::stanzas::stanzas_in;
 
@@ -42,24 +44,58 @@ const OUTBOX: OutboxLimits = OutboxLimits {
 pub(super) struct World {
     /// For new connections.
     pub(super) policy: Policy,
+    /// Whether new instances get seats, as from cluster version 4 on.
+    pub(super) has_seats: bool,
     pub(super) cluster: Arc<Cluster>,
     pub(super) dispatcher: Arc<Dispatcher>,
-    senders: Vec<(UnboundedSender<Bytes>, Arc<Outbox>)>,
+    senders: Vec<(UnboundedSender<Input>, Arc<Outbox>)>,
+    pub(super) instances: Vec<Life>,
+    /// Counts the events that the policy check orders.
+    clock: u64,
     pub(super) receivers: Vec<Receiver>,
     /// By node: its incarnation, and the last sequence number that it took.
     peers: [(u64, u64); NODES as usize],
+    /// By node: its last registration id.
+    ids: [u64; NODES as usize],
     /// By stanza id.
     pub(super) stanzas: Vec<Record>,
     /// Stanza id and receiver, in order of delivery.
     pub(super) deliveries: Vec<(usize, usize)>,
 }
 
+/// What a sender's connection does next.
+enum Input {
+    Read(Bytes),
+    /// Takes its queued stanzas back, and sends them again.
+    Move,
+}
+
+/// An instance, over all its connections.
+pub(super) struct Life {
+    pub(super) id: InstanceId,
+    pub(super) rank: Rank,
+    seat: Option<Seat>,
+    /// Its last connection.
+    pub(super) receiver: usize,
+    pub(super) is_awaited: bool,
+    pub(super) has_ended: bool,
+    /// When this node's table listed it first.
+    pub(super) listed_at: Option<u64>,
+    /// From then on its traffic may go elsewhere, and its responses may be dropped.
+    pub(super) excused_at: Option<u64>,
+    /// When a node last died with stanzas for it in flight.
+    pub(super) killed_at: u64,
+}
+
+/// A connection.
 pub(super) struct Receiver {
+    /// Index into [`World::instances`].
+    pub(super) instance: usize,
     pub(super) row: Registration,
     pub(super) is_open: bool,
     pub(super) is_stalled: bool,
     /// Used on this node.
-    holder: Arc<Holder>,
+    holder: Arc<LocalInstance>,
     /// Used on a peer: the batches that it has taken and not written.
     held: VecDeque<(u64, Bytes)>,
 }
@@ -69,8 +105,10 @@ pub(super) struct Record {
     pub(super) sender: usize,
     pub(super) user: usize,
     pub(super) to: String,
-    /// For an iq response: the receiver that sent the request.
+    /// For an iq response: the instance that sent the request.
     pub(super) requester: Option<usize>,
+    pub(super) sent_at: u64,
+    pub(super) delivered_at: u64,
     /// "delivered" or an error condition.
     pub(super) outcomes: Vec<String>,
 }
@@ -85,7 +123,7 @@ impl World {
                 RoutingModule::External,
             ]),
             route_subdomains: false,
-            locals: LocalComponents::new(Arc::default()),
+            locals: LocalComponents::new(Arc::default(), RegistrationId(1)),
             topology: cluster.clone(),
         });
         resolver.uplinks.set(&[Arc::new(Uplink {
@@ -113,6 +151,10 @@ impl World {
         let senders = (0..SENDERS).map(|_| start_sender(&context)).collect();
         let mut world = Self {
             policy: Policy::Local,
+            has_seats: false,
+            instances: Vec::new(),
+            clock: 0,
+            ids: [0; NODES as usize],
             cluster,
             dispatcher,
             senders,
@@ -132,7 +174,7 @@ impl World {
         padding: usize,
         burst: impl IntoIterator<Item = (usize, &'a str)>,
     ) {
-        let mut xml = String::new();
+        let (mut xml, sent_at) = (String::new(), self.tick());
         for (user, to) in burst {
             let id = self.stanzas.len();
             xml += &format!(
@@ -144,89 +186,174 @@ impl World {
                 user,
                 to: to.to_owned(),
                 requester: None,
+                sent_at,
+                delivered_at: 0,
                 outcomes: Vec::new(),
             });
         }
-        self.senders[sender].0.send(xml.into()).unwrap();
+        self.senders[sender]
+            .0
+            .send(Input::Read(xml.into()))
+            .unwrap();
     }
 
-    /// Sends the response to a tagged request of a receiver.
+    pub(super) fn move_sender(&self, sender: usize) {
+        self.senders[sender].0.send(Input::Move).unwrap();
+    }
+
+    /// Advances the clock, and notes which instances the table lists by now.
+    fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        for life in self
+            .instances
+            .iter_mut()
+            .filter(|it| it.listed_at.is_none())
+        {
+            let row = &self.receivers[life.receiver].row;
+            let rows = self.cluster.listing(row.name.domain.as_str()).rows;
+            life.listed_at = rows.contains(row).then_some(self.clock);
+        }
+        self.clock
+    }
+
+    pub(super) fn excuse(&mut self, instance: usize) {
+        self.instances[instance]
+            .excused_at
+            .get_or_insert(self.clock);
+    }
+
+    /// A receiver sends a request, and `sender` responds with the id that it sees.
     pub(super) fn respond(&mut self, sender: usize, requester: usize) {
-        let (row, id) = (&self.receivers[requester].row, self.stanzas.len());
+        let (sent_at, id) = (self.tick(), self.stanzas.len());
+        let Receiver {
+            row,
+            holder,
+            instance,
+            ..
+        } = &self.receivers[requester];
         let to = row.name.domain.to_string();
-        let (xml, mut tagged) = (
-            format!("<iq type='result' from='s{sender}.test' to='{to}' id='{id}'/>"),
-            Vec::new(),
-        );
-        let tag = Tag::new(&Domain::prepare(&to).unwrap(), row.node, row.id);
-        let requests = &self.receivers[requester].holder.replica.requests;
-        requests.lock().sent(
-            Some(tag),
-            id.to_string().as_bytes(),
+        let xml = format!("<iq type='get' from='s{sender}.test' to='{to}' id='{id}'/>");
+        let tag = Tag::new(&Domain::prepare(&to).unwrap(), self.instances[*instance].id);
+        let request = holder.state.lock().send(
+            xml.as_bytes(),
+            &stanzas_in(xml.as_bytes()),
+            |_| Requester::Tagged(tag),
             tokio::time::Instant::now(),
         );
-        tag.write(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0], &mut tagged);
+        let response = str::from_utf8(&request.unwrap())
+            .unwrap()
+            .replace("'get'", "'result'");
         self.stanzas.push(Record {
             sender,
             user: usize::MAX,
             to,
-            requester: Some(requester),
+            requester: Some(*instance),
+            sent_at,
+            delivered_at: 0,
             outcomes: Vec::new(),
         });
-        self.senders[sender].0.send(tagged.into()).unwrap();
+        self.senders[sender]
+            .0
+            .send(Input::Read(response.into()))
+            .unwrap();
     }
 
     pub(super) fn drain(&mut self, index: usize) {
-        let Receiver { row, is_open, .. } = &mut self.receivers[index];
+        let Receiver {
+            row,
+            is_open,
+            instance,
+            ..
+        } = &mut self.receivers[index];
         if *is_open && !std::mem::replace(&mut row.placement.is_draining, true) {
-            self.cluster.log.lock().push_back(row.clone());
+            let (instance, row) = (*instance, row.clone());
+            self.cluster
+                .log
+                .lock()
+                .push_back(Entry::Put(row, self.instances[instance].seat));
+            self.excuse(instance);
         }
     }
 
+    /// Connects a new instance.
     pub(super) fn connect(&mut self, name: &str, node: u64) -> usize {
-        let locals = &self.dispatcher.resolver.domains.locals;
-        let (name, id) = (
-            Name::of_domain(DomainKey::prepared(name)),
-            locals.next_registration(),
-        );
+        let others = self.instances.iter().filter(|it| {
+            !it.has_ended && self.receivers[it.receiver].row.name.domain.as_str() == name
+        });
+        let rank = Rank::after(&others.map(|it| it.rank).collect::<Vec<_>>(), self.policy);
+        let id = InstanceId((NodeId(node), RegistrationId(self.ids[node as usize] + 1)));
+        let has_seat = self.has_seats && name != UPLINK;
+        self.instances.push(Life {
+            id,
+            rank,
+            seat: has_seat.then(|| Seat::new(id, [127, 0, 0, 1].into(), None)),
+            receiver: self.receivers.len(),
+            is_awaited: false,
+            has_ended: false,
+            listed_at: None,
+            excused_at: None,
+            killed_at: 0,
+        });
+        self.open(name, node, self.instances.len() - 1)
+    }
+
+    /// Gives an awaited instance its next connection.
+    pub(super) fn resume(&mut self, instance: usize, node: u64) -> usize {
+        let name = self.receivers[self.instances[instance].receiver]
+            .row
+            .name
+            .to_string();
+        self.open(&name, node, instance)
+    }
+
+    fn open(&mut self, name: &str, node: u64, instance: usize) -> usize {
+        self.ids[node as usize] += 1;
+        let id = RegistrationId(self.ids[node as usize]);
         let placement = Placement {
             policy: self.policy,
             shares_node: true,
             is_draining: false,
         };
-        let others = self
-            .receivers
-            .iter()
-            .filter(|it| it.is_open && it.row.name == name);
-        let rank = Rank::after(
-            &others.map(|it| it.row.rank).collect::<Vec<_>>(),
-            self.policy,
+        let (key, outbox) = (
+            Name::of_domain(DomainKey::prepared(name)),
+            Outbox::new(OUTBOX),
         );
-        let holder = Arc::new(Holder {
-            replica: Replica::new(placement),
-            name: name.clone(),
-            connection: ConnectionId(id.0),
-            registration: id,
-            outbox: Arc::new(Outbox::new(OUTBOX)),
+        let holder = Arc::new(LocalInstance {
+            placement,
+            ..LocalInstance::new(key.clone(), ConnectionId(id.0), id, Arc::new(outbox))
         });
-        if node == OWN.0 {
-            locals.take(&holder).unwrap();
+        let life = &mut self.instances[instance];
+        (life.receiver, life.is_awaited) = (self.receivers.len(), false);
+        if life.seat.is_some() {
+            let tag = Tag::new(&Domain::prepare(name).unwrap(), life.id);
+            holder.state.lock().expect_tags([tag]);
         }
-        let incarnation = Incarnation(self.peers[node as usize].0);
+        if node == OWN.0 {
+            self.dispatcher
+                .resolver
+                .domains
+                .locals
+                .take(&holder)
+                .unwrap();
+        }
         let row = Registration {
             node: NodeId(node),
-            incarnation,
+            incarnation: Incarnation(self.peers[node as usize].0),
             id,
-            name,
+            name: key,
             hidden: false,
             internal: false,
             hold_ms: HOLD.as_millis() as u32,
             exclusive: false,
             placement,
-            rank,
+            rank: life.rank,
         };
-        self.cluster.log.lock().push_back(row.clone());
+        self.cluster
+            .log
+            .lock()
+            .push_back(Entry::Put(row.clone(), life.seat));
         self.receivers.push(Receiver {
+            instance,
             row,
             is_open: true,
             is_stalled: false,
@@ -236,23 +363,55 @@ impl World {
         self.receivers.len() - 1
     }
 
-    /// Ends a connection. Its unwritten stanzas come back at its next [`Self::read`].
+    /// The component closes a connection. Its unwritten stanzas come back at its next [`Self::read`].
     pub(super) fn disconnect(&mut self, index: usize) {
+        if self.close(index) {
+            self.end(self.receivers[index].instance);
+        }
+    }
+
+    /// The node ends a connection.
+    pub(super) fn suspend(&mut self, index: usize) {
+        let Receiver { row, instance, .. } = &self.receivers[index];
+        let (key, instance) = ((row.node, row.id), *instance);
+        if self.instances[instance].seat.is_none() || row.placement.is_draining {
+            self.disconnect(index);
+        } else if self.close(index) {
+            self.instances[instance].is_awaited = true;
+            self.cluster.log.lock().push_back(Entry::Await(key));
+            // A node closes its own connection only when its table has the change.
+            while key.0 == OWN && self.cluster.apply() {}
+        }
+    }
+
+    /// Removes an instance that has no connection.
+    pub(super) fn end(&mut self, instance: usize) {
+        let life = &mut self.instances[instance];
+        (life.is_awaited, life.has_ended) = (false, true);
+        let row = &self.receivers[life.receiver].row;
+        self.cluster
+            .log
+            .lock()
+            .push_back(Entry::Remove((row.node, row.id)));
+        self.excuse(instance);
+    }
+
+    fn close(&mut self, index: usize) -> bool {
         let Receiver {
             row,
             is_open,
             holder,
             ..
         } = &mut self.receivers[index];
-        if std::mem::take(is_open) {
+        if row.node == OWN {
             self.dispatcher
                 .resolver
                 .domains
                 .locals
                 .release(&row.name, holder.connection);
-            holder.outbox.close(CloseReason::Ended);
-            self.cluster.log.lock().push_back(row.clone());
         }
+        holder.outbox.close(CloseReason::Ended);
+        std::mem::take(is_open)
     }
 
     fn link(&self, node: u64) -> Arc<Link> {
@@ -263,7 +422,8 @@ impl World {
     pub(super) fn restart_node(&mut self, node: u64) {
         for index in 0..self.receivers.len() {
             if self.receivers[index].row.node.0 == node {
-                self.disconnect(index);
+                self.instances[self.receivers[index].instance].killed_at = self.clock;
+                self.suspend(index);
                 self.receivers[index].held.clear();
             }
         }
@@ -332,7 +492,7 @@ impl World {
             match self
                 .receivers
                 .iter_mut()
-                .find(|it| it.row.id.0 == id && it.is_open)
+                .find(|it| (it.row.node.0, it.row.id.0) == (node, id) && it.is_open)
             {
                 Some(receiver) => {
                     receiver.held.push_back((seq, parcel.stanzas));
@@ -351,6 +511,7 @@ impl World {
 
     /// A receiver reads what is queued for it, or an ended connection returns that.
     pub(super) fn read(&mut self, index: usize) {
+        let now = self.clock;
         let receiver = &mut self.receivers[index];
         let (outbox, mut written) = (&receiver.holder.outbox, Vec::new());
         let link = self.cluster.links.lock().get(&receiver.row.node).cloned();
@@ -363,7 +524,7 @@ impl World {
                 outbox
                     .finish()
                     .into_iter()
-                    .for_each(|it| self.dispatcher.take_back_unwritten(it));
+                    .for_each(|it| self.dispatcher.take_back_unwritten(it, Some(outbox)));
                 outbox.settle();
             }
             Some(link) if link.is_open() => {
@@ -374,7 +535,12 @@ impl World {
                             ..Default::default()
                         })
                         .unwrap();
-                        written.push(bytes);
+                        let restored = receiver
+                            .holder
+                            .state
+                            .lock()
+                            .receive(&bytes, tokio::time::Instant::now);
+                        written.push(restored.unwrap_or(bytes));
                     } else {
                         reject(&link, seq, Reason::Lost);
                     }
@@ -385,6 +551,7 @@ impl World {
         }
         for (id, _) in written.iter().flat_map(|it| parse(it)) {
             self.stanzas[id].outcomes.push("delivered".to_owned());
+            self.stanzas[id].delivered_at = now;
             self.deliveries.push((id, index));
         }
     }
@@ -428,12 +595,21 @@ impl World {
     }
 }
 
-fn start_sender(context: &Arc<Context>) -> (UnboundedSender<Bytes>, Arc<Outbox>) {
+fn start_sender(context: &Arc<Context>) -> (UnboundedSender<Input>, Arc<Outbox>) {
     let outbox = Arc::new(Outbox::new(OUTBOX));
     let mut session = Session::new(context.clone(), Sender::new(outbox.clone()));
-    let (socket, mut reads) = unbounded_channel::<Bytes>();
+    let (socket, mut reads) = unbounded_channel();
     tokio::spawn(async move {
-        while let Some(bytes) = reads.recv().await {
+        while let Some(input) = reads.recv().await {
+            let bytes = match input {
+                Input::Read(bytes) => bytes,
+                Input::Move => {
+                    session.flush().await;
+                    session.checkpoint();
+                    let recalled = session.recall().await;
+                    recalled.into_iter().flat_map(|it| it.bytes).collect()
+                }
+            };
             session
                 .feed(StanzaBatch {
                     bytes: &bytes,
@@ -453,16 +629,8 @@ fn start_sender(context: &Arc<Context>) -> (UnboundedSender<Bytes>, Arc<Outbox>)
 /// The id and the XML of each stanza.
 fn parse(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     stanzas_in(bytes).into_iter().map(|it| {
-        (
-            str::from_utf8(it.id.unwrap().of(bytes))
-                .unwrap()
-                .rsplit('-')
-                .next()
-                .unwrap()
-                .parse()
-                .unwrap(),
-            it.span.of(bytes),
-        )
+        let id = str::from_utf8(it.id.unwrap().of(bytes)).unwrap();
+        (id.parse().expect("the id has no tag"), it.span.of(bytes))
     })
 }
 

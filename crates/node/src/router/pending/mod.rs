@@ -7,4 +7,6 @@ mod queues;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use queues::{PendingQueues, QueueKey, QueueState, SlowInstance, Waiting, WaitingTotal};
+pub(crate) use queues::{
+    PendingQueues, QueueKey, QueueKind, QueueState, SlowInstance, Waiting, WaitingTotal,
+};

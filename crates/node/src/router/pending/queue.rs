@@ -1,12 +1,12 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use switchyard_listener::Timestamp;
+use switchyard_listener::{Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::lane::Lane;
-use crate::peer::Instance;
+use crate::peer::ConnectionRef;
 use crate::router::batch::Batch;
 use crate::router::route::Sink;
 
@@ -19,20 +19,25 @@ pub(super) struct Queue {
     pub(super) bytes: usize,
     pub(super) stanzas: u64,
     /// Those that have refused stanzas for good, though the component table may still have them.
-    pub(super) ended: Vec<Instance>,
+    pub(super) ended: Vec<ConnectionRef>,
+    /// When the last of them did.
+    pub(super) ended_at: Option<Instant>,
     /// The full sink that the worker last waited for.
     pub(super) blocked_on: Option<Sink>,
     /// Wakes the worker.
     pub(super) wake: Arc<Notify>,
 }
 
-/// Which connection has sent something: its address, which it keeps for as long as anything of it
+/// Which connection has sent something: the address of its outbox, which it keeps for as long as anything of it
 /// waits. None: replies, which are of no connection.
 pub(super) type SenderKey = Option<usize>;
 
 pub(super) fn sender_of(batch: &Batch) -> SenderKey {
-    let origin = batch.delivery.origin.as_ref()?;
-    Some(Arc::as_ptr(&origin.sender) as usize)
+    key_of(batch.sender()?)
+}
+
+pub(super) fn key_of(sender: &Sender) -> SenderKey {
+    Some(Arc::as_ptr(&sender.outbox) as usize)
 }
 
 impl Queue {
@@ -45,6 +50,7 @@ impl Queue {
             bytes: 0,
             stanzas: 0,
             ended: Vec::new(),
+            ended_at: None,
             blocked_on: None,
             wake: Arc::default(),
         }
@@ -78,6 +84,22 @@ impl Queue {
             self.stanzas -= u64::from(next.delivery.count);
         }
         next
+    }
+
+    /// Takes out everything of one sender.
+    pub(super) fn take_lane(&mut self, sender: SenderKey) -> Vec<Batch> {
+        let Some(mut lane) = self.lanes.remove(&sender) else {
+            return Vec::new();
+        };
+        self.turns.retain(|it| *it != sender);
+        self.bytes -= lane.bytes;
+        let batches: Vec<_> = std::iter::from_fn(|| lane.pop()).collect();
+        self.stanzas -= batches
+            .iter()
+            .map(|it| u64::from(it.delivery.count))
+            .sum::<u64>();
+        self.wake.notify_one();
+        batches
     }
 
     pub(super) fn is_empty(&self) -> bool {

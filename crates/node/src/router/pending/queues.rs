@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::{Domain, Timestamp};
+use switchyard_listener::{Domain, Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::lane::Lane;
-use super::queue::{Queue, SenderKey, sender_of};
+use super::queue::{Queue, SenderKey, key_of, sender_of};
 use crate::config::WaitingLimits;
-use crate::peer::{Instance, Lineup};
+use crate::peer::{ConnectionRef, Lineup};
 use crate::router::batch::Batch;
 use crate::router::route::Sink;
 
@@ -37,14 +37,23 @@ pub(crate) struct PendingQueues {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct QueueKey {
     pub(crate) domain: Domain,
-    /// `None` for the queue of the whole domain.
-    pub(crate) slow: Option<SlowInstance>,
+    pub(crate) kind: QueueKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum QueueKind {
+    /// For the whole domain.
+    Domain,
+    /// For one of several instances, which is slow or awaited.
+    Instance(SlowInstance),
+    /// For responses to an instance that this node does not know. Nothing waits behind them.
+    Strays,
 }
 
 /// One of several instances, with the set of instances under which it was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct SlowInstance {
-    pub(crate) instance: Instance,
+    pub(crate) connection: ConnectionRef,
     pub(crate) lineup: Lineup,
 }
 
@@ -52,7 +61,9 @@ pub(crate) struct SlowInstance {
 pub(crate) struct QueueState {
     pub(crate) has_backlog: bool,
     /// Instances that returned stanzas because they have ended. The table may still list them.
-    pub(crate) ended: Vec<Instance>,
+    pub(crate) ended: Vec<ConnectionRef>,
+    /// When the last of them did.
+    pub(crate) ended_at: Option<Instant>,
     pub(crate) slow: Vec<SlowInstance>,
     /// Older batches have returned, so the queues of slow instances must merge with them first.
     pub(crate) must_merge: bool,
@@ -99,7 +110,10 @@ struct Inner {
 
 impl From<Domain> for QueueKey {
     fn from(domain: Domain) -> Self {
-        Self { domain, slow: None }
+        Self {
+            domain,
+            kind: QueueKind::Domain,
+        }
     }
 }
 
@@ -133,6 +147,7 @@ impl PendingQueues {
         QueueState {
             has_backlog: queue.is_some(),
             ended: queue.map(|it| it.ended.clone()).unwrap_or_default(),
+            ended_at: queue.and_then(|it| it.ended_at),
             must_merge: inner.must_merge.contains(domain),
             slow: inner.slow.get(domain).cloned().unwrap_or_default(),
         }
@@ -165,15 +180,17 @@ impl PendingQueues {
 
     /// Inserts a returned batch ahead of newer ones. Batches in flight are bounded, so only replies can be refused.
     #[must_use]
-    pub(crate) fn take_back(&self, batch: Batch, ended: Option<Instance>) -> Option<Batch> {
+    pub(crate) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) -> Option<Batch> {
         let mut inner = self.inner.lock();
         if batch.delivery.is_reply() && !inner.takes_reply(&batch, self.limits) {
             return Some(batch);
         }
         let key = QueueKey::from(batch.envelope.to.clone());
         let queue = self.put(&mut inner, &key, batch, Lane::insert);
-        let ended = ended.filter(|it| !queue.ended.contains(it));
-        queue.ended.extend(ended);
+        if let Some(ended) = ended.filter(|it| !queue.ended.contains(it)) {
+            queue.ended.push(ended);
+            queue.ended_at = Some(Instant::now());
+        }
         if inner.slow.contains_key(&key.domain) {
             inner.must_merge.insert(key.domain.clone());
         }
@@ -190,11 +207,36 @@ impl PendingQueues {
         }
         let key = QueueKey {
             domain: batch.envelope.to.clone(),
-            slow: Some(slow),
+            kind: QueueKind::Instance(slow),
         };
         // It may be old. Merging would give newer stanzas its number, ahead of those that the instance can still return.
         self.put(&mut inner, &key, batch, Lane::insert);
         None
+    }
+
+    /// Moves popped responses to the queue of strays.
+    pub(crate) fn park(&self, batch: Batch) {
+        let key = QueueKey {
+            domain: batch.envelope.to.clone(),
+            kind: QueueKind::Strays,
+        };
+        self.put(&mut self.inner.lock(), &key, batch, Lane::insert);
+    }
+
+    /// Takes the batches of `sender` out of all queues.
+    pub(crate) fn recall(&self, sender: &Sender) -> Vec<Batch> {
+        let (mut inner, sender) = (self.inner.lock(), key_of(sender));
+        if !inner.senders.contains_key(&sender) {
+            return Vec::new();
+        }
+        let batches: Vec<_> = inner
+            .queues
+            .values_mut()
+            .flat_map(|it| it.take_lane(sender))
+            .collect();
+        batches.iter().for_each(|it| inner.discount(it));
+        self.room.notify_waiters();
+        batches
     }
 
     /// Ends the queue of a slow instance and moves its batches to the queue of the domain.
@@ -251,7 +293,7 @@ impl PendingQueues {
         *inner.senders.entry(sender_of(&batch)).or_default() += batch.len();
         let queue = inner.queues.entry(key.clone()).or_insert_with(|| {
             let queue = Queue::new();
-            if let Some(slow) = key.slow {
+            if let QueueKind::Instance(slow) = key.kind {
                 inner.slow.entry(key.domain.clone()).or_default().push(slow);
             }
             self.generation.fetch_add(1, Ordering::Release);
@@ -271,11 +313,11 @@ impl PendingQueues {
             .into_iter()
             .flatten()
             .copied()
-            .map(Some);
-        for slow in instances.chain([None]) {
+            .map(QueueKind::Instance);
+        for kind in instances.chain([QueueKind::Domain, QueueKind::Strays]) {
             if let Some(queue) = inner.queues.get(&QueueKey {
                 domain: domain.clone(),
-                slow,
+                kind,
             }) {
                 queue.wake.notify_one();
             }
@@ -347,8 +389,7 @@ impl PendingQueues {
     /// What waits at this moment.
     pub(crate) fn total(&self) -> WaitingTotal {
         let inner = self.inner.lock();
-        let of_domains = inner.queues.keys().filter(|it| it.slow.is_none());
-        let domains = of_domains.map(|it| &it.domain).chain(inner.slow.keys());
+        let domains = inner.queues.keys().map(|it| &it.domain);
         WaitingTotal {
             domains: domains.collect::<HashSet<_>>().len(),
             stanzas: inner.queues.values().map(|queue| queue.stanzas).sum(),
@@ -401,7 +442,7 @@ impl Inner {
 
     fn remove(&mut self, key: &QueueKey) -> Option<Queue> {
         if let Some(slow) = self.slow.get_mut(&key.domain) {
-            slow.retain(|it| Some(*it) != key.slow);
+            slow.retain(|it| QueueKind::Instance(*it) != key.kind);
             if slow.is_empty() {
                 self.slow.remove(&key.domain);
                 self.must_merge.remove(&key.domain);

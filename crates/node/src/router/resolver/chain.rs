@@ -73,6 +73,14 @@ impl Chain {
         }
     }
 
+    /// Whether a module finds `route` on any node.
+    pub(crate) fn reaches(&self, route: &Registration) -> bool {
+        match route.name.is_subdomain {
+            true => self.has(RoutingModule::DynamicDomains),
+            false => self.has(RoutingModule::External),
+        }
+    }
+
     fn has(&self, module: RoutingModule) -> bool {
         self.modules.contains(&module)
     }
@@ -134,11 +142,9 @@ impl<D: Directory> Directory for Reach<'_, D> {
     }
 
     fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
-        let is_found = |route: &Registration| match route.name.is_subdomain {
-            true => self.chain.has(RoutingModule::DynamicDomains),
-            false => self.chain.has(RoutingModule::External),
-        };
-        without(&self.directory.anywhere(domain)?, |route| !is_found(route))
+        without(&self.directory.anywhere(domain)?, |route| {
+            !self.chain.reaches(route)
+        })
     }
 }
 

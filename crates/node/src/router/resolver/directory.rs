@@ -6,7 +6,7 @@ use switchyard_registry::{Name, Registration};
 use tokio::time::Instant;
 
 use super::chain::{Chain, Directory, Found, without};
-use crate::peer::{Destination, Instance};
+use crate::peer::{ConnectionRef, Destination};
 use crate::router::components::{Local, LocalComponents};
 use crate::router::route::Sink;
 use crate::router::topology::Topology;
@@ -26,7 +26,7 @@ pub(crate) struct Domains {
 /// The instances that can take stanzas. The table can still list instances that have ended.
 struct Available<'a> {
     domains: &'a Domains,
-    ended: &'a [Instance],
+    ended: &'a [ConnectionRef],
 }
 
 impl Directory for Available<'_> {
@@ -51,7 +51,7 @@ impl Directory for Available<'_> {
 
 impl Domains {
     /// Runs the routing chain, ignoring the `ended` instances.
-    pub(super) fn find(&self, domain: &Domain, ended: &[Instance]) -> Option<Found> {
+    pub(super) fn find(&self, domain: &Domain, ended: &[ConnectionRef]) -> Option<Found> {
         self.chain.resolve(
             domain,
             &Available {
@@ -61,19 +61,7 @@ impl Domains {
         )
     }
 
-    /// The available instances on all nodes.
-    pub(super) fn rows(&self, domain: &Domain, ended: &[Instance]) -> Arc<[Registration]> {
-        let available = Available {
-            domains: self,
-            ended,
-        };
-        self.chain
-            .within_reach(&available)
-            .anywhere(domain.as_str())
-            .unwrap_or_default()
-    }
-
-    pub(super) fn is_connected(&self, row: &Registration) -> bool {
+    pub(crate) fn is_connected(&self, row: &Registration) -> bool {
         row.node == self.topology.own_node()
             || self.topology.link(row).is_some_and(|link| link.is_open())
     }

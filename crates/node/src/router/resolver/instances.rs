@@ -1,77 +1,89 @@
 //! Builds the targets of a component's domain from the table and this node's connections.
 
+use std::time::Duration;
+
 use switchyard_listener::Domain;
-use switchyard_registry::{Incarnation, Policy};
+use switchyard_registry::{Incarnation, InstanceId, Listing, Policy, Registration, Seat, Seated};
+use tokio::time::Instant;
 
 use super::directory::Domains;
-use crate::peer::Instance;
+use crate::peer::ConnectionRef;
 use crate::router::balance::{Candidate, Selector};
-use crate::router::route::{ComponentTarget, Sink, Target, Targets};
-use crate::router::uplinks::Uplinks;
+use crate::router::route::{ComponentTarget, Held, Sink, Target, Targets};
+use crate::router::uplinks::{StreamKey, Uplinks};
 
-/// Every instance that has not `ended`. `prefers_local` is the routing chain's verdict.
+/// Every instance of `listing` whose connection has not `ended`, and every awaited one. `prefers_local` is the routing
+/// chain's verdict.
 pub(super) fn targets(
     domains: &Domains,
     uplinks: &Uplinks,
-    domain: &Domain,
-    ended: &[Instance],
+    (domain, listing): (&Domain, &Listing),
+    ended: &[ConnectionRef],
     prefers_local: bool,
 ) -> Targets {
     let topology = &domains.topology;
-    let (own, listed) = (
-        topology.own_node(),
-        topology.lookup(domain.as_str()).unwrap_or_default(),
-    );
+    let own = topology.own_node();
+    let seat_of = |key| {
+        let seated = listing
+            .seats
+            .iter()
+            .find(|it| !it.is_awaited && it.key() == key);
+        seated.map(|it| &it.seat)
+    };
     let (mut candidates, mut all) = (Vec::new(), Vec::new());
     for holder in domains.locals.all_at(domain.as_str()) {
-        let row = listed
-            .iter()
-            .find(|it| (it.node, it.id) == (own, holder.registration));
+        let key = (own, holder.registration);
+        let (row, seat) = (
+            listing.rows.iter().find(|it| (it.node, it.id) == key),
+            seat_of(key),
+        );
+        // This node may have been declared dead, and not have registered the connection again yet.
+        let seat = seat.or_else(|| Some(&listing.seats.iter().find(|it| it.key() == key)?.seat));
+        let id = seat.map_or(InstanceId(key), |it| it.instance);
+        // A local connection outlives this node's incarnations.
+        let connection = (Incarnation(0), holder.registration);
         candidates.push(Candidate {
             node: own,
             id: holder.registration,
-            placement: row.map_or(holder.replica.placement, |it| it.placement),
+            instance: id,
+            placement: row.map_or(holder.placement, |it| it.placement),
             rank: row.map(|it| it.rank),
             is_reachable: true,
+            is_held: false,
+            is_heir: seat.is_some_and(|it| it.heir_to.is_some()),
         });
         all.push(ComponentTarget {
             node: own,
-            // A local connection outlives this node's incarnations.
-            instance: (Incarnation(0), holder.registration),
+            id,
+            connection,
+            stream: holder
+                .token
+                .as_deref()
+                .map_or(StreamKey::Plain(connection), |it| StreamKey::Resumable(*it)),
+            held: None,
             is_active: false,
             is_internal: !holder.outbox.is_federated(),
             sink: Some(Sink::Outbox(holder.outbox.clone())),
             holder: Some(holder),
         });
     }
-    for row in domains
-        .rows(domain, ended)
+    let connected = listing
+        .rows
         .iter()
-        .filter(|it| it.node != own)
-    {
-        let sink = domains.sink(row);
-        candidates.push(Candidate {
-            node: row.node,
-            id: row.id,
-            placement: row.placement,
-            rank: Some(row.rank),
-            is_reachable: match &sink {
-                Some(Sink::Link(link, _)) if row.placement.policy == Policy::Local => {
-                    link.is_open()
-                }
-                // All nodes must agree, so a link that is only reconnecting keeps its share.
-                Some(Sink::Link(link, _)) => !link.is_down(),
-                _ => false,
-            },
-        });
-        all.push(ComponentTarget {
-            node: row.node,
-            instance: (row.incarnation, row.id),
-            holder: None,
-            is_active: false,
-            is_internal: row.internal,
-            sink,
-        });
+        .filter(|it| it.node != own && !ended.contains(&(it.incarnation, it.id)))
+        .map(|row| (row, seat_of((row.node, row.id)), false));
+    let awaited = listing.seats.iter().filter(|it| it.is_awaited);
+    let awaited = awaited.map(
+        |Seated {
+             registration, seat, ..
+         }| (registration, Some(seat), true),
+    );
+    for (row, seat, is_awaited) in connected.chain(awaited) {
+        if row.node == own || domains.chain.reaches(row) {
+            let (candidate, target) = listed(domains, row, seat, is_awaited);
+            candidates.push(candidate);
+            all.push(target);
+        }
     }
     let uses_tags = all.len() > 1 && topology.supports_replicas();
     let selector = Selector::new(domain, &candidates, prefers_local.then_some(own), uses_tags)
@@ -79,14 +91,72 @@ pub(super) fn targets(
     for (index, target) in all.iter_mut().enumerate() {
         target.is_active = selector.is_active(index);
     }
+    let seats = listing.seats.iter().map(|it| &it.registration);
+    let hold_ms = listing.rows.iter().chain(seats).map(|it| it.hold_ms).max();
+    // An instance that moves leaves the lineup unchanged, so the traffic of the others does not pause.
     let states = all.iter().zip(&candidates);
     Targets {
         lineup: states
-            .map(|(it, candidate)| (it.instance, it.is_active, candidate.rank.map(|it| it.slot)))
+            .map(|(it, candidate)| (it.id, it.is_active, candidate.rank.map(|it| it.slot)))
             .collect(),
         all: all.into_iter().map(Target::Component).collect(),
         selector,
-        hold: domains.hold(domain).unwrap_or_default(),
+        hold: Duration::from_millis(hold_ms.unwrap_or_default().into()),
         announcements: uplinks.announcements(domain.as_str()),
     }
+}
+
+/// An instance that is connected to another node, or awaited.
+fn listed(
+    domains: &Domains,
+    row: &Registration,
+    seat: Option<&Seat>,
+    is_awaited: bool,
+) -> (Candidate, ComponentTarget) {
+    let sink = (!is_awaited).then(|| domains.sink(row)).flatten();
+    let link = match &sink {
+        Some(Sink::Link(link, _)) => Some(link),
+        _ => None,
+    };
+    let held = match link {
+        _ if is_awaited => Some(Held::Awaited),
+        _ if seat.is_none() => None,
+        // The table is about to drop the row.
+        None => Some(Held::Awaited),
+        Some(link) => link
+            .down_since()
+            .map(|at| at + Duration::from_millis(row.hold_ms.into()))
+            .filter(|until| Instant::now() < *until)
+            .map(Held::Unreachable),
+    };
+    let id = seat.map_or(InstanceId((row.node, row.id)), |it| it.instance);
+    let connection = (row.incarnation, row.id);
+    let candidate = Candidate {
+        node: row.node,
+        id: row.id,
+        instance: id,
+        placement: row.placement,
+        rank: Some(row.rank),
+        is_reachable: link.is_some_and(|link| match row.placement.policy {
+            Policy::Local => link.is_open(),
+            // All nodes must agree, so a link that is only reconnecting keeps its share.
+            _ => !link.is_down(),
+        }),
+        is_held: held.is_some(),
+        is_heir: seat.is_some_and(|it| it.heir_to.is_some()),
+    };
+    let target = ComponentTarget {
+        node: row.node,
+        id,
+        connection,
+        stream: seat
+            .and_then(|it| it.token)
+            .map_or(StreamKey::Plain(connection), StreamKey::Resumable),
+        held,
+        holder: None,
+        is_active: false,
+        is_internal: row.internal,
+        sink,
+    };
+    (candidate, target)
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::{Domain, Sender};
+use switchyard_registry::Listing;
 use tokio::time::Instant;
 
 pub(crate) use self::chain::Chain;
@@ -21,13 +22,16 @@ use self::known_remote::KnownRemote;
 use self::outbound::Exit;
 use self::quorum_reads::QuorumReads;
 use super::batch::Envelope;
-use super::pending::QueueState;
-use super::route::{Route, Targets, Wait};
+use super::pending::{QueueState, SlowInstance};
+use super::route::{Held, Route, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use super::uplinks::Uplinks;
 
 /// How long the router's own replies wait for their recipient. They cannot be bounced, so this exceeds a usual `hold`.
 pub(super) const REPLY_HOLD: Duration = Duration::from_secs(60);
+
+/// The longest wait for the table to say whether the instance of an ended connection is awaited.
+pub(super) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Resolver {
     pub(crate) domains: Domains,
@@ -79,19 +83,25 @@ impl Resolver {
         let to = &envelope.to;
         // Read before the table, so that the table is at least as new as the confirmation.
         let confirmation = self.reads.outcome(envelope.ticket);
+        let listing = self.domains.topology.listing(to.as_str());
         let targets = match self.domains.find(to, &queue.ended) {
             Some(Found::Entity) => return Route::Entity,
             found => found.map(|it| {
+                let prefers_local = matches!(it, Found::Local(_));
+                let (domains, uplinks) = (&self.domains, &self.uplinks);
                 instances::targets(
-                    &self.domains,
-                    &self.uplinks,
-                    to,
+                    domains,
+                    uplinks,
+                    (to, &listing),
                     &queue.ended,
-                    matches!(it, Found::Local(_)),
+                    prefers_local,
                 )
             }),
         };
         if let Some(targets) = targets.filter(|it| it.components().any(|it| it.is_active)) {
+            if let Some(until) = departure(&listing, queue).filter(|until| now < *until) {
+                return Route::Queue(Wait::Absent(until));
+            }
             self.known_remote.lock().remove(to);
             if let Some(wait) = self.order_barrier(to, &targets, queue) {
                 return Route::Queue(wait);
@@ -148,10 +158,13 @@ impl Resolver {
     fn order_barrier(&self, to: &Domain, targets: &Targets, queue: &QueueState) -> Option<Wait> {
         let lineup = targets.lineup;
         let leaving = self.domains.locals.leaving(to.as_str());
-        if leaving.is_some()
-            || queue.must_merge
-            || queue.slow.iter().any(|slow| slow.lineup != lineup)
-        {
+        let is_current = |slow: &SlowInstance| {
+            slow.lineup == lineup
+                && targets
+                    .components()
+                    .any(|it| it.connection == slow.connection)
+        };
+        if leaving.is_some() || queue.must_merge || !queue.slow.iter().all(is_current) {
             return Some(Wait::InFlight(leaving));
         }
         let links = self.domains.topology.busy_links();
@@ -163,7 +176,8 @@ impl Resolver {
         for link in links {
             let is_listed = |id| {
                 targets.components().any(|it| {
-                    (it.node, it.instance) == (link.peer().node, (link.peer().incarnation, id))
+                    (it.node, it.connection) == (link.peer().node, (link.peer().incarnation, id))
+                        && it.held != Some(Held::Awaited)
                 })
             };
             is_clear &= link.make_way(&names, |id, sent_to| sent_to == lineup && is_listed(id));
@@ -174,7 +188,14 @@ impl Resolver {
     /// Every instance of `domain`, including those that take no new traffic.
     pub(crate) fn instances(&self, domain: &Domain) -> Targets {
         let prefers_local = matches!(self.domains.find(domain, &[]), Some(Found::Local(_)));
-        instances::targets(&self.domains, &self.uplinks, domain, &[], prefers_local)
+        let listing = self.domains.topology.listing(domain.as_str());
+        instances::targets(
+            &self.domains,
+            &self.uplinks,
+            (domain, &listing),
+            &[],
+            prefers_local,
+        )
     }
 
     /// Whether a quorum read could still add instances that had connected when the batch was read.
@@ -228,4 +249,16 @@ impl Resolver {
             () = topology.link_events().phases.changed(seen.links) => {}
         }
     }
+}
+
+/// Until when stanzas wait for the table, because a listed connection has ended and its instance may be awaited.
+fn departure(listing: &Listing, queue: &QueueState) -> Option<Instant> {
+    let has_ended = listing.seats.iter().any(|it| {
+        let row = &it.registration;
+        !it.is_awaited && queue.ended.contains(&(row.incarnation, row.id))
+    });
+    queue
+        .ended_at
+        .filter(|_| has_ended)
+        .map(|at| at + DEPARTURE_TIMEOUT)
 }

@@ -8,7 +8,7 @@ use switchyard_registry::Registration;
 use tokio::time::Instant;
 
 use super::directory::Domains;
-use crate::peer::{Instance, Link};
+use crate::peer::{ConnectionRef, Link};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, Target, Targets, Wait};
 use crate::router::undeliverable::Undeliverable;
@@ -81,7 +81,7 @@ fn trusted_uplinks(
 pub(super) fn through_uplinks(
     domains: &Domains,
     group: &UplinkGroup,
-    ended: &[Instance],
+    ended: &[ConnectionRef],
     now: Instant,
 ) -> Route {
     let topology = &domains.topology;

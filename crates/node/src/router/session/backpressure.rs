@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use super::context::Context;
 use crate::router::batch::Batch;
-use crate::router::pending::QueueKey;
+use crate::router::pending::{QueueKey, QueueKind};
 use crate::router::route::Sink;
 use crate::router::undeliverable::Undeliverable;
 
@@ -80,7 +80,7 @@ impl Backpressure {
                 .is_ok()
             {
                 // Another instance may have this conversation by now.
-                key.slow = None;
+                key.kind = QueueKind::Domain;
             } else if !is_exclusive {
                 self.debt_until = self
                     .debt_until

@@ -7,12 +7,13 @@ mod backpressure;
 mod cache;
 mod context;
 mod entity;
+mod epochs;
 mod focus;
 mod run;
-mod tagger;
+mod source;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,13 +25,14 @@ use tokio::time::timeout;
 use self::backpressure::{Backpressure, wait_for_sink};
 use self::cache::{Buffer, RouteCache};
 pub(crate) use self::context::Context;
+use self::epochs::Epochs;
 use self::focus::Focus;
 use self::run::Run;
-use self::tagger::Tagger;
+use self::source::Source;
 use super::batch::{Batch, domain_of};
 use super::dispatcher::Refusal;
 use super::egress::Blocked;
-use super::pending::QueueKey;
+use super::pending::{QueueKey, QueueKind};
 use super::route::{Route, Wait};
 use super::undeliverable::Undeliverable;
 use crate::stanzas::stanzas_in;
@@ -53,8 +55,10 @@ pub(crate) struct Session {
     sender: Arc<Sender>,
     cache: RouteCache,
     focus: Focus,
-    /// Absent for a server, which has no open outbox.
-    tagger: Option<Tagger>,
+    /// False for a server, which has no open outbox.
+    is_component: bool,
+    source: Option<Box<Source>>,
+    epochs: Epochs,
     backpressure: Backpressure,
     /// The number of the last batch, see [`Origin`].
     sent: u64,
@@ -74,7 +78,9 @@ impl Session {
     pub(super) fn new(context: Arc<Context>, sender: Arc<Sender>) -> Self {
         Self {
             cache: RouteCache::new(Arc::clone(&context.cached)),
-            tagger: sender.outbox.close_reason().is_none().then(Tagger::default),
+            is_component: sender.outbox.close_reason().is_none(),
+            source: None,
+            epochs: Epochs::default(),
             context,
             sender,
             focus: Focus::default(),
@@ -243,10 +249,9 @@ impl Session {
         } else {
             vec![batch]
         };
-        let slow = if let Refusal::Slow(slow) = refusal {
-            Some(slow)
-        } else {
-            None
+        let kind = match refusal {
+            Refusal::Slow(slow) => QueueKind::Instance(slow),
+            _ => QueueKind::Domain,
         };
         let is_stale = matches!((&refusal, &entry.route), (Refusal::Stale, Route::Send(_)));
         for batch in batches {
@@ -258,7 +263,7 @@ impl Session {
             if let Some(batch) = unsent {
                 let key = QueueKey {
                     domain: batch.envelope.to.clone(),
-                    slow,
+                    kind,
                 };
                 self.backpressure
                     .enqueue(context, &self.sender, key, batch, is_exclusive)
@@ -277,10 +282,9 @@ impl RouteSession for Session {
 
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
         let resolver = &self.context.dispatcher.resolver;
-        let tagged = self
-            .tagger
-            .as_mut()
-            .and_then(|it| it.tag(resolver, &self.sender.outbox, bytes, stanzas));
+        let outbox = &self.sender.outbox;
+        let send = || Source::send(&mut self.source, resolver, outbox, bytes, stanzas);
+        let tagged = self.is_component.then(send).flatten();
         let tagged = tagged.map(|bytes| (stanzas_in(&bytes), bytes));
         let (stanzas, bytes) = tagged
             .as_ref()
@@ -379,6 +383,38 @@ impl RouteSession for Session {
         if self.is_buffering() {
             Box::pin(self.flush_all()).await;
         }
+    }
+
+    fn checkpoint(&mut self) -> Weak<Sender> {
+        self.epochs.end(&mut self.sender)
+    }
+
+    fn bounce_uncertain(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
+        let xml = stanzas
+            .iter()
+            .map(|it| it.span.of(bytes))
+            .collect::<Vec<_>>()
+            .concat();
+        let delivery = self.delivery(xml.into(), stanzas.len() as u32);
+        self.context
+            .dispatcher
+            .bounce(&delivery, Undeliverable::Uncertain);
+    }
+
+    async fn recall(&mut self) -> Vec<Delivery> {
+        let mut recalled = self
+            .epochs
+            .recall(&self.context.dispatcher, &self.sender)
+            .await;
+        if let Some(source) = &self.source {
+            let instance = source.instance.state.lock();
+            for delivery in &mut recalled {
+                if let Some(bytes) = instance.untag(&delivery.bytes) {
+                    delivery.bytes = bytes;
+                }
+            }
+        }
+        recalled
     }
 
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::announcement::{Announcement, Kind};
-use crate::peer::Instance;
+use super::stream_key::StreamKey;
 use crate::stanzas::stanzas_in;
 
 /// Bounds on the grants and queries kept for one domain and connection.
@@ -45,9 +45,9 @@ struct State {
     presence: HashMap<Box<[u8]>, Bytes>,
     presence_bytes: usize,
     /// The stanzas that each known instance has yet to receive.
-    unsent: HashMap<Instance, VecDeque<Bytes>>,
+    unsent: HashMap<StreamKey, VecDeque<Bytes>>,
     /// The instances that have been given the stored presence.
-    primed: HashSet<Instance>,
+    primed: HashSet<StreamKey>,
     is_closed: bool,
 }
 
@@ -56,7 +56,7 @@ struct Entry {
     stanza: Bytes,
     received_at: Instant,
     /// The instance that has the query, and since when.
-    asked: Option<(Instance, Instant)>,
+    asked: Option<(StreamKey, Instant)>,
     /// A hash of the first response to the query.
     response: Option<u64>,
 }
@@ -163,7 +163,7 @@ impl Announcements {
     /// users whose presence it gets. A standby has no such filter, and gets the presence when it is promoted.
     pub(crate) fn replay<E>(
         &self,
-        instance: Instance,
+        instance: StreamKey,
         serves: Option<impl Fn(&[u8]) -> bool>,
         mut send: impl FnMut(Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -215,7 +215,7 @@ impl Announcements {
     }
 
     /// Forgets the instances that `is_known` rejects. Their queries go to another instance.
-    pub(crate) fn retain(&self, is_known: impl Fn(Instance) -> bool) {
+    pub(crate) fn retain(&self, is_known: impl Fn(StreamKey) -> bool) {
         let State {
             entries,
             unsent,
@@ -348,7 +348,7 @@ mod tests {
         };
         announcements
             .replay(
-                (Incarnation(1), RegistrationId(id)),
+                StreamKey::Plain((Incarnation(1), RegistrationId(id))),
                 Some(|_: &[u8]| true),
                 send,
             )

@@ -2,8 +2,10 @@
 
 mod announcement;
 mod announcements;
+mod stream_key;
 mod table;
 
 pub(crate) use announcement::Announcement;
 pub(crate) use announcements::Announcements;
+pub(crate) use stream_key::StreamKey;
 pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

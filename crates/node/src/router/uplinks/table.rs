@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::announcements::Announcements;
 use crate::config;
-use crate::peer::{Instance, Outcome};
+use crate::peer::{ConnectionRef, Outcome};
 
 /// A server to which the cluster connects as the component for one domain.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct Uplink {
 pub(crate) struct UplinkGroup {
     pub(crate) all: Vec<Arc<Uplink>>,
     /// The connection that this node last sent on.
-    pub(crate) in_use: Mutex<Option<Instance>>,
+    pub(crate) in_use: Mutex<Option<ConnectionRef>>,
 }
 
 /// The configured uplinks, and what their servers announced to this node.

@@ -17,9 +17,9 @@ use self::timers::Timers;
 use super::batch::{Batch, Envelope, group};
 use super::dispatcher::{Dispatcher, Generation, Refusal};
 use super::egress::Blocked;
-use super::pending::{PendingQueues, QueueKey, SlowInstance};
-use super::resolver::{REPLY_HOLD, Request, Resolver};
-use super::route::{Route, Target, Targets, Wait};
+use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
+use super::resolver::{DEPARTURE_TIMEOUT, REPLY_HOLD, Request, Resolver};
+use super::route::{Held, Route, Target, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use crate::config::WaitingLimits;
 use crate::telemetry::meters::Meters;
@@ -115,6 +115,11 @@ impl Worker {
 
     /// Routes one batch, which was popped at generation `seen`.
     fn step(&mut self, envelope: &Envelope, delivery: Delivery, seen: Generation) -> Step {
+        if self.dispatcher.fenced.sent(&delivery) {
+            let why = "the sender's connection broke before the stanza was acknowledged";
+            self.dispatcher.egress.discard(&delivery, why);
+            return Ok(());
+        }
         let now = Instant::now();
         let route = self.dispatcher.resolver.resolve(&Request {
             envelope,
@@ -128,7 +133,7 @@ impl Worker {
         if self.dispatcher.generation() != seen {
             return Err((delivery, Next::Retry));
         }
-        if let Some(slow) = self.key.slow {
+        if let QueueKind::Instance(slow) = self.key.kind {
             return self.send_to_slow(slow, &route, envelope, delivery);
         }
         let mut unavailable = Undeliverable::PeerUnreachable;
@@ -191,7 +196,15 @@ impl Worker {
     /// Drops responses to an unknown instance, unless that instance may be too new for this node's table.
     fn drop_orphans(&self, envelope: &Envelope, responses: Delivery, seen: Generation) -> Step {
         if self.dispatcher.resolver.may_be_behind(envelope) && !self.is_closing() {
-            return Err((responses, Next::Confirm));
+            if self.key.kind == QueueKind::Strays {
+                return Err((responses, Next::Confirm));
+            }
+            // Anybody can send such a response, so the domain's traffic must not wait for the quorum read.
+            self.dispatcher.pending.park(Batch {
+                delivery: responses,
+                envelope: envelope.clone(),
+            });
+            return Ok(());
         }
         if self.dispatcher.generation() != seen {
             return Err((responses, Next::Retry));
@@ -266,7 +279,7 @@ impl Worker {
     }
 
     fn send_to_slow(
-        &self,
+        &mut self,
         slow: SlowInstance,
         route: &Route,
         envelope: &Envelope,
@@ -275,7 +288,7 @@ impl Worker {
         let is_it = |target: &&Target| {
             target
                 .component()
-                .is_some_and(|it| it.instance == slow.instance)
+                .is_some_and(|it| it.connection == slow.connection)
         };
         if let Route::Send(targets) = route
             && let Some(target) = targets.all.iter().find(is_it)
@@ -286,10 +299,28 @@ impl Worker {
                     let blocker = Blocker::Full(sink, delivery.bytes.len());
                     self.wait(delivery, blocker, Undeliverable::Overloaded)
                 }
-                Err((delivery, _)) => Err((delivery, Next::Dissolve)),
+                Err((delivery, _)) => match target.component().and_then(|it| it.held) {
+                    Some(held) => self.wait_for_return(delivery, held, targets.hold),
+                    None => Err((delivery, Next::Dissolve)),
+                },
             };
         }
         Err((delivery, Next::Dissolve))
+    }
+
+    /// Waits until a held instance is back, or its share passes to another (contract C1).
+    fn wait_for_return(&mut self, delivery: Delivery, held: Held, hold: Duration) -> Step {
+        let until = match held {
+            Held::Unreachable(until) => Some(until),
+            // The leader ends the hold, so this timer matters only without a quorum.
+            Held::Awaited => self
+                .timers
+                .on_unreachable(hold + 2 * DEPARTURE_TIMEOUT, Instant::now()),
+        };
+        match until {
+            Some(until) => self.wait(delivery, Blocker::Until(until), Undeliverable::Away),
+            None => self.bounce(delivery, Undeliverable::Away),
+        }
     }
 
     /// Waits for `blocker`. A node that is about to exit bounces with `why` instead, but keeps trying replies.

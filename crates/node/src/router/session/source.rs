@@ -1,0 +1,81 @@
+//! Finds out whether a connection's iq requests need a tag (contract B2).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use switchyard_listener::{Outbox, Stanza, jid};
+use tokio::time::Instant;
+
+use crate::router::balance::{Tag, is_request};
+use crate::router::batch::domain_of;
+use crate::router::components::{LocalInstance, Requester};
+use crate::router::resolver::{Generation, Resolver};
+
+/// The connection's instance, with the decision for the last source domain.
+pub(super) struct Source {
+    pub(super) instance: Arc<LocalInstance>,
+    spelling: Box<[u8]>,
+    generation: Option<Generation>,
+    requester: Requester,
+}
+
+impl Source {
+    /// Passes the requests of the connection of `outbox` to its instance. Returns all `stanzas` rewritten, if any needs
+    /// a tag. `source` is empty until the first request.
+    pub(super) fn send(
+        source: &mut Option<Box<Self>>,
+        resolver: &Resolver,
+        outbox: &Outbox,
+        bytes: &[u8],
+        stanzas: &[Stanza],
+    ) -> Option<Bytes> {
+        let mut requests = stanzas.iter().filter(|it| is_request(bytes, it)).peekable();
+        requests.peek()?;
+        if source.is_none() {
+            let instance = requests.find_map(|request| {
+                let domain = jid::prepared_domain(request.sender_in(bytes)).ok()?;
+                resolver.domains.locals.with_outbox(domain.as_str(), outbox)
+            })?;
+            *source = Some(Box::new(Self {
+                instance,
+                spelling: Box::default(),
+                generation: None,
+                requester: Requester::Foreign,
+            }));
+        }
+        let source = source.as_mut()?;
+        let instance = Arc::clone(&source.instance);
+        let requester = |it: &Stanza| source.requester(resolver, domain_of(it.sender_in(bytes)));
+        let mut state = instance.state.lock();
+        state.send(bytes, stanzas, requester, Instant::now())
+    }
+
+    fn requester(&mut self, resolver: &Resolver, spelling: &[u8]) -> Requester {
+        let generation = Some(resolver.generation());
+        let is_same_domain = *self.spelling == *spelling;
+        if self.generation == generation && is_same_domain {
+            return self.requester;
+        }
+        (self.generation, self.spelling) = (generation, spelling.into());
+        let found = jid::prepared_domain(spelling).ok().and_then(|domain| {
+            let targets = resolver.instances(&domain);
+            let is_own = |it: &Arc<LocalInstance>| Arc::ptr_eq(it, &self.instance);
+            let own = targets
+                .components()
+                .find(|it| it.holder.as_ref().is_some_and(is_own))?;
+            let is_shared = targets.all.len() > 1 && resolver.domains.topology.supports_replicas();
+            Some(match is_shared {
+                true => Requester::Tagged(Tag::new(&domain, own.id)),
+                false => Requester::Sole,
+            })
+        });
+        // A closing connection is no longer listed, but its instance may return.
+        let unlisted = if is_same_domain {
+            self.requester
+        } else {
+            Requester::Foreign
+        };
+        self.requester = found.unwrap_or(unlisted);
+        self.requester
+    }
+}
