@@ -43,6 +43,42 @@ fn contract_a4_the_service_manager_hears_of_start_reload_and_stop() -> Result<()
 }
 
 #[test]
+fn contract_l1_check_config_summarises_the_skipped_keys_that_need_no_action() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("mongooseim.toml");
+    let sample = include_str!("../../../crates/node/testdata/mongooseim.toml");
+    let check = |more: &str| {
+        let node = format!(
+            "[node]\nname = 'n'\ndata_dir = '{}'\n",
+            dir.path().display()
+        );
+        fs::write(&file, format!("{sample}\n{node}{more}"))?;
+        cli::run([
+            "check-config".as_ref(),
+            "--config".as_ref(),
+            file.as_os_str(),
+        ])
+    };
+    let filter = "[modules.mod_domain_isolation]\n";
+    let websocket = "[[listen.http]]\nhandlers.mod_websockets = [{ service.password = 'x' }]\n";
+    for (more, code, own_lines) in [
+        ("", 0, &[][..]),
+        (filter, 0, &["modules.mod_domain_isolation"]),
+        (websocket, 0, &["listen.http"]),
+        ("unknown = 1\n", 64, &[]),
+    ] {
+        let output = check(more)?;
+        let skipped = output.stderr.lines().filter(|it| it.contains("is skipped"));
+        let skipped: Vec<&str> = skipped.filter_map(|it| it.split('"').nth(1)).collect();
+        ensure!(output.code == code && skipped == own_lines, "{output:?}");
+        for key in ["general.language", "listen.c2s", "modules.mod_register"] {
+            ensure!(output.stderr.matches(key).count() == 1, "{key}: {output:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn contract_a3_commands_have_man_pages_and_completions() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let output = cli::run(["man-pages".as_ref(), dir.path().as_os_str()])?;

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::path::Path;
 
@@ -6,29 +7,55 @@ use switchyard_listener::tls::TlsMode;
 use super::args::CheckConfigArgs;
 use super::exit::Failure;
 use super::listener_summary::{ListenerSummary, ServerSummary};
-use super::output::print;
+use super::output::{paragraph, print};
 use super::writable::why_not_writable;
-use crate::config::{self, Config, Entry, LoadError};
+use crate::config::{self, Config, Entry, LoadError, UnusedKeys};
 
 /// Checks a configuration file and shows what would be served.
 pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), Failure> {
-    let loaded = config::load(&args.config).inspect_err(|error| {
+    let file = &args.config;
+    let loaded = config::load(file).inspect_err(|error| {
         if let LoadError::Invalid(error) = error
             && !error.warnings.is_empty()
         {
-            eprintln!("Warnings:\n{}\n\nErrors:", error.warnings.join("\n"));
+            let warnings = summarise(file, &error.warnings, &error.unused);
+            eprintln!("Warnings:\n{warnings}\nErrors:");
         }
     })?;
-    for warning in loaded.warnings.iter().chain(&loaded.notes) {
-        eprintln!("{warning}");
+    eprint!("{}", summarise(file, &loaded.warnings, &loaded.unused));
+    for note in &loaded.notes {
+        eprintln!("{note}");
     }
-    let file = &args.config;
     let config = &loaded.config;
     // No error: the node may run as another user, on another machine.
     if let Some(why) = why_not_writable(&config.node.data_dir) {
         eprintln!("{}: \"node.data_dir\": {why}", file.display());
     }
     Ok(print(&Summary { file, config }.to_string())?)
+}
+
+/// One list of the unused keys, then a line for each warning that may need action.
+fn summarise(file: &Path, warnings: &[String], unused: &UnusedKeys) -> String {
+    let keys: BTreeSet<&str> = unused.values().map(String::as_str).collect();
+    let keys = Vec::from_iter(keys);
+    let mut text = String::new();
+    if !keys.is_empty() {
+        text += &format!(
+            "{}: skipped MongooseIM settings that Switchyard does not use ({}):\n{}",
+            file.display(),
+            keys.len(),
+            paragraph("  ", &keys.join(", "))
+        );
+        if keys.iter().any(|key| key.contains("modules.")) {
+            text += "  If a custom module filters stanzas for components, replace it with an access rule.\n";
+        }
+        text.push('\n');
+    }
+    for warning in warnings.iter().filter(|it| !unused.contains_key(*it)) {
+        text += warning;
+        text.push('\n');
+    }
+    text
 }
 
 /// What a configuration means, in words; no secrets.

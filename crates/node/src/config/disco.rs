@@ -43,7 +43,7 @@ impl Disco {
             extra_domains: section.set("extra_domains", domain).unwrap_or_default(),
             server_info: server_infos(&mut section),
         };
-        section.skip(
+        section.skip_unused(
             &["iqdisc"],
             "Switchyard does not use this MongooseIM setting",
         );

@@ -91,7 +91,7 @@ impl General {
         // Read with `[s2s]`.
         section.value("domain_certfile");
         general.warn_about_chain(&section);
-        section.skip(SKIPPED, "Switchyard does not use this MongooseIM setting");
+        section.skip_unused(SKIPPED, "Switchyard does not use this MongooseIM setting");
         section.finish();
         general
     }

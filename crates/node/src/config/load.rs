@@ -6,8 +6,8 @@ use toml::de::DeTable;
 use super::listen::{AccessRules, Acl, Shapers, read_address};
 use super::mongooseim::SKIPPED;
 use super::reading::{
-    Environment, FileChange, Problems, Section, Snapshot, Value, Variables, boolean, check_syntax,
-    decode, quote_variables, socket_address,
+    Environment, FileChange, Problems, Section, Snapshot, UnusedKeys, Value, Variables, boolean,
+    check_syntax, decode, quote_variables, socket_address,
 };
 use super::sockets::Sockets;
 use super::{
@@ -22,6 +22,8 @@ pub(crate) struct Loaded {
     pub(crate) config: Config,
     /// `FILE:LINE: message`, in the order of lines.
     pub(crate) warnings: Vec<String>,
+    /// Those of the warnings that need no action.
+    pub(crate) unused: UnusedKeys,
     /// Information that only `check-config` prints, in the same form.
     pub(crate) notes: Vec<String>,
 }
@@ -116,10 +118,12 @@ fn parse_snapshot(
         )
     });
     let notes = problems.notes();
+    let unused = problems.unused_keys();
     let warnings = problems.finish()?;
     Ok(Loaded {
         config: config.expect("a part that cannot be read has reported why"),
         warnings,
+        unused,
         notes,
     })
 }
@@ -188,7 +192,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
         .unwrap_or_default();
     let federation = s2s.settings.as_mut().map(|settings| &mut settings.value);
     mongooseim::read_host_configs(&mut root, hosts, &servers, federation, &mut disco);
-    root.skip(mongooseim::SECTIONS, SKIPPED);
+    root.skip_unused(mongooseim::SECTIONS, SKIPPED);
     root.finish();
     let cluster = match cluster {
         Some(cluster) => Some(cluster?),
@@ -275,7 +279,7 @@ fn read_listeners(
     for config in components.chain(servers.iter_mut().map(|listener| &mut listener.config)) {
         config.ipv6_only = sockets.has_ipv4_on(config.address.port());
     }
-    listen.skip(mongooseim::LISTENERS, SKIPPED);
+    mongooseim::skip_listeners(&mut listen);
     listen.finish();
     (listeners, servers)
 }

@@ -43,7 +43,8 @@ pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
 pub(crate) use node::{Node, is_name};
 pub(crate) use reading::{
-    ConfigError, FileChange, FromFiles, HostPort, Keys, Snapshot, list, read_secret_file, set,
+    ConfigError, FileChange, FromFiles, HostPort, Keys, Snapshot, UnusedKeys, list,
+    read_secret_file, set,
 };
 pub(crate) use registry::Registry;
 pub(crate) use routing_module::RoutingModule;

@@ -2,6 +2,7 @@
 //! affect components or federation are applied, and the rest is skipped with a warning.
 
 use switchyard_listener::Domain;
+use toml::de::DeValue;
 
 use super::reading::{Section, boolean, misspelling_of, string};
 use super::s2s::Global;
@@ -20,9 +21,6 @@ pub(super) const SECTIONS: &[&str] = &[
     "services",
 ];
 
-/// Kinds of listeners, `[[listen.KIND]]`.
-pub(super) const LISTENERS: &[&str] = &["c2s", "http"];
-
 /// Modules that an operator could expect to protect components.
 const FILTERS: [&str; 2] = ["mod_domain_isolation", "mod_external_filter"];
 
@@ -36,6 +34,30 @@ pub(super) fn is_mongooseim_file(root: &mut Section<'_>) -> bool {
             .has("default_server_domain")
 }
 
+/// Skips the kinds of `[[listen.KIND]]` that only MongooseIM has.
+pub(super) fn skip_listeners(listen: &mut Section<'_>) {
+    listen.skip_unused(&["c2s"], SKIPPED);
+    // A WebSocket handler with a `service` table accepts components.
+    let http = listen.value("http");
+    if http.is_some_and(|http| has_key(http.get(), "service")) {
+        let why = "components cannot connect over WebSocket: give them a [[listen.component]]";
+        listen.skip(&["http"], why);
+    } else {
+        listen.skip_unused(&["http"], SKIPPED);
+    }
+}
+
+/// Whether `value` contains `key` at any depth.
+fn has_key(value: &DeValue<'_>, key: &str) -> bool {
+    match value {
+        DeValue::Table(table) => {
+            table.contains_key(key) || table.values().any(|it| has_key(it.get_ref(), key))
+        }
+        DeValue::Array(items) => items.iter().any(|it| has_key(it.get_ref(), key)),
+        _ => false,
+    }
+}
+
 /// Returns `modules.mod_disco` of `parent`, and skips all other modules.
 pub(super) fn disco_module<'a>(parent: &mut Section<'a>) -> Option<Section<'a>> {
     let mut modules = parent.section("modules")?;
@@ -46,7 +68,7 @@ pub(super) fn disco_module<'a>(parent: &mut Section<'a>) -> Option<Section<'a>> 
                        use listen.component.access for that";
             modules.skip(&[name], why);
         } else if misspelling_of(name, 1, ["mod_disco", "disco"]).is_none() && name != SHOW_HIDDEN {
-            modules.skip(&[name], "Switchyard does not run MongooseIM modules");
+            modules.skip_unused(&[name], "Switchyard does not run MongooseIM modules");
         }
     }
     modules.finish();
@@ -105,12 +127,12 @@ pub(super) fn read_host_configs(
             }
         }
         read_host_disco(&mut section, disco);
-        section.skip(
+        section.skip_unused(
             &["acl", "access", "shaper"],
             "listeners use only the top-level section, as in MongooseIM",
         );
-        section.skip(&["general"], SKIPPED);
-        section.skip(SECTIONS, SKIPPED);
+        section.skip_unused(&["general"], SKIPPED);
+        section.skip_unused(SECTIONS, SKIPPED);
         finish_leniently(section);
     }
     if let Some(settings) = federation

@@ -160,6 +160,6 @@ pub(super) fn warn_of_server_options(section: &mut Section<'_>, keep_secrets: bo
 
 /// Skips the options that configure OpenSSL or Erlang's TLS library.
 pub(super) fn skip_library_options(section: &mut Section<'_>) {
-    section.skip(&["module"], "Switchyard always uses rustls");
-    section.skip(&["dhfile"], "key exchange always uses elliptic curves");
+    section.skip_unused(&["module"], "Switchyard always uses rustls");
+    section.skip_unused(&["dhfile"], "key exchange always uses elliptic curves");
 }

@@ -95,7 +95,7 @@ pub(in crate::config) fn skip_what_means_nothing(section: &mut Section<'_>) {
     section.optional("num_acceptors", integer(1..=u64::MAX));
     section.optional("hibernate_after", whole_or_infinity);
     let without_meaning = ["num_acceptors", "hibernate_after", "max_fsm_queue"];
-    section.skip(&without_meaning, "it tunes the Erlang runtime");
+    section.skip_unused(&without_meaning, "it tunes the Erlang runtime");
 }
 
 /// `proto`, of which there is one.

@@ -1,5 +1,5 @@
 use std::cell::{RefCell, RefMut};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,9 @@ pub(crate) struct Problem {
     pub(crate) message: String,
 }
 
+/// The warnings that need no action, as `FILE:LINE: message`, each with the MongooseIM key that it skips.
+pub(crate) type UnusedKeys = BTreeMap<String, String>;
+
 /// Collects what is wrong with a file, so that all of it can be said at once.
 #[derive(Debug)]
 pub(crate) struct Problems {
@@ -23,6 +26,7 @@ pub(crate) struct Problems {
     line_ends: Vec<usize>,
     errors: RefCell<Vec<Problem>>,
     warnings: RefCell<Vec<Problem>>,
+    unused: RefCell<UnusedKeys>,
     /// Information that only `check-config` prints.
     notes: RefCell<BTreeSet<Problem>>,
     /// Keys that were dropped because of a syntax error.
@@ -41,6 +45,8 @@ pub(crate) struct ConfigError {
     pub(crate) problems: Vec<Problem>,
     /// The warnings about the same file, as `FILE:LINE: message`.
     pub(crate) warnings: Vec<String>,
+    /// Those of the warnings that need no action.
+    pub(crate) unused: UnusedKeys,
 }
 
 // === impl Problems ===
@@ -54,6 +60,7 @@ impl Problems {
             snapshot: RefCell::new(snapshot),
             errors: RefCell::default(),
             warnings: RefCell::default(),
+            unused: RefCell::default(),
             notes: RefCell::default(),
             unreadable_keys: RefCell::default(),
             certificates: RefCell::default(),
@@ -114,6 +121,19 @@ impl Problems {
         self.warnings.borrow_mut().push(problem);
     }
 
+    /// Notes a warning at byte `offset` that skips `key` and needs no action.
+    pub(super) fn unused_key(&self, offset: Option<usize>, key: String, message: String) {
+        let problem = self.problem(offset, message);
+        let warning = located(&self.file, &problem);
+        self.unused.borrow_mut().insert(warning, key);
+        self.warnings.borrow_mut().push(problem);
+    }
+
+    /// The warnings that need no action.
+    pub(crate) fn unused_keys(&self) -> UnusedKeys {
+        self.unused.borrow().clone()
+    }
+
     /// Every file that the configuration names is read through this.
     pub(crate) fn snapshot(&self) -> RefMut<'_, Snapshot> {
         self.snapshot.borrow_mut()
@@ -153,6 +173,7 @@ impl Problems {
             file: self.file,
             problems,
             warnings,
+            unused: self.unused.into_inner(),
         })
     }
 

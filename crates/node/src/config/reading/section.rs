@@ -264,6 +264,17 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// As [`Self::skip`], for MongooseIM settings whose absence needs no action. `check-config` only lists their names.
+    pub(crate) fn skip_unused(&mut self, keys: &[&'a str], why: &str) {
+        for key in keys {
+            if self.value(key).is_some() {
+                let path = self.path_of(key);
+                let message = format!("\"{path}\" is skipped: {why}");
+                self.problems.unused_key(self.place_of(key), path, message);
+            }
+        }
+    }
+
     /// Refuses `key`, and says why.
     pub(crate) fn refuse_with(&mut self, key: &'static str, why: &str) {
         if self.value(key).is_some() {

@@ -92,7 +92,7 @@ pub(super) fn read(
     }
     moved.read(parent, &mut settings);
     section.optional("shaper", string);
-    section.skip(
+    section.skip_unused(
         &["shaper"],
         "it limits reading, and outgoing streams receive no stanzas",
     );
