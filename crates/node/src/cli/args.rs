@@ -72,7 +72,7 @@ pub(crate) struct CheckConfigArgs {
 pub(crate) enum ClusterCommand {
     /// Add a waiting node to the cluster as a learner (non-voting member)
     Add(AddArgs),
-    /// Create a CA and certificates for TLS between nodes, for tests and small clusters
+    /// Create a CA and certificates for TLS between nodes
     Certs(CertsArgs),
     /// Take a node out of service until it is undrained or restarted; it remains a member
     Drain(NodeArgs),

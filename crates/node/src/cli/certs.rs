@@ -37,9 +37,9 @@ pub(super) fn run(args: &CertsArgs) -> anyhow::Result<()> {
         );
     }
     text.push_str(
-        "\nThis CA is for tests and small clusters: anyone who has ca.key can add a node to\nthe \
-         cluster. Keep it off the nodes, give each node only its own files and ca.pem, and issue \
-         new\ncertificates before these expire.\n",
+        "\nCopy ca.pem and each node's own two files to that node, and adjust the paths above.\n\
+         Keep ca.key off the nodes: anyone who has it can add a node to the cluster.\n\
+         Issue new certificates before these expire.\n",
     );
     print(&text)
 }

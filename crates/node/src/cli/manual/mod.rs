@@ -1,5 +1,8 @@
 //! Man pages and completions. Both are made of what `--help` is made of, so that no command is left out.
 
+#[cfg(test)]
+mod reference;
+
 use std::fs;
 use std::path::Path;
 
