@@ -33,6 +33,8 @@ COMMANDS = (
     "cluster recover --config node.toml --yes",
     "components disconnect b.test --json",
     "components disconnect unknown.test",
+    "components drain unknown.test --instance n1/1",
+    "components drain a.test --instance INSTANCE --seconds 1 --json",
     "cluster drain n1 --json",
     "cluster undrain n1 --json",
 )
@@ -140,8 +142,9 @@ class Program:
                 if route == "/readyz":
                     yield from json_fields(route, body)
             yield from metrics(self.get("/metrics")[2])
+            instance = json.loads(self.run("components --domain a.test --json").stdout)["components"][0]["instance"]
             for command in COMMANDS:
-                done = self.run(command)
+                done = self.run(command.replace("INSTANCE", instance))
                 yield f"exit: {command}: {done.returncode}"
                 if command.endswith("--json"):
                     yield from json_fields(command.removesuffix(" --json"), done.stdout)

@@ -30,11 +30,14 @@ impl Release {
     pub(super) fn from_environment() -> Result<Self> {
         let binary =
             env::var_os("SWITCHYARD_PREVIOUS_BIN").context("no SWITCHYARD_PREVIOUS_BIN")?;
-        // Neither release reports its cluster version. Only the second one has this command.
-        let help = Command::new(&binary)
-            .args(["cluster", "undrain", "--help"])
-            .output()?;
-        let cluster_version = if help.status.success() { 2 } else { 1 };
+        // Each release is recognised by a command that the one before it lacks.
+        let mut cluster_version = 1;
+        for (version, command) in [(2, ["cluster", "undrain"]), (3, ["components", "drain"])] {
+            let help = Command::new(&binary).args(command).arg("--help").output()?;
+            if help.status.success() {
+                cluster_version = version;
+            }
+        }
         Ok(Self {
             binary: binary.into(),
             cluster_version,

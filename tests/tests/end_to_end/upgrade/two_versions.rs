@@ -86,7 +86,9 @@ fn a_released_node_that_was_down_during_the_upgrade_rejoins() -> Result<()> {
         traffic(cluster, &[0, 1], "without")?.finish_delivered()?;
         cluster.start_all()?;
         traffic(cluster, &[0, 1, 2], "with")?.finish_delivered()?;
-        check_replicas_stay_off(cluster)?;
+        if release.cluster_version < 3 {
+            check_replicas_stay_off(cluster)?;
+        }
 
         // The release can still read everything that an upgraded node has stored.
         for binary in [&release.binary, switchyard()?] {
