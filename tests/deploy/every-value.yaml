@@ -4,6 +4,7 @@ image: {repository: registry.example/switchyard, tag: 2, pullPolicy: Always}
 imagePullSecrets: [{name: registry}]
 hosts: [router.example.org]
 logLevel: warning
+node: {extraConfig: max_outbox_bytes = 33554432}
 cluster: {founders: 5, existingSecret: peers}
 clusterDomain: k8s.example
 components: {existingSecret: components, extraConfig: hold = 10000}

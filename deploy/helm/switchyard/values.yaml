@@ -4,13 +4,17 @@ replicaCount: 3
 # Made by deploy/build-image. Push it to a registry of yours.
 image:
   repository: switchyard
-  tag: ""  # the appVersion of the chart
+  tag: ""  # the appVersion of the chart; set a new tag for each build, or "helm upgrade" restarts nothing
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
 # general.hosts, the router's own names, and general.loglevel.
 hosts: []
 logLevel: info
+
+node:
+  # More keys of [node], as TOML, such as: max_outbox_bytes = 33554432
+  extraConfig: ""
 
 cluster:
   # How many of the first pods form the cluster; the others join them. It must never change.

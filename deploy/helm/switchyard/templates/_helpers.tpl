@@ -44,6 +44,9 @@ loglevel = {{ toJson .Values.logLevel }}
 name = "${POD_NAME}"
 # The volume itself belongs to root, and a node keeps its directory to itself.
 data_dir = "/var/lib/switchyard/data"
+{{- with (.Values.node).extraConfig }}
+{{ . }}
+{{- end }}
 
 [cluster]
 name = "{{ $name }}"
