@@ -1,4 +1,4 @@
-//! Names that release 0f9ccac exported. `docs/operations/upgrades.md` lists how their successors differ.
+//! Names that release 0f9ccac exported. `CHANGELOG.md` lists how their successors differ.
 
 use tokio::sync::mpsc::UnboundedReceiver;
 
