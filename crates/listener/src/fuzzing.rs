@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::task::Waker;
 
 pub use crate::component::Stream;
-use crate::outbox::{Delivery, Outbox, WriteBatch};
+use crate::outbox::{Delivery, Ledger, Outbox};
 use crate::port::proxy_protocol;
 pub use crate::server::{Incoming, Offers, Outgoing, Purpose, Reaction, Step};
 use crate::xmpp::jid;
@@ -34,7 +34,7 @@ pub fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
 /// Takes the next deliveries from `outbox`, as its writer does.
 #[must_use]
 pub fn take_next(outbox: &Outbox) -> Vec<Delivery> {
-    let mut batch = WriteBatch::default();
-    let _ = outbox.poll_take_into(Waker::noop(), &mut batch);
-    batch.into_unwritten(|_, _| {}).deliveries
+    let mut ledger = Ledger::default();
+    let _ = outbox.poll_take_into(Waker::noop(), &mut ledger);
+    ledger.take_unwritten()
 }

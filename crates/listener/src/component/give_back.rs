@@ -29,20 +29,20 @@ pub(crate) async fn give_back(
     ListenerMetrics::add(&metrics.undelivered, stanzas);
     let answering = FairShare::new(Box::pin(async move {
         // Also if that fails: newer stanzas for the domain wait for it.
-        let _settled = SettledAtLast(outbox);
+        let settled = SettledAtLast(outbox);
         let (mut some, mut stanzas) = (Vec::new(), 0);
         for delivery in deliveries {
             stanzas += delivery.count;
             some.push(delivery);
             if stanzas >= ANSWERED_AT_ONCE {
-                router.undelivered(std::mem::take(&mut some));
+                router.undelivered_from(&settled.0, std::mem::take(&mut some));
                 stanzas = 0;
             }
             if is_turn_over() {
                 yield_now().await;
             }
         }
-        router.undelivered(some);
+        router.undelivered_from(&settled.0, some);
     }));
     if let Err(error) = tokio::spawn(answering).await {
         tracing::error!(
@@ -53,7 +53,7 @@ pub(crate) async fn give_back(
     }
 }
 
-/// Has `router` bounce stanzas that the peer's TCP never acknowledged, without blocking other tasks.
+/// Has `router` bounce stanzas that the peer never acknowledged, without blocking other tasks.
 pub(crate) async fn bounce_unacknowledged(deliveries: Vec<Delivery>, router: &impl Router) {
     FairShare::new(Box::pin(async move {
         for delivery in deliveries {

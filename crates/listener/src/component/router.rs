@@ -21,7 +21,7 @@ pub trait Router: Send + Sync + 'static {
         self.undelivered(deliveries);
     }
 
-    /// Bounces stanzas that were written, but that the peer's TCP had not acknowledged when the connection ended
+    /// Bounces stanzas that were written, but that the peer had not acknowledged when the connection ended
     /// (contract D1). They may have arrived and must not be resent. They have no receipt. The default drops them.
     fn unacknowledged(&self, _delivery: Delivery) {}
 }

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// How much of a delivery has been written to its component, in whole stanzas.
+/// How much of a delivery has reached its component, in whole stanzas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
     /// How many stanzas.
@@ -29,11 +29,10 @@ pub trait Consignor: Send + Sync + 'static {
     /// answered them. Asked before every write.
     fn may_write(&self) -> bool;
 
-    /// Every byte of the delivery was handed to the component's socket.
+    /// The component has acknowledged the delivery, or this node has become responsible for bouncing it.
     fn written(&self, number: u64);
 
-    /// So much of the delivery was handed to the component's socket; the rest waits, or is about
-    /// to be lost.
+    /// Like [`Self::written`], for the first part of the delivery. The rest waits, or is about to be lost.
     fn partly_written(&self, number: u64, progress: Progress);
 
     /// These stanzas of the delivery will not be written, since an access rule denies them: the consignor answers

@@ -52,6 +52,7 @@ pub(crate) fn set_backlog(socket: &TcpListener, backlog: u32) {
 /// Contract S11: what is written goes out at once, and a peer that is gone is noticed.
 pub(crate) fn set_options(socket: &TcpStream, write_timeout: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
+    limit_unsent(socket, None)?;
     let socket = SockRef::from(socket);
     socket.set_tcp_keepalive(
         &TcpKeepalive::new()
@@ -59,13 +60,19 @@ pub(crate) fn set_options(socket: &TcpStream, write_timeout: Duration) -> io::Re
             .with_interval(TCP_KEEPALIVE),
     )?;
     #[cfg(target_os = "linux")]
-    {
-        socket.set_tcp_user_timeout(Some(write_timeout))?;
-        socket.set_tcp_notsent_lowat(NOT_SENT)?;
-    }
+    socket.set_tcp_user_timeout(Some(write_timeout))?;
     // Elsewhere the writer's own timer enforces it.
     #[cfg(not(target_os = "linux"))]
     let _ = write_timeout;
+    Ok(())
+}
+
+/// Sets how many unsent bytes the kernel takes. `None` is the usual limit.
+pub(crate) fn limit_unsent(socket: &TcpStream, bytes: Option<u32>) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    SockRef::from(socket).set_tcp_notsent_lowat(bytes.unwrap_or(NOT_SENT))?;
+    #[cfg(not(target_os = "linux"))]
+    let _ = (socket, bytes);
     Ok(())
 }
 

@@ -16,7 +16,7 @@ pub(super) const TLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
 /// SASL (RFC 6120 §6).
 pub(super) const SASL: &str = "urn:ietf:params:xml:ns:xmpp-sasl";
 /// Acknowledgements (XEP-0198).
-pub(super) const ACKS: &str = "urn:xmpp:sm:3";
+pub(super) const ACKS: &str = crate::wire::SM;
 /// The limits of a stream (XEP-0478).
 pub(super) const LIMITS: &str = "urn:xmpp:stream-limits:0";
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
@@ -17,8 +17,8 @@ use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
-    AckTracker, Conversation, DialError, Flush, LAST_ACK, LateInput, Patience, ReadEnd, Reader,
-    Shaper, Transport, Writer, WriterTask, close_stream,
+    AckTracker, Close, Conversation, DialError, Flush, LAST_ACK, LAST_COUNT, LateInput, Patience,
+    ReadEnd, Reader, Shaper, Transport, Writer, WriterTask, close_stream,
 };
 use crate::xmpp::xml::Limits;
 use crate::xmpp::{Farewell, SenderRule};
@@ -152,7 +152,6 @@ impl HostStream {
             metrics: Arc::clone(&metrics),
             keepalive: KEEPALIVE,
             write_timeout: WRITE_TIMEOUT,
-            kept: None,
             longest: None,
         };
         let writer = WriterTask::spawn(writer, abandon.clone());
@@ -216,7 +215,8 @@ impl HostStream {
         let reason = reason(&reader.party, &end);
         let mut finished = finished.unwrap_or_default();
         finished.unwritten.extend(outbox.finish());
-        give_back(&outbox, finished.unwritten, router, &metrics).await;
+        let unwritten = std::mem::take(&mut finished.unwritten);
+        give_back(&outbox, unwritten, router, &metrics).await;
         let farewell = Farewell {
             bytes: b"</stream:stream>".as_slice().into(),
             error: None,
@@ -225,11 +225,14 @@ impl HostStream {
             ReadEnd::Stopped => LateInput::Route,
             _ => LateInput::Discard,
         };
-        close_stream(reader, finished.socket, &farewell, late).await;
-        if !finished.is_stuck {
-            finished.outstanding.wait(LAST_ACK).await;
-        }
-        bounce_unacknowledged(finished.outstanding.finish(), &**router).await;
+        let close = Close {
+            farewell: &farewell,
+            late,
+            count_timeout: LAST_COUNT,
+            tcp_timeout: sleep(LAST_ACK),
+        };
+        let bounce = |stanzas| bounce_unacknowledged(stanzas, &**router);
+        close_stream(finished, reader, close, bounce).await;
         reason
     }
 }

@@ -10,8 +10,9 @@ use tokio::time::timeout;
 use super::transport::{ReadHalf, Transport, WriteHalf};
 use crate::xmpp::Farewell;
 
-/// The last bytes must be taken within this time.
+/// Each [`FAREWELL_CHUNK`] of the last bytes must be taken within this time.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+const FAREWELL_CHUNK: usize = 64 * 1024;
 /// Input is drained for no longer than this.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// And no more than so many bytes of it.
@@ -42,7 +43,8 @@ pub(crate) async fn part(mut reading: ReadHalf, writing: Option<WriteHalf>, fare
 
 /// Says farewell and closes the write side. False: it could not be said in time.
 pub(crate) async fn say(mut writing: WriteHalf, farewell: &Farewell) -> bool {
-    let said = timeout(FAREWELL_TIMEOUT, async {
+    let chunks = farewell.bytes.len() / FAREWELL_CHUNK + 1;
+    let said = timeout(FAREWELL_TIMEOUT * chunks as u32, async {
         writing.write_all(&farewell.bytes).await?;
         writing.shutdown().await
     });

@@ -4,7 +4,7 @@
 //! - `read_buffer`: what has arrived; `shaper`: how fast it is read; `unfinished`: half of a large stanza
 //! - `conversation`: how both sides agree on a stream that was opened from here; `dial_error`: why they do not
 //! - `reader`: finds the stanzas in it; `writer`: writes what an outbox holds; `closing`: the last bytes
-//! - `acks`: which written stanzas the peer's TCP has acknowledged
+//! - `acks`: which written stanzas the peer has acknowledged
 //! - `lifecycle`: starts, flushes and closes a stream of any protocol
 
 mod acks;
@@ -23,10 +23,12 @@ mod transport;
 mod unfinished;
 mod writer;
 
-pub(crate) use acks::{AckTracker, LAST_ACK};
+pub(crate) use acks::{AckPolicy, AckTracker, SM, StanzaAcks, ack_element, request_element};
 pub(crate) use conversation::{Conversation, Patience};
 pub use dial_error::DialError;
-pub(crate) use lifecycle::{Flush, LateInput, WriterTask, close_stream};
+pub(crate) use lifecycle::{
+    Close, Flush, Input, LAST_ACK, LAST_COUNT, LateInput, WriterTask, close_stream, listen_during,
+};
 pub(crate) use read_buffer::ReadBuffer;
 pub(crate) use reader::{Party, ReadEnd, Reader, note_stream_error};
 pub use session::RouteSession;

@@ -1,3 +1,4 @@
+use std::future::pending;
 use std::io;
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -12,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::read_buffer::ReadBuffer;
 use super::session::RouteSession;
 use super::shaper::Shaper;
-use super::transport::ReadHalf;
+use super::transport::{ReadHalf, is_reset};
 use super::unfinished::Unfinished;
 use crate::guard::is_turn_over;
 use crate::meter::Holdup;
@@ -54,6 +55,22 @@ pub(crate) trait Party: Send {
     /// A stanza has come, whatever becomes of it.
     fn note_stanza(&mut self) {}
 
+    /// Input is about to be handled. True if it must be discarded should the peer have reset the connection.
+    fn note_input(&mut self) -> bool {
+        false
+    }
+
+    /// All input has been handled.
+    fn note_idle(&mut self) {}
+
+    /// Whether stanzas go to [`RouteSession::bounce_uncertain`]. With `Some(0)`, the last such stanza has been noted.
+    fn uncertain(&self) -> Option<u32> {
+        None
+    }
+
+    /// The uncertain stanzas have been bounced.
+    fn end_uncertain(&mut self) {}
+
     /// Deals with such an element, which may end the stream.
     fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd>;
 
@@ -82,6 +99,10 @@ pub(crate) struct Reader<P> {
     heard: u64,
     /// The session has received stanzas since the last read that it buffered across.
     has_fed: bool,
+    /// Reading ended for another reason than [`ReadEnd::Stopped`].
+    has_ended: bool,
+    /// The input ended without a closing tag or a stream error.
+    is_cut_off: bool,
     /// Reused from batch to batch.
     stanzas: Vec<Stanza>,
     rewritten: Rewritten,
@@ -151,6 +172,8 @@ impl<P: Party> Reader<P> {
             metrics,
             heard: 0,
             has_fed: false,
+            has_ended: false,
+            is_cut_off: false,
             stanzas: Vec::new(),
             rewritten: Rewritten::default(),
             skipper: None,
@@ -176,17 +199,52 @@ impl<P: Party> Reader<P> {
     /// Runs until the stream ends or `stop` is cancelled, which is looked at between batches alone:
     /// whatever was read from the component is routed (contract D1).
     pub(crate) async fn run(mut self: Box<Self>, stop: CancellationToken) -> (Box<Self>, ReadEnd) {
-        let end = self.read_all(&stop).await;
+        let end = self.read(&stop).await;
+        (self, end)
+    }
+
+    /// Like [`Self::run`], by reference.
+    pub(super) async fn read(&mut self, stop: &CancellationToken) -> ReadEnd {
+        let end = self.read_all(stop).await;
         if let ReadEnd::Xml(error) = &end {
             self.note_fatal(error);
             self.route_rewritten().await;
         }
         self.party.session().flush().await;
-        (self, end)
+        self.has_ended = !matches!(end, ReadEnd::Stopped);
+        end
+    }
+
+    pub(super) const fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Whether the input ended without a closing tag or a stream error.
+    pub(crate) const fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+
+    /// Continues a stopped reader with the party that `replace` makes of this one.
+    pub(crate) fn map_party<Q: Party, T>(
+        self,
+        replace: impl FnOnce(P) -> (Q, T),
+    ) -> (Box<Reader<Q>>, T) {
+        let (party, rest) = replace(self.party);
+        let (outbox, metrics) = (self.outbox, self.metrics);
+        let mut reader = Reader::new(
+            self.socket,
+            self.framer,
+            party,
+            outbox,
+            self.shaper,
+            metrics,
+        );
+        reader.buffer = self.buffer;
+        (reader, rest)
     }
 
     /// Runs until the stream ends, for so long at most.
-    pub(crate) async fn run_for(self: Box<Self>, time: Duration) -> (Box<Self>, ReadEnd) {
+    async fn run_for(self: Box<Self>, time: Duration) -> (Box<Self>, ReadEnd) {
         let stop = CancellationToken::new();
         let mut running = pin!(self.run(stop.clone()));
         match timeout(time, &mut running).await {
@@ -218,6 +276,9 @@ impl<P: Party> Reader<P> {
     async fn read_all(&mut self, stop: &CancellationToken) -> ReadEnd {
         let mut stopped = pin!(stop.cancelled());
         loop {
+            if self.party.note_input() && is_reset(&self.socket) {
+                return ReadEnd::Lost(io::ErrorKind::ConnectionReset.into());
+            }
             self.route_rewritten().await;
             let outcome = match self.skip() {
                 ControlFlow::Continue(true) => self.route_buffered().await,
@@ -304,13 +365,20 @@ impl<P: Party> Reader<P> {
                 } => if let ControlFlow::Break(end) = self.count_read(read) {
                     return end;
                 },
+                () = async {
+                    self.party.note_idle();
+                    pending().await
+                } => {}
             }
         }
     }
 
     fn count_read(&mut self, read: io::Result<usize>) -> ControlFlow<ReadEnd> {
         match read {
-            Ok(0) => ControlFlow::Break(ReadEnd::Ended),
+            Ok(0) => {
+                self.is_cut_off = true;
+                ControlFlow::Break(ReadEnd::Ended)
+            }
             Ok(read) => {
                 ListenerMetrics::add(&self.metrics.bytes_in, read as u64);
                 self.heard += read as u64;
@@ -349,6 +417,12 @@ impl<P: Party> Reader<P> {
         // Those from here on are fine as they are, and wait to be routed together.
         let mut start = 0;
         for (index, stanza) in stanzas.iter().enumerate() {
+            if self.party.uncertain() == Some(0) {
+                self.route_rewritten().await;
+                self.route(chunk, &stanzas[start..index]).await;
+                start = index;
+                self.party.end_uncertain();
+            }
             if self.party.is_for_stream(chunk, stanza) {
                 self.route_rewritten().await;
                 self.route(chunk, &stanzas[start..index]).await;
@@ -422,6 +496,9 @@ impl<P: Party> Reader<P> {
         meter.count_in(stanzas.len() as u64, 0);
         if let Some(observer) = meter.observer() {
             observer.received(batch);
+        }
+        if self.party.uncertain().is_some() {
+            return self.party.session().bounce_uncertain(batch);
         }
         self.has_fed = true;
         self.party.session().feed(batch).await;

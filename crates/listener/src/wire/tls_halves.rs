@@ -48,6 +48,11 @@ pub(crate) fn halves(session: Session, taken: Arc<AtomicU64>) -> (TlsReadHalf, T
 // === impl TlsReadHalf ===
 
 impl TlsReadHalf {
+    /// Asks the TCP connection below.
+    pub(super) fn ask_tcp<T>(&self, question: impl FnOnce(&TcpStream) -> T) -> T {
+        question(self.0.lock().get_ref().0.get_ref())
+    }
+
     /// Hands what has arrived to `take`, which says how much of it it has taken; nothing at the end
     /// of the input. The session keeps the bytes until then: whoever waits needs no buffer.
     #[allow(

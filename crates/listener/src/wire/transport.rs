@@ -139,6 +139,14 @@ pub(crate) fn is_hung_up(half: &WriteHalf) -> bool {
     ask_tcp(half, is_closed)
 }
 
+/// Whether the peer has reset the connection, even if input from before the reset is still readable.
+pub(super) fn is_reset(half: &ReadHalf) -> bool {
+    match half {
+        Either::Left(half) => half.peer_addr().is_err(),
+        Either::Right(half) => half.ask_tcp(TcpStream::peer_addr).is_err(),
+    }
+}
+
 /// Calls `question` with the TCP connection under `half`.
 pub(crate) fn ask_tcp<T>(half: &WriteHalf, question: impl FnOnce(&TcpStream) -> T) -> T {
     match half {

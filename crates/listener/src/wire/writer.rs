@@ -1,8 +1,8 @@
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,12 +11,10 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::acks::{AckTracker, Outstanding};
+use super::acks::{AckTracker, Outstanding, Unresponsive};
 use super::transport::{WriteHalf, bytes_taken, is_hung_up};
 use crate::guard::is_turn_over;
-use crate::outbox::{
-    CloseReason, Delivery, MAX_SLICES, Outbox, Revoked, Sink, Unacknowledged, Unwritten, WriteBatch,
-};
+use crate::outbox::{CloseReason, Delivery, Ledger, MAX_SLICES, Outbox, Revoked, Sink};
 use crate::port::ListenerMetrics;
 
 /// Slices that a small write prepares room for.
@@ -41,8 +39,6 @@ pub(crate) struct Writer {
     pub(crate) metrics: Arc<ListenerMetrics>,
     pub(crate) keepalive: Duration,
     pub(crate) write_timeout: Duration,
-    /// Where what is written is kept, if the other side acknowledges it.
-    pub(crate) kept: Option<Arc<Unacknowledged>>,
     /// The longest stanza that the other side takes, and who answers for longer ones.
     pub(crate) longest: Option<Longest>,
 }
@@ -79,8 +75,8 @@ enum WriteError {
     Revoked(#[from] Revoked),
     #[error("the component stopped reading")]
     TimedOut,
-    #[error("the host stopped acknowledging")]
-    Silent,
+    #[error(transparent)]
+    Unresponsive(#[from] Unresponsive),
 }
 
 // === impl Writer ===
@@ -89,55 +85,56 @@ impl Writer {
     /// Runs until the outbox is closed and written out, the connection breaks, or `abandon` is
     /// cancelled. A broken connection closes the outbox.
     pub(crate) async fn run(mut self, abandon: CancellationToken) -> Finished {
-        let longest = self.longest.as_ref().map(|longest| longest.bytes);
-        let mut batch = WriteBatch::for_server(self.kept.clone(), longest);
-        let outcome = self.write_all(&mut batch, &abandon).await;
-        let mut is_intact = batch.is_at_boundary();
+        let mut ledger = Ledger::new(Arc::clone(self.outbox.account()));
+        let outcome = self.write_all(&mut ledger, &abandon).await;
+        let mut is_intact = ledger.is_at_boundary();
         let is_stuck = match &outcome {
             // The system has the same time limit (`TCP_USER_TIMEOUT`), and may be first.
             Err(WriteError::Io(error)) => error.kind() == io::ErrorKind::TimedOut,
-            outcome => matches!(outcome, Err(WriteError::TimedOut)),
+            Err(WriteError::TimedOut | WriteError::Unresponsive(Unresponsive::Peer)) => true,
+            _ => false,
         };
-        let is_silent = matches!(outcome, Err(WriteError::Silent));
+        if is_stuck {
+            self.acks.note_stuck();
+        }
+        let is_silent = matches!(outcome, Err(WriteError::Unresponsive(Unresponsive::Host)));
         if let Err(error) = outcome {
             tracing::debug!(%error, "Component cannot be written to");
-            is_intact &= matches!(error, WriteError::Abandoned)
-                && Box::pin(self.flush_last(&mut batch)).await;
+            is_intact &= matches!(
+                error,
+                WriteError::Abandoned | WriteError::Unresponsive(Unresponsive::Peer)
+            ) && Box::pin(self.flush_last(&mut ledger)).await;
         }
         self.outbox.close(CloseReason::Ended);
         if let Some(observer) = self.outbox.meter().observer() {
-            observer.written(&mut batch.partly_written().into_iter());
+            observer.written(&mut ledger.partly_written().into_iter());
         }
-        let Unwritten {
-            written,
-            mut deliveries,
-        } = batch.into_unwritten(|front, following| self.acks.retain(front, following));
-        // A keepalive holds no stanza.
-        deliveries.retain(|delivery| delivery.count > 0);
-        self.count(u64::from(written), 0);
+        let (queued, written) = (ledger.queued_stanzas(), ledger.written_stanzas());
+        let (unwritten, outstanding) = self.acks.finish(&self.socket, &mut ledger);
+        let left: u64 = unwritten.iter().map(|it| u64::from(it.count)).sum();
+        self.count(queued - left - written, 0);
         Finished {
-            outstanding: self.acks.finish(&self.socket),
             socket: is_intact.then_some(self.socket),
-            unwritten: deliveries,
+            unwritten,
             is_stuck,
             is_silent,
+            outstanding,
         }
     }
 
     /// What TLS has taken counts as written: whoever gives the connection up waits until the system has it. False: it has
     /// not.
-    async fn flush_last(&mut self, batch: &mut WriteBatch) -> bool {
+    async fn flush_last(&mut self, ledger: &mut Ledger) -> bool {
         self.write_timeout = self.write_timeout.min(LAST_STANDSTILL);
-        matches!(timeout(LAST_FLUSH, self.flush(batch)).await, Ok(Ok(())))
+        matches!(timeout(LAST_FLUSH, self.flush(ledger)).await, Ok(Ok(())))
     }
 
     /// Futures that components rarely need are boxed to keep idle connections small.
     async fn write_all(
         &mut self,
-        batch: &mut WriteBatch,
+        ledger: &mut Ledger,
         abandon: &CancellationToken,
     ) -> Result<(), WriteError> {
-        let outbox = Arc::clone(&self.outbox);
         let mut abandoned = pin!(abandon.cancelled());
         let mut idle = pin!(sleep(self.keepalive));
         let began = Instant::now();
@@ -146,66 +143,51 @@ impl Writer {
         while !abandon.is_cancelled() {
             tokio::select! {
                 biased;
-                more = outbox.take_into(batch) => {
-                    if !more {
+                more = poll_fn(|cx| self.poll_next(cx, ledger)) => {
+                    if !more? {
                         return Ok(());
                     }
                 }
                 () = &mut abandoned => return Err(WriteError::Abandoned),
-                () = poll_fn(|cx| self.acks.poll_silence(cx, &self.socket)) => return Err(WriteError::Silent),
-                // Asked below.
-                () = question(self.kept.as_deref()) => {}
                 () = &mut idle => {
                     // Moved only when it fires: a busy connection never touches the timer.
                     let due = last_write.unwrap_or(began) + self.keepalive;
                     if due <= Instant::now() {
-                        batch.push(whitespace());
+                        // A keepalive (contract S11).
+                        ledger.interject(Bytes::from_static(b" "));
                     } else {
                         idle.as_mut().reset(due);
                         continue;
                     }
                 }
             }
-            if let Some(longest) = &self.longest {
-                let long = batch.take_too_long();
-                if !long.is_empty() {
-                    (longest.refuse)(long);
-                }
-            }
             let is_quiet = last_write.is_none_or(|it| it.elapsed() > QUIET);
             if is_quiet && is_hung_up(&self.socket) {
                 tokio::select! {
-                    tried = Box::pin(self.try_out()) => tried?,
+                    tried = Box::pin(self.try_out(ledger)) => tried?,
                     () = &mut abandoned => return Err(WriteError::Abandoned),
                 }
             }
-            while !batch.is_empty() {
-                if !self.acks.has_room(&self.socket, outbox.account()) {
-                    outbox.note_stalled(batch.backlog());
-                    batch.note_progress();
+            while !ledger.is_written() {
+                if !self.acks.has_room(&self.socket, ledger, &self.outbox) {
+                    self.outbox.note_stalled(ledger.backlog());
                     tokio::select! {
-                        room = Box::pin(self.wait_for_acks()) => room?,
+                        room = Box::pin(self.wait_for_acks(ledger)) => room?,
                         () = &mut abandoned => return Err(WriteError::Abandoned),
                     }
                 }
                 tokio::select! {
                     biased;
-                    written = self.write_some(batch) => written?,
+                    written = self.write_some(ledger, usize::MAX) => written?,
                     () = &mut abandoned => return Err(WriteError::Abandoned),
                 }
                 tokio::select! {
                     biased;
-                    flushed = self.flush(batch) => flushed?,
+                    flushed = self.flush(ledger) => flushed?,
                     () = &mut abandoned => return Err(WriteError::Abandoned),
                 }
             }
             last_write = Some(Instant::now());
-            if let Some(kept) = self.kept.clone() {
-                tokio::select! {
-                    room = Box::pin(self.ask(&kept)) => room?,
-                    () = &mut abandoned => return Err(WriteError::Abandoned),
-                }
-            }
             // The system may take what is written for ever without a pause.
             if is_turn_over() {
                 yield_now().await;
@@ -214,109 +196,135 @@ impl Writer {
         Err(WriteError::Abandoned)
     }
 
+    /// Queues the next output in `ledger`. False when the outbox is closed and empty.
+    fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+        ledger: &mut Ledger,
+    ) -> Poll<Result<bool, WriteError>> {
+        let (acks, socket, outbox) = (&mut self.acks, &self.socket, &*self.outbox);
+        if let Poll::Ready(error) = acks.poll_counted(cx, socket, ledger, outbox) {
+            return Poll::Ready(Err(error.into()));
+        }
+        let taken = match &self.longest {
+            _ if acks.is_window_full() => {
+                outbox.note_stalled(ledger.backlog());
+                Poll::Pending
+            }
+            Some(longest) => longest.poll_take(cx, outbox, ledger),
+            None => outbox.poll_take_into(cx.waker(), ledger),
+        };
+        if !ledger.is_written() {
+            acks.note_queued(ledger);
+            return Poll::Ready(Ok(true));
+        }
+        match taken {
+            Poll::Ready(more) => Poll::Ready(Ok(more)),
+            Poll::Pending => acks
+                .poll_tcp(cx, socket, ledger, outbox)
+                .map(|error| Err(error.into())),
+        }
+    }
+
     /// Waits until the retained stanzas fit into the outbox budget. `TCP_USER_TIMEOUT` bounds the wait.
-    async fn wait_for_acks(&mut self) -> Result<(), WriteError> {
+    async fn wait_for_acks(&mut self, ledger: &mut Ledger) -> Result<(), WriteError> {
         let mut pause = Duration::from_millis(1);
-        while !self.acks.has_room(&self.socket, self.outbox.account()) {
-            let silence = poll_fn(|cx| self.acks.poll_silence(cx, &self.socket));
-            if timeout(pause, silence).await.is_ok() {
-                return Err(WriteError::Silent);
+        while !self.acks.has_room(&self.socket, ledger, &self.outbox) {
+            let failure = poll_fn(|cx| self.acks.poll(cx, &self.socket, ledger, &self.outbox));
+            if let Ok(error) = timeout(pause, failure).await {
+                return Err(error.into());
             }
             pause = LONGEST_ACK_PAUSE.min(pause * 2);
         }
         Ok(())
     }
 
-    /// Asks how much has arrived, and waits while too much has not (XEP-0198 §4).
-    async fn ask(&mut self, kept: &Unacknowledged) -> Result<(), WriteError> {
-        loop {
-            if kept.is_to_be_asked() {
-                self.write_apart(Bytes::from_static(b"<r xmlns='urn:xmpp:sm:3'/>"))
-                    .await?;
-            }
-            if kept.has_room() {
-                return Ok(());
-            }
-            let room = timeout(self.write_timeout, kept.wait_for_room()).await;
-            room.map_err(|_| WriteError::TimedOut)?;
-        }
-    }
-
     /// Writes nothing but whitespace to a component that has closed its side. It may still read, or have closed the
     /// whole connection: then the next write fails, and no stanza is lost in this one.
-    async fn try_out(&mut self) -> Result<(), WriteError> {
-        self.write_apart(Bytes::from_static(b" ")).await?;
+    async fn try_out(&mut self, ledger: &mut Ledger) -> Result<(), WriteError> {
+        ledger.interject(Bytes::from_static(b" "));
+        self.write_some(ledger, 1).await?;
+        self.flush(ledger).await?;
         sleep(ROUND_TRIP).await;
         Ok(())
     }
 
-    /// Writes what is no stanza, between stanzas.
-    async fn write_apart(&mut self, bytes: Bytes) -> Result<(), WriteError> {
-        let mut batch = WriteBatch::default();
-        batch.push(apart(bytes));
-        while !batch.is_empty() {
-            self.write_some(&mut batch).await?;
-        }
-        self.flush(&mut batch).await
-    }
-
-    async fn write_some(&mut self, batch: &mut WriteBatch) -> Result<(), WriteError> {
-        let socket = &mut self.socket;
-        let taken = bytes_taken(socket);
+    /// Writes at most `limit` bytes of the queue.
+    async fn write_some(&mut self, ledger: &mut Ledger, limit: usize) -> Result<(), WriteError> {
+        let taken = bytes_taken(&self.socket);
+        let write_timeout = self.write_timeout;
         // Most writes are taken at once, and need no timer.
-        let mut patience = pin!(async { sleep(self.write_timeout).await });
-        let writing = poll_fn(|cx| match poll_write_valid(cx, socket, batch) {
-            Poll::Pending if self.acks.poll_silence(cx, socket).is_ready() => {
-                Poll::Ready(Err(WriteError::Silent))
-            }
-            Poll::Pending => {
-                self.outbox.note_stalled(batch.backlog());
-                patience
+        let mut patience = pin!(async { sleep(write_timeout).await });
+        let writing = poll_fn(|cx| match self.poll_write_valid(cx, ledger, limit) {
+            Poll::Pending => match self.poll_stalled(cx, ledger) {
+                Poll::Pending => patience
                     .as_mut()
                     .poll(cx)
-                    .map(|()| Err(WriteError::TimedOut))
-            }
+                    .map(|()| Err(WriteError::TimedOut)),
+                failed => failed.map(Err),
+            },
             written => written,
         });
         let written = writing.await?;
         if let Some(observer) = self.outbox.meter().observer() {
-            observer.written(&mut batch.completed_by(written).map(|it| (&*it.bytes, it.count)));
-            Delivery::note_delivered(batch.completed_by(written));
+            observer.written(
+                &mut ledger
+                    .completed_by(written)
+                    .map(|it| (&*it.bytes, it.count)),
+            );
+            Delivery::note_delivered(ledger.completed_by(written));
         }
-        if batch.has_stanzas() {
-            self.acks.activate(&self.socket, self.outbox.account());
-        }
-        self.acks.wrote(written, taken);
-        let stanzas = batch.advance(written, |it, following| self.acks.retain(it, following));
-        if taken.is_none() {
-            batch.confirm();
-        }
+        let stanzas = self.acks.wrote(ledger, written, taken);
         self.count(stanzas, written as u64);
         Ok(())
     }
 
+    /// Writes what may still be written; 0 if nothing is left of the queue.
+    fn poll_write_valid(
+        &mut self,
+        cx: &mut Context<'_>,
+        ledger: &mut Ledger,
+        limit: usize,
+    ) -> Poll<Result<usize, WriteError>> {
+        // Here, not when the deliveries were taken: the process may have been stopped since then.
+        ledger.revoke(bytes_taken(&self.socket).is_some())?;
+        if ledger.is_written() {
+            return Poll::Ready(Ok(0));
+        }
+        let limit = ready!(self.acks.poll_limit(cx, &self.socket, ledger)).min(limit);
+        Poll::Ready(
+            match ready!(poll_write(cx, &mut self.socket, ledger, limit))? {
+                0 => Err(io::Error::from(io::ErrorKind::WriteZero).into()),
+                written => Ok(written),
+            },
+        )
+    }
+
+    /// Follows the acknowledgements while the socket takes nothing. Ready when the connection must end.
+    fn poll_stalled(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) -> Poll<WriteError> {
+        self.outbox.note_stalled(ledger.backlog());
+        let failure = self.acks.poll(cx, &self.socket, ledger, &self.outbox);
+        failure.map(WriteError::from)
+    }
+
     /// Waits until the system has what TLS has taken. However slowly it takes it: only a component
     /// that takes no byte for `write_timeout` is given up.
-    async fn flush(&mut self, batch: &mut WriteBatch) -> Result<(), WriteError> {
+    async fn flush(&mut self, ledger: &mut Ledger) -> Result<(), WriteError> {
         let Some(mut taken) = bytes_taken(&self.socket) else {
             return Ok(());
         };
         loop {
-            let socket = &mut self.socket;
-            let flushing = poll_fn(|cx| match poll_flush_valid(cx, socket, batch) {
-                Poll::Pending if self.acks.poll_silence(cx, socket).is_ready() => {
-                    Poll::Ready(Err(WriteError::Silent))
+            let write_timeout = self.write_timeout;
+            let flushing = poll_fn(|cx| {
+                ledger.revoke(true)?;
+                match Pin::new(&mut self.socket).poll_flush(cx) {
+                    Poll::Pending => self.poll_stalled(cx, ledger).map(Err),
+                    flushed => flushed.map_err(WriteError::from),
                 }
-                Poll::Pending => {
-                    self.outbox.note_stalled(batch.backlog());
-                    Poll::Pending
-                }
-                flushed => flushed,
             });
-            if let Ok(flushed) = timeout(self.write_timeout, flushing).await {
+            if let Ok(flushed) = timeout(write_timeout, flushing).await {
                 flushed?;
-                self.acks.flushed(&self.socket);
-                batch.confirm();
+                self.acks.flushed(&self.socket, ledger);
                 return Ok(());
             }
             let before = taken;
@@ -334,57 +342,39 @@ impl Writer {
     }
 }
 
-/// Ready when the other side is to be asked what has arrived, if it says that at all.
-async fn question(kept: Option<&Unacknowledged>) {
-    match kept {
-        Some(kept) => kept.wait_for_question().await,
-        None => pending().await,
+impl Longest {
+    /// Moves deliveries from `outbox` to `ledger`, and refuses the stanzas that are too long.
+    fn poll_take(&self, cx: &Context<'_>, outbox: &Outbox, ledger: &mut Ledger) -> Poll<bool> {
+        let mut sieve = Sieve {
+            ledger,
+            longest: self.bytes,
+            too_long: Vec::new(),
+        };
+        let taken = outbox.poll_take_into(cx.waker(), &mut sieve);
+        if !sieve.too_long.is_empty() {
+            (self.refuse)(sieve.too_long);
+        }
+        taken
     }
 }
 
-/// What is no stanza.
-fn apart(bytes: Bytes) -> Delivery {
-    Delivery::reply(bytes, 0)
+struct Sieve<'a> {
+    ledger: &'a mut Ledger,
+    longest: usize,
+    too_long: Vec<Delivery>,
 }
 
-/// A keepalive (contract S11).
-fn whitespace() -> Delivery {
-    apart(Bytes::from_static(b" "))
-}
-
-/// Writes what may still be written; 0 if nothing is left of the batch.
-fn poll_write_valid(
-    cx: &mut Context<'_>,
-    socket: &mut WriteHalf,
-    batch: &mut WriteBatch,
-) -> Poll<Result<usize, WriteError>> {
-    // Here, not when the batch was taken: the process may have been stopped since then.
-    let is_buffered = bytes_taken(socket).is_some();
-    batch.revoke(is_buffered)?;
-    if batch.is_empty() {
-        return Poll::Ready(Ok(0));
+impl Sink for Sieve<'_> {
+    fn has_room(&self) -> bool {
+        self.ledger.has_room()
     }
-    match poll_write(cx, socket, batch) {
-        Poll::Ready(Ok(0)) => Poll::Ready(Err(io::Error::from(io::ErrorKind::WriteZero).into())),
-        Poll::Ready(written) => Poll::Ready(written.map_err(WriteError::from)),
-        Poll::Pending => {
-            // What is in a buffer may still be lost.
-            if !is_buffered {
-                batch.note_progress();
-            }
-            Poll::Pending
+
+    fn push(&mut self, mut delivery: Delivery) {
+        self.too_long.extend(delivery.take_longer(self.longest));
+        if !delivery.bytes.is_empty() {
+            self.ledger.push(delivery);
         }
     }
-}
-
-/// Flushes what may still be written.
-fn poll_flush_valid(
-    cx: &mut Context<'_>,
-    socket: &mut WriteHalf,
-    batch: &mut WriteBatch,
-) -> Poll<Result<(), WriteError>> {
-    batch.revoke(true)?;
-    Pin::new(socket).poll_flush(cx).map_err(WriteError::from)
 }
 
 /// The slices live on the stack of this call alone: in the future they would cost every idle
@@ -392,22 +382,24 @@ fn poll_flush_valid(
 fn poll_write(
     cx: &mut Context<'_>,
     socket: &mut WriteHalf,
-    batch: &WriteBatch,
+    ledger: &Ledger,
+    limit: usize,
 ) -> Poll<io::Result<usize>> {
-    if batch.len() <= FEW_SLICES {
-        poll_write_slices::<FEW_SLICES>(cx, socket, batch)
+    if ledger.len() <= FEW_SLICES {
+        poll_write_slices::<FEW_SLICES>(cx, socket, ledger, limit)
     } else {
-        poll_write_slices::<MAX_SLICES>(cx, socket, batch)
+        poll_write_slices::<MAX_SLICES>(cx, socket, ledger, limit)
     }
 }
 
 fn poll_write_slices<const N: usize>(
     cx: &mut Context<'_>,
     socket: &mut WriteHalf,
-    batch: &WriteBatch,
+    ledger: &Ledger,
+    limit: usize,
 ) -> Poll<io::Result<usize>> {
     let mut slices = [IoSlice::new(&[]); N];
-    let filled = batch.slices(&mut slices);
+    let filled = ledger.slices(&mut slices, limit);
     Pin::new(socket).poll_write_vectored(cx, slices.get(..filled).unwrap_or_default())
 }
 
@@ -453,7 +445,6 @@ mod tests {
             metrics: Arc::default(),
             keepalive: Duration::from_secs(600),
             write_timeout: Duration::from_secs(600),
-            kept: None,
             longest: None,
         };
         tokio::spawn(writer.run(CancellationToken::new()));
@@ -477,10 +468,7 @@ mod tests {
         let (socket, _other) =
             tokio::try_join!(TcpStream::connect(address), listener.accept()).unwrap();
         let outbox = Arc::new(Outbox::new(OutboxLimits::default()));
-        let delivery = Delivery {
-            count: 1,
-            ..apart(Bytes::from_static(b"<message/>"))
-        };
+        let delivery = Delivery::reply(Bytes::from_static(b"<message/>"), 1);
         outbox.push(delivery).unwrap();
         let writer = Writer {
             socket: Transport::tcp(socket).writing,
@@ -489,7 +477,6 @@ mod tests {
             metrics: Arc::default(),
             keepalive: QUIET,
             write_timeout: QUIET,
-            kept: None,
             longest: None,
         };
         let abandon = CancellationToken::new();

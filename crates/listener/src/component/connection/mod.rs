@@ -1,7 +1,9 @@
 //! One connection of a component: a task that negotiates and reads, and one that writes.
 
+mod ending;
 mod negotiation;
 mod open_stream;
+mod resumable;
 mod speaker;
 
 use std::io;
@@ -18,8 +20,9 @@ use super::authenticated::Authenticated;
 use super::connection_id::ConnectionId;
 use super::give_back::give_back;
 use super::registrar::{RegisterError, Registrar};
+use super::resumption::{Admission, Suspension};
 use super::router::Router;
-use super::stream::Stream;
+use super::stream::{Request, Stream};
 use crate::guard::{Guest, Printable};
 use crate::outbox::{Delivery, Outbox};
 use crate::port::{
@@ -60,11 +63,13 @@ pub(crate) struct Connection<R, Q> {
 struct Open {
     authenticated: Authenticated,
     outbox: Arc<Outbox>,
+    admission: Admission,
 }
 
 /// A component that has proved who it is.
 struct Introduced {
     authenticated: Authenticated,
+    request: Option<Request>,
     transport: Transport,
     /// Free again when the socket is closed.
     place: Place,
@@ -136,10 +141,11 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         drop((guest, negotiating));
         let Introduced {
             authenticated,
+            request,
             mut transport,
             place,
         } = introduced?;
-        match Box::pin(self.register(authenticated, &mut transport)).await {
+        match Box::pin(self.register(authenticated, request, &mut transport)).await {
             Ok(open) => Some((Box::new(open), Box::new(transport), place)),
             Err(failure) => {
                 let kind = EventKind::StreamRefused;
@@ -183,10 +189,11 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     async fn run_streams(&mut self, mut transport: Transport) -> Option<Introduced> {
         loop {
             let failure = match self.authenticate(&mut transport).await {
-                Ok(Step::Authenticated(authenticated)) => match self.place().await {
+                Ok(Step::Authenticated(authenticated, request)) => match self.place().await {
                     Ok(place) => {
                         return Some(Introduced {
                             authenticated,
+                            request,
                             transport,
                             place,
                         });
@@ -291,6 +298,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             live: &shared.port.config,
             registrar: &*shared.registrar,
             connection: self.id,
+            source: self.peer.ip(),
             stop: &shared.port.stop,
             transport,
             stream: &mut self.stream,
@@ -313,6 +321,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     async fn register(
         &mut self,
         authenticated: Authenticated,
+        request: Option<Request>,
         transport: &mut Transport,
     ) -> Result<Open, Failure> {
         let shared = Arc::clone(&self.shared);
@@ -326,17 +335,23 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());
         let mut negotiation = self.negotiation(&shared, transport);
-        let outcome = negotiation.register(component, &outbox).await;
+        let outcome = negotiation
+            .register(component, request.as_ref(), &outbox)
+            .await;
         if outcome.is_err() {
             if negotiation.holds_name {
-                self.unregister(component).await;
+                let is_expected_back = request.as_ref().is_some_and(Request::is_resume)
+                    || shared.port.stop.token.is_cancelled();
+                let why = is_expected_back.then_some(Suspension::Moved);
+                self.release(component, why).await;
             }
             // One that was refused may have had the name for a while, and stanzas for it.
             self.give_back(&outbox, outbox.finish()).await;
         }
-        outcome.map(|()| Open {
+        outcome.map(|admission| Open {
             authenticated,
             outbox,
+            admission,
         })
     }
 
@@ -385,12 +400,17 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    /// Unregisters. That goes on when it takes longer than the connection can wait for it.
-    async fn unregister(&self, component: &Component) {
+    /// Suspends the instance, or unregisters it without a `suspension`. That goes on when it takes longer than the connection can wait for it.
+    async fn release(&self, component: &Component, suspension: Option<Suspension>) {
         let registrar = Arc::clone(&self.shared.registrar);
         let component = component.clone();
         let id = self.id;
-        let task = tokio::spawn(async move { registrar.unregister(&component, id).await });
+        let task = tokio::spawn(async move {
+            match suspension {
+                Some(why) => registrar.suspend(&component, id, why).await,
+                None => registrar.unregister(&component, id).await,
+            }
+        });
         if timeout(self.config.flush_timeout, task).await.is_err() {
             tracing::debug!("Component is still being unregistered");
         }

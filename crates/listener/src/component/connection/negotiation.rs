@@ -1,4 +1,5 @@
 use std::io;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::component::authenticated::Authenticated;
 use crate::component::connection_id::ConnectionId;
 use crate::component::registrar::{RegisterError, RegisterRequest, Registrar};
-use crate::component::stream::Stream;
+use crate::component::resumption::{Admission, Arrival};
+use crate::component::stream::{Request, Stream};
 use crate::outbox::Outbox;
 use crate::port::Stop;
 use crate::settings::{ListenerConfig, LiveConfig};
@@ -30,6 +32,7 @@ pub(super) struct Negotiation<'a, R> {
     pub(super) live: &'a LiveConfig,
     pub(super) registrar: &'a R,
     pub(super) connection: ConnectionId,
+    pub(super) source: IpAddr,
     pub(super) stop: &'a Stop,
     pub(super) transport: &'a mut Transport,
     pub(super) stream: &'a mut Stream,
@@ -48,7 +51,7 @@ pub(super) struct Negotiation<'a, R> {
 /// How far a stream has come.
 pub(super) enum Step {
     /// The component has proved that it knows the secret.
-    Authenticated(Authenticated),
+    Authenticated(Authenticated, Option<Request>),
     /// TLS begins, and a new stream in it.
     StartTls,
 }
@@ -87,7 +90,7 @@ impl<R: Registrar> Negotiation<'_, R> {
                 None => self.read().await?,
             }
         };
-        drop(self.buffer.split_to(header.len));
+        self.stream.note_header(&self.buffer.split_to(header.len));
         let answer = self.stream.header(&header)?;
         self.write(&answer).await?;
         let mut element = BytesMut::new();
@@ -96,9 +99,14 @@ impl<R: Registrar> Negotiation<'_, R> {
             self.proceed().await?;
             return Ok(Step::StartTls);
         }
+        let request = self.stream.resumption_request(&element);
+        if request.is_some() {
+            element.clear();
+            self.read_element(&mut element).await?;
+        }
         let live = self.live.current();
         let authenticated = self.stream.handshake(&element, &live.secrets)?;
-        Ok(Step::Authenticated(authenticated))
+        Ok(Step::Authenticated(authenticated, request))
     }
 
     /// Agrees to TLS. Whatever was sent behind the request was sent in plain text, by anybody on
@@ -113,9 +121,14 @@ impl<R: Registrar> Negotiation<'_, R> {
     pub(super) async fn register(
         &mut self,
         component: &Component,
+        request: Option<&Request>,
         outbox: &Arc<Outbox>,
-    ) -> Result<(), Failure> {
-        let registering = self.registrar.register(RegisterRequest {
+    ) -> Result<Admission, Failure> {
+        let arrival = Arrival {
+            source: self.source,
+            resumption: self.stream.resumption(request)?,
+        };
+        let registration = RegisterRequest {
             component: component.clone(),
             connection: self.connection,
             conflict: self.config.conflict,
@@ -125,12 +138,18 @@ impl<R: Registrar> Negotiation<'_, R> {
             hold: self.config.hold,
             deadline: self.deadline,
             outbox: Arc::clone(outbox),
-        });
+        };
         self.holds_name = true;
+        let registering = self.registrar.admit(registration, arrival.clone());
         let outcome = self.watch_while(registering).await?;
-        self.holds_name = outcome.is_ok();
-        let answer = self.stream.registered(outcome)?;
-        self.write(answer).await
+        self.holds_name = match &outcome {
+            Ok(_) => true,
+            Err(RegisterError::Unavailable(_)) => request.is_some_and(Request::is_resume),
+            Err(RegisterError::Conflict(_)) => false,
+        };
+        let (admission, response) = self.stream.admitted(outcome, request, &arrival)?;
+        self.write(&response).await?;
+        Ok(admission)
     }
 
     /// The first element, as it can stand alone.
@@ -160,8 +179,8 @@ impl<R: Registrar> Negotiation<'_, R> {
     /// Waits for the registrar, and meanwhile for the component to leave.
     async fn watch_while(
         &mut self,
-        registering: impl Future<Output = Result<(), RegisterError>>,
-    ) -> Result<Result<(), RegisterError>, Failure> {
+        registering: impl Future<Output = Result<Admission, RegisterError>>,
+    ) -> Result<Result<Admission, RegisterError>, Failure> {
         let mut registering = pin!(registering);
         loop {
             let left = MAX_AHEAD.saturating_sub(self.buffer.as_slice().len());

@@ -1,6 +1,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::resumable::Resumable;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
 use crate::wire::{Party, ReadEnd, note_stream_error};
@@ -12,16 +13,57 @@ pub(super) struct Speaker<S> {
     pub(super) rule: SenderRule,
     pub(super) session: S,
     pub(super) outbox: Arc<Outbox>,
+    /// `None` on a plain XEP-0114 stream.
+    pub(super) resumable: Option<Box<Resumable>>,
 }
 
 impl<S: RouteSession> Party for Speaker<S> {
-    fn is_for_stream(&mut self, _: &[u8], element: &Stanza) -> bool {
-        element.is_stream_error()
+    fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
+        let resumable = self.resumable.as_ref();
+        element.is_stream_error() || resumable.is_some_and(|it| it.claims(buffer, element))
+    }
+
+    fn note_stanza(&mut self) {
+        if let Some(resumable) = &mut self.resumable {
+            resumable.note_stanza();
+        }
+    }
+
+    fn note_input(&mut self) -> bool {
+        self.resumable
+            .as_ref()
+            .is_some_and(|it| it.acks.note_input())
+    }
+
+    fn note_idle(&mut self) {
+        if let Some(resumable) = &self.resumable {
+            resumable.acks.note_idle();
+        }
+    }
+
+    fn uncertain(&self) -> Option<u32> {
+        self.resumable.as_ref()?.uncertain
+    }
+
+    fn end_uncertain(&mut self) {
+        if let Some(resumable) = &mut self.resumable {
+            resumable.uncertain = None;
+        }
     }
 
     fn hear(&mut self, _: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd> {
-        note_stream_error(buffer, element);
-        ControlFlow::Break(ReadEnd::Ended)
+        match &mut self.resumable {
+            Some(resumable) if !element.is_stream_error() => {
+                match resumable.hear(buffer, element, &mut self.session) {
+                    Ok(()) => ControlFlow::Continue(()),
+                    Err(error) => ControlFlow::Break(ReadEnd::Refused(error)),
+                }
+            }
+            _ => {
+                note_stream_error(buffer, element);
+                ControlFlow::Break(ReadEnd::Ended)
+            }
+        }
     }
 
     fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault> {

@@ -1,6 +1,7 @@
 //! The stream of a component as a state machine (XEP-0114 §3): decisions alone, no sockets.
 
 mod header;
+mod resumption;
 
 #[cfg(test)]
 mod tests;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+pub(crate) use self::resumption::Request;
 use super::authenticated::Authenticated;
 use super::handshake::{Proof, judge, text_of_handshake};
 use super::registrar::RegisterError;
@@ -42,6 +44,8 @@ pub struct Stream {
     asked: Option<Domain>,
     /// Whether TLS has begun.
     in_tls: bool,
+    /// Whether the client's header has `resumption='1'`.
+    knows_resumption: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +71,7 @@ impl Stream {
             state: State::AwaitHeader,
             asked: None,
             in_tls,
+            knows_resumption: false,
         }
     }
 
@@ -76,6 +81,7 @@ impl Stream {
         self.state = State::AwaitHeader;
         self.in_tls = true;
         self.asked = None;
+        self.knows_resumption = false;
     }
 
     /// The name that the component asks for, if it has named one.
@@ -332,6 +338,9 @@ impl Stream {
         if let Some(from) = from {
             out.put_slice(b"' from='");
             escape(from.as_str(), out);
+        }
+        if self.knows_resumption {
+            out.put_slice(b"' resumption='1");
         }
         out.put_slice(b"' id='");
         out.put_slice(self.id.as_str().as_bytes());

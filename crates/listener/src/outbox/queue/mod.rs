@@ -5,7 +5,6 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,6 +63,8 @@ pub struct Outbox {
     closed: Notify,
     /// See [`Self::is_settled`].
     settled: AtomicBool,
+    /// See [`Self::is_silent`].
+    silent: AtomicBool,
     is_strict: bool,
     meter: Arc<Meter>,
 }
@@ -233,6 +234,7 @@ impl Outbox {
             room: Notify::new(),
             closed: Notify::new(),
             settled: AtomicBool::new(false),
+            silent: AtomicBool::new(false),
             is_strict: false,
             meter: Arc::default(),
             account,
@@ -443,6 +445,27 @@ impl Outbox {
         }
     }
 
+    /// Whether the component's host has owed a TCP acknowledgement for more than about a second. A component that only
+    /// reads slowly, or that is not written to, is not silent.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.silent.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_silent(&self, is_silent: bool) {
+        self.silent.store(is_silent, Ordering::Relaxed);
+    }
+
+    /// The queued stanzas up to and including the last reply.
+    pub(crate) fn stanzas_until_last_reply(&self) -> u64 {
+        let state = self.state.lock();
+        if state.replies == 0 {
+            return 0;
+        }
+        let ahead = state.queue.iter().rev().skip_while(|it| !it.is_reply());
+        ahead.map(|it| u64::from(it.count)).sum()
+    }
+
     /// Bytes that wait, without those the writer has already taken.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
@@ -476,8 +499,9 @@ impl Outbox {
 
     /// Moves what is queued into `batch`, as much as it takes. False when the outbox is closed and
     /// empty: there will never be more. There is one writer: a second waiter would displace it.
+    #[cfg(test)]
     pub(crate) async fn take_into(&self, batch: &mut impl Sink) -> bool {
-        poll_fn(|cx| self.poll_take_into(cx.waker(), batch)).await
+        std::future::poll_fn(|cx| self.poll_take_into(cx.waker(), batch)).await
     }
 
     fn push_by(&self, way: Way, delivery: Delivery) -> Result<(), PushError> {

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use proptest::prelude::*;
 
 use super::*;
-use crate::outbox::WriteBatch;
+use crate::outbox::Ledger;
 use crate::outbox::receipt::{Consignor, Portion, Progress, Receipt};
 
 const LIMITS: OutboxLimits = OutboxLimits {
@@ -95,16 +95,16 @@ fn numbers_of(deliveries: &[Delivery]) -> Vec<u32> {
 }
 
 /// Writes up to `limit` bytes of `batch`, as a socket would that takes no more.
-fn write(batch: &mut WriteBatch, limit: usize, out: &mut Vec<u8>) -> u64 {
+fn write(batch: &mut Ledger, limit: usize, out: &mut Vec<u8>) -> u64 {
     let mut slices = [std::io::IoSlice::new(&[]); 8];
-    let filled = batch.slices(&mut slices);
+    let filled = batch.slices(&mut slices, usize::MAX);
     let before = out.len();
     for slice in &slices[..filled] {
         let room = limit.saturating_sub(out.len() - before);
         out.extend_from_slice(&slice[..slice.len().min(room)]);
     }
-    let stanzas = batch.advance(out.len() - before, |_, _| {});
-    batch.confirm();
+    let stanzas = batch.wrote(out.len() - before);
+    batch.acknowledge_bytes(batch.written_bytes());
     stanzas
 }
 
@@ -147,7 +147,7 @@ proptest! {
             steps.insert(close_at, Step::Close);
         }
         let outbox = Outbox::new(LIMITS);
-        let mut batch = WriteBatch::default();
+        let mut batch = Ledger::default();
         let book = Arc::new(Book::default());
         let mut consignments = Vec::new();
         let (mut next, mut accepted, mut wire, mut counted) = (0, Vec::new(), Vec::new(), 0);
@@ -163,7 +163,7 @@ proptest! {
                 Step::Write(limit) => {
                     counted += write(&mut batch, limit, &mut wire);
                     if limit % 2 == 0 {
-                        batch.note_progress();
+                        batch.report_progress();
                     }
                     continue;
                 }
@@ -203,12 +203,12 @@ proptest! {
             }
             next += count;
         }
-        let mut unwritten = batch.into_unwritten(|_, _| {});
-        counted += u64::from(unwritten.written);
-        unwritten.deliveries.extend(outbox.finish());
+        let mut unwritten = batch.take_unwritten();
+        prop_assert!(counted <= batch.written_stanzas());
+        unwritten.extend(outbox.finish());
         let mut seen = numbers(&wire);
-        prop_assert_eq!(seen.len() as u64, counted);
-        for delivery in &mut unwritten.deliveries {
+        prop_assert_eq!(seen.len() as u64, batch.written_stanzas());
+        for delivery in &mut unwritten {
             if let Some(receipt) = delivery.receipt.take() {
                 prop_assert!(receipt.lost());
             }
@@ -223,7 +223,7 @@ proptest! {
             };
             prop_assert_eq!(told, written, "of {}", number);
         }
-        seen.extend(numbers_of(&unwritten.deliveries));
+        seen.extend(numbers_of(&unwritten));
         prop_assert_eq!(seen, accepted);
     }
 }
@@ -232,7 +232,7 @@ proptest! {
 fn contract_d1_what_its_sender_has_answered_is_not_written() {
     for cut in [None, Some(0), Some(3)] {
         let book = Arc::new(Book::default());
-        let mut batch = WriteBatch::default();
+        let mut batch = Ledger::default();
         let (first, revoked) = (run(0, 2), consigned(&book, 2, 2));
         // After the first of its stanzas, and so many bytes of the second.
         let stanza = revoked.bytes.len() / 2;
@@ -255,7 +255,7 @@ fn contract_d1_what_its_sender_has_answered_is_not_written() {
                 &[0, 1, 2, 4, 5]
             };
             assert_eq!(numbers(&wire), expected);
-            assert!(batch.is_empty());
+            assert!(batch.is_written());
         }
         drop(batch);
         assert_eq!(*book.settled.lock(), BTreeMap::from([(2, false)]));
@@ -274,7 +274,7 @@ fn contract_d4_room_comes_back_when_half_has_drained() {
     assert!(outbox.is_congested());
     let mut room = Box::pin(outbox.wait_for_room(0));
     assert!(room.as_mut().now_or_never().is_none());
-    let mut batch = WriteBatch::default();
+    let mut batch = Ledger::default();
     assert_eq!(outbox.take_into(&mut batch).now_or_never(), Some(true));
     assert!(room.as_mut().now_or_never().is_some());
     assert!(!outbox.is_congested());
@@ -304,11 +304,11 @@ fn contract_g3_components_that_do_not_read_share_what_there_is() {
     let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
     let account = Arc::new(OutboxAccount::new(MOST));
     let slow = outboxes(&account, 500);
-    let mut batches: Vec<WriteBatch> = Vec::new();
+    let mut batches: Vec<Ledger> = Vec::new();
     for outbox in &slow {
         // The writer has taken the first, and the component takes no byte of it.
         outbox.push(run_of(4000, &sender)).unwrap();
-        let mut batch = WriteBatch::default();
+        let mut batch = Ledger::default();
         outbox.take_into(&mut batch).now_or_never();
         batches.push(batch);
         while outbox.push(run_of(4000, &sender)).is_ok() {}
@@ -322,7 +322,7 @@ fn contract_g3_components_that_do_not_read_share_what_there_is() {
 
     // One that reads is sent to as ever, and one that causes replies and does not read them is not read.
     let reader = outboxes(&account, 1).remove(0);
-    let mut batch = WriteBatch::default();
+    let mut batch = Ledger::default();
     for _ in 0..1000 {
         reader.push(run_of(4000, &sender)).unwrap();
         reader.take_into(&mut batch).now_or_never();
@@ -376,7 +376,7 @@ fn contract_d4_senders_that_wait_learn_of_the_close() {
 #[test]
 fn a_push_wakes_the_writer_that_waits() {
     let outbox = Arc::new(Outbox::new(LIMITS));
-    let mut batch = WriteBatch::default();
+    let mut batch = Ledger::default();
     let mut taking = Box::pin(outbox.take_into(&mut batch));
     let (waker, wakes) = futures_test_waker();
     let mut cx = Context::from_waker(&waker);
@@ -416,7 +416,7 @@ fn small_deliveries_do_not_keep_large_buffers_alive() {
 fn only_a_draining_outbox_shares_read_buffers() {
     for (length, is_stalled) in [(100, true), (5000, true), (40_000, true), (5000, false)] {
         let outbox = Outbox::new(OutboxLimits::default());
-        outbox.take_into(&mut WriteBatch::default()).now_or_never();
+        outbox.take_into(&mut Ledger::default()).now_or_never();
         if is_stalled {
             outbox.note_stalled(Backlog::default());
         }

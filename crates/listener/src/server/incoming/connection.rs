@@ -1,5 +1,5 @@
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::server::visit::Visit;
 use crate::settings::ListenerConfig;
 use crate::tls::TlsMode;
 use crate::wire::{
-    AckTracker, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer, WriterTask,
+    AckTracker, Close, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer, WriterTask,
     close_stream, closing,
 };
 use crate::xmpp::xml::{Framer, Limits};
@@ -160,7 +160,6 @@ impl<F: ServerRouter> Connection<F> {
             metrics: Arc::clone(&self.port.metrics),
             keepalive: self.config.keepalive,
             write_timeout: self.config.write_timeout,
-            kept: None,
             longest: None,
         };
         let writer = WriterTask::spawn(writer, abandon);
@@ -201,14 +200,14 @@ impl<F: ServerRouter> Connection<F> {
         if let ReadEnd::Lost(_) = end {
             writer.abandon();
         }
-        let mut writing = writer.finish(Flush::All).await?.socket;
+        let mut finished = writer.finish(Flush::All).await?;
         let is_secured = matches!(end, ReadEnd::StartTls);
         let is_stopped = matches!(end, ReadEnd::Stopped);
         // What was sent ahead was sent in plain text, by anybody on the way perhaps (RFC 6120 §5.4.2.3).
         let ahead = reader.buffer.as_slice();
         if is_secured
             && ahead.iter().all(u8::is_ascii_whitespace)
-            && let Some(writing) = writing.take()
+            && let Some(writing) = finished.socket.take()
         {
             let own = reader.party.stream.own().cloned();
             let transport = Transport {
@@ -235,8 +234,15 @@ impl<F: ServerRouter> Connection<F> {
         } else {
             LateInput::Discard
         };
-        if writing.is_some() {
-            close_stream(reader, writing, &farewell, late).await;
+        if finished.socket.is_some() {
+            // This stream carries no stanzas to the server, so none await an acknowledgement.
+            let close = Close {
+                farewell: &farewell,
+                late,
+                count_timeout: Duration::ZERO,
+                tcp_timeout: ready(()),
+            };
+            close_stream(finished, reader, close, ready).await;
         }
         None
     }

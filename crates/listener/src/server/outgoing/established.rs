@@ -1,3 +1,4 @@
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::stream::Offers;
 use crate::guard::{FairShare, is_turn_over};
-use crate::outbox::{CloseReason, Delivery, Outbox, Unacknowledged};
+use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::port::ListenerMetrics;
 use crate::server::proof::Proof;
 use crate::server::words::{ACKS, END};
 use crate::wire::{
-    AckTracker, Flush, LAST_ACK, Longest, ReadBuffer, ReadHalf, Transport, WriteHalf, Writer,
-    WriterTask, closing,
+    AckPolicy, AckTracker, Close, Finished, Flush, Input, LAST_ACK, LAST_COUNT, LateInput, Longest,
+    ReadBuffer, ReadHalf, StanzaAcks, Transport, Writer, WriterTask, close_stream, request_element,
 };
 use crate::xmpp::xml::{Framer, Limits, Outcome};
 use crate::xmpp::{Farewell, SenderRule, Stanza, Tree};
@@ -42,8 +43,8 @@ type OnBounce = Box<dyn Fn(Bytes, &Stanza) + Send + Sync>;
 
 /// How long a server may take to read what is left when a stream is closed.
 const LAST_WRITES: Duration = Duration::from_secs(10);
-/// How long it may take to acknowledge the last stanzas.
-const LAST_WORD: Duration = Duration::from_secs(2);
+/// Bytes that may be unacknowledged (XEP-0198). A server that is limited to 30 kB a second reads them in nine seconds.
+const WINDOW: usize = 256 * 1024;
 
 /// When something is done about a stream.
 #[derive(Debug, Clone, Copy)]
@@ -132,10 +133,16 @@ impl Established {
             reading,
             mut writing,
         } = self.transport;
-        let account = outbox.account();
-        let unacknowledged = || Arc::new(Unacknowledged::new(Arc::clone(account)));
-        let kept = self.offers.acks.then(unacknowledged);
-        if kept.is_some() {
+        let acks = self.offers.acks.then(|| {
+            StanzaAcks::new(AckPolicy {
+                request: Box::new(|_| request_element()),
+                window: WINDOW,
+                interval: Duration::ZERO,
+                retry: None,
+                timeout: Some(write_timeout),
+            })
+        });
+        if acks.is_some() {
             // A stream that has broken already says so when it is written to next.
             let _broken = writing.write_all(b"<enable xmlns='urn:xmpp:sm:3'/>").await;
         }
@@ -144,32 +151,31 @@ impl Established {
             framer: self.framer,
             buffer: self.buffer,
             on_bounce: self.on_bounce,
-            kept: kept.clone().unwrap_or_else(unacknowledged),
+            acks: acks.clone(),
+            has_ended: false,
         };
         // What is written behind the end is lost.
         if let Ok(reason) = timeout(Duration::ZERO, listener.until_end()).await {
             outbox.close(CloseReason::Ended);
-            return StreamEnd {
-                unacknowledged: listener.part(Some(writing)).await,
-                reason,
-                ..StreamEnd::default()
+            let finished = Finished {
+                socket: Some(writing),
+                ..Finished::default()
             };
+            return listener.close(finished, reason, &abandon).await;
         }
         let writer = Writer {
-            acks: AckTracker::dialled(&writing),
+            acks: AckTracker::dialled(&writing).counting(acks.clone()),
             socket: writing,
             outbox: Arc::clone(&outbox),
             metrics,
             keepalive,
             write_timeout,
-            kept,
             longest: self.offers.max_bytes.map(|bytes| Longest {
                 bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
                 refuse: Box::new(refuse),
             }),
         };
         let mut writer = WriterTask::spawn(writer, abandon.child_token());
-        let kept = Arc::clone(&listener.kept);
         // When nothing more is put into the outbox, the rest has so much time.
         let closing = async {
             tokio::select! {
@@ -183,10 +189,6 @@ impl Established {
         let reason = tokio::select! {
             finished = writer.join() => Err(finished),
             reason = FairShare::new(Box::pin(listener.until_end())) => Ok(reason),
-            () = kept.is_silent_for(write_timeout) => {
-                is_slow = true;
-                Ok("it acknowledges nothing".to_owned())
-            }
             () = closing => {
                 is_slow = true;
                 Ok("it reads too slowly".to_owned())
@@ -196,30 +198,15 @@ impl Established {
             Ok(reason) => (writer.finish(Flush::Nothing).await, reason),
             Err(finished) => (finished, "all stanzas were sent".to_owned()),
         };
-        let Some(mut finished) = finished else {
-            return StreamEnd {
-                reason,
-                ..StreamEnd::default()
-            };
-        };
+        let finished = finished.unwrap_or_default();
         let reason = match finished.is_stuck {
+            true if acks.is_some_and(|it| it.is_overdue()) => "it acknowledges nothing".to_owned(),
             true => "it stopped reading".to_owned(),
             false => reason,
         };
-        let mut unacknowledged = listener.part(finished.socket).await;
-        if !finished.is_stuck {
-            tokio::select! {
-                () = finished.outstanding.wait(LAST_ACK) => {}
-                () = abandon.cancelled() => {}
-            }
-        }
-        unacknowledged.extend(finished.outstanding.finish());
-        StreamEnd {
-            unwritten: finished.unwritten,
-            unacknowledged,
-            is_stuck: finished.is_stuck || is_slow,
-            reason,
-        }
+        let mut end = listener.close(finished, reason, &abandon).await;
+        end.is_stuck |= is_slow;
+        end
     }
 }
 
@@ -239,43 +226,61 @@ struct Listening {
     socket: ReadHalf,
     framer: Framer,
     buffer: ReadBuffer,
-    kept: Arc<Unacknowledged>,
+    acks: Option<StanzaAcks>,
     on_bounce: Option<OnBounce>,
+    has_ended: bool,
+}
+
+impl Input for Listening {
+    async fn listen(&mut self, stop: &CancellationToken) {
+        if !self.has_ended {
+            stop.run_until_cancelled(self.until_end()).await;
+        }
+    }
+
+    fn into_socket(self) -> ReadHalf {
+        self.socket
+    }
 }
 
 impl Listening {
     /// Ends the connection, and waits a moment for the server to have read all of it: what follows on a new one must not
-    /// overtake it. `writing`: unless it broke in the midst of something. Gives what may have arrived or not.
-    async fn part(mut self, writing: Option<WriteHalf>) -> Vec<Delivery> {
-        let kept = Arc::clone(&self.kept);
-        let Some(mut writing) = writing else {
-            let _heard = timeout(LAST_WORD, self.until_end()).await;
-            return kept.take();
+    /// overtake it.
+    async fn close(
+        self,
+        mut finished: Finished,
+        reason: String,
+        abandon: &CancellationToken,
+    ) -> StreamEnd {
+        let close = Close {
+            farewell: &Farewell {
+                bytes: END.into(),
+                error: None,
+            },
+            // A stream that broke within a stanza cannot request the last acknowledgement, but it may still arrive.
+            late: match finished.socket {
+                Some(_) => LateInput::Discard,
+                None => LateInput::Route,
+            },
+            count_timeout: LAST_COUNT,
+            tcp_timeout: abandon.run_until_cancelled(sleep(LAST_ACK)),
         };
-        if kept.is_open() {
-            let asking = async {
-                writing.write_all(b"<r xmlns='urn:xmpp:sm:3'/>").await?;
-                writing.flush().await
-            };
-            let _asked = timeout(LAST_WORD, asking).await;
-            tokio::select! {
-                biased;
-                () = kept.wait_until_empty() => {}
-                _ = self.until_end() => {}
-                () = sleep(LAST_WORD) => {}
-            }
+        StreamEnd {
+            unwritten: std::mem::take(&mut finished.unwritten),
+            is_stuck: finished.is_stuck,
+            unacknowledged: close_stream(finished, self, close, ready).await,
+            reason,
         }
-        let farewell = Farewell {
-            bytes: END.into(),
-            error: None,
-        };
-        let reading = self.socket;
-        closing::close(Transport { reading, writing }, &farewell).await;
-        kept.take()
     }
 
     /// Gives the reason.
     async fn until_end(&mut self) -> String {
+        let reason = self.read_all().await;
+        self.has_ended = true;
+        reason
+    }
+
+    async fn read_all(&mut self) -> String {
         let mut elements = Vec::new();
         loop {
             let buffer = self.buffer.as_slice();
@@ -294,11 +299,10 @@ impl Listening {
                 if element.is_stream_error() {
                     return heard.error_words();
                 }
-                if heard.is("failed", ACKS) {
-                    self.kept.give_up();
-                }
-                if let Some(handled) = acknowledged(&heard) {
-                    self.kept.acknowledge(handled);
+                match (&self.acks, acknowledged(&heard)) {
+                    (Some(acks), Some(handled)) => acks.acknowledge(handled),
+                    (Some(acks), None) if heard.is("failed", ACKS) => acks.refuse(),
+                    _ => {}
                 }
                 // It may say such things without end.
                 if is_turn_over() {

@@ -1,15 +1,23 @@
-//! Finds out which written stanzas the peer's TCP has acknowledged (contract D1, S11).
+//! The sources that advance the acknowledged position of a ledger (contract D1, S11).
 //!
-//! - `tcp_info`: reads the kernel's counters
-//! - `ledger`: releases stanzas by them; `records`: accounts for TLS; `silence`: detects a dead host
-//! - `tracker`: samples an open connection; `outstanding`: samples a closing one
+//! - `tracker`: follows an open connection; `outstanding`: follows a closing one
+//! - TCP: `tcp_info` reads the kernel's counters, and `sampler` applies them; `records`: accounts for TLS; `silence`:
+//!   detects a dead host; `window`: waits for the peer's receive window
+//! - XEP-0198: `stanza_acks` connects the reader to the writer; `requests`: when to request an acknowledgement;
+//!   `responses`: when to send one
 
-mod ledger;
 mod outstanding;
 mod records;
+mod requests;
+mod responses;
+mod sampler;
 mod silence;
+mod stanza_acks;
 mod tcp_info;
 mod tracker;
+mod window;
 
-pub(crate) use outstanding::{LAST_ACK, Outstanding};
-pub(crate) use tracker::AckTracker;
+pub(crate) use outstanding::Outstanding;
+pub(crate) use requests::AckPolicy;
+pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, request_element};
+pub(crate) use tracker::{AckTracker, Unresponsive};

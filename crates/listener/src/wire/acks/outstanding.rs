@@ -1,76 +1,119 @@
 //! The last acknowledgements of a closing connection.
 
+use std::future::poll_fn;
 use std::net::Shutdown;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use socket2::Socket;
 use tokio::time::{Instant, sleep};
 
-use super::ledger::{Ledger, Peer};
+use super::sampler::{Peer, Sampler};
+use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
-use crate::outbox::Delivery;
+use crate::outbox::{Delivery, Ledger};
 
-/// The usual time that a peer gets to acknowledge the rest, once the writer has ended.
-pub(crate) const LAST_ACK: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// The stanzas that were unacknowledged when a writer ended.
+/// The ledger of a writer that has ended with unacknowledged stanzas.
 #[derive(Default)]
 pub(crate) struct Outstanding(Option<Box<Closing>>);
 
 struct Closing {
     ledger: Ledger,
-    offset: u64,
-    /// A duplicate, which outlives the stream. `None` if the process is out of file descriptors.
-    socket: Option<Socket>,
-    since: Instant,
+    /// While this is set, TCP acknowledges nothing.
+    counted: Option<StanzaAcks>,
+    tcp: Option<Tcp>,
+}
+
+pub(super) struct Tcp {
+    pub(super) sampler: Sampler,
+    pub(super) offset: u64,
+    /// A duplicate, which outlives the stream.
+    pub(super) socket: Socket,
 }
 
 impl Outstanding {
-    pub(super) fn new(ledger: Ledger, offset: u64, socket: Option<Socket>) -> Self {
+    /// `tcp` is `None` if the kernel's counters or a file descriptor are not available.
+    pub(super) fn new(ledger: Ledger, counted: Option<StanzaAcks>, tcp: Option<Tcp>) -> Self {
         Self(Some(Box::new(Closing {
             ledger,
-            offset,
-            socket,
-            since: Instant::now(),
+            counted,
+            tcp,
         })))
     }
 
-    /// Waits for a live peer's acknowledgements until `limit` after the end of the writer. Cancel safe.
-    pub(crate) async fn wait(&mut self, limit: Duration) {
+    /// The request for the last acknowledgement, if stanzas are open that the peer acknowledges by count.
+    pub(crate) fn request(&mut self) -> Option<Bytes> {
+        let closing = self.0.as_mut()?;
+        let is_open = closing.count(Waker::noop());
+        let counted = closing.counted.as_ref().filter(|_| is_open)?;
+        Some(counted.request(&closing.ledger))
+    }
+
+    /// Whether stanzas may still be acknowledged by TCP.
+    pub(crate) fn awaits_tcp(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.counted.is_none())
+    }
+
+    /// Waits until the peer has acknowledged everything by count. Its input must be read meanwhile. Cancel safe.
+    pub(crate) async fn wait_for_count(&mut self) {
         let Some(closing) = &mut self.0 else { return };
-        if let Some(socket) = &closing.socket {
-            let _already_closed = socket.shutdown(Shutdown::Write);
+        poll_fn(|cx| match closing.count(cx.waker()) {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        })
+        .await;
+    }
+
+    /// Waits while the peer's TCP can still acknowledge stanzas. Cancel safe.
+    pub(crate) async fn wait_for_tcp(&mut self) {
+        let Some(closing) = &mut self.0 else { return };
+        if let Some(tcp) = &closing.tcp {
+            let _already_closed = tcp.socket.shutdown(Shutdown::Write);
         }
-        while closing.sample() && closing.since.elapsed() < limit {
+        while closing.sample() {
             sleep(INTERVAL).await;
         }
     }
 
-    /// Returns the stanzas to bounce. If there are any, resets the connection so that the kernel does not send them
-    /// later. Both halves of the stream must have been dropped.
+    /// Returns the stanzas to bounce. If TCP has left any, resets the connection so that the kernel does not send them
+    /// later. In that case, both halves of the stream must have been dropped.
     #[must_use]
     pub(crate) fn finish(self) -> Vec<Delivery> {
         let Some(mut closing) = self.0 else {
             return Vec::new();
         };
         closing.sample();
-        if let Some(socket) = closing.socket.take()
-            && !closing.ledger.retained.is_empty()
+        if let (None, Some(tcp)) = (&closing.counted, &closing.tcp)
+            && !closing.ledger.is_acknowledged()
         {
-            let _already_closed = socket.set_linger(Some(Duration::ZERO));
+            let _already_closed = tcp.socket.set_linger(Some(Duration::ZERO));
         }
-        closing.ledger.retained.into_unacknowledged()
+        closing.ledger.into_unacknowledged()
     }
 }
 
 impl Closing {
-    /// Takes a sample. True if stanzas remain and the peer can still acknowledge them.
+    /// Applies the peer's count. True if stanzas remain that it can acknowledge in this way.
+    fn count(&mut self, waker: &Waker) -> bool {
+        self.counted
+            .take_if(|counted| !counted.apply(&mut self.ledger, waker));
+        self.counted.is_some() && !self.ledger.is_acknowledged()
+    }
+
+    /// Takes a sample. True if stanzas remain and the peer's TCP can still acknowledge them.
     fn sample(&mut self) -> bool {
-        let Some(Ok(info)) = self.socket.as_ref().map(TcpInfo::of) else {
+        self.count(Waker::noop());
+        let (None, Some(tcp)) = (&self.counted, &mut self.tcp) else {
             return false;
         };
-        let peer = self.ledger.apply(&info, self.offset, Instant::now());
-        peer == Peer::Behind && !self.ledger.retained.is_empty()
+        let Ok(info) = TcpInfo::of(&tcp.socket) else {
+            return false;
+        };
+        let (position, peer) = tcp.sampler.apply(&info, tcp.offset, Instant::now());
+        self.ledger.acknowledge_bytes(position);
+        peer == Peer::Behind && !self.ledger.is_acknowledged()
     }
 }

@@ -31,6 +31,11 @@ impl Records {
         }
     }
 
+    /// The plaintext that certainly fits into `wire` bytes.
+    pub(super) const fn capacity(wire: u64) -> u64 {
+        wire.saturating_sub(wire.div_ceil(RECORD) * OVERHEAD)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }

@@ -21,6 +21,11 @@ impl Silence {
         self.since = info.awaits_ack.then(|| unanswered.unwrap_or(now));
         self.since.is_some_and(|since| now - since >= TIMEOUT)
     }
+
+    /// How long the peer has owed an acknowledgement.
+    pub(super) fn duration(&self, now: Instant) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| now - since)
+    }
 }
 
 #[cfg(test)]

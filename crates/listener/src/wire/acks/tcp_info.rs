@@ -8,7 +8,10 @@ const ESTABLISHED: u8 = 1;
 const CLOSE: u8 = 7;
 const CLOSE_WAIT: u8 = 8;
 /// The length of `struct tcp_info` up to `tcpi_bytes_retrans`, which Linux 4.19 added.
-const LENGTH: usize = 216;
+#[cfg(target_os = "linux")]
+const MIN_LENGTH: usize = 216;
+/// Its length up to `tcpi_snd_wnd`, which Linux 5.4 added.
+const LENGTH: usize = 232;
 
 /// A sample of a connection's sending side.
 #[derive(Debug, Clone, Copy, Default)]
@@ -19,6 +22,10 @@ pub(super) struct TcpInfo {
     pub(super) written: u64,
     /// The connection is open and every written byte is acknowledged.
     pub(super) is_drained: bool,
+    /// The kernel holds bytes that it has not sent yet.
+    pub(super) has_unsent: bool,
+    /// The bytes after `acknowledged` that the peer has room for, if the kernel reports them.
+    pub(super) window: Option<u32>,
     /// No further acknowledgement can arrive.
     pub(super) is_closed: bool,
     /// The peer has not responded to the latest data or window probes.
@@ -28,7 +35,8 @@ pub(super) struct TcpInfo {
 
 impl TcpInfo {
     pub(super) fn of(socket: &impl AsFd) -> io::Result<Self> {
-        let info = Self::parse(&read(socket.as_fd())?);
+        let (raw, length) = read(socket.as_fd())?;
+        let info = Self::parse(&raw, length);
         // Every stream has written a header. Some sandboxes leave the counters at zero.
         if info.written == 0 {
             return Err(io::ErrorKind::Unsupported.into());
@@ -37,7 +45,7 @@ impl TcpInfo {
     }
 
     /// The offsets in `linux/tcp.h` are the same on all architectures.
-    fn parse(raw: &[u8; LENGTH]) -> Self {
+    fn parse(raw: &[u8; LENGTH], length: usize) -> Self {
         let u32_at = |at: usize| u32::from_ne_bytes(std::array::from_fn(|i| raw[at + i]));
         let u64_at = |at: usize| u64::from_ne_bytes(std::array::from_fn(|i| raw[at + i]));
         let (state, probes, unacked) = (raw[0], raw[3], u32_at(24));
@@ -49,6 +57,8 @@ impl TcpInfo {
             is_drained: matches!(state, ESTABLISHED | CLOSE_WAIT)
                 && unacked == 0
                 && notsent_bytes == 0,
+            has_unsent: notsent_bytes > 0,
+            window: (length == LENGTH).then(|| u32_at(228)),
             is_closed: state == CLOSE,
             // Probes can be many seconds apart, so the loss of one must not count.
             awaits_ack: probes > 1 || unacked > 0 && last_data_sent < last_ack_recv,
@@ -58,19 +68,19 @@ impl TcpInfo {
 }
 
 #[cfg(target_os = "linux")]
-fn read(socket: BorrowedFd<'_>) -> io::Result<[u8; LENGTH]> {
+fn read(socket: BorrowedFd<'_>) -> io::Result<([u8; LENGTH], usize)> {
     use std::os::fd::AsRawFd;
 
     use uapi::c::{IPPROTO_TCP, TCP_INFO};
 
     let mut raw = [0; LENGTH];
     match uapi::getsockopt(socket.as_raw_fd(), IPPROTO_TCP, TCP_INFO, &mut raw[..])? {
-        LENGTH => Ok(raw),
+        length @ MIN_LENGTH.. => Ok((raw, length)),
         _ => Err(io::ErrorKind::Unsupported.into()),
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-fn read(_: BorrowedFd<'_>) -> io::Result<[u8; LENGTH]> {
+fn read(_: BorrowedFd<'_>) -> io::Result<([u8; LENGTH], usize)> {
     Err(io::ErrorKind::Unsupported.into())
 }

@@ -1,42 +1,72 @@
-//! Samples the acknowledgements of an open connection, by time and by volume.
+//! Advances the acknowledged position of an open connection's ledger.
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Once};
+use std::sync::Once;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::SockRef;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::ledger::{Ledger, Peer};
-use super::outstanding::Outstanding;
+use super::outstanding::{Outstanding, Tcp};
 use super::records::Records;
-use super::silence::Silence;
+use super::sampler::{Peer, Sampler};
+use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
-use crate::outbox::{Delivery, OutboxAccount, Retained};
+use super::window;
+use crate::outbox::{Delivery, Ledger, Outbox, Sink};
 use crate::wire::transport::{WriteHalf, ask_tcp, bytes_taken};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval while another node waits for receipts. It grows if the peer makes no progress.
+const RECEIPT_INTERVAL: Duration = Duration::from_millis(10);
 const SAMPLE_BYTES: usize = 256 * 1024;
+/// See [`Outbox::is_silent`].
+const SUSPICIOUS: Duration = Duration::from_secs(1);
 
-/// Retains what a writer writes until it is acknowledged. The default retains nothing.
+/// By default, stanzas count as acknowledged when the kernel has them.
 #[derive(Default)]
 pub(crate) struct AckTracker {
-    /// How far the kernel's byte count is ahead of the writer's. `None` turns tracking off.
+    /// How far the kernel's byte count is ahead of the writer's. `None` turns TCP sampling off.
     offset: Option<u64>,
-    /// Bytes written, before encryption.
-    written: u64,
     /// `None` while the connection is idle.
     active: Option<Box<Active>>,
+    /// While this is set, TCP acknowledges nothing.
+    counted: Option<Box<Counted>>,
     is_replaceable: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 struct Active {
-    ledger: Ledger,
+    sampler: Sampler,
     timer: Pin<Box<Sleep>>,
-    /// The retained size after the latest sample.
-    sampled_size: usize,
+    /// The timer runs at [`RECEIPT_INTERVAL`].
+    is_fast: bool,
+    /// The latest sample.
+    acknowledged: u64,
+    retained_size: usize,
+    /// The end of the peer's receive window, in socket bytes.
+    window_end: u64,
+    has_unsent: bool,
+    /// The writer waits in [`window::poll_all_sent`].
+    is_paused: bool,
+    last_progress: Instant,
+    last_shrink: Instant,
+}
+
+struct Counted {
+    acks: StanzaAcks,
+    timer: Pin<Box<Sleep>>,
+    is_window_full: bool,
+}
+
+/// Why a connection must end.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+pub(crate) enum Unresponsive {
+    #[error("the host stopped acknowledging")]
+    Host,
+    #[error("the peer stopped acknowledging stanzas")]
+    Peer,
 }
 
 impl AckTracker {
@@ -64,114 +94,325 @@ impl AckTracker {
         }
     }
 
-    /// Must precede [`Self::wrote`] if the bytes include stanzas.
-    pub(crate) fn activate(&mut self, socket: &WriteHalf, account: &Arc<OutboxAccount>) {
-        if self.active.is_none() && self.offset.is_some() {
-            self.active = Some(Box::new(Active {
-                ledger: Ledger {
-                    retained: Retained::new(Arc::clone(account), self.written),
-                    records: bytes_taken(socket).map(|_| Records::new(self.written)),
-                    silence: Silence::default(),
-                },
-                timer: Box::pin(sleep(SAMPLE_INTERVAL)),
-                sampled_size: 0,
-            }));
+    /// With `acks`, the peer acknowledges by stanza count, and TCP only shows whether its host is alive.
+    pub(crate) fn counting(mut self, acks: Option<StanzaAcks>) -> Self {
+        self.counted = acks.map(|acks| {
+            Box::new(Counted {
+                acks,
+                timer: Box::pin(sleep(Duration::ZERO)),
+                is_window_full: false,
+            })
+        });
+        self
+    }
+
+    /// Must be called between taking deliveries from the outbox and writing them.
+    pub(crate) fn note_queued(&self, ledger: &Ledger) {
+        if let Some(counted) = &self.counted {
+            counted.acks.note_queued(ledger);
         }
     }
 
-    /// Counts a write. `taken` is the result of [`bytes_taken`] before it.
-    pub(crate) fn wrote(&mut self, bytes: usize, taken: Option<u64>) {
-        let plain = self.written..self.written + bytes as u64;
-        self.written = plain.end;
-        if let (Some(records), Some(taken)) = (self.records(), taken) {
-            records.wrote(plain, taken);
+    /// See [`StanzaAcks::is_stuck`].
+    pub(crate) fn note_stuck(&self) {
+        if let Some(counted) = &self.counted {
+            counted.acks.note_stuck();
         }
+    }
+
+    /// Whether the writer must take nothing from the outbox, as of the latest [`Self::poll_counted`].
+    pub(crate) fn is_window_full(&self) -> bool {
+        self.counted.as_ref().is_some_and(|it| it.is_window_full)
+    }
+
+    /// Must precede each write. Returns how many bytes it may have.
+    pub(crate) fn poll_limit(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &WriteHalf,
+        ledger: &mut Ledger,
+    ) -> Poll<usize> {
+        if self.active.is_none()
+            && (ledger.has_queued_stanzas()
+                || self
+                    .counted
+                    .as_ref()
+                    .is_some_and(|it| it.acks.has_heartbeats()))
+        {
+            self.activate(socket, ledger);
+        }
+        let mut limit = usize::MAX;
+        if ledger.has_queued_receipts()
+            && self.counted.is_none()
+            && self.window(socket, ledger) < ledger.unwritten_bytes()
+            && self.sample(socket, ledger) != Peer::Closed
+        {
+            if self.window(socket, ledger) == 0
+                && let Some(active) = self.active.as_mut().filter(|it| it.has_unsent)
+            {
+                active.is_paused = true;
+                let sent = ask_tcp(socket, |tcp| window::poll_all_sent(cx, tcp));
+                let _reported_by_the_write = ready!(sent);
+                self.sample(socket, ledger);
+            }
+            limit = self.window(socket, ledger).max(1);
+        }
+        self.resume(socket);
+        Poll::Ready(limit)
+    }
+
+    /// Records a write in `ledger`, and returns the stanzas that it completes. `taken` is the result of [`bytes_taken`]
+    /// before it.
+    pub(crate) fn wrote(&mut self, ledger: &mut Ledger, bytes: usize, taken: Option<u64>) -> u64 {
+        let plain = ledger.written_bytes()..ledger.written_bytes() + bytes as u64;
+        let is_blind = self.is_blind();
+        match (taken, self.records()) {
+            (Some(taken), Some(records)) => records.wrote(plain, taken),
+            (None, _) if is_blind => ledger.acknowledge_bytes(plain.end),
+            _ => {}
+        }
+        let stanzas = ledger.wrote(bytes);
+        if let Some(active) = &mut self.active
+            && !active.is_fast
+            && self.counted.is_none()
+            && ledger.awaits_receipts()
+        {
+            let now = Instant::now();
+            (active.is_fast, active.last_progress) = (true, now);
+            let next = active.timer.deadline().min(now + RECEIPT_INTERVAL);
+            active.timer.as_mut().reset(next);
+        }
+        stanzas
     }
 
     /// Notes that TLS has passed the latest write to the socket.
-    pub(crate) fn flushed(&mut self, socket: &WriteHalf) {
+    pub(crate) fn flushed(&mut self, socket: &WriteHalf, ledger: &mut Ledger) {
+        ledger.flushed();
         if let (Some(records), Some(taken)) = (self.records(), bytes_taken(socket)) {
             records.flushed(taken);
         }
-    }
-
-    /// Retains a delivery after which `following` more bytes have been written.
-    pub(crate) fn retain(&mut self, delivery: Delivery, following: usize) {
-        if let Some(active) = &mut self.active {
-            active
-                .ledger
-                .retained
-                .push(delivery, self.written - following as u64);
+        if self.is_blind() {
+            ledger.acknowledge_bytes(ledger.written_bytes());
+            ledger.shrink();
         }
     }
 
-    /// Takes a sample if enough was written. False while more is retained than `account` allows one connection.
-    pub(crate) fn has_room(&mut self, socket: &WriteHalf, account: &OutboxAccount) -> bool {
-        let Some(active) = &self.active else {
+    /// Takes a sample if enough was written. False while TCP has left more unacknowledged than the budget allows.
+    pub(crate) fn has_room(
+        &mut self,
+        socket: &WriteHalf,
+        ledger: &mut Ledger,
+        outbox: &Outbox,
+    ) -> bool {
+        let (Some(active), None) = (&self.active, &self.counted) else {
             return true;
         };
-        let limit = account.part();
-        self.size() < limit.min(active.sampled_size + SAMPLE_BYTES)
+        let limit = outbox.account().part();
+        ledger.retained_size() < limit.min(active.retained_size + SAMPLE_BYTES)
             // The next write reports why it closed.
-            || self.sample(socket) == Peer::Closed
-            || self.size() < limit
+            || self.sample(socket, ledger) == Peer::Closed
+            || ledger.retained_size() < limit
     }
 
-    /// Takes the periodic samples, so the writer must poll it whenever it waits. Ready when the connection must end.
-    pub(crate) fn poll_silence(&mut self, cx: &mut Context<'_>, socket: &WriteHalf) -> Poll<()> {
-        while let Some(active) = &mut self.active {
-            ready!(active.timer.as_mut().poll(cx));
-            active
-                .timer
-                .as_mut()
-                .reset(Instant::now() + SAMPLE_INTERVAL);
-            match (self.sample(socket), &mut self.active) {
-                (Peer::Silent, _) if self.is_replaceable.as_ref().is_some_and(|ask| ask()) => {
-                    return Poll::Ready(());
-                }
-                (Peer::CaughtUp, _) | (_, None) => self.active = None,
-                (_, Some(active)) => active.ledger.retained.shrink(),
+    /// The writer must poll this whenever it waits. It may queue stream-level output in `ledger`.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &WriteHalf,
+        ledger: &mut Ledger,
+        outbox: &Outbox,
+    ) -> Poll<Unresponsive> {
+        match self.poll_counted(cx, socket, ledger, outbox) {
+            Poll::Pending => self.poll_tcp(cx, socket, ledger, outbox),
+            ready => ready,
+        }
+    }
+
+    /// The part of [`Self::poll`] that a busy writer must also call between batches.
+    pub(crate) fn poll_counted(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &WriteHalf,
+        ledger: &mut Ledger,
+        outbox: &Outbox,
+    ) -> Poll<Unresponsive> {
+        while let Some(counted) = &mut self.counted {
+            if !counted.acks.apply(ledger, cx.waker()) {
+                self.fall_back(socket, ledger);
+                break;
             }
+            let turn = counted.acks.turn(ledger, outbox, Instant::now());
+            if turn.is_overdue {
+                return Poll::Ready(Unresponsive::Peer);
+            }
+            counted.is_window_full = turn.is_window_full;
+            if !turn.output.is_empty() {
+                ledger.push(Delivery::reply(turn.output.into(), 0));
+            }
+            if self.active.is_none() && ledger.is_acknowledged() {
+                ledger.shrink();
+            }
+            let Some(deadline) = turn.deadline else { break };
+            // A timer that fires too early is harmless, and saves a busy connection most resets.
+            if deadline < counted.timer.deadline() || counted.timer.is_elapsed() {
+                counted.timer.as_mut().reset(deadline);
+            }
+            ready!(counted.timer.as_mut().poll(cx));
         }
         Poll::Pending
     }
 
-    /// Hands over what is unacknowledged when the writer ends.
-    pub(crate) fn finish(mut self, socket: &WriteHalf) -> Outstanding {
-        self.sample(socket);
-        match (self.active, self.offset) {
-            (Some(active), Some(offset)) if !active.ledger.retained.is_empty() => {
-                let duplicate = ask_tcp(socket, |tcp| SockRef::from(tcp).try_clone());
-                Outstanding::new(active.ledger, offset, duplicate.ok())
+    /// The part of [`Self::poll`] that takes the periodic TCP samples.
+    pub(crate) fn poll_tcp(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &WriteHalf,
+        ledger: &mut Ledger,
+        outbox: &Outbox,
+    ) -> Poll<Unresponsive> {
+        while let Some(active) = &mut self.active {
+            ready!(active.timer.as_mut().poll(cx));
+            let (peer, now) = (self.sample(socket, ledger), Instant::now());
+            ledger.report_progress();
+            let silent_for = self.active.as_ref().map(|it| it.sampler.silent_for(now));
+            outbox.set_silent(silent_for >= Some(SUSPICIOUS));
+            let Some(active) = &mut self.active else {
+                break;
+            };
+            let mut pause = SAMPLE_INTERVAL;
+            if self.counted.is_none() && ledger.awaits_receipts() {
+                pause = ((now - active.last_progress) / 4).clamp(RECEIPT_INTERVAL, pause);
             }
-            _ => Outstanding::default(),
+            active.is_fast = pause == RECEIPT_INTERVAL;
+            active.timer.as_mut().reset(now + pause);
+            if peer == Peer::Silent && self.is_replaceable.as_ref().is_some_and(|ask| ask()) {
+                return Poll::Ready(Unresponsive::Host);
+            }
+            if now - active.last_shrink >= SAMPLE_INTERVAL {
+                active.last_shrink = now;
+                ledger.shrink();
+                // A write that is under way relies on the sampler.
+                if peer == Peer::CaughtUp && ledger.is_written() {
+                    self.resume(socket);
+                    self.active = None;
+                }
+            }
+        }
+        if self.is_blind() {
+            ledger.report_progress();
+        }
+        Poll::Pending
+    }
+
+    /// Ends the writing. Returns the unwritten stanzas, and the written ones that are unacknowledged.
+    pub(crate) fn finish(
+        &mut self,
+        socket: &WriteHalf,
+        ledger: &mut Ledger,
+    ) -> (Vec<Delivery>, Outstanding) {
+        self.resume(socket);
+        self.activate(socket, ledger);
+        self.sample(socket, ledger);
+        let unwritten = ledger.take_unwritten();
+        if ledger.is_acknowledged() {
+            return (unwritten, Outstanding::default());
+        }
+        let tcp = self.active.take().and_then(|active| {
+            Some(Tcp {
+                sampler: active.sampler,
+                offset: self.offset?,
+                socket: ask_tcp(socket, |tcp| SockRef::from(tcp).try_clone()).ok()?,
+            })
+        });
+        let counted = self.counted.take().map(|counted| counted.acks);
+        let outstanding = Outstanding::new(ledger.split_off(), counted, tcp);
+        (unwritten, outstanding)
+    }
+
+    /// Whether nothing acknowledges stanzas.
+    const fn is_blind(&self) -> bool {
+        self.offset.is_none() && self.counted.is_none()
+    }
+
+    fn activate(&mut self, socket: &WriteHalf, ledger: &Ledger) {
+        if self.active.is_some() || self.offset.is_none() {
+            return;
+        }
+        let now = Instant::now();
+        self.active = Some(Box::new(Active {
+            sampler: Sampler::new(ledger.written_bytes(), bytes_taken(socket).is_some()),
+            timer: Box::pin(sleep_until(now + SAMPLE_INTERVAL)),
+            is_fast: false,
+            acknowledged: 0,
+            retained_size: 0,
+            window_end: 0,
+            has_unsent: false,
+            is_paused: false,
+            last_progress: now,
+            last_shrink: now,
+        }));
+    }
+
+    /// Lets TCP acknowledge the stanzas of a peer that has refused to count them.
+    fn fall_back(&mut self, socket: &WriteHalf, ledger: &mut Ledger) {
+        self.counted = None;
+        self.activate(socket, ledger);
+        if self.is_blind() {
+            ledger.acknowledge_bytes(ledger.written_bytes());
         }
     }
 
-    fn size(&self) -> usize {
-        self.active
-            .as_ref()
-            .map_or(0, |it| it.ledger.retained.size())
+    fn resume(&mut self, socket: &WriteHalf) {
+        if let Some(active) = self.active.as_mut().filter(|it| it.is_paused) {
+            active.is_paused = false;
+            ask_tcp(socket, window::resume);
+        }
+    }
+
+    /// The plaintext that fits into the peer's receive window, as of the latest sample.
+    fn window(&self, socket: &WriteHalf, ledger: &Ledger) -> usize {
+        let room = match (&self.active, bytes_taken(socket)) {
+            (None, _) => u64::MAX,
+            (Some(active), None) => active.window_end.saturating_sub(ledger.written_bytes()),
+            (Some(active), Some(taken)) => {
+                Records::capacity(active.window_end.saturating_sub(taken))
+            }
+        };
+        usize::try_from(room).unwrap_or(usize::MAX)
     }
 
     fn records(&mut self) -> Option<&mut Records> {
-        self.active.as_mut()?.ledger.records.as_mut()
+        self.active.as_mut()?.sampler.records.as_mut()
     }
 
-    fn sample(&mut self, socket: &WriteHalf) -> Peer {
+    fn sample(&mut self, socket: &WriteHalf, ledger: &mut Ledger) -> Peer {
         let (Some(active), Some(offset)) = (&mut self.active, &mut self.offset) else {
             return Peer::CaughtUp;
         };
-        let Ok((info, wire)) = read_counters(socket, self.written).inspect_err(warn_once) else {
-            *self = Self::default();
+        let counters = read_counters(socket, ledger.written_bytes());
+        let Ok((info, wire)) = counters.inspect_err(warn_once) else {
+            self.resume(socket);
+            (self.offset, self.active) = (None, None);
+            self.flushed(socket, ledger);
             return Peer::CaughtUp;
         };
         if info.is_drained {
             // Exact, unlike the initial value.
             *offset = info.acknowledged.saturating_sub(wire);
         }
-        let peer = active.ledger.apply(&info, *offset, Instant::now());
-        active.sampled_size = active.ledger.retained.size();
+        let now = Instant::now();
+        let (position, peer) = active.sampler.apply(&info, *offset, now);
+        if self.counted.is_none() {
+            ledger.acknowledge_bytes(position);
+        }
+        if std::mem::replace(&mut active.acknowledged, position) != position {
+            active.last_progress = now;
+        }
+        active.retained_size = ledger.retained_size();
+        active.has_unsent = info.has_unsent;
+        active.window_end = info.window.map_or(u64::MAX, |window| {
+            info.acknowledged.saturating_sub(*offset) + u64::from(window)
+        });
         peer
     }
 }

@@ -1,0 +1,169 @@
+//! The input of an open, resumable stream (`docs/reference/resumption.md`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
+
+use crate::component::registrar::Registrar;
+use crate::component::router::RouteSession;
+use crate::outbox::Delivery;
+use crate::wire::{AckPolicy, SM, StanzaAcks, ack_element, request_element};
+use crate::xmpp::{Stanza, StanzaBatch, StanzaKind, StreamCondition, StreamError, Tree};
+
+const RS: &str = "urn:switchyard:resumption:0";
+pub(super) const MOVE: &str = "<move xmlns='urn:switchyard:resumption:0'/>";
+const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
+
+const WINDOW: usize = 1024 * 1024;
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
+/// For a client that withholds acknowledgements and sends them only on request.
+const REQUEST_RETRY: Duration = Duration::from_millis(100);
+
+/// The acknowledgements of a resumable stream, in both directions.
+pub(super) fn stanza_acks(registrar: Arc<impl Registrar>, write_timeout: Duration) -> StanzaAcks {
+    let policy = AckPolicy {
+        request: Box::new(|_| request_element()),
+        window: WINDOW,
+        interval: REQUEST_INTERVAL,
+        retry: Some(REQUEST_RETRY),
+        timeout: Some(write_timeout),
+    };
+    StanzaAcks::mutual(policy, move || match registrar.is_isolated() {
+        true => ISOLATED,
+        false => "",
+    })
+}
+
+pub(super) struct Resumable {
+    pub(super) acks: StanzaAcks,
+    /// Stanzas that the client has sent, modulo 2³².
+    received: u32,
+    /// How many of the next stanzas `<uncertain/>` covers.
+    pub(super) uncertain: Option<u32>,
+    state: State,
+    /// Stops the reader.
+    stop: CancellationToken,
+}
+
+/// Unless it is open, the stream's input counts only for its acknowledgements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Open,
+    /// The client has sent its last stanza.
+    Paused,
+    /// The client may have resumed elsewhere, or may no longer send.
+    Fenced,
+}
+
+impl Resumable {
+    pub(super) fn new(acks: StanzaAcks, stop: CancellationToken) -> Box<Self> {
+        Box::new(Self {
+            acks,
+            received: 0,
+            uncertain: None,
+            state: State::Open,
+            stop,
+        })
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.state == State::Paused
+    }
+
+    pub(super) fn fence(&mut self) {
+        self.state = State::Fenced;
+    }
+
+    /// Whether `element` goes to [`Self::hear`] and does not count as a stanza.
+    pub(super) fn claims(&self, buffer: &[u8], element: &Stanza) -> bool {
+        self.state != State::Open || parse(buffer, element).is_some()
+    }
+
+    pub(super) fn note_stanza(&mut self) {
+        self.received = self.received.wrapping_add(1);
+        self.uncertain = self.uncertain.map(|left| left.saturating_sub(1));
+    }
+
+    /// Handles a claimed element. `session` must be flushed.
+    pub(super) fn hear(
+        &mut self,
+        buffer: &[u8],
+        element: &Stanza,
+        session: &mut impl RouteSession,
+    ) -> Result<(), StreamError> {
+        let Some(element) = parse(buffer, element) else {
+            return Ok(());
+        };
+        match (element.namespace(), element.name()) {
+            (SM, "a") => {
+                if !self.acks.acknowledge_checked(number(&element, "h")?) {
+                    return Err(StreamError::new(
+                        StreamCondition::PolicyViolation,
+                        "The h of <a/> is above the number of stanzas sent, or below an earlier h",
+                    ));
+                }
+            }
+            _ if self.state != State::Open => {}
+            (SM, "r") => self.acks.respond(self.received, session.checkpoint()),
+            (RS, "uncertain") => self.uncertain = Some(number(&element, "count")?),
+            (RS, "paused") if self.acks.has_notified() => {
+                // Recalled stanzas look delivered, so only the final acknowledgement may cover them.
+                self.acks.cancel_responses();
+                self.state = State::Paused;
+                self.stop.cancel();
+            }
+            (_, name) => {
+                let name = name.get(..64).unwrap_or("…");
+                return Err(StreamError::new(
+                    StreamCondition::UnsupportedStanzaType,
+                    format!("<{name}/> is not expected at this point of a resumable stream"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The end of a move: the `unsent` stanzas, the final acknowledgement, and `farewell`.
+    pub(super) fn hand_over(&self, unsent: &[Delivery], farewell: &[u8]) -> Bytes {
+        let mut out = Vec::new();
+        let count: u64 = unsent.iter().map(|it| u64::from(it.count)).sum();
+        if count > 0 {
+            out.extend(format!("<unsent xmlns='{RS}' count='{count}'/>").as_bytes());
+        }
+        for delivery in unsent {
+            out.extend_from_slice(&delivery.bytes);
+        }
+        out.extend(ack_element(self.received).as_bytes());
+        out.extend(farewell);
+        out.into()
+    }
+}
+
+/// The session of a paused stream, which gets no stanzas.
+pub(super) struct NoSession;
+
+impl RouteSession for NoSession {
+    async fn route(&mut self, _: StanzaBatch<'_>) {}
+
+    fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
+        None::<std::future::Ready<()>>
+    }
+}
+
+/// The element, if it belongs to the protocol.
+fn parse(buffer: &[u8], element: &Stanza) -> Option<Tree> {
+    let tree =
+        (element.kind == StanzaKind::Other).then(|| Tree::read(element.span.of(buffer)))??;
+    matches!(tree.namespace(), SM | RS).then_some(tree)
+}
+
+fn number(element: &Tree, attribute: &str) -> Result<u32, StreamError> {
+    let number = element.attribute(attribute).and_then(|it| it.parse().ok());
+    number.ok_or_else(|| {
+        let name = element.name();
+        let text = format!("The {attribute} of <{name}/> must be a number from 0 to 4294967295");
+        StreamError::new(StreamCondition::BadFormat, text)
+    })
+}

@@ -1,0 +1,464 @@
+//! The send ledger of one connection (contract D1). It does no I/O.
+//!
+//! ```text
+//! acknowledged       written        queued
+//!      |-- retained ----|--- queue ----|   <- outbox
+//! ```
+//!
+//! The writer advances *queued* and *written*. TCP advances *acknowledged* in bytes, and XEP-0198 in stanzas. A
+//! delivery is released, and its receipt confirmed, when either count has passed its end.
+
+mod retained;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+use std::sync::Arc;
+
+use self::retained::{Position, Retained};
+use super::account::OutboxAccount;
+use super::queue::{Delivery, Sink};
+use super::receipt::{Consignor, Progress, Receipt};
+use crate::meter::Backlog;
+use crate::xmpp::xml::{Framer, Limits};
+
+/// As many slices as one vectored write takes (`IOV_MAX` on Linux).
+pub(crate) const MAX_SLICES: usize = 1024;
+/// The queue takes no further delivery beyond this many bytes.
+const MAX_BYTES: usize = 256 * 1024;
+/// An empty queue keeps room for at most this many deliveries.
+const IDLE_CAPACITY: usize = 16;
+
+/// The deliveries that a writer has taken from its outbox, until the peer acknowledges them.
+#[derive(Default)]
+pub(crate) struct Ledger {
+    /// Not completely written.
+    queue: VecDeque<Delivery>,
+    /// Bytes of `queue` that are left to write.
+    unwritten: usize,
+    /// Bytes of its first delivery that are written.
+    offset: usize,
+    /// How many of its deliveries have a receipt.
+    receipts: usize,
+    /// `None` while the connection is idle.
+    retained: Option<Box<Retained>>,
+    /// Its stanzas exclude those of a partly written delivery.
+    written: Position,
+    /// The byte position up to which the output has left the TLS session's buffer.
+    flushed: u64,
+    /// May be ahead of `written`, because a peer can respond before the write is recorded.
+    acknowledged: Position,
+    /// The part of the oldest delivery that is known to be acknowledged.
+    front: Progress,
+    account: Arc<OutboxAccount>,
+}
+
+/// The stream cannot continue, because part of a stanza is out that may no longer be written.
+#[derive(Debug, thiserror::Error)]
+#[error("the stanza that is being written has been answered by the node that sent it")]
+pub(crate) struct Revoked;
+
+// === queued and written ===
+
+impl Ledger {
+    /// An empty ledger that charges retained stanzas to `account`.
+    pub(crate) fn new(account: Arc<OutboxAccount>) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            unwritten: 0,
+            offset: 0,
+            receipts: 0,
+            retained: None,
+            written: Position::default(),
+            flushed: 0,
+            acknowledged: Position::default(),
+            front: Progress::default(),
+            account,
+        }
+    }
+
+    /// Bytes that are queued and not written.
+    pub(crate) const fn unwritten_bytes(&self) -> usize {
+        self.unwritten
+    }
+
+    pub(crate) const fn written_bytes(&self) -> u64 {
+        self.written.bytes
+    }
+
+    /// The stanza count of the stream once the queue is written.
+    pub(crate) fn queued_stanzas(&self) -> u64 {
+        self.written.stanzas + self.queue.iter().map(|it| u64::from(it.count)).sum::<u64>()
+    }
+
+    pub(crate) const fn written_stanzas(&self) -> u64 {
+        self.written.stanzas
+    }
+
+    pub(crate) fn is_written(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// False if only keepalives or other stream-level output are queued.
+    pub(crate) fn has_queued_stanzas(&self) -> bool {
+        self.queue.iter().any(|delivery| delivery.count > 0)
+    }
+
+    pub(crate) const fn has_queued_receipts(&self) -> bool {
+        self.receipts > 0
+    }
+
+    /// True when the output so far ends with a whole delivery.
+    pub(crate) const fn is_at_boundary(&self) -> bool {
+        self.offset == 0
+    }
+
+    /// Queues output that is no stanza ahead of everything else. The output so far must end at a boundary.
+    pub(crate) fn interject(&mut self, bytes: bytes::Bytes) {
+        debug_assert!(self.is_at_boundary());
+        self.unwritten += bytes.len();
+        self.queue.push_front(Delivery::reply(bytes, 0));
+    }
+
+    /// How many slices [`Self::slices`] can fill.
+    pub(crate) fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Fills `slices` with the next `limit` bytes at most. Returns how many it filled.
+    pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>], mut limit: usize) -> usize {
+        let mut offset = self.offset;
+        let mut filled = 0;
+        for (slice, delivery) in slices.iter_mut().zip(&self.queue) {
+            let bytes = &delivery.bytes[std::mem::take(&mut offset)..];
+            filled += 1;
+            if bytes.len() >= limit {
+                *slice = IoSlice::new(&bytes[..limit]);
+                break;
+            }
+            *slice = IoSlice::new(bytes);
+            limit -= bytes.len();
+        }
+        filled
+    }
+
+    /// What is left to write.
+    pub(crate) fn backlog(&self) -> Backlog {
+        Backlog {
+            bytes: self.unwritten as u64,
+            ..self.queue.iter().map(Delivery::backlog).sum()
+        }
+    }
+
+    /// The deliveries that `written` more bytes complete.
+    pub(crate) fn completed_by(&self, written: usize) -> impl Iterator<Item = &Delivery> {
+        let mut left = self.offset + written;
+        self.queue.iter().map_while(move |delivery| {
+            left = left.checked_sub(delivery.bytes.len())?;
+            Some(delivery)
+        })
+    }
+
+    /// The written bytes of the first queued delivery, and its total stanza count.
+    pub(crate) fn partly_written(&self) -> Option<(&[u8], u32)> {
+        let first = self.queue.front()?;
+        Some((first.bytes.get(..self.offset)?, first.count))
+    }
+
+    /// Advances the written position. Returns the stanza count of the deliveries that this completes.
+    pub(crate) fn wrote(&mut self, bytes: usize) -> u64 {
+        debug_assert!(bytes <= self.unwritten, "more was written than queued");
+        let before = self.written.stanzas;
+        self.unwritten -= bytes;
+        self.offset += bytes;
+        self.written.bytes += bytes as u64;
+        while let Some(first) = self.queue.pop_front_if(|it| it.bytes.len() <= self.offset) {
+            self.offset -= first.bytes.len();
+            self.receipts -= usize::from(first.receipt.is_some());
+            self.retain(first);
+        }
+        if self.queue.is_empty() {
+            self.queue.shrink_to(IDLE_CAPACITY);
+        }
+        self.written.stanzas - before
+    }
+
+    /// Takes a delivery that ends `offset` bytes before the written position.
+    fn retain(&mut self, delivery: Delivery) {
+        if delivery.count == 0 {
+            return;
+        }
+        self.written.stanzas += u64::from(delivery.count);
+        let end = Position {
+            bytes: self.written.bytes - self.offset as u64,
+            stanzas: self.written.stanzas,
+        };
+        if self.acknowledged.covers(end) {
+            self.front = Progress::default();
+            return delivery.receipt.map_or((), Receipt::written);
+        }
+        self.retained
+            .get_or_insert_with(|| Box::new(Retained::new(Arc::clone(&self.account))))
+            .push(delivery, end);
+    }
+
+    /// Notes that TLS has passed all output to the socket.
+    pub(crate) const fn flushed(&mut self) {
+        self.flushed = self.written.bytes;
+    }
+
+    /// Removes the queued deliveries that their sending node may have bounced. `is_buffered`: the stream uses TLS.
+    ///
+    /// # Errors
+    ///
+    /// When part of a stanza of such a delivery is written or buffered.
+    pub(crate) fn revoke(&mut self, is_buffered: bool) -> Result<(), Revoked> {
+        let mut judge = Judge::default();
+        if let Some(retained) = self.retained.as_ref().filter(|_| is_buffered)
+            && !retained
+                .receipts_after(self.flushed)
+                .all(|it| judge.allows(it))
+        {
+            return Err(Revoked);
+        }
+        if self.receipts == 0 || self.queue.iter().all(|it| judge.may_write(it)) {
+            return Ok(());
+        }
+        if self.offset > 0 && self.queue.front().is_some_and(|it| !judge.may_write(it)) {
+            if is_buffered || self.written_part().bytes != self.offset {
+                return Err(Revoked);
+            }
+            self.split_first();
+        }
+        self.queue.retain(|delivery| judge.may_write(delivery));
+        self.unwritten = self.queue.iter().map(|it| it.bytes.len()).sum::<usize>() - self.offset;
+        self.receipts = self.queue.iter().filter(|it| it.receipt.is_some()).count();
+        Ok(())
+    }
+
+    /// Ends the writing. Returns the stanzas that are not completely written, with their receipts. This node becomes
+    /// responsible for the retained ones, so that their senders need not wait for the stream to close.
+    pub(crate) fn take_unwritten(&mut self) -> Vec<Delivery> {
+        self.report_progress();
+        self.split_first();
+        self.take_over();
+        (self.unwritten, self.offset, self.receipts) = (0, 0, 0);
+        self.queue.retain(|delivery| delivery.count > 0);
+        std::mem::take(&mut self.queue).into()
+    }
+
+    /// The whole stanzas that are written of the first queued delivery.
+    fn written_part(&self) -> Progress {
+        let Some(first) = self.queue.front().filter(|_| self.offset > 0) else {
+            return Progress::default();
+        };
+        scan(&first.bytes, Progress::default(), |it| {
+            it.stanzas <= first.count && it.bytes <= self.offset
+        })
+    }
+
+    /// Treats the written stanzas of the first queued delivery as a delivery without a receipt.
+    fn split_first(&mut self) {
+        let (part, is_oldest) = (self.written_part(), self.is_acknowledged());
+        let Some(first) = self.queue.front_mut().filter(|_| part.stanzas > 0) else {
+            return;
+        };
+        if let Some(receipt) = &first.receipt
+            && !(is_oldest && part == self.front)
+        {
+            receipt.partly_written(part);
+        }
+        let is_revoked = !Judge::default().may_write(first);
+        let written = first.take_first(part);
+        self.offset -= part.bytes;
+        if !is_revoked {
+            return self.retain(written);
+        }
+        self.written.stanzas += u64::from(part.stanzas);
+        if is_oldest {
+            self.front = Progress::default();
+        }
+    }
+}
+
+// === acknowledged ===
+
+impl Ledger {
+    /// The peer has the first `bytes` of the stream.
+    pub(crate) fn acknowledge_bytes(&mut self, bytes: u64) {
+        self.acknowledged.bytes = self.acknowledged.bytes.max(bytes);
+        self.release();
+    }
+
+    /// The peer has the first `stanzas` of the stream.
+    pub(crate) fn acknowledge_stanzas(&mut self, stanzas: u64) {
+        self.acknowledged.stanzas = self.acknowledged.stanzas.max(stanzas);
+        self.release();
+    }
+
+    fn release(&mut self) {
+        if let Some(retained) = &mut self.retained
+            && retained.release(self.acknowledged)
+        {
+            self.front = Progress::default();
+        }
+    }
+
+    /// True if no completely written delivery awaits an acknowledgement.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        self.retained_size() == 0
+    }
+
+    /// The bytes that are charged to the account.
+    pub(crate) fn retained_size(&self) -> usize {
+        self.retained.as_ref().map_or(0, |it| it.size())
+    }
+
+    /// True if another node waits for the acknowledgement of written bytes.
+    pub(crate) fn awaits_receipts(&self) -> bool {
+        let is_partial = self.offset > 0 && self.acknowledged.bytes < self.written.bytes;
+        self.retained.as_ref().is_some_and(|it| it.has_receipts())
+            || is_partial && self.queue.front().is_some_and(|it| it.receipt.is_some())
+    }
+
+    /// Tells the sender of the oldest delivery how much of it is acknowledged. This parses the delivery.
+    pub(crate) fn report_progress(&mut self) {
+        let (receipt, bytes, start) = match self.retained.as_ref().filter(|it| it.size() > 0) {
+            Some(retained) => match retained.oldest_with_receipt() {
+                Some(oldest) => oldest,
+                None => return,
+            },
+            None => {
+                let Some(Delivery {
+                    bytes,
+                    receipt: Some(receipt),
+                    ..
+                }) = self.queue.front()
+                else {
+                    return;
+                };
+                let start = Position {
+                    bytes: self.written.bytes - self.offset as u64,
+                    stanzas: self.written.stanzas,
+                };
+                (receipt, bytes.slice(..self.offset), start)
+            }
+        };
+        let progress = acknowledged_part(&bytes, start, self.front, self.acknowledged);
+        if std::mem::replace(&mut self.front, progress) != progress {
+            receipt.partly_written(progress);
+        }
+    }
+
+    /// Moves the contents to a new ledger.
+    pub(crate) fn split_off(&mut self) -> Self {
+        std::mem::replace(self, Self::new(Arc::clone(&self.account)))
+    }
+
+    /// Frees the memory that [`Self::retained_size`] does not count.
+    pub(crate) fn shrink(&mut self) {
+        match &mut self.retained {
+            Some(retained) if retained.size() > 0 => retained.shrink(),
+            retained => *retained = None,
+        }
+    }
+
+    /// Confirms the retained receipts, except those whose sending node may have bounced the stanzas already.
+    fn take_over(&mut self) {
+        let mut judge = Judge::default();
+        if let Some(retained) = &mut self.retained {
+            retained.confirm_receipts(|receipt| judge.allows(receipt));
+        }
+    }
+
+    /// The written, unacknowledged stanzas that this node must bounce. They have no receipts.
+    pub(crate) fn into_unacknowledged(mut self) -> Vec<Delivery> {
+        self.take_over();
+        self.report_progress();
+        let retained = self.retained.map(|it| it.into_deliveries());
+        let rest = |(mut delivery, start): (Delivery, Position)| {
+            if delivery.receipt.is_some() {
+                return None;
+            }
+            let none = Progress::default();
+            let arrived = acknowledged_part(&delivery.bytes, start, none, self.acknowledged);
+            drop(delivery.take_first(arrived));
+            (delivery.count > 0).then_some(delivery)
+        };
+        retained.into_iter().flatten().filter_map(rest).collect()
+    }
+}
+
+impl Sink for Ledger {
+    fn has_room(&self) -> bool {
+        self.unwritten < MAX_BYTES && self.queue.len() < MAX_SLICES
+    }
+
+    fn push(&mut self, delivery: Delivery) {
+        self.unwritten += delivery.bytes.len();
+        self.receipts += usize::from(delivery.receipt.is_some());
+        self.queue.push_back(delivery);
+    }
+}
+
+/// Asks sending nodes whether their deliveries may be written, once for each run with the same sender.
+#[derive(Default)]
+struct Judge {
+    last: Option<(Arc<dyn Consignor>, bool)>,
+}
+
+impl Judge {
+    fn may_write(&mut self, delivery: &Delivery) -> bool {
+        delivery.receipt.as_ref().is_none_or(|it| self.allows(it))
+    }
+
+    fn allows(&mut self, receipt: &Receipt) -> bool {
+        let Some(consignor) = receipt.consignor() else {
+            return true;
+        };
+        if let Some((last, may_write)) = &self.last
+            && Arc::ptr_eq(last, consignor)
+        {
+            return *may_write;
+        }
+        let may_write = consignor.may_write();
+        self.last = Some((Arc::clone(consignor), may_write));
+        may_write
+    }
+}
+
+/// The acknowledged stanzas in `bytes`, which begin at `start`. Those in `known` need no parsing.
+fn acknowledged_part(
+    bytes: &[u8],
+    start: Position,
+    known: Progress,
+    acknowledged: Position,
+) -> Progress {
+    let end = |part: Progress| Position {
+        bytes: start.bytes + part.bytes as u64,
+        stanzas: start.stanzas + u64::from(part.stanzas),
+    };
+    let known_end = end(known);
+    if acknowledged.bytes <= known_end.bytes && acknowledged.stanzas <= known_end.stanzas {
+        return known;
+    }
+    scan(bytes, known, |part| acknowledged.covers(end(part)))
+}
+
+/// Extends `part` by one whole stanza of `bytes` at a time, while the result `fits`.
+fn scan(bytes: &[u8], mut part: Progress, fits: impl Fn(Progress) -> bool) -> Progress {
+    let mut framer = Framer::for_stanzas(Limits::forwarded());
+    let mut found = Vec::with_capacity(1);
+    loop {
+        framer.read_elements(bytes.get(part.bytes..).unwrap_or_default(), 1, &mut found);
+        let longer = found.pop().map(|stanza| Progress {
+            stanzas: part.stanzas + 1,
+            bytes: part.bytes + stanza.span.end as usize,
+        });
+        match longer.filter(|it| fits(*it)) {
+            Some(longer) => part = longer,
+            None => return part,
+        }
+    }
+}

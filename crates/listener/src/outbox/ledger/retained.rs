@@ -1,0 +1,163 @@
+//! Compact storage for the written deliveries of a ledger.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::outbox::account::{OutboxAccount, Share};
+use crate::outbox::queue::Delivery;
+use crate::outbox::receipt::Receipt;
+
+/// Shorter deliveries are copied, because a slice keeps its whole read buffer allocated.
+pub(super) const COPIED_BELOW: usize = 16 * 1024;
+
+/// A place in the stream. Bytes are counted before encryption.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Position {
+    pub(super) bytes: u64,
+    pub(super) stanzas: u64,
+}
+
+impl Position {
+    /// Whether either count has reached `end`.
+    pub(super) const fn covers(self, end: Self) -> bool {
+        end.bytes <= self.bytes || end.stanzas <= self.stanzas
+    }
+}
+
+pub(super) struct Retained {
+    entries: VecDeque<Entry>,
+    /// The bytes of the short deliveries, in order.
+    copies: VecDeque<u8>,
+    /// How many entries have a receipt.
+    receipts: usize,
+    size: usize,
+    share: Share,
+}
+
+struct Entry {
+    /// Its `bytes` are empty if they were copied.
+    delivery: Delivery,
+    copied: usize,
+    end: Position,
+}
+
+impl Entry {
+    fn size(&self) -> usize {
+        self.delivery.bytes.len() + self.copied + size_of::<Self>()
+    }
+
+    fn start(&self) -> Position {
+        Position {
+            bytes: self.end.bytes - (self.delivery.bytes.len() + self.copied) as u64,
+            stanzas: self.end.stanzas - u64::from(self.delivery.count),
+        }
+    }
+}
+
+impl Retained {
+    pub(super) const fn new(account: Arc<OutboxAccount>) -> Self {
+        Self {
+            entries: VecDeque::new(),
+            copies: VecDeque::new(),
+            receipts: 0,
+            size: 0,
+            share: Share::new(account),
+        }
+    }
+
+    /// The bytes charged to the account. Zero only if it is empty.
+    pub(super) const fn size(&self) -> usize {
+        self.size
+    }
+
+    pub(super) const fn has_receipts(&self) -> bool {
+        self.receipts > 0
+    }
+
+    pub(super) fn push(&mut self, mut delivery: Delivery, end: Position) {
+        let mut copied = 0;
+        if delivery.bytes.len() < COPIED_BELOW {
+            copied = delivery.bytes.len();
+            self.copies.extend(&std::mem::take(&mut delivery.bytes));
+        }
+        self.receipts += usize::from(delivery.receipt.is_some());
+        let entry = Entry {
+            delivery,
+            copied,
+            end,
+        };
+        self.size += entry.size();
+        self.share.set(self.size);
+        self.entries.push_back(entry);
+    }
+
+    /// Drops the acknowledged deliveries and confirms their receipts. True if there were any.
+    pub(super) fn release(&mut self, acknowledged: Position) -> bool {
+        let (before, mut copied) = (self.size, 0);
+        while let Some(entry) = self.entries.pop_front_if(|it| acknowledged.covers(it.end)) {
+            copied += entry.copied;
+            self.size -= entry.size();
+            if let Some(receipt) = entry.delivery.receipt {
+                self.receipts -= 1;
+                receipt.written();
+            }
+        }
+        self.copies.drain(..copied);
+        self.share.set(self.size);
+        self.size < before
+    }
+
+    /// The receipts of the deliveries that end after byte `position`.
+    pub(super) fn receipts_after(&self, position: u64) -> impl Iterator<Item = &Receipt> {
+        let newest = self.entries.iter().rev();
+        newest
+            .take_while(move |it| self.has_receipts() && it.end.bytes > position)
+            .filter_map(|it| it.delivery.receipt.as_ref())
+    }
+
+    /// Confirms the receipts that `is_valid` accepts, and keeps their deliveries.
+    pub(super) fn confirm_receipts(&mut self, mut is_valid: impl FnMut(&Receipt) -> bool) {
+        for Entry { delivery, .. } in &mut self.entries {
+            if let Some(receipt) = delivery.receipt.take_if(|it| is_valid(it)) {
+                self.receipts -= 1;
+                receipt.written();
+            }
+        }
+    }
+
+    /// The receipt, bytes and start of the oldest delivery, if it has a receipt.
+    pub(super) fn oldest_with_receipt(&self) -> Option<(&Receipt, Bytes, Position)> {
+        let entry = self.entries.front()?;
+        let receipt = entry.delivery.receipt.as_ref()?;
+        let bytes = match entry.copied {
+            0 => entry.delivery.bytes.clone(),
+            copied => self.copies.range(..copied).copied().collect(),
+        };
+        Some((receipt, bytes, entry.start()))
+    }
+
+    /// Frees spare capacity and shared read buffers.
+    pub(super) fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
+        self.copies.shrink_to_fit();
+        for Entry { delivery, .. } in &mut self.entries {
+            if !delivery.bytes.is_unique() {
+                delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
+            }
+        }
+    }
+
+    /// The deliveries, each with its start.
+    pub(super) fn into_deliveries(self) -> impl Iterator<Item = (Delivery, Position)> {
+        let mut copies = Bytes::from(Vec::from(self.copies));
+        self.entries.into_iter().map(move |mut entry| {
+            let start = entry.start();
+            if entry.copied > 0 {
+                entry.delivery.bytes = copies.split_to(entry.copied);
+            }
+            (entry.delivery, start)
+        })
+    }
+}

@@ -1,0 +1,308 @@
+//! Acknowledgements by stanza count (XEP-0198). The reader records what the peer says, and only the writer applies it
+//! to the ledger.
+
+use std::sync::{Arc, Weak};
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::requests::{AckPolicy, Requests};
+use super::responses::Responses;
+use crate::outbox::{Ledger, Outbox, Sender};
+
+/// The namespace of XEP-0198.
+pub(crate) const SM: &str = "urn:xmpp:sm:3";
+/// Clients are promised a heartbeat every 500 ms.
+const HEARTBEAT: Duration = Duration::from_millis(450);
+/// A longer gap between heartbeats means that this process was not running.
+const STALL: Duration = Duration::from_secs(1);
+/// A reader that has not caught up with its input for this long is behind, so acknowledgements reach it late.
+const BEHIND: Duration = Duration::from_millis(100);
+/// The window is this many times larger then. Otherwise two clients that block each other would deadlock.
+const WINDOW_WHEN_BEHIND: usize = 4;
+
+pub(crate) fn request_element() -> Bytes {
+    Bytes::from_static(b"<r xmlns='urn:xmpp:sm:3'/>")
+}
+
+pub(crate) fn ack_element(h: u32) -> String {
+    format!("<a xmlns='{SM}' h='{h}'/>")
+}
+
+/// The handle that the reader and the writer of a stream share.
+#[derive(Clone)]
+pub(crate) struct StanzaAcks(Arc<Mutex<State>>);
+
+struct State {
+    policy: AckPolicy,
+    requests: Requests,
+    /// Stanzas that the writer has written or is writing.
+    queued: u64,
+    /// The peer does not count stanzas after all.
+    is_refused: bool,
+    is_overdue: bool,
+    is_stuck: bool,
+    /// Since when the reader has had input to work on.
+    busy_since: Option<Instant>,
+    client: Option<Client>,
+    writer: Option<Waker>,
+}
+
+/// The state of a stream on which the node acknowledges stanzas too.
+struct Client {
+    responses: Responses,
+    last_heartbeat: Instant,
+    is_heartbeat_due: bool,
+    /// What follows each heartbeat.
+    status: Box<dyn Fn() -> &'static str + Send + Sync>,
+    /// Output that does not wait for the window.
+    notice: &'static str,
+    has_notified: bool,
+    has_stalled: bool,
+}
+
+/// What the writer must do.
+#[derive(Default)]
+pub(super) struct Turn {
+    /// Elements to write at once.
+    pub(super) output: Vec<u8>,
+    pub(super) is_window_full: bool,
+    pub(super) is_overdue: bool,
+    /// When to take the next turn, unless it is woken earlier.
+    pub(super) deadline: Option<Instant>,
+}
+
+// === the reader's side ===
+
+impl StanzaAcks {
+    /// For a stream on which only the peer acknowledges.
+    pub(crate) fn new(policy: AckPolicy) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            policy,
+            requests: Requests::default(),
+            queued: 0,
+            is_refused: false,
+            is_overdue: false,
+            is_stuck: false,
+            busy_since: None,
+            client: None,
+            writer: None,
+        })))
+    }
+
+    /// For a stream on which the node also acknowledges, and sends heartbeats that are followed by `status`.
+    pub(crate) fn mutual(
+        policy: AckPolicy,
+        status: impl Fn() -> &'static str + Send + Sync + 'static,
+    ) -> Self {
+        let acks = Self::new(policy);
+        acks.0.lock().client = Some(Client {
+            responses: Responses::default(),
+            last_heartbeat: Instant::now(),
+            is_heartbeat_due: false,
+            status: Box::new(status),
+            notice: "",
+            has_notified: false,
+            has_stalled: false,
+        });
+        acks
+    }
+
+    /// The peer has handled the first `h` stanzas, modulo 2³². A count below an earlier one is ignored.
+    pub(crate) fn acknowledge(&self, h: u32) {
+        self.change(|state| state.requests.acknowledge(h, u64::MAX));
+    }
+
+    /// Like [`Self::acknowledge`], but returns false if `h` is below an earlier count or above what was sent.
+    pub(crate) fn acknowledge_checked(&self, h: u32) -> bool {
+        self.change(|state| state.requests.acknowledge(h, state.queued))
+    }
+
+    /// The peer does not count stanzas. Its TCP acknowledges them instead, including those already written.
+    pub(crate) fn refuse(&self) {
+        self.change(|state| state.is_refused = true);
+    }
+
+    /// Acknowledges `count` stanzas once `marker` and all earlier ones have no strong references.
+    pub(crate) fn respond(&self, count: u32, marker: Weak<Sender>) {
+        self.change_client(|it| it.responses.request(count, marker, Instant::now()));
+    }
+
+    /// Responds to no open request.
+    pub(crate) fn cancel_responses(&self) {
+        self.change_client(|client| client.responses.clear());
+    }
+
+    /// Writes `element` ahead of the outbox.
+    pub(crate) fn notify(&self, element: &'static str) {
+        self.change_client(|client| (client.notice, client.has_notified) = (element, true));
+    }
+
+    /// Whether [`Self::notify`] has been called.
+    pub(crate) fn has_notified(&self) -> bool {
+        self.0
+            .lock()
+            .client
+            .as_ref()
+            .is_some_and(|it| it.has_notified)
+    }
+
+    /// The reader has input. True once after this process has stalled.
+    pub(crate) fn note_input(&self) -> bool {
+        let (state, now) = (&mut *self.0.lock(), Instant::now());
+        state.busy_since.get_or_insert(now);
+        state.client.as_mut().is_some_and(|client| {
+            std::mem::take(&mut client.has_stalled) || now - client.last_heartbeat > STALL
+        })
+    }
+
+    /// The reader has caught up with its input.
+    pub(crate) fn note_idle(&self) {
+        self.0.lock().busy_since = None;
+    }
+
+    /// Whether input may be waiting behind backpressure.
+    pub(crate) fn is_reader_behind(&self) -> bool {
+        self.0.lock().is_reader_behind(Instant::now())
+    }
+
+    /// Whether the writer failed because of [`AckPolicy::timeout`].
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.0.lock().is_overdue
+    }
+
+    /// Whether the writer failed because of any timeout. Known before it closes the outbox.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.0.lock().is_stuck
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.0.lock();
+        let result = change(&mut state);
+        let writer = state.writer.take();
+        drop(state);
+        if let Some(writer) = writer {
+            writer.wake();
+        }
+        result
+    }
+
+    fn change_client(&self, change: impl FnOnce(&mut Client)) {
+        self.change(|state| state.client.as_mut().map(change));
+    }
+}
+
+// === the writer's side ===
+
+impl StanzaAcks {
+    pub(super) fn has_heartbeats(&self) -> bool {
+        self.0.lock().client.is_some()
+    }
+
+    pub(super) fn note_stuck(&self) {
+        self.0.lock().is_stuck = true;
+    }
+
+    /// Must precede the write of the queued stanzas.
+    pub(super) fn note_queued(&self, ledger: &Ledger) {
+        self.0.lock().queued = ledger.queued_stanzas();
+    }
+
+    pub(super) fn request(&self, ledger: &Ledger) -> Bytes {
+        (self.0.lock().policy.request)(ledger.written_stanzas() as u32)
+    }
+
+    /// Advances `ledger`, and wakes `writer` at the next change. False if the peer does not count stanzas.
+    pub(super) fn apply(&self, ledger: &mut Ledger, writer: &Waker) -> bool {
+        let mut state = self.0.lock();
+        state.writer = Some(writer.clone());
+        let (acknowledged, is_refused) = (state.requests.acknowledged(), state.is_refused);
+        drop(state);
+        ledger.acknowledge_stanzas(acknowledged);
+        ledger.report_progress();
+        !is_refused
+    }
+
+    /// There is output only while `ledger` has nothing else to write.
+    pub(super) fn turn(&self, ledger: &Ledger, outbox: &Outbox, now: Instant) -> Turn {
+        let state = &mut *self.0.lock();
+        let mut turn = Turn::default();
+        if let Some(client) = &mut state.client {
+            if client.tick(now) {
+                state.requests.excuse(now);
+            }
+            turn.wake_at(Some(client.last_heartbeat + HEARTBEAT));
+            if ledger.is_written() {
+                client.write(ledger, outbox, now, &mut turn);
+            }
+        }
+        if ledger.is_written() {
+            let written = (ledger.written_stanzas(), ledger.written_bytes());
+            if let Some(due) = state.requests.due(&state.policy, written, now)
+                && due <= now
+            {
+                turn.output.extend((state.policy.request)(written.0 as u32));
+                state.requests.sent(written, now);
+            }
+            turn.wake_at(state.requests.due(&state.policy, written, now));
+        }
+        let mut window = state.policy.window;
+        if state.is_reader_behind(now) {
+            window *= WINDOW_WHEN_BEHIND;
+            // A client that blocks the reader by ignoring its bounces has no excuse.
+            if !outbox.is_overfull() {
+                state.requests.excuse(now);
+            }
+        } else if ledger.retained_size() >= window && state.client.is_some() {
+            turn.wake_at(Some(now + BEHIND));
+        }
+        turn.is_window_full = ledger.retained_size() >= window.min(outbox.account().part());
+        let deadline = state.requests.deadline(&state.policy);
+        state.is_overdue |= deadline.is_some_and(|deadline| deadline <= now);
+        turn.is_overdue = state.is_overdue;
+        turn.wake_at(deadline);
+        turn
+    }
+}
+
+impl State {
+    fn is_reader_behind(&self, now: Instant) -> bool {
+        self.busy_since.is_some_and(|since| now - since >= BEHIND)
+    }
+}
+
+impl Client {
+    /// Runs the heartbeat clock, also while the socket is full. True if this process has stalled.
+    fn tick(&mut self, now: Instant) -> bool {
+        let gap = now - self.last_heartbeat;
+        if gap >= HEARTBEAT {
+            (self.last_heartbeat, self.is_heartbeat_due) = (now, true);
+        }
+        self.has_stalled |= gap > STALL;
+        gap > STALL
+    }
+
+    fn write(&mut self, ledger: &Ledger, outbox: &Outbox, now: Instant, turn: &mut Turn) {
+        let written = ledger.written_stanzas();
+        let replies = || outbox.stanzas_until_last_reply();
+        if self.responses.advance(written, replies, now) || self.is_heartbeat_due {
+            let ack = ack_element(self.responses.acknowledged());
+            turn.output.extend(ack.as_bytes());
+        }
+        if std::mem::take(&mut self.is_heartbeat_due) {
+            turn.output.extend((self.status)().as_bytes());
+        }
+        turn.output
+            .extend(std::mem::take(&mut self.notice).as_bytes());
+        turn.wake_at(self.responses.next_poll(now));
+    }
+}
+
+impl Turn {
+    fn wake_at(&mut self, time: Option<Instant>) {
+        self.deadline = self.deadline.into_iter().chain(time).min();
+    }
+}
