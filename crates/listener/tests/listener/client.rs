@@ -10,7 +10,7 @@ use switchyard_listener::xml::{Framer, Limits, Outcome, StreamHeader};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// A test that waits this long has failed.
 const HANG: Duration = Duration::from_secs(60);
@@ -24,6 +24,7 @@ pub(crate) struct Client {
     framer: Framer,
     buffer: BytesMut,
     elements: Vec<Stanza>,
+    since: Instant,
 }
 
 /// What a server sends.
@@ -72,6 +73,7 @@ impl Client {
             framer: Framer::new(limits),
             buffer: BytesMut::new(),
             elements: Vec::new(),
+            since: Instant::now(),
         }
     }
 
@@ -211,6 +213,16 @@ impl Client {
     /// Breaks the connection with a reset.
     pub(crate) fn reset(self) {
         self.reading.as_ref().set_zero_linger().unwrap();
+    }
+
+    /// The bytes that wait in the kernel's receive buffer.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn pending_bytes(&self) -> usize {
+        rustix::io::ioctl_fionread(self.reading.as_ref()).unwrap() as usize
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.since.elapsed()
     }
 
     /// What has been read and not been looked at.

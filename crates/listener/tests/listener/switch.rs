@@ -1,17 +1,17 @@
 //! A router of one node in memory: what stands behind a listener, as small as it can be.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use switchyard_listener::xml::{Framer, Limits};
 use switchyard_listener::{
-    CloseReason, Component, ConflictBehaviour, ConnectionId, Delivery, Domain, Origin, Outbox,
-    PushError, RegisterError, RegisterRequest, Registrar, RouteSession, Router, Sender, Span,
-    Stanza, StanzaBatch, StanzaCondition, error_reply, jid,
+    Admission, Arrival, CloseReason, Component, ConflictBehaviour, ConnectionId, Delivery, Domain,
+    Origin, Outbox, PushError, RegisterError, RegisterRequest, Registrar, Resumption, RouteSession,
+    Router, Sender, Span, Stanza, StanzaBatch, StanzaCondition, Suspension, error_reply, jid,
 };
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -28,6 +28,14 @@ pub(crate) struct Switch {
     pub(crate) unanswered: AtomicU64,
     /// Set by tests that compare bounces with the number of written stanzas.
     pub(crate) drops_unacknowledged: AtomicBool,
+    /// Whether `admit` grants resumption.
+    pub(crate) resumes: AtomicBool,
+    pub(crate) is_isolated: AtomicBool,
+    pub(crate) arrivals: Mutex<Vec<Arrival>>,
+    /// How each connection was released, by domain. `None` is `unregister`.
+    pub(crate) releases: Mutex<Vec<(String, Option<Suspension>)>>,
+    /// Stanzas for `held.example`, which wait until a test or `recall` takes them.
+    pub(crate) held: Mutex<Vec<Delivery>>,
 }
 
 pub(crate) struct Session {
@@ -43,6 +51,11 @@ impl Switch {
             patience: Duration::from_secs(60),
             drops_unacknowledged: AtomicBool::new(false),
             unanswered: AtomicU64::new(0),
+            resumes: AtomicBool::new(true),
+            is_isolated: AtomicBool::new(false),
+            arrivals: Mutex::default(),
+            releases: Mutex::default(),
+            held: Mutex::default(),
         }
     }
 
@@ -64,8 +77,21 @@ impl Switch {
         Ok(())
     }
 
+    fn release(&self, component: &Component, connection: ConnectionId, why: Option<Suspension>) {
+        let mut table = self.table.lock();
+        if table
+            .get(&component.domain)
+            .is_some_and(|(holder, _)| *holder == connection)
+        {
+            table.remove(&component.domain);
+        }
+        self.releases
+            .lock()
+            .push((component.domain.to_string(), why));
+    }
+
     /// Answers every stanza of `delivery`.
-    fn bounce(&self, delivery: &Delivery, condition: StanzaCondition) {
+    pub(crate) fn bounce(&self, delivery: &Delivery, condition: StanzaCondition) {
         let mut framer = Framer::for_stanzas(Limits::forwarded());
         let mut stanzas = Vec::new();
         framer.read_elements(&delivery.bytes, usize::MAX, &mut stanzas);
@@ -96,14 +122,33 @@ impl Registrar for Switch {
         Err(RegisterError::Unavailable("no cluster quorum".to_owned()))
     }
 
+    async fn admit(
+        &self,
+        request: RegisterRequest,
+        arrival: Arrival,
+    ) -> Result<Admission, RegisterError> {
+        let admission = match arrival.resumption {
+            Some(Resumption::Enable(_) | Resumption::Resume(_))
+                if self.resumes.load(Ordering::Relaxed) =>
+            {
+                Admission::Resumable
+            }
+            _ => Admission::Plain,
+        };
+        self.arrivals.lock().push(arrival);
+        self.register(request).await.map(|()| admission)
+    }
+
+    async fn suspend(&self, component: &Component, connection: ConnectionId, why: Suspension) {
+        self.release(component, connection, Some(why));
+    }
+
     async fn unregister(&self, component: &Component, connection: ConnectionId) {
-        let mut table = self.table.lock();
-        if table
-            .get(&component.domain)
-            .is_some_and(|(holder, _)| *holder == connection)
-        {
-            table.remove(&component.domain);
-        }
+        self.release(component, connection, None);
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.is_isolated.load(Ordering::Relaxed)
     }
 }
 
@@ -166,6 +211,28 @@ impl RouteSession for Session {
         }
     }
 
+    fn checkpoint(&mut self) -> Weak<Sender> {
+        let next = Sender::new(Arc::clone(&self.sender.outbox));
+        Arc::downgrade(&std::mem::replace(&mut self.sender, next))
+    }
+
+    fn bounce_uncertain(&mut self, batch: StanzaBatch<'_>) {
+        for stanza in batch.stanzas {
+            let bytes = batch.bytes.slice_ref(stanza.span.of(batch.bytes));
+            let mut delivery = Delivery::reply(bytes, 1);
+            delivery.origin = Some(Origin {
+                sender: Arc::clone(&self.sender),
+                number: 0,
+            });
+            self.switch
+                .bounce(&delivery, StanzaCondition::RemoteServerTimeout);
+        }
+    }
+
+    async fn recall(&mut self) -> Vec<Delivery> {
+        std::mem::take(&mut self.switch.held.lock())
+    }
+
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
         Some(self.sender.until_answered())
     }
@@ -173,6 +240,9 @@ impl RouteSession for Session {
 
 impl Session {
     async fn deliver(&self, to: &Domain, mut delivery: Delivery) {
+        if to.as_str() == "held.example" {
+            return self.switch.held.lock().push(delivery);
+        }
         let Some(outbox) = self.switch.outbox(to.as_str()) else {
             let condition = StanzaCondition::RemoteServerNotFound;
             return self.switch.bounce(&delivery, condition);
