@@ -71,6 +71,22 @@ impl Component {
     pub fn open(address: SocketAddr, domain: &str, attributes: &str) -> Result<Handshaking> {
         let socket = TcpStream::connect_timeout(&address, PATIENCE)
             .with_context(|| format!("no component listener on {address}"))?;
+        Self::open_on(socket, domain, attributes)
+    }
+
+    /// Like [`Self::connect`], from the loopback address 127.0.0.`host`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::connect`].
+    pub fn connect_from(host: u8, address: SocketAddr, domain: &str) -> Result<Self> {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
+        socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into())?;
+        socket.connect_timeout(&address.into(), PATIENCE)?;
+        Self::open_on(socket.into(), domain, "")?.authenticate(SECRET)
+    }
+
+    fn open_on(socket: TcpStream, domain: &str, attributes: &str) -> Result<Handshaking> {
         socket.set_nodelay(true)?;
         socket.set_write_timeout(Some(PATIENCE))?;
         let stream = StreamReader::new(socket.try_clone()?);

@@ -9,6 +9,7 @@ mod cli;
 mod component_tls;
 mod conflict;
 #[cfg(target_os = "linux")]
+mod continuity;
 mod dead_hosts;
 mod diagnosis;
 mod disk;

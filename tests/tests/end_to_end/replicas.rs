@@ -11,7 +11,7 @@ use switchyard_tests::{
     Cluster, Component, Cut, Element, Host, Listener, PATIENCE, SECRET, SERVED_HOST, eventually,
 };
 
-const BOT: &str = "bot.host.test";
+pub(crate) const BOT: &str = "bot.host.test";
 const USERS: usize = 60;
 
 /// Three nodes, each with a listener on its spare port for instances with `policy`.
@@ -36,7 +36,11 @@ fn connect(cluster: &Cluster, node: usize) -> Result<Component> {
 }
 
 /// Waits until `nodes` list instances with these roles, by node and age. Returns their ids.
-fn wait_for_roles(cluster: &Cluster, nodes: &[usize], roles: &[&str]) -> Result<Vec<String>> {
+pub(crate) fn wait_for_roles(
+    cluster: &Cluster,
+    nodes: &[usize],
+    roles: &[&str],
+) -> Result<Vec<String>> {
     let mut ids = Vec::new();
     for node in nodes {
         ids = eventually("the roles", PATIENCE, || {
@@ -53,7 +57,7 @@ fn wait_for_roles(cluster: &Cluster, nodes: &[usize], roles: &[&str]) -> Result<
 }
 
 /// The instance that receives each user's message. `other` is the localpart of the address that is not hashed.
-fn spread(
+pub(crate) fn spread(
     policy: &str,
     (other, domain): (&str, &str),
     instances: &mut [Component],
@@ -82,13 +86,13 @@ fn spread(
     Ok(chosen.into_values().collect())
 }
 
-fn request(from: usize, to: &str) -> String {
+pub(crate) fn request(from: usize, to: &str) -> String {
     format!(
         "<iq type='get' id='same' from='{BOT}' to='{to}'><ping xmlns='urn:xmpp:ping' n='{from}'/></iq>"
     )
 }
 
-fn response(request: &Element) -> Result<String> {
+pub(crate) fn response(request: &Element) -> Result<String> {
     let [id, to] = ["id", "to"].map(|it| request.attribute(it));
     let number = request.child("ping").context("not a ping")?.attribute("n");
     Ok(format!(
@@ -96,7 +100,7 @@ fn response(request: &Element) -> Result<String> {
     ))
 }
 
-fn expect_response(instance: &mut Component, number: usize) -> Result<()> {
+pub(crate) fn expect_response(instance: &mut Component, number: usize) -> Result<()> {
     let stanza = instance.receive()?;
     ensure!(
         ["id", "n"].map(|it| stanza.attribute(it)) == ["same", &number.to_string()],

@@ -205,7 +205,7 @@ mod tests {
                              registry_unavailable remote_busy remote_denied remote_dns \
                              remote_refused remote_timeout remote_tls remote_too_long \
                              remote_unconfirmed remote_unknown \
-                             remote_unreachable unacknowledged unknown_domain unparsable_sender uplink_down";
+                             remote_unreachable unacknowledged uncertain unknown_domain unparsable_sender uplink_down";
         assert_eq!(labels::<Undeliverable>(), undeliverable);
         let returned = "denied filtered lost not_here overloaded peer_gone unreachable";
         assert_eq!(labels::<ReturnReason>(), returned);

@@ -93,9 +93,7 @@ async fn contract_c1_a_response_follows_its_instance_to_the_next_connection() {
         round(&mut world, HOLD / 2).await;
         let next = world.resume(1, 1 - node);
         world.settle(|_| true).await;
-        assert!(
-            world.deliveries.ends_with(&[(0, next), (1, next)]),
-            "{policy} {node}"
-        );
+        world.deliveries.retain(|(id, _)| *id < 2);
+        assert_eq!(world.deliveries, [(0, next), (1, next)], "{policy} {node}");
     }
 }

@@ -81,6 +81,10 @@ async fn step_without_seats(
                     && (name != SHARED || row.node.0 == node && rng.bool())
                 {
                     world.disconnect(index);
+                    let instance = world.receivers[index].instance;
+                    if world.instances[instance].is_awaited {
+                        world.end(instance);
+                    }
                 }
             }
             world.connect(name, node);

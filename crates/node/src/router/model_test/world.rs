@@ -322,6 +322,10 @@ impl World {
             placement,
             ..LocalInstance::new(key.clone(), ConnectionId(id.0), id, Arc::new(outbox))
         });
+        // The hold for an unreachable node may be over already.
+        if node != OWN.0 && !self.link(node).is_open() {
+            self.excuse(instance);
+        }
         let life = &mut self.instances[instance];
         (life.receiver, life.is_awaited) = (self.receivers.len(), false);
         if life.seat.is_some() {
