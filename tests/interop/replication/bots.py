@@ -27,7 +27,7 @@ class Bots:
         self.deployment, self.route, self.domain = deployment, route, f"bot.{ZONES[route]}"
         self.bots, self.users, self.shares = {}, [], []
 
-    def steps(self):
+    def setup(self):
         return [
             ("three instances split the users, and each user stays with one", self.split),
             ("each instance gets its own result for the same iq id", self.ping),
@@ -70,7 +70,7 @@ class Bots:
         _, instance, _ = await self.deployment.instances(self.domain, "active", "active", "active")
         command = page.changed(
             page.sample("Rolling deploys", "sh", GUIDE), {"bot.chat.example": self.domain, "node2/7": instance})
-        drain = asyncio.create_task(self.deployment.query(f"{command} --seconds 100"))
+        drain = asyncio.create_task(self.deployment.query(f"{command.strip()} --seconds 100"))
         await self.deployment.instances(self.domain, "active", "active", "draining")
         moved = [now != before for now, before in zip(await self.served_by(), self.shares)]
         expect(moved, [before == NODES["node2"] for before in self.shares])

@@ -1,25 +1,36 @@
-"""DNS, Prosody, ngircd, HAProxy and three nodes, configured from the cluster guide and the replica guide."""
+"""DNS, Prosody, ngircd, PostgreSQL and three nodes, configured from the cluster, replica and connector guides."""
 
 import asyncio
 import json
 import os
+import pathlib
+import re
 import shlex
 import shutil
 import subprocess
 import sys
+import time
 
 from comparison.endpoints import Client, eventually
 from driver import irc, page, servers
 from driver.report import expect
 
 GUIDE = page.DOCS / "guides/replicas.md"
+CONNECT = page.DOCS / "guides/connect.md"
+CLUSTER = page.DOCS / "guides/cluster.md"
 GATEWAY = "Make a gateway highly available"
+SCALE = "Scale a bot or a room service"
 SECRET = "secret"
 NODES = {"node1": "127.0.0.11", "node2": "127.0.0.12", "node3": "127.0.0.13"}
 HOST, PROSODY = "chat.example", "127.0.0.21"
 # The parent domain of the components on each route.
 ZONES = {"uplink": HOST, "s2s": "cluster.example"}
-UPLINKED = [f"{name}.{HOST}" for name in ("irc", "bot", "rooms")]
+UPLINKED = [f"{name}.{HOST}" for name in ("irc", "bot", "rooms", "groups")]
+# Remote servers find each domain on these nodes, in this order.
+SRV_TARGETS = ("node3", "node2", "node1")
+DATABASE = "127.0.0.51"
+# The gateway listener again, with TLS.
+TLS_PORT = 8887
 USERS = [f"user{number}" for number in range(24)]
 
 FEDERATION = f"""
@@ -34,23 +45,52 @@ tls = {{mode = "starttls_required", verify_mode = "peer", cacertfile = "ca.pem",
 
 def node_config(address):
     """The guides' samples, bound to one address so that three nodes fit on one machine."""
-    cluster = page.sample("Three nodes with TLS", "text", page.DOCS / "guides/cluster.md").partition("[http]")[0]
-    cluster = page.changed(cluster, {'file = "': 'file = "tls/', "[node]\n": '[node]\ndata_dir = "${NODE}"\n'})
-    samples = page.sample(GATEWAY, "toml", GUIDE) + page.sample("Scale a bot or a room service", "toml", GUIDE)
+    cluster = page.sample("Three nodes with TLS", "text", CLUSTER).partition("[[listen.component]]")[0]
+    cluster = page.changed(cluster, {
+        'file = "': 'file = "tls/', "[node]\n": '[node]\ndata_dir = "${NODE}"\n', "127.0.0.1": "0.0.0.0"})
+    gateway = page.sample(GATEWAY, "toml", GUIDE)
+    encrypted = page.changed(gateway.partition("[[uplink]]")[0], {"8888": str(TLS_PORT)})
+    encrypted += page.sample("Encrypt component connections", "text", CLUSTER).replace("${NODE}", "tls/${NODE}")
+    samples = gateway + encrypted + page.sample(SCALE, "toml", GUIDE)
     return page.changed(f'{cluster}{samples}{FEDERATION}[api]\nlisten = "{address}:7381"\n', {
         "0.0.0.0": address, "\nport = ": f'\nip_address = "{address}"\nport = ', "10.0.0.21": PROSODY,
         '["irc.chat.example"]': json.dumps(UPLINKED)})
 
 
+def dns_records():
+    records = ["local=/internal/", f"host-record={HOST},{PROSODY}", f"host-record=db.internal,{DATABASE}"]
+    for name, address in NODES.items():
+        records += [f"host-record={name}.internal,{address}", f"host-record=switchyard-peers,{address}"]
+    for domain in (domain.replace(HOST, ZONES["s2s"]) for domain in UPLINKED):
+        for priority, name in enumerate(SRV_TARGETS):
+            records.append(f"srv-host=_xmpp-server._tcp.{domain},{name}.internal,5269,{priority}")
+    return records
+
+
 class Deployment:
     def __init__(self, directory, binary):
         self.directory, self.binary = directory, binary
-        self.programs, self.nodes = [], {}
-        self.ircd = irc.Server(directory, "127.0.0.41")
+        self.programs, self.killed, self.nodes, self.ircds = [], [], {}, {}
 
     def spawn(self, name, *command, **options):
-        self.programs.append(servers.Program(name, command, self.directory / f"{name}.log", **options))
+        log = self.directory / f"{name}.log"
+        self.programs.append(servers.Program(name, command, log, cwd=self.directory, **options))
         return self.programs[-1]
+
+    def kill(self, program):
+        self.killed.append(program)
+        program.process.kill()
+        program.process.wait()
+
+    async def none_exited(self):
+        expect([it.name for it in self.programs
+                if it.process.poll() is not None and it not in self.killed and it.name not in NODES], [])
+
+    def command(self, line):
+        """The arguments of a `switchyard` command line."""
+        program, *arguments = shlex.split(line.replace("\\\n", ""))
+        expect(program, "switchyard")
+        return [self.binary, *arguments]
 
     def write(self, name, text):
         path = self.directory / name
@@ -61,16 +101,33 @@ class Deployment:
         authority = servers.Authority(self.directory)
         for zone in ZONES.values():
             authority.issue(zone, zone, f"*.{zone}")
-        self.programs.append(servers.dns(self.directory, [
-            "local=/internal/", f"host-record={HOST},{PROSODY}", f"address=/{ZONES['s2s']}/{NODES['node1']}",
-            *(f"host-record={name}.internal,{address}" for name, address in NODES.items())]))
+        self.programs.append(servers.dns(self.directory, dns_records()))
         self.start_prosody()
-        self.start_nodes()
-        ircd = self.spawn("ngircd", "/usr/sbin/ngircd", "--nodaemon", "--config", self.ircd.config)
-        servers.wait_for_port(self.ircd.address, irc.PORT, ircd)
-        await self.uplinks_open()
-        config = self.write("haproxy.cfg", page.sample(GATEWAY, "haproxy", GUIDE))
-        servers.wait_for_port("127.0.0.1", 8888, self.spawn("haproxy", "/usr/sbin/haproxy", "-n", 100, "-f", config))
+        self.start_database()
+        for number, route in enumerate(ZONES):
+            (self.directory / route).mkdir()
+            ircd = self.ircds[route] = irc.Server(self.directory / route, f"127.0.0.{41 + number}")
+            program = self.spawn(f"ngircd-{route}", "/usr/sbin/ngircd", "--nodaemon", "--config", ircd.config)
+            servers.wait_for_port(ircd.address, irc.PORT, program)
+        self.write("components.secret", SECRET).chmod(0o600)
+        steps = page.sample("Three nodes with TLS", "sh", CLUSTER).replace("\\\n", "")
+        servers.run(*self.command(re.search("switchyard cluster certs .*", steps)[0]), cwd=self.directory)
+        await self.start_nodes()
+        # The connectors prefer node1, which then has nothing but the gateways.
+        await self.gather_on("node3")
+
+    def start_database(self):
+        tools = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"))
+        data = self.directory / "postgresql"
+        data.mkdir()
+        shutil.chown(data, "postgres")
+        servers.run(tools / "initdb", "--no-sync", "--auth=trust", "-U", "biboumi", data, user="postgres", cwd=data)
+        options = ["-F", "-D", data, "-k", data, "-h", DATABASE]
+        server = self.spawn("postgresql", tools / "postgres", *options, user="postgres")
+        while subprocess.call([tools / "pg_isready", "-q", "-h", DATABASE, "-U", "biboumi", "-d", "postgres"]) != 0:
+            assert server.process.poll() is None, "PostgreSQL has exited"
+            time.sleep(0.1)
+        servers.run(tools / "createdb", "--host", DATABASE, "--username=biboumi", "biboumi")
 
     def start_prosody(self):
         options = f'component_interfaces = {{ "{PROSODY}" }}\nallow_unencrypted_plain_auth = true\n'
@@ -82,43 +139,62 @@ class Deployment:
         for user in USERS:
             shutil.copy(account, account.with_stem(user))
 
-    def start_nodes(self):
-        self.write("components.secret", SECRET).chmod(0o600)
-        servers.run(self.binary, "cluster", "certs", "--dir", self.directory / "tls", *(f"--node={it}" for it in NODES))
-        for name, address in NODES.items():
-            config = self.write(f"{name}.toml", node_config(address))
+    async def start_nodes(self):
+        """Starts the nodes that are not running, and waits until the cluster is healthy."""
+        for name in NODES.keys() - self.live_nodes():
+            config = self.write(f"{name}.toml", node_config(NODES[name]))
             environment = os.environ | {"NODE": name}
             self.nodes[name] = self.spawn(name, self.binary, "serve", "--config", config, env=environment)
-        for name, address in NODES.items():
-            servers.wait_for_port(address, 8888, self.nodes[name])
 
-    async def query(self, line, node="node1"):
-        """Runs a `switchyard` command line and returns its JSON output."""
-        command = [self.binary, *shlex.split(line)[1:], "--json", "--api", f"{NODES[node]}:7381"]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+        async def healthy():
+            for name, address in NODES.items():
+                await self.run(f"switchyard health --http {address}:7391")
+                await self.query("switchyard cluster status", name)
+            expect(set(await self.uplinks()), set(UPLINKED))
+        await eventually(healthy)
+
+    async def gather_on(self, target):
+        """Drains the other nodes, which moves components, uplinks and leadership here, and undrains them."""
+        others = [name for name in NODES if name != target]
+        for name in others:
+            await self.run(f"switchyard cluster drain {name} --api {NODES[target]}:7381")
+
+        async def moved():
+            expect(await self.uplinks(), dict.fromkeys(UPLINKED, target))
+        await eventually(moved)
+        for name in others:
+            await self.run(f"switchyard cluster undrain {name} --api {NODES[target]}:7381")
+        await self.start_nodes()
+
+    async def run(self, line):
+        """Runs a `switchyard` command line and returns its output."""
+        done = await asyncio.to_thread(subprocess.run, self.command(line), capture_output=True, text=True)
         assert done.returncode == 0, f"{line}: {done.stderr}{done.stdout}"
-        return json.loads(done.stdout)
+        return done.stdout
+
+    async def query(self, line, node=None):
+        return json.loads(await self.run(f"{line} --json --api {NODES[node or self.live_nodes()[0]]}:7381"))
 
     def live_nodes(self):
         return [name for name, node in self.nodes.items() if node.process.poll() is None]
 
-    async def uplinks_open(self):
-        async def check():
-            for node in self.live_nodes():
-                command = [self.binary, "health", "--config", self.directory / f"{node}.toml"]
-                done = await asyncio.to_thread(
-                    subprocess.run, command, capture_output=True, env=os.environ | {"NODE": node})
-                assert done.returncode == 0, f"{node} is not ready: {done}"
-            streams = (await self.query("switchyard s2s status"))["streams"]
-            expect({it["own"] for it in streams if (it["direction"], it["state"]) == ("uplink", "open")}, set(UPLINKED))
-        await eventually(check)
+    async def leader(self):
+        return (await self.query("switchyard cluster status"))["leader"]
+
+    async def uplinks(self):
+        """The node of each open uplink, by domain."""
+        streams = (await self.query("switchyard s2s status"))["streams"]
+        return {it["own"]: it["node"] for it in streams if (it["direction"], it["state"]) == ("uplink", "open")}
+
+    async def rows(self, domain, node=None):
+        return (await self.query(f"switchyard components --domain {domain}", node))["components"]
 
     async def instances(self, domain, *roles):
         """Waits until every live node lists the same instances on live nodes, with these roles. Sorted by role."""
         async def check():
             views = []
             for node in self.live_nodes():
-                rows = (await self.query(f"switchyard components --domain {domain}", node))["components"]
+                rows = await self.rows(domain, node)
                 views.append(sorted((row["role"], row["instance"], row["node"]) for row in rows))
                 expect(tuple(role for role, _, _ in views[-1]), roles)
                 expect(views[-1], views[0])
@@ -133,7 +209,7 @@ class Deployment:
         return clients
 
     def show_logs(self):
-        for program in self.programs:
+        for program in {it.log: it for it in self.programs}.values():
             print(f"--- the end of the log of {program.name}\n{servers.tail(program.log, 20)}", file=sys.stderr)
 
     def stop(self):

@@ -1,14 +1,17 @@
-"""Two copies of jabber-muc under `recipient`."""
+"""Two copies of jabber-muc under `recipient`, each behind a connector."""
 
 from comparison.deployment import connected
 from comparison.endpoints import body
 from comparison.rooms import join, say
 from driver.report import expect
 
+from . import connectors
+from .conversation import Conversation, Occupant
 from .deployment import NODES, SECRET, ZONES
 
 PORT = 8890
-COPIES = ("node2", "node3")
+# Each copy is named after the node on which it starts.
+COPIES = ("node1", "node2")
 # The join notice names the copy. Only occupants that join without the MUC element receive it.
 CONFIG = """<jcr>
   <name>{domain}</name><host>{domain}</host><ip>{address}</ip><port>{port}</port><secret>{secret}</secret>
@@ -26,23 +29,31 @@ class Rooms:
         self.deployment, self.route, self.domain = deployment, route, f"rooms.{ZONES[route]}"
         self.copies, self.hosts, self.users, self.observers = {}, {}, [], []
 
-    def steps(self):
-        return [
-            ("two jabber-muc copies share the rooms and keep each one whole", self.fill),
-            ("when one is killed, only its rooms need a rejoin", self.kill),
-        ]
+    def setup(self):
+        return [("two jabber-muc copies share the rooms and keep each one whole", self.fill)]
+
+    def component_failures(self):
+        return [("when one jabber-muc is killed, only its rooms need a rejoin", self.kill)]
+
+    def conversations(self):
+        """One busy room on each copy."""
+        rooms = {host: room for room, host in self.hosts.items()}.values()
+        return [Conversation([Occupant(user, room) for user in self.users], 0.2) for room in rooms]
 
     def start(self, node):
         home = self.deployment.directory / f"{self.domain}-{node}"
         home.mkdir()
-        text = CONFIG.format(domain=self.domain, address=NODES[node], port=PORT, secret=SECRET, home=home, node=node)
+        address, port = connectors.start(self.deployment, home.name, connectors.rooms(node))
+        text = CONFIG.format(domain=self.domain, address=address, port=port, secret=SECRET, home=home, node=node)
         config = self.deployment.write(f"{home.name}.xml", text)
         self.copies[node] = self.deployment.spawn(home.name, "/usr/sbin/mu-conference", "-c", config)
 
     async def enter(self, room):
-        """Joins all occupants and returns the node of the copy that hosts the room."""
         for number, user in enumerate(self.users):
             assert await join(user, room, f"guest{number}"), f"{user.jid} cannot join {room}"
+
+    async def observe(self, room):
+        """Joins the observers and returns the name of the copy that hosts the room."""
         hosts = set()
         for observer in self.observers:
             observer.unclaimed.clear()
@@ -58,24 +69,40 @@ class Rooms:
         for number, occupant in enumerate(occupants):
             await say(occupant, room, f"{text} {number} in {room}", occupants)
 
+    async def connect_observers(self):
+        """The users' stanzas all enter at one node. These occupants make the other nodes choose a copy as well."""
+        self.observers = [await connected(f"{node}-{self.route}.example", (NODES[node], PORT)) for node in COPIES]
+
+    async def leave(self, observer, occupant):
+        observer.post("presence", occupant, type="unavailable")
+        for user in self.users:
+            await user.expect("a departure", lambda it: (it.get("from"), it.get("type")) == (occupant, "unavailable"))
+
     async def fill(self):
         for node in COPIES:
             self.start(node)
         await self.deployment.instances(self.domain, "active", "active")
         self.users = await self.deployment.users(4)
-        # The users' stanzas all enter at one node. These occupants make the copies' own nodes choose as well.
-        for node in COPIES:
-            self.observers.append(await connected(f"{node}-{self.route}.example", (NODES[node], PORT)))
+        await self.connect_observers()
         for room in (f"room{number}@{self.domain}" for number in range(8)):
-            self.hosts[room] = await self.enter(room)
+            await self.enter(room)
+            self.hosts[room] = await self.observe(room)
             await self.talk(room, "hello")
         expect(set(self.hosts.values()), set(COPIES))
+        # The observers have no connector, so they leave before nodes stop.
+        for room in self.hosts:
+            for observer in self.observers:
+                await self.leave(observer, f"{room}/{observer.domain}")
+        for observer in self.observers:
+            await observer.close()
 
     async def kill(self):
         survivor, victim = COPIES
-        self.copies[victim].process.kill()
+        self.deployment.kill(self.copies[victim])
         await self.deployment.instances(self.domain, "active")
+        await self.connect_observers()
         for room, host in self.hosts.items():
             if host == victim:
-                expect(await self.enter(room), survivor)
+                await self.enter(room)
+            expect(await self.observe(room), survivor)
             await self.talk(room, "again")

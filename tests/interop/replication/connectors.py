@@ -1,0 +1,52 @@
+"""The command lines of `switchyard connect` in the guides and in deploy/, with only addresses and paths mapped."""
+
+import re
+import shlex
+
+import yaml
+from driver import page, servers
+
+from .deployment import CONNECT, GATEWAY, GUIDE, SCALE, TLS_PORT
+
+DEPLOY = page.DOCS.parent / "deploy"
+
+
+def gateway():
+    return page.sample(GATEWAY, "sh", GUIDE)
+
+
+def rooms(first_node):
+    """Swaps a node with node1, so that the copies start on different nodes."""
+    swapped = {"node1": first_node, first_node: "node1"}
+    return re.sub(r"node\d", lambda name: swapped.get(name[0], name[0]), page.sample(SCALE, "sh", GUIDE))
+
+
+def introduction():
+    return CONNECT.read_text().partition("```sh\n")[2].partition("```")[0]
+
+
+def tls():
+    return page.changed(page.sample("TLS", "sh", CONNECT), {":8888": f":{TLS_PORT}", "ca.pem": "tls/ca.pem"})
+
+
+def systemd():
+    [command] = re.findall("(?m)^ExecStart=(.*)", (DEPLOY / "switchyard-connect.service").read_text())
+    [assignment] = shlex.split(page.sample("systemd", "ini", CONNECT))
+    name, _, value = assignment.partition("=")
+    return page.changed(command, {f"${name}": value, "/etc/switchyard/": ""})
+
+
+def sidecar():
+    manifest = yaml.safe_load((DEPLOY / "kubernetes/sidecar.yaml").read_text())
+    [container] = manifest["spec"]["template"]["spec"]["initContainers"]
+    line = shlex.join(["switchyard", *container["args"]])
+    return page.changed(line, {"/etc/switchyard/password": "components.secret"})
+
+
+def start(deployment, name, line):
+    """Runs a command line on a loopback address of its own. Returns the address and port for components."""
+    address = f"127.0.1.{len(deployment.programs)}"
+    port = int(re.search(r"127\.0\.0\.1:(\d+)", line)[1])
+    command = deployment.command(line.replace("127.0.0.1", address))
+    servers.wait_for_port(address, port, deployment.spawn(f"{name}-connector", *command))
+    return address, port
