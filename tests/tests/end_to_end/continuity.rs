@@ -53,6 +53,7 @@ fn contract_c1_c2_a_copy_keeps_its_role_and_responses_when_its_node_stops_or_die
         cluster[0].start()?;
         cluster[0].wait_ready()?;
         ensure!(newcomer.close_and_receive_rest()?.is_empty());
+        wait_for_roles(cluster, &[2], &["active", "standby"])?;
         cluster[1].kill();
         // A node refuses components while it has no leader.
         let mut active = eventually("a connection", PATIENCE, || connect(cluster, 0, 11))?;
@@ -68,7 +69,7 @@ fn contract_c1_c2_a_copy_keeps_its_role_and_responses_when_its_node_stops_or_die
 
 #[test]
 fn contract_c1_the_standby_takes_over_when_the_hold_ends() -> Result<()> {
-    let hold = Duration::from_secs(3);
+    let hold = Duration::from_secs(6);
     start(3, "standby", hold.as_millis() as u32, "")?.run(|cluster| {
         let (_active, mut standby) = (connect(cluster, 0, 11)?, connect(cluster, 1, 12)?);
         let mut peer = cluster[2].connect("peer.test")?;
