@@ -27,8 +27,13 @@ def interfaces(docs):
 def members(kind, page):
     page = re.split(FOREIGN, page)[0]
     declaration = text(re.search(r'<pre class="rust item-decl">(.*?)</pre>', page, re.DOTALL)[1])
-    # An enum is listed whole, because a new variant breaks a caller's `match`.
-    yield signature(declaration if kind == "enum" else re.split(r" ?\{|\(/\* private", declaration)[0])
+    # An exhaustive enum is listed whole, because a new variant breaks a caller's `match`.
+    is_open = declaration.startswith("#[non_exhaustive]")
+    is_whole = kind == "enum" and not is_open
+    yield signature(declaration if is_whole else re.split(r" ?\{|\(/\* private", declaration)[0])
+    if kind == "enum" and is_open:
+        for variant in re.findall(r'<section id="variant\..*?<h3 class="code-header">(.*?)</h3>', page, re.DOTALL):
+            yield f"variant {text(variant)}"
     if kind == "trait":
         required = sorted(re.findall(r'<section id="(?:tymethod|associatedtype)\.(\w+)"', page))
         yield f"requires {', '.join(required) or 'nothing'}"
