@@ -116,6 +116,14 @@ impl Transport {
         meter.connected(address, self.tls_version());
     }
 
+    /// Stops the kernel from growing the receive buffer beyond about `bytes`.
+    pub(crate) fn limit_receive_buffer(&self, bytes: usize) {
+        let limit = |tcp: &TcpStream| socket2::SockRef::from(tcp).set_recv_buffer_size(bytes);
+        if let Err(error) = ask_tcp(&self.writing, limit) {
+            tracing::debug!(%error, "Receive buffer not limited");
+        }
+    }
+
     /// The TCP connection, unless it carries TLS.
     pub(crate) fn into_tcp(self) -> Option<TcpStream> {
         match (self.reading, self.writing) {

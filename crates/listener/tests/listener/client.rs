@@ -221,6 +221,17 @@ impl Client {
         rustix::io::ioctl_fionread(self.reading.as_ref()).unwrap() as usize
     }
 
+    /// Makes the kernel drop every packet for this socket, like a host that is powered off.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn set_silent(&self, is_silent: bool) {
+        /// The BPF instruction that returns its operand as the length to accept.
+        const RETURN: u16 = 0x06;
+        let accepted = if is_silent { 0 } else { u32::MAX };
+        let filter = [socket2::SockFilter::new(RETURN, 0, 0, accepted)];
+        let socket = socket2::SockRef::from(self.reading.as_ref());
+        socket.attach_filter(&filter).unwrap();
+    }
+
     pub(crate) fn age(&self) -> Duration {
         self.since.elapsed()
     }

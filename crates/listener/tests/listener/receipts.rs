@@ -1,12 +1,18 @@
 //! When the node that sent a delivery learns that it arrived (contract D1).
 
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(unused, reason = "the tests need TCP_INFO")
+)]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use switchyard_listener::{Consignor, Delivery, Portion, Progress, Receipt};
+use switchyard_listener::{Consignor, Delivery, Outbox, Portion, Progress, Receipt};
 
-use crate::client::message;
-use crate::fixture::Fixture;
+use crate::client::{message, number};
+use crate::fixture::{Fixture, until};
 
 /// A node that sends one delivery.
 pub(crate) struct RemoteNode {
@@ -55,34 +61,39 @@ impl Consignor for RemoteNode {
     }
 }
 
+/// More than the socket buffers hold.
+const COUNT: usize = 20_000;
+
+/// How many messages for `slow.example` fit into `bytes`.
+fn stanzas_in(bytes: usize) -> usize {
+    let lengths = (0..COUNT).map(|n| message("far.example", "slow.example", n).len());
+    let fitting = lengths.scan(bytes, |left, length| {
+        *left = left.checked_sub(length)?;
+        Some(())
+    });
+    fitting.count()
+}
+
+/// Returns the written bytes once they no longer grow.
+async fn until_stalled(outbox: &Outbox) -> usize {
+    for _ in 0..200 {
+        let written = outbox.meter().bytes_out();
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        if written > 0 && written == outbox.meter().bytes_out() {
+            return written as usize;
+        }
+    }
+    panic!("the writer does not stall");
+}
+
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn contract_d1_exactly_the_stanzas_that_reached_the_receivers_host_are_confirmed() {
-    use std::time::Duration;
-
-    use crate::client::number;
-    use crate::fixture::until;
-
-    const COUNT: usize = 20_000;
     let fixture = Fixture::start().await;
     let mut slow = fixture.connect("slow.example").await;
     let outbox = fixture.switch.outbox("slow.example").unwrap();
     let node = RemoteNode::send(&fixture, "slow.example", COUNT);
-    let stanzas_in = |bytes: usize| {
-        let lengths = (0..COUNT).map(|n| message("far.example", "slow.example", n).len());
-        let left = lengths.scan(bytes, |left, length| {
-            *left = left.checked_sub(length)?;
-            Some(())
-        });
-        left.count()
-    };
-    loop {
-        let written = outbox.meter().bytes_out();
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        if written > 0 && written == outbox.meter().bytes_out() {
-            break;
-        }
-    }
+    until_stalled(&outbox).await;
     until("the confirmation", || {
         let confirmed = node.confirmed();
         let arrived = stanzas_in(slow.pending_bytes());
@@ -90,16 +101,83 @@ async fn contract_d1_exactly_the_stanzas_that_reached_the_receivers_host_are_con
             confirmed <= arrived,
             "{confirmed} confirmed, {arrived} arrived"
         );
-        confirmed == arrived
+        // The kernel of a crashed node would send any more, although the sending node bounces it.
+        confirmed == arrived && outbox.meter().bytes_out() == slow.pending_bytes() as u64 + 1
     })
     .await;
     assert!((1..COUNT).contains(&node.confirmed()));
-    // The kernel would send more than this after a crash, although the sending node bounces it.
-    assert_eq!(outbox.meter().bytes_out(), slow.pending_bytes() as u64 + 1);
     assert!(!outbox.is_silent());
 
     for expected in 0..COUNT {
         assert_eq!(number(&slow.element().await), expected);
     }
+    until("the last confirmation", || node.confirmed() == COUNT).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn contract_d1_a_silent_host_confirms_nothing_until_it_is_back() {
+    let fixture = Fixture::start().await;
+    let client = fixture.connect("a.example").await;
+    let outbox = fixture.switch.outbox("a.example").unwrap();
+    client.set_silent(true);
+    let node = RemoteNode::send(&fixture, "a.example", 3);
+    until("the silence", || outbox.is_silent()).await;
+    assert_eq!((outbox.meter().stanzas_out(), node.confirmed()), (3, 0));
+    client.set_silent(false);
+    until("the recovery", || {
+        !outbox.is_silent() && node.confirmed() == 3
+    })
+    .await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn contract_d1_with_tls_a_stalled_receiver_leaves_no_written_stanza_unconfirmed() {
+    use switchyard_listener::tls::TlsMode;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use crate::client::{SECRET, handshake, header};
+    use crate::fixture::bounded;
+    use crate::pki::{Authority, listener_tls};
+
+    let authority = Authority::new("ours");
+    let tls = listener_tls(TlsMode::Tls, authority.server());
+    let fixture = Fixture::configured(|config| config.tls = tls).await;
+    let connecting = crate::tls_client::connect(fixture.address, authority.client(None));
+    let mut session = connecting.await.unwrap();
+    session
+        .write_all(header("slow.example").as_bytes())
+        .await
+        .unwrap();
+    let mut input = Vec::new();
+    while !input.ends_with(b"'>") {
+        input.push(session.read_u8().await.unwrap());
+    }
+    let input = String::from_utf8(input).unwrap();
+    let id = input.rsplit('\'').nth(1).unwrap();
+    session
+        .write_all(handshake(id, SECRET).as_bytes())
+        .await
+        .unwrap();
+    session
+        .read_exact(&mut [0; "<handshake/>".len()])
+        .await
+        .unwrap();
+
+    let outbox = fixture.switch.outbox("slow.example").unwrap();
+    let node = RemoteNode::send(&fixture, "slow.example", COUNT);
+    let written = stanzas_in(until_stalled(&outbox).await);
+    assert!((1..COUNT).contains(&written));
+    // The byte beyond the window may complete one stanza.
+    until("the confirmation", || node.confirmed() + 1 >= written).await;
+    let expected: String = (0..COUNT)
+        .map(|n| message("far.example", "slow.example", n))
+        .collect();
+    let mut received = vec![0; expected.len()];
+    bounded("the rest", session.read_exact(&mut received))
+        .await
+        .unwrap();
+    assert!(received == expected.as_bytes());
     until("the last confirmation", || node.confirmed() == COUNT).await;
 }

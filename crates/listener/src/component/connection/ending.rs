@@ -223,6 +223,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let abandon = ending.writer.abandon_token();
         let flushing = async {
             let unsent = session.recall().await;
+            drop(session);
             self.release(&open.authenticated.component, Some(Suspension::Moved))
                 .await;
             (

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::ending::{Cause, Ending, HEARING_OUT};
-use super::resumable::{MOVE, Resumable, stanza_acks};
+use super::resumable::{MOVE, RECEIVE_BUFFER, Resumable, stanza_acks};
 use super::speaker::Speaker;
 use super::{Connection, Open, new_framer};
 use crate::component::authenticated::Authenticated;
@@ -33,8 +33,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let shared = Arc::clone(&self.shared);
         let _components = Gauge::new(&shared.port.metrics.components);
         self.log(EventKind::Connected, Some(&component.domain), "");
-        let acks = (open.admission == Admission::Resumable)
-            .then(|| stanza_acks(Arc::clone(&shared.registrar), self.config.write_timeout));
+        let acks = (open.admission == Admission::Resumable).then(|| {
+            transport.limit_receive_buffer(RECEIVE_BUFFER);
+            stanza_acks(Arc::clone(&shared.registrar), self.config.write_timeout)
+        });
         // A resumable stream is read until its client has paused.
         let stop = match acks {
             Some(_) => CancellationToken::new(),

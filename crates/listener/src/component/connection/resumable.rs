@@ -17,6 +17,8 @@ pub(super) const MOVE: &str = "<move xmlns='urn:switchyard:resumption:0'/>";
 const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
 
 const WINDOW: usize = 1024 * 1024;
+/// The client's acknowledgements queue behind its stanzas, so the backlog in the socket must stay below the window.
+pub(super) const RECEIVE_BUFFER: usize = WINDOW / 2;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// For a client that withholds acknowledgements and sends them only on request.
 const REQUEST_RETRY: Duration = Duration::from_millis(100);

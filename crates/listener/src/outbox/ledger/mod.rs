@@ -8,6 +8,8 @@
 //! The writer advances *queued* and *written*. TCP advances *acknowledged* in bytes, and XEP-0198 in stanzas. A
 //! delivery is released, and its receipt confirmed, when either count has passed its end.
 
+mod judge;
+mod parts;
 mod retained;
 #[cfg(test)]
 mod tests;
@@ -16,12 +18,13 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use self::judge::Judge;
+use self::parts::{acknowledged_part, scan};
 use self::retained::{Position, Retained};
 use super::account::OutboxAccount;
 use super::queue::{Delivery, Sink};
-use super::receipt::{Consignor, Progress, Receipt};
+use super::receipt::{Progress, Receipt};
 use crate::meter::Backlog;
-use crate::xmpp::xml::{Framer, Limits};
 
 /// As many slices as one vectored write takes (`IOV_MAX` on Linux).
 pub(crate) const MAX_SLICES: usize = 1024;
@@ -399,66 +402,5 @@ impl Sink for Ledger {
         self.unwritten += delivery.bytes.len();
         self.receipts += usize::from(delivery.receipt.is_some());
         self.queue.push_back(delivery);
-    }
-}
-
-/// Asks sending nodes whether their deliveries may be written, once for each run with the same sender.
-#[derive(Default)]
-struct Judge {
-    last: Option<(Arc<dyn Consignor>, bool)>,
-}
-
-impl Judge {
-    fn may_write(&mut self, delivery: &Delivery) -> bool {
-        delivery.receipt.as_ref().is_none_or(|it| self.allows(it))
-    }
-
-    fn allows(&mut self, receipt: &Receipt) -> bool {
-        let Some(consignor) = receipt.consignor() else {
-            return true;
-        };
-        if let Some((last, may_write)) = &self.last
-            && Arc::ptr_eq(last, consignor)
-        {
-            return *may_write;
-        }
-        let may_write = consignor.may_write();
-        self.last = Some((Arc::clone(consignor), may_write));
-        may_write
-    }
-}
-
-/// The acknowledged stanzas in `bytes`, which begin at `start`. Those in `known` need no parsing.
-fn acknowledged_part(
-    bytes: &[u8],
-    start: Position,
-    known: Progress,
-    acknowledged: Position,
-) -> Progress {
-    let end = |part: Progress| Position {
-        bytes: start.bytes + part.bytes as u64,
-        stanzas: start.stanzas + u64::from(part.stanzas),
-    };
-    let known_end = end(known);
-    if acknowledged.bytes <= known_end.bytes && acknowledged.stanzas <= known_end.stanzas {
-        return known;
-    }
-    scan(bytes, known, |part| acknowledged.covers(end(part)))
-}
-
-/// Extends `part` by one whole stanza of `bytes` at a time, while the result `fits`.
-fn scan(bytes: &[u8], mut part: Progress, fits: impl Fn(Progress) -> bool) -> Progress {
-    let mut framer = Framer::for_stanzas(Limits::forwarded());
-    let mut found = Vec::with_capacity(1);
-    loop {
-        framer.read_elements(bytes.get(part.bytes..).unwrap_or_default(), 1, &mut found);
-        let longer = found.pop().map(|stanza| Progress {
-            stanzas: part.stanzas + 1,
-            bytes: part.bytes + stanza.span.end as usize,
-        });
-        match longer.filter(|it| fits(*it)) {
-            Some(longer) => part = longer,
-            None => return part,
-        }
     }
 }

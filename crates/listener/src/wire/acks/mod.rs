@@ -14,6 +14,8 @@ mod sampler;
 mod silence;
 mod stanza_acks;
 mod tcp_info;
+#[cfg(all(test, target_os = "linux"))]
+mod tests;
 mod tracker;
 mod window;
 

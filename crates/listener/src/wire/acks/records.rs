@@ -13,6 +13,8 @@ const OVERHEAD: u64 = 29;
 pub(super) struct Records {
     writes: VecDeque<Write>,
     acknowledged: u64,
+    /// What a record added in the latest write.
+    overhead: u64,
 }
 
 #[derive(Debug)]
@@ -28,12 +30,14 @@ impl Records {
         Self {
             writes: VecDeque::new(),
             acknowledged,
+            overhead: OVERHEAD,
         }
     }
 
-    /// The plaintext that certainly fits into `wire` bytes.
-    pub(super) const fn capacity(wire: u64) -> u64 {
-        wire.saturating_sub(wire.div_ceil(RECORD) * OVERHEAD)
+    /// The plaintext that fills `wire` bytes. It should be exact: a receiver rounds a nearly closed window up again.
+    pub(super) const fn capacity(&self, wire: u64) -> u64 {
+        let record = RECORD + self.overhead;
+        wire / record * RECORD + (wire % record).saturating_sub(self.overhead)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -51,6 +55,11 @@ impl Records {
     pub(super) fn flushed(&mut self, end: u64) {
         if let Some(last) = self.writes.back_mut() {
             last.wire.end = end;
+            let length = last.plain.end - last.plain.start;
+            let added = (end - last.wire.start).saturating_sub(length);
+            if let Some(overhead) = added.checked_div(length.div_ceil(RECORD)) {
+                self.overhead = overhead.min(OVERHEAD);
+            }
         }
     }
 
@@ -79,5 +88,7 @@ mod tests {
         records.flushed(41_188);
         let plain = [1121, 1122, 17_527, 18_000, 41_187, 41_188].map(|it| records.acknowledge(it));
         assert_eq!(plain, [0, 100, 100, 100 + RECORD, 100 + 2 * RECORD, 40_100]);
+        let capacity = [22, 1024, RECORD + 22, RECORD + 45].map(|it| records.capacity(it));
+        assert_eq!(capacity, [0, 1002, RECORD, RECORD + 1]);
     }
 }

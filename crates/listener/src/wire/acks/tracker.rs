@@ -371,13 +371,13 @@ impl AckTracker {
 
     /// The plaintext that fits into the peer's receive window, as of the latest sample.
     fn window(&self, socket: &WriteHalf, ledger: &Ledger) -> usize {
-        let room = match (&self.active, bytes_taken(socket)) {
-            (None, _) => u64::MAX,
-            (Some(active), None) => active.window_end.saturating_sub(ledger.written_bytes()),
-            (Some(active), Some(taken)) => {
-                Records::capacity(active.window_end.saturating_sub(taken))
-            }
+        let Some(active) = &self.active else {
+            return usize::MAX;
         };
+        let written = bytes_taken(socket).unwrap_or_else(|| ledger.written_bytes());
+        let room = active.window_end.saturating_sub(written);
+        let records = active.sampler.records.as_ref();
+        let room = records.map_or(room, |records| records.capacity(room));
         usize::try_from(room).unwrap_or(usize::MAX)
     }
 
