@@ -257,7 +257,7 @@ fn contract_d1_what_its_sender_has_answered_is_not_written() {
             assert_eq!(numbers(&wire), expected);
             assert!(batch.is_written());
         }
-        drop(batch);
+        drop(batch.take_unwritten());
         assert_eq!(*book.settled.lock(), BTreeMap::from([(2, false)]));
         let told = book.progress.lock().get(&2).copied();
         assert_eq!(told, cut.map(|_| 1), "what was written is known");
