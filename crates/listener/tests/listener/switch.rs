@@ -230,7 +230,11 @@ impl RouteSession for Session {
     }
 
     async fn recall(&mut self) -> Vec<Delivery> {
-        std::mem::take(&mut self.switch.held.lock())
+        let mut recalled = std::mem::take(&mut *self.switch.held.lock());
+        // Their checkpoints end while the stream is still open.
+        recalled.iter_mut().for_each(|it| it.origin = None);
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        recalled
     }
 
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
