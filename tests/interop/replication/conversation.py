@@ -101,10 +101,19 @@ class Conversation:
     def missing(self):
         return [(text, name) for sent in self.sent.values() for text in sent for name in self.deaf_to([text])]
 
-    async def finish(self, lossless):
-        """Returns the numbers of messages sent, and of those that some member did not receive."""
+    def bounces(self):
+        """The error condition of each message that bounced."""
+        return {text: error for member in self.members for text, error in member.bounced if text in self.sent[member]}
+
+    async def finish(self, lossless, allowed_bounce=None):
+        """Returns the numbers of messages sent, and of those that some member did not receive.
+
+        With `lossless`, each message must reach everyone, unless it bounces with the condition `allowed_bounce`."""
         async def complete():
-            missing = self.missing()
+            missing, bounces = self.missing(), self.bounces()
+            unexpected = {text: error for text, error in bounces.items() if error != allowed_bounce}
+            assert not unexpected, f"messages bounced: {unexpected}"
+            missing = [(text, name) for text, name in missing if text not in bounces]
             assert not missing, f"{len(missing)} deliveries are missing, such as {missing[:5]}"
 
         try:
@@ -120,8 +129,6 @@ class Conversation:
             assert not member.departures, f"{member.name} saw {member.departures} leave"
             repeated = [text for text, count in member.heard.items() if count > 1]
             assert not repeated, f"{member.name} received {repeated[:5]} more than once"
-            bounced = [error for error in member.bounced if (error[0] or "").startswith(self.prefix)]
-            assert not (lossless and bounced), f"messages of {member.name} bounced: {bounced[:5]}"
         return sum(map(len, self.sent.values())), len({text for text, _ in self.missing()})
 
     async def settle(self):

@@ -8,6 +8,8 @@ from driver.report import PATIENCE, expect
 from .deployment import NODES
 
 LEADER = "node2"
+# Prosody bounces what it wrote to an s2s stream after a stopping node's last acknowledgement.
+ALLOWED_BOUNCES = {"uplink": None, "s2s": "recipient-unavailable"}
 
 
 class Outages:
@@ -36,7 +38,8 @@ class Outages:
             await event()
 
         async def verify(gateway):
-            counts = await asyncio.gather(*(it.finish(lossless) for it in conversations[gateway]))
+            allowed = ALLOWED_BOUNCES[gateway.route]
+            counts = await asyncio.gather(*(it.finish(lossless, allowed) for it in conversations[gateway]))
             sent, incomplete = map(sum, zip(*counts))
             print(f"   {gateway.domain}: {sent - incomplete} of {sent} messages reached everyone", flush=True)
             roles = [role for role, _ in before[gateway]]
@@ -44,7 +47,7 @@ class Outages:
 
         if not await self.report.check("cluster", what, happen(), 6 * PATIENCE):
             return
-        outcome = "each message arrives once" if lossless else "everyone still reads and writes"
+        outcome = "no message is lost or duplicated" if lossless else "everyone still reads and writes"
         await asyncio.gather(*(
             self.report.check(gateway.domain, f"{outcome}, and the instances stay", verify(gateway), 4 * PATIENCE)
             for gateway in self.gateways))
