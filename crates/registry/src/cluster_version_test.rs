@@ -9,7 +9,7 @@ use crate::pb::peer as pb;
 use crate::raft::Member;
 use crate::registry_test::{config, registration};
 use crate::table::{Changes, Command, RowChange};
-use crate::{ClusterVersion, DomainKey, Incarnation, Name, NodeId, Registry};
+use crate::{ClusterVersion, DomainKey, Incarnation, Name, NodeId, Placement, Policy, Registry};
 
 const PEER: NodeId = NodeId(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,6 +43,11 @@ async fn submit(registry: &Registry, command: Command) -> Result<u64, SubmitErro
 }
 
 async fn join(registry: &Registry, boot: u64, secret: &str, cluster_version: u32) -> Incarnation {
+    let command = joined(boot, secret, cluster_version);
+    Incarnation(submit(registry, command).await.unwrap())
+}
+
+fn joined(boot: u64, secret: &str, cluster_version: u32) -> Command {
     let kind = Some(pb::command::Kind::NodeJoined(pb::NodeJoined {
         node: PEER.0,
         name: "n2".to_owned(),
@@ -51,8 +56,7 @@ async fn join(registry: &Registry, boot: u64, secret: &str, cluster_version: u32
         cluster_version,
         ..pb::NodeJoined::default()
     }));
-    let command = pb::Command { kind }.try_into().unwrap();
-    Incarnation(submit(registry, command).await.unwrap())
+    pb::Command { kind }.try_into().unwrap()
 }
 
 #[tokio::test]
@@ -158,5 +162,79 @@ async fn a_record_truncated_by_an_old_leader_routes_subdomains_and_is_completed_
         registry.routes().lookup("muc.example").unwrap()[0].incarnation,
         incarnation
     );
+    registry.shutdown().await;
+}
+
+/// Registers a standby instance for the peer.
+fn place(incarnation: Incarnation) -> Command {
+    Command::Changes(Changes {
+        node: PEER,
+        incarnation,
+        sequence: 1,
+        changes: vec![RowChange::Place(registration("peer.example", 1), standby())],
+    })
+}
+
+fn standby() -> Placement {
+    Placement {
+        policy: Policy::Standby,
+        ..Placement::default()
+    }
+}
+
+#[tokio::test]
+async fn a_node_cannot_join_below_the_version_of_the_table() {
+    let dir = tempfile::tempdir().unwrap();
+    let registry = leader(&dir).await;
+    let bot = registration("bot.example", 1);
+    registry
+        .register(registration("plain.example", 2))
+        .await
+        .unwrap();
+    registry
+        .register_instance(bot.clone(), standby())
+        .await
+        .unwrap();
+    // First as a member that has never joined, then as a downgrade.
+    for boot in [1, 3] {
+        let refusal = submit(&registry, joined(boot, "s", 0)).await.unwrap_err();
+        let SubmitError::Refused(text) = refusal else {
+            panic!("{refusal:?}")
+        };
+        assert!(text.contains("n2 supports cluster version 2"), "{text}");
+        assert!(
+            text.contains("bot.example") && !text.contains("plain.example"),
+            "{text}"
+        );
+        join(&registry, boot + 1, "s", ClusterVersion::CURRENT.0).await;
+    }
+
+    registry.unregister(&bot.name, bot.id);
+    let mut applied = registry.core.replica.applied();
+    while registry.routes().lookup("bot.example").is_some() {
+        timeout(TIMEOUT, applied.changed()).await.unwrap().unwrap();
+    }
+    let incarnation = join(&registry, 5, "s", 0).await;
+    let refusal = submit(&registry, place(incarnation)).await.unwrap_err();
+    assert!(
+        refusal.to_string().contains("needs cluster version 3"),
+        "{refusal}"
+    );
+    registry.shutdown().await;
+}
+
+#[tokio::test]
+async fn an_upgrade_joins_whatever_an_older_leader_has_admitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let registry = leader(&dir).await;
+    let bot = registration("bot.example", 1);
+    registry.register_instance(bot, standby()).await.unwrap();
+    let unchecked = registry.core.raft.client_write(joined(1, "", 0).into());
+    unchecked.await.unwrap();
+    // Completes the record of the running process, and then upgrades it.
+    for (boot, stated, expected) in [(1, 0, 2), (1, 0, 2), (2, 3, 3)] {
+        join(&registry, boot, "s", stated).await;
+        assert_eq!(registry.cluster_version().0, expected);
+    }
     registry.shutdown().await;
 }

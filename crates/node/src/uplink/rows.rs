@@ -88,7 +88,7 @@ impl Drop for Row {
 
 /// Whether all members act on offers and notice when their uplink is taken over.
 pub(super) fn supports_handover(switch: &Switch) -> bool {
-    switch.registry().cluster_version() >= ClusterVersion::V3
+    switch.registry().supports(ClusterVersion::V3)
 }
 
 pub(super) fn find(switch: &Switch, name: &Name) -> Option<Registration> {

@@ -8,6 +8,7 @@ use tokio::sync::{RwLock, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::compatibility::{Downgrade, check_join, check_version, is_older_join};
 use super::drain::Drain;
 use super::quorum::Quorum;
 use crate::config::Config;
@@ -19,7 +20,7 @@ use crate::raft::wire::{Channels, Identity, Lane, Reachability};
 use crate::raft::{Member, Raft, Replica, StoredMembership, Vote};
 use crate::table::Batch;
 use crate::tasks::Tasks;
-use crate::{ClusterId, ClusterVersion, NodeId, Profile, UpgradeRequired};
+use crate::{ClusterId, NodeId, Profile, UpgradeRequired};
 
 /// What every part of a node's registry works with.
 #[derive(Clone)]
@@ -33,7 +34,7 @@ pub(crate) struct Core {
     pub(crate) last_boot: u64,
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
-    /// Held by each write to the log, and by nobody else unless leadership is handed over.
+    /// Held by each write to the log, and exclusively while leadership is handed over or an older node joins.
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) store: LogStore,
@@ -260,46 +261,23 @@ impl Core {
         self.fatal.send_replace(Some(reason.into()));
     }
 
-    /// Fails unless every member is known to support `needed`.
-    pub(crate) fn check_version(
-        &self,
-        needed: ClusterVersion,
-        feature: &str,
-    ) -> Result<(), UpgradeRequired> {
-        if self.replica.cluster_version() >= needed {
-            return Ok(());
-        }
-        let members = self.replica.read(|state| {
-            let older = state
-                .member_versions()
-                .filter(|(_, version)| *version < Some(needed));
-            older.map(|(name, _)| name.to_owned()).collect()
-        });
-        Err(UpgradeRequired {
-            feature: feature.to_owned(),
-            needed,
-            members,
-        })
-    }
-
-    /// Whether the cluster has version `needed`. From version 3 on, members that have never joined do not count.
-    pub(crate) fn supports(&self, needed: ClusterVersion) -> bool {
-        self.replica.cluster_version() >= needed
-            || needed >= ClusterVersion::V3
-                && self.replica.read(|state| {
-                    let mut versions = state.member_versions().filter_map(|(_, version)| version);
-                    versions.all(|version| version >= needed)
-                })
-    }
-
     /// Puts `batch` into the log as its leader. Returns its log index once it is committed.
     pub(crate) async fn write(&self, batch: Batch) -> Result<u64, AppendError> {
-        let _writing = self.writes.read().await;
+        let (_shared, _exclusive);
+        if batch.0.iter().any(is_older_join) {
+            // No entry that needs a newer version may be under way, or pass its check before this one is applied.
+            _exclusive = self.writes.write().await;
+            let is_applied = self.raft.ensure_linearizable().await.is_ok();
+            is_applied.then_some(()).ok_or(AppendError::NotLeading)?;
+        } else {
+            _shared = self.writes.read().await;
+        }
         for command in &batch.0 {
+            self.replica
+                .read(|state| check_join(&state.table, command))?;
             let needed = command.required_version();
-            if !self.supports(needed) {
-                self.check_version(needed, "this log entry")?;
-            }
+            self.replica
+                .read(|state| check_version(state, needed, "this log entry"))?;
         }
         let written = self.raft.client_write(batch).await;
         Ok(written?.log_id.index)
@@ -325,6 +303,10 @@ pub(crate) enum AppendError {
     #[error(transparent)]
     Version(#[from] UpgradeRequired),
     #[error(transparent)]
+    Downgrade(#[from] Downgrade),
+    #[error("this node does not lead the cluster")]
+    NotLeading,
+    #[error(transparent)]
     Raft(#[from] WriteError),
 }
 
@@ -332,6 +314,8 @@ impl From<AppendError> for Status {
     fn from(error: AppendError) -> Self {
         match error {
             AppendError::Version(error) => Self::invalid_argument(error.to_string()),
+            AppendError::Downgrade(error) => Self::invalid_argument(error.to_string()),
+            AppendError::NotLeading => not_the_leader(),
             AppendError::Raft(error) => write_status(error),
         }
     }

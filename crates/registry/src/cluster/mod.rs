@@ -1,6 +1,7 @@
 //! How a node reaches the rest of the cluster: who leads, who is there, what to ask of them.
 
 mod ask_leader;
+mod compatibility;
 mod core;
 mod drain;
 mod hello;

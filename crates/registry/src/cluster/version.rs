@@ -1,9 +1,10 @@
-//! Waits for a cluster version.
+//! Checks and waits for a cluster version.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::compatibility::{check_version, older_members};
 use super::core::Core;
 use crate::{ClusterVersion, UpgradeRequired};
 
@@ -11,6 +12,25 @@ use crate::{ClusterVersion, UpgradeRequired};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Core {
+    /// Whether the features of `needed` are available.
+    pub(crate) fn supports(&self, needed: ClusterVersion) -> bool {
+        self.replica.cluster_version() >= needed
+            || needed >= ClusterVersion::V3
+                && self
+                    .replica
+                    .read(|state| older_members(state, needed).next().is_none())
+    }
+
+    /// The same with an error that names `feature` and the members to upgrade.
+    pub(crate) fn check_version(
+        &self,
+        needed: ClusterVersion,
+        feature: &str,
+    ) -> Result<(), UpgradeRequired> {
+        self.replica
+            .read(|state| check_version(state, needed, feature))
+    }
+
     /// Whether a member has joined with a version below `needed`. Members that never joined do not count.
     pub(crate) fn has_joined_member_below(&self, needed: ClusterVersion) -> bool {
         self.replica.read(|state| {
@@ -19,7 +39,7 @@ impl Core {
         })
     }
 
-    /// Like [`Self::check_version`], but waits briefly for members that are just joining.
+    /// Like [`Self::check_version`], but counts members that have never joined, and waits briefly for them.
     pub(crate) async fn require_version(
         &self,
         needed: ClusterVersion,
@@ -29,7 +49,19 @@ impl Core {
             // The check below reports a timeout.
             let _ = timeout(JOIN_TIMEOUT, self.until_version(needed)).await;
         }
-        self.check_version(needed, feature)
+        if self.replica.cluster_version() >= needed {
+            return Ok(());
+        }
+        let members = self.replica.read(|state| {
+            let versions = state.member_versions();
+            let older = versions.filter(|(_, version)| *version < Some(needed));
+            older.map(|(name, _)| name.to_owned()).collect()
+        });
+        Err(UpgradeRequired {
+            feature: feature.to_owned(),
+            needed,
+            members,
+        })
     }
 
     /// Waits until the cluster version is at least `needed`.

@@ -1,0 +1,37 @@
+//! A member that has never joined keeps no feature of cluster version 3 or later off.
+
+use anyhow::{Result, ensure};
+use switchyard_tests::{Cluster, Cut, Host, SecondConnection};
+
+use super::release::wait_for_cluster_version;
+
+const GATEWAY: &str = "gateway.host.test";
+
+#[test]
+fn contract_b4_a_member_that_never_joined_does_not_prevent_a_handover() -> Result<()> {
+    let host = Host::start_with("", SecondConnection::Share)?;
+    Cluster::prepare_linked(3, "")?.run(|cluster| {
+        // The third node responds to the other initial members, but its own requests do not reach them.
+        (0..2).for_each(|to| cluster.links().cut(2, to, Cut::Broken));
+        for node in &mut cluster[..] {
+            node.configure(|config| config.more = host.uplink(GATEWAY))?;
+            node.start()?;
+        }
+        cluster[0].wait_ready()?;
+        cluster[1].wait_ready()?;
+        cluster[2].kill();
+        wait_for_cluster_version(&cluster[0], 1)?;
+        host.wait_for(GATEWAY, 1)?;
+
+        for holder in [0, 1] {
+            let name = cluster[holder].name();
+            for command in ["drain", "undrain"] {
+                let done = cluster[holder].cluster(&[command, name])?;
+                ensure!(done.code == 0, "{done:?}");
+            }
+        }
+        host.wait_for(GATEWAY, 2)?;
+        ensure!(host.gaps() == 0, "the uplink closed before it moved");
+        Ok(())
+    })
+}
