@@ -35,6 +35,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // The command line prints it as JSON: fields may be added, never renamed.
         .type_attribute("Connection", "#[derive(serde::Serialize)]")
         .type_attribute("ConnectionsResponse", "#[derive(serde::Serialize)]")
+        .field_attribute("ConnectionsResponse.unresponsive", "#[serde(skip)]")
         .type_attribute("DisconnectResponse", "#[derive(serde::Serialize)]")
         .type_attribute("NodeTraffic", "#[derive(serde::Serialize)]")
         .type_attribute("TraceStep", "#[derive(serde::Serialize)]")

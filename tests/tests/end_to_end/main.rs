@@ -22,6 +22,7 @@ mod filtering;
 #[path = "../../golden/mod.rs"]
 mod golden;
 mod install;
+mod instance_views;
 mod intruders;
 mod log;
 mod members;

@@ -108,6 +108,8 @@ pub(crate) struct Listing {
     pub(crate) revision: u64,
     /// Sorted by domain, then node.
     pub(crate) components: Vec<Component>,
+    /// Instances without a connection, in the same order.
+    pub(crate) awaited: Vec<Component>,
 }
 
 impl ApiClient {
@@ -185,12 +187,14 @@ impl ApiClient {
         let mut listing = Listing {
             revision: u64::MAX,
             components: Vec::new(),
+            awaited: Vec::new(),
         };
         loop {
             let page = client.list(request.clone()).await;
             let page = page.map_err(|status| self.refused(&status))?.into_inner();
             listing.revision = listing.revision.min(page.revision);
             listing.components.extend(page.components);
+            listing.awaited.extend(page.awaited);
             if page.next_page_token.is_empty() {
                 return Ok(listing);
             }

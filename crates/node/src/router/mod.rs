@@ -29,6 +29,7 @@ mod resumption;
 mod route;
 mod servers;
 mod session;
+mod silence;
 mod succession;
 mod switch;
 mod topology;

@@ -38,10 +38,7 @@ impl Registrar for Switch {
     }
 
     fn has_other_instance(&self, component: &Component) -> bool {
-        name(component).domains(self.hosts()).iter().any(|domain| {
-            let instances = self.registry().routes().lookup(domain.as_str());
-            instances.is_some_and(|it| it.len() > 1)
-        })
+        self.has_responsive_replacement(&name(component))
     }
 
     async fn unregister(&self, component: &Component, connection: ConnectionId) {

@@ -8,7 +8,7 @@ use switchyard_registry::{Incarnation, Name, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::components::{KickDamper, LocalComponents};
+use super::components::{KickDamper, LocalComponents, SilenceQueries};
 use super::dispatcher::Dispatcher;
 use super::metrics::RouterMetrics;
 use super::pending::{Waiting, WaitingTotal};
@@ -32,6 +32,7 @@ pub(crate) struct Switch {
     /// This node's incarnation while its lease is valid.
     pub(super) incarnation: watch::Receiver<Option<Incarnation>>,
     pub(super) damper: Arc<Mutex<KickDamper>>,
+    pub(super) silence: Arc<Mutex<SilenceQueries>>,
     sessions: Arc<Context>,
 }
 
@@ -84,6 +85,7 @@ impl Switch {
             topology,
             incarnation,
             damper: Arc::default(),
+            silence: Arc::default(),
             sessions,
         }
     }

@@ -2,4 +2,5 @@
 
 pub(crate) mod meters;
 pub(crate) mod metrics;
+pub(crate) mod proto;
 pub(crate) mod trace;

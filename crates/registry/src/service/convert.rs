@@ -1,24 +1,21 @@
 use crate::pb::registry as pb;
-use crate::table::{Change, Delta};
-use crate::{InstanceRole, Registration};
+use crate::table::{Change, Delta, FullRow};
 
-pub(super) fn component(
-    registration: &Registration,
-    role: InstanceRole,
-    node: &str,
-) -> pb::Component {
+pub(crate) fn component(row: &FullRow) -> pb::Component {
+    let registration = &row.registration;
     pb::Component {
         domain: registration.name.domain.to_string(),
-        node: node.to_owned(),
+        node: row.node_name.to_string(),
         incarnation: registration.incarnation.0,
         is_subdomain: registration.name.is_subdomain,
         hidden: registration.hidden,
         connection: registration.id.0,
         node_id: registration.node.0,
         exclusive: registration.exclusive,
-        instance: registration.instance_id(node),
+        instance: row.instance.clone(),
         policy: registration.placement.policy.to_string(),
-        role: role.to_string(),
+        role: row.role.to_string(),
+        resumptions: row.seat.map_or(0, |it| it.resumptions),
     }
 }
 
@@ -44,14 +41,10 @@ fn change(change: &Change) -> Option<pb::Change> {
         Change::Added(row) | Change::Removed(row) if !row.registration.name.domain.is_domain() => {
             None
         }
-        Change::Added(row) | Change::Updated(row) => Some(added(component(
-            &row.registration,
-            row.role,
-            &row.node_name,
-        ))),
+        Change::Added(row) | Change::Updated(row) => Some(added(component(row))),
         Change::Removed(row) => Some(pb::Change {
             kind: pb::change::Kind::Removed.into(),
-            component: Some(component(&row.registration, row.role, &row.node_name)),
+            component: Some(component(row)),
         }),
         Change::Awaited(_) | Change::NodeJoined { .. } | Change::NodeGone { .. } => None,
     }

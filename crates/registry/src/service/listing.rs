@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use prost::Message;
@@ -6,7 +7,7 @@ use tonic::Status;
 use super::convert;
 use crate::pb::registry as pb;
 use crate::raft::State;
-use crate::table::{Name, Row, Table};
+use crate::table::{Awaited, Name, Row, Table};
 use crate::{DomainKey, PrepareDomain};
 
 /// A page of the component table: which rows, and from where on.
@@ -72,6 +73,7 @@ impl Listing {
     pub(super) fn page(&self, state: &State) -> pb::ListResponse {
         let mut page = Page {
             components: Vec::new(),
+            awaited: Vec::new(),
             bytes: 0,
             last: None,
             next: None,
@@ -81,32 +83,65 @@ impl Listing {
         pb::ListResponse {
             revision: state.revision(),
             components: page.components,
+            awaited: page.awaited,
             next_page_token: page.next.map(|cursor| cursor.token()).unwrap_or_default(),
         }
     }
 
     fn visit(&self, table: &Table, page: &mut Page) -> ControlFlow<()> {
         if let Some(domain) = &self.domain {
-            for (name, rows) in table.find(domain) {
-                self.add(table, &name, &rows, page)?;
-            }
-            return ControlFlow::Continue(());
+            let prefix = Name::of_prefix(domain.clone());
+            let of_prefix = table.vacancies.awaited(&prefix).iter();
+            let awaited = of_prefix
+                .map(|it| (prefix.clone(), it))
+                .chain(table.awaited_at(domain));
+            let found = table.find(domain);
+            let connected = found.iter().map(|(name, rows)| (name, &rows[..]));
+            return self.add_all(table, connected, awaited, page);
         }
-        for (name, rows) in table.components_from(&self.start()) {
-            if self.is_past(name) {
-                break;
+        let start = self.start();
+        let awaited = table
+            .vacancies
+            .all_awaited()
+            .filter(|(name, _)| **name >= start);
+        let awaited = awaited.map(|(name, it)| (name.clone(), it));
+        self.add_all(table, table.components_from(&start), awaited, page)
+    }
+
+    /// Adds the rows of both kinds in the order of their names. `connected` is sorted.
+    fn add_all<'a>(
+        &self,
+        table: &Table,
+        connected: impl Iterator<Item = (&'a Name, &'a [Row])>,
+        awaited: impl Iterator<Item = (Name, &'a Awaited)>,
+        page: &mut Page,
+    ) -> ControlFlow<()> {
+        let mut by_name = BTreeMap::<Name, Vec<&Awaited>>::new();
+        awaited.for_each(|(name, it)| by_name.entry(name).or_default().push(it));
+        let mut awaited = by_name.into_iter().peekable();
+        for (name, rows) in connected.take_while(|(name, _)| !self.is_past(name)) {
+            while let Some((earlier, absent)) = awaited.next_if(|(it, _)| it < name) {
+                self.add(table, &earlier, &[], &absent, page)?;
             }
-            self.add(table, name, rows, page)?;
+            let absent = awaited.next_if(|(it, _)| it == name).map(|(_, it)| it);
+            self.add(table, name, rows, &absent.unwrap_or_default(), page)?;
         }
-        ControlFlow::Continue(())
+        awaited.try_for_each(|(name, absent)| self.add(table, &name, &[], &absent, page))
     }
 
     /// Adds the rows of one name that match.
-    fn add(&self, table: &Table, name: &Name, rows: &[Row], page: &mut Page) -> ControlFlow<()> {
+    fn add(
+        &self,
+        table: &Table,
+        name: &Name,
+        rows: &[Row],
+        awaited: &[&Awaited],
+        page: &mut Page,
+    ) -> ControlFlow<()> {
         if !self.matches_name(name) {
             return ControlFlow::Continue(());
         }
-        for (node, row) in sorted_by_node(table, rows) {
+        for (node, row, awaited) in sorted_by_node(table, rows, awaited) {
             if self.is_seen(name, node, row) || !self.matches_row(node, row) {
                 continue;
             }
@@ -117,10 +152,13 @@ impl Listing {
                 });
                 return ControlFlow::Break(());
             }
-            let component =
-                convert::component(&table.registration(name, row), table.role(name, row), node);
+            let (list, full) = match awaited {
+                Some(awaited) => (&mut page.awaited, table.awaited_row(name, awaited)),
+                None => (&mut page.components, table.full_row(name, row)),
+            };
+            let component = convert::component(&full);
             page.bytes += component.encoded_len();
-            page.components.push(component);
+            list.push(component);
             page.last = Some(Cursor {
                 name: name.clone(),
                 node: node.to_owned(),
@@ -176,6 +214,7 @@ impl Listing {
 
 struct Page {
     components: Vec<pb::Component>,
+    awaited: Vec<pb::Component>,
     /// Of all of them.
     bytes: usize,
     last: Option<Cursor>,
@@ -216,13 +255,20 @@ impl Cursor {
     }
 }
 
-/// The holders of a name by the names of their nodes.
-fn sorted_by_node<'a>(table: &'a Table, rows: &'a [Row]) -> Vec<(&'a str, &'a Row)> {
-    let mut named: Vec<(&str, &Row)> = rows
-        .iter()
-        .filter_map(|row| Some((&*table.node(row.node)?.name, row)))
+/// The connected and the awaited instances of a name, by the names of their nodes.
+fn sorted_by_node<'a>(
+    table: &'a Table,
+    rows: &'a [Row],
+    awaited: &[&'a Awaited],
+) -> Vec<(&'a str, &'a Row, Option<&'a Awaited>)> {
+    let connected = rows.iter().map(|row| (row, None));
+    let all = connected.chain(awaited.iter().map(|it| (&it.row, Some(*it))));
+    // The last node of an awaited instance may have been removed.
+    let node = |row: &Row| table.node(row.node).map_or("", |it| &*it.name);
+    let mut named: Vec<_> = all
+        .map(|(row, awaited)| (node(row), row, awaited))
         .collect();
-    named.sort_by_key(|(node, _)| *node);
+    named.sort_by_key(|(node, row, _)| (*node, row.id));
     named
 }
 
@@ -276,6 +322,60 @@ mod tests {
         Listing::new(request, |domain| {
             Ok(DomainKey::prepared(domain.to_lowercase()))
         })
+    }
+
+    #[test]
+    fn each_awaited_instance_is_on_one_page_and_among_no_components() {
+        let mut state = state();
+        let template = state.table.components().next().unwrap().1[0];
+        for (id, domain) in (100..).zip(["a", "d1", "d1", "d2x", "z"]) {
+            let awaited = Awaited {
+                row: Row {
+                    id: RegistrationId(id),
+                    ..template
+                },
+                incarnation: Incarnation(1),
+            };
+            let name = Name::of_domain(DomainKey::prepared(domain));
+            state.table.vacancies.add_awaited(name, awaited);
+        }
+        let all = pb::ListRequest::default();
+        let of_prefix = pb::ListRequest {
+            domain_prefix: Some("d".to_owned()),
+            ..all.clone()
+        };
+        let of_domain = pb::ListRequest {
+            domain: Some("d1".to_owned()),
+            ..all.clone()
+        };
+        for (filter, ids) in [
+            (all, 100..105),
+            (of_prefix, 101..104),
+            (of_domain, 101..103),
+        ] {
+            for page_size in 1..22 {
+                let (mut request, mut found) = (
+                    pb::ListRequest {
+                        page_size,
+                        ..filter.clone()
+                    },
+                    Vec::new(),
+                );
+                loop {
+                    let page = listing(request.clone()).unwrap().page(&state);
+                    found.extend(page.awaited.iter().map(|it| it.connection));
+                    request.page_token = page.next_page_token;
+                    if request.page_token.is_empty() {
+                        break;
+                    }
+                }
+                assert_eq!(found, Vec::from_iter(ids.clone()), "{page_size}");
+                assert_eq!(
+                    pages(&state, page_size, &filter),
+                    pages(&self::state(), page_size, &filter)
+                );
+            }
+        }
     }
 
     /// All pages, `size` rows each.

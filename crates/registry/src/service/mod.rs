@@ -3,7 +3,7 @@
 mod api;
 mod changing;
 mod cluster;
-mod convert;
+pub(crate) mod convert;
 mod listing;
 mod long_answers;
 pub(crate) mod peer;

@@ -121,6 +121,7 @@ impl registry_server::Registry for RegistryService {
             serving: found.components.iter().find(is_chosen).cloned(),
             revision: found.revision,
             components: found.components,
+            awaited: found.awaited,
         }))
     }
 

@@ -5,7 +5,7 @@ use parking_lot::{Mutex, RwLock};
 use super::convert;
 use crate::pb::registry as pb;
 use crate::raft::{Replica, State};
-use crate::{InstanceRole, Registration};
+use crate::table::FullRow;
 
 /// Copies of the table that there may be at once, however many watchers read them.
 pub(super) const MOST: usize = 4;
@@ -25,15 +25,7 @@ pub(super) struct Snapshot {
     pub(super) length: usize,
     /// None once the history no longer reaches back to it: who still reads it then could not go on
     /// behind it.
-    rows: RwLock<Option<Vec<Row>>>,
-}
-
-/// A row of the table, as it is copied while the table stands still: without its strings.
-#[derive(Debug)]
-struct Row {
-    registration: Registration,
-    role: InstanceRole,
-    node: Arc<str>,
+    rows: RwLock<Option<Vec<FullRow>>>,
 }
 
 impl Snapshots {
@@ -77,14 +69,7 @@ impl Snapshot {
         let rows = table
             .components()
             .flat_map(|(name, rows)| rows.iter().map(move |row| (name, row)));
-        let rows = rows.filter_map(|(name, row)| {
-            Some(Row {
-                registration: table.registration(name, row),
-                role: table.role(name, row),
-                node: Arc::clone(&table.node(row.node)?.name),
-            })
-        });
-        let rows: Vec<Row> = rows.collect();
+        let rows: Vec<_> = rows.map(|(name, row)| table.full_row(name, row)).collect();
         Self {
             revision: state.revision(),
             length: rows.len(),
@@ -96,7 +81,6 @@ impl Snapshot {
     pub(super) fn rows(&self, start: usize, most: usize) -> Option<Vec<pb::Change>> {
         let rows = self.rows.read();
         let rows = rows.as_ref()?.iter().skip(start).take(most);
-        let component = |row: &Row| convert::component(&row.registration, row.role, &row.node);
-        Some(rows.map(component).map(convert::added).collect())
+        Some(rows.map(convert::component).map(convert::added).collect())
     }
 }

@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -15,12 +14,11 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, StreamOwned};
 
 use super::relay::{DeadHost, Relay, drop_packets};
 use super::{
-    LOST, RECEIVER, SENDER, receive_bounces, receive_nothing, send_lost, start, wait_until_written,
+    LOST, RECEIVER, SENDER, SILENCE, receive_bounces, receive_nothing, send_lost, start,
+    wait_until_written,
 };
 
 const NO_TIMEOUT: &str = "write_timeout = 600000";
-/// Longer than a node needs to detect a silent host.
-const SILENCE: Duration = Duration::from_secs(7);
 /// More messages than a receive buffer holds, and fewer than an outbox does.
 const BURST: usize = 600;
 

@@ -2,7 +2,10 @@
 
 mod components;
 mod relay;
+mod replicas;
 mod servers;
+
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -11,6 +14,8 @@ use switchyard_tests::{Cluster, Component, Node, SERVED_HOST};
 const SENDER: &str = "sender.example";
 const RECEIVER: &str = "receiver.example";
 const LOST: [&str; 3] = ["lost0", "lost1", "lost2"];
+/// Longer than a node needs to detect a silent host.
+const SILENCE: Duration = Duration::from_secs(7);
 
 /// Starts nodes whose component listeners have `options`.
 fn start(count: usize, options: &str) -> Result<Cluster> {

@@ -50,8 +50,10 @@ pub(crate) enum Column {
     Instance,
     /// How its domain's instances share traffic
     Policy,
-    /// active, standby or draining
+    /// active, standby, draining or awaited
     Role,
+    /// How often the instance has continued on a new connection
+    Resumed,
     /// How long it has been connected
     Age,
     /// The TLS version
@@ -72,10 +74,11 @@ enum Value<'a> {
 }
 
 /// Causes come before their effects: a hundred servers that are down do not hide one slow component.
-const STATES: [&str; 9] = [
+const STATES: [&str; 10] = [
     "slow",
     "floods",
     "down",
+    "awaited",
     "absent",
     "held",
     "errors",
@@ -85,24 +88,28 @@ const STATES: [&str; 9] = [
 ];
 
 impl Column {
+    /// Those that only some tables need. See [`Self::for_instances`].
+    pub(crate) const OF_INSTANCES: [Self; 4] =
+        [Self::Instance, Self::Policy, Self::Role, Self::Resumed];
+
     /// All of them, from left to right.
     pub(crate) fn all() -> &'static [Self] {
         Self::value_variants()
     }
 
-    /// The columns that tell instances apart. Empty if `rows` has no replicated component.
-    pub(crate) fn for_replicas(rows: &[&Connection]) -> &'static [Self] {
+    /// The columns about instances that `rows` needs: none unless a component is replicated or has resumed.
+    pub(crate) fn for_instances(rows: &[&Connection]) -> Vec<Self> {
         let (mut names, mut instances) = (
             HashSet::new(),
             rows.iter().filter(|it| !it.instance.is_empty()),
         );
-        if instances
-            .any(|it| it.policy != "local" || it.role != "active" || !names.insert(&it.name))
-        {
-            &[Self::Instance, Self::Policy, Self::Role]
-        } else {
-            &[]
-        }
+        let is_replicated = instances
+            .any(|it| it.policy != "local" || it.role != "active" || !names.insert(&it.name));
+        let is_needed = |column: &Self| match column {
+            Self::Resumed => rows.iter().any(|it| it.resumptions > 0),
+            _ => is_replicated,
+        };
+        Self::OF_INSTANCES.into_iter().filter(is_needed).collect()
     }
 
     /// What stands above it.
@@ -174,6 +181,7 @@ impl Column {
             Self::Instance => Value::Text(&it.instance),
             Self::Policy => Value::Text(&it.policy),
             Self::Role => Value::Text(&it.role),
+            Self::Resumed => Value::Count(it.resumptions.into()),
             Self::Age => Value::Millis(it.connected_ms),
             Self::Tls => Value::Text(&it.tls),
             Self::Address => Value::Text(&it.address),

@@ -17,7 +17,13 @@ pub(crate) fn title(connection: &Connection) -> String {
 
 /// Finds a connection again in the next snapshot.
 pub(crate) fn identity(it: &Connection) -> String {
-    [&*it.kind, &it.name, &it.node, &it.own, &it.address].join(" ")
+    // Awaited instances have no address that tells them apart.
+    let awaited = if it.role == "awaited" {
+        &*it.instance
+    } else {
+        ""
+    };
+    [&*it.kind, &it.name, &it.node, &it.own, &it.address, awaited].join(" ")
 }
 
 /// All that is known of a connection, as labels with their texts.
@@ -59,12 +65,20 @@ pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
 }
 
 fn whereabouts(it: &Connection) -> String {
-    let mut parts = vec![format!("{} on {}", it.kind, it.node)];
+    let mut parts = vec![match &*it.role {
+        "awaited" => format!("last on {}", it.node),
+        _ => format!("{} on {}", it.kind, it.node),
+    }];
     if !it.instance.is_empty() {
         parts.push(format!(
             "instance {} ({}, balance {})",
             it.instance, it.role, it.policy
         ));
+    }
+    match it.resumptions {
+        0 => {}
+        1 => parts.push("resumed once".to_owned()),
+        times => parts.push(format!("resumed {times} times")),
     }
     if !it.own.is_empty() {
         parts.push(format!("as {}", it.own));

@@ -115,6 +115,7 @@ impl Snapshot {
                 Level::Warning,
             ),
             (found(Level::Warning), "warning(s)", Level::Warning),
+            (those(|it| it.state == "awaited"), "awaited", Level::Warning),
             (those(|it| it.state == "absent"), "absent", Level::Warning),
             (
                 those(|it| it.state == "errors"),

@@ -26,7 +26,6 @@ const COLUMNS: [Column; 10] = [
 /// All that the page shows to a viewer who wants `selection`.
 pub(super) fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Value {
     let rows = selection.of(&snapshot.traffic.connections);
-    let columns = [&COLUMNS, Column::for_replicas(&rows)].concat();
     json!({
         "cluster": snapshot.status.cluster,
         "leader": snapshot.status.leader,
@@ -36,11 +35,10 @@ pub(super) fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sam
         "culprits": culprits(snapshot),
         "node_columns": NodeRow::HEADINGS,
         "nodes": snapshot.nodes(),
-        "columns": columns.iter().copied().map(column).collect::<Value>(),
         "descending": selection.is_descending(),
-        "components": table(&rows, &columns, &["component", "domain"]),
-        "remotes": table(&rows, &columns, &["s2s-in", "s2s-out", "uplink"]),
-        "links": table(&rows, &columns, &["link"]),
+        "components": table(&rows, &["component", "domain"]),
+        "remotes": table(&rows, &["s2s-in", "s2s-out", "uplink"]),
+        "links": table(&rows, &["link"]),
         "now": snapshot.traffic.nodes,
         "history": samples.iter().map(sample).collect::<Value>(),
     })
@@ -59,12 +57,15 @@ fn column(it: Column) -> Value {
     json!({ "key": it.to_string(), "heading": it.heading(), "meaning": it.meaning(), "figure": it.is_figure() })
 }
 
-fn table(rows: &[&Connection], columns: &[Column], kinds: &[&str]) -> Value {
-    let rows = rows
-        .iter()
-        .copied()
-        .filter(|it| kinds.contains(&it.kind.as_str()));
-    json!({ "count": rows.clone().count(), "rows": rows.take(MOST_ROWS).map(|it| row(it, columns)).collect::<Value>() })
+fn table(rows: &[&Connection], kinds: &[&str]) -> Value {
+    let mut rows = rows.to_vec();
+    rows.retain(|it| kinds.contains(&it.kind.as_str()));
+    let columns = [&COLUMNS[..], &Column::for_instances(&rows)].concat();
+    json!({
+        "count": rows.len(),
+        "columns": columns.iter().copied().map(column).collect::<Value>(),
+        "rows": rows.iter().take(MOST_ROWS).map(|it| row(it, &columns)).collect::<Value>(),
+    })
 }
 
 fn row(it: &Connection, columns: &[Column]) -> Value {

@@ -101,6 +101,7 @@ impl Census {
             silent: all.silent.clone(),
             nodes: all.nodes.clone(),
             revision: all.revision,
+            unresponsive: false,
         })
     }
 
@@ -159,6 +160,13 @@ impl Census {
             all.nodes.extend(answer.nodes);
             all.omitted += answer.omitted;
         }
+        let awaited = self
+            .registry
+            .awaited_components()
+            .into_iter()
+            .map(rows::of_awaited);
+        all.connections
+            .extend(awaited.filter(|row| is_called(row, name.as_deref())));
         all.nodes.sort_by(|one, other| one.node.cmp(&other.node));
         all.connections = rows::merged(all.connections);
         Ok(all)
@@ -178,9 +186,9 @@ impl Census {
             ConnectionsResponse {
                 omitted: cut(&mut connections, MOST),
                 connections,
-                silent: Vec::new(),
                 nodes: vec![census.own_traffic()],
                 revision: census.registry.revision(),
+                ..ConnectionsResponse::default()
             }
         });
         counting.await.map_err(stopping)
@@ -199,11 +207,9 @@ impl Census {
         for reading in meters.readings() {
             let mut row = rows::of_reading(&reading);
             if let Some(holder) = holders.get(&Arc::as_ptr(&reading.meter))
-                && let Some((listed, role)) =
-                    self.registry.instance(&holder.name, holder.registration)
+                && let Some(listed) = self.registry.component(&holder.name, holder.registration)
             {
-                row.instance = listed.instance_id(self.registry.name());
-                (row.policy, row.role) = (listed.placement.policy.to_string(), role.to_string());
+                rows::set_instance(&mut row, listed);
             }
             found.push(row);
         }
@@ -235,9 +241,12 @@ impl Census {
 
     /// What the component at `domain` is called: by its prefix, if it has one (contract R4).
     fn name_at(&self, domain: &str) -> String {
-        let routes = self.registry.routes().lookup(domain).unwrap_or_default();
-        routes
+        let listing = self.registry.routes().listing(domain);
+        let awaited = listing.seats.first().map(|it| &it.registration);
+        listing
+            .rows
             .first()
+            .or(awaited)
             .map_or(domain, |route| route.name.domain.as_str())
             .to_owned()
     }

@@ -1,7 +1,11 @@
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use switchyard_registry::{Registration, Registry};
+use switchyard_registry::registry_api::Component;
+use switchyard_registry::{
+    ConnectionKey, DomainKey, InstanceRole, Name, NoQuorum, NodeId, Registration, RegistrationId,
+    Registry,
+};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -13,7 +17,7 @@ use crate::router::Switch;
 const DEFAULT_DRAIN_SECONDS: u32 = 30;
 const MAX_DRAIN_SECONDS: u32 = 3600;
 
-/// Ends the connections of one component, for an operator.
+/// Ends the connections and the awaited instances of one component, for an operator.
 pub(super) struct Disconnection<'a> {
     /// Where the component is reached.
     domain: String,
@@ -24,10 +28,9 @@ pub(super) struct Disconnection<'a> {
 impl<'a> Disconnection<'a> {
     /// Of the component at the domain `name`, or else of the one with that prefix (contract R4).
     pub(super) fn of(name: &Domain, switch: &'a Switch, registry: &'a Registry) -> Self {
-        let holders = |domain: &str| registry.routes().lookup(domain).unwrap_or_default();
+        let holders = |domain: &str| registry.components_at(&DomainKey::prepared(domain));
         let is_prefix = |below: &String| {
-            holders(name.as_str()).is_empty()
-                && holders(below).iter().any(|it| it.name.is_subdomain)
+            holders(name.as_str()).is_empty() && holders(below).iter().any(|it| it.is_subdomain)
         };
         let below = switch.hosts().first().map(|host| format!("{name}.{host}"));
         Self {
@@ -44,12 +47,14 @@ impl<'a> Disconnection<'a> {
             .then(|| self.registry.name().to_owned());
         DisconnectResponse {
             nodes: own.into_iter().collect(),
-            silent: Vec::new(),
+            ..DisconnectResponse::default()
         }
     }
 
     /// On the node called `at`, or on all. Those are asked too of which this node's table does not know that they have it.
-    pub(super) async fn in_cluster(&self, at: Option<&str>) -> DisconnectResponse {
+    pub(super) async fn in_cluster(&self, at: Option<&str>) -> Result<DisconnectResponse, Status> {
+        // First, so that none of them resumes on a node that has been asked already.
+        let dismissed = self.dismiss_absent(at).await;
         let is_meant = |node: &str| at.is_none_or(|at| at == node);
         let mut holders = self.holders();
         let own = is_meant(self.registry.name()).then(|| self.on_this_node());
@@ -77,20 +82,67 @@ impl<'a> Disconnection<'a> {
         // The operator's next command should not list them. Without a majority the table does not change.
         holders.retain(|(node, _)| nodes.contains(node));
         let _in_time = timeout(PATIENCE, self.until_unregistered(&holders)).await;
-        DisconnectResponse {
+        let mut dismissed = dismissed?;
+        // An instance may have left its node just before that was asked.
+        dismissed.extend(self.dismiss_absent(at).await?);
+        Ok(DisconnectResponse {
             nodes,
             silent: heard.silent,
-        }
+            dismissed,
+        })
     }
 
-    /// Starts to drain one instance, on whichever node has it.
+    /// Dismisses the instances that have no connection and could return. Returns the ids of the awaited ones.
+    async fn dismiss_absent(&self, at: Option<&str>) -> Result<Vec<String>, Status> {
+        let mut awaited = self.instances();
+        awaited.retain(|it| is_awaited(it) && at.is_none_or(|at| at == it.node));
+        let is_meant = |key: &ConnectionKey| {
+            let node = self.registry.routes().node(key.0);
+            at.is_none_or(|at| node.is_some_and(|it| &*it.name == at))
+                || awaited.iter().any(|it| key_of(it) == *key)
+        };
+        let domain = DomainKey::prepared(&*self.domain);
+        let mut names = self.registry.names_of(&domain);
+        if self.instances().is_empty() {
+            // After its hold, nothing lists the instance of a prefix, but it can still resume.
+            names.push(Name::of_prefix(domain));
+        }
+        for name in names {
+            let mut keys = self.registry.absent_instances(&name);
+            keys.retain(is_meant);
+            // Without a quorum, ending the connections is still worth reporting as a success.
+            if let Err(error) = self.registry.dismiss(&name, &keys).await
+                && !awaited.is_empty()
+            {
+                return Err(not_dismissed(error));
+            }
+        }
+        Ok(awaited.into_iter().map(|it| it.instance).collect())
+    }
+
+    /// Starts to drain one instance, on whichever node has it, or dismisses it if it is awaited.
     pub(super) async fn drain(&self, request: DrainInstanceRequest) -> Result<(), Status> {
-        let holders = self.holders();
+        let find = || {
+            self.instances()
+                .into_iter()
+                .find(|it| it.instance == request.instance)
+        };
+        let mut found = find();
+        while let Some(awaited) = found.take_if(|it| is_awaited(it)) {
+            let name = Name {
+                domain: DomainKey::prepared(&*awaited.domain),
+                is_subdomain: awaited.is_subdomain,
+            };
+            let dismissed = self.registry.dismiss(&name, &[key_of(&awaited)]).await;
+            dismissed.map_err(not_dismissed)?;
+            // It may have resumed just before.
+            found = find();
+            if found.is_none() {
+                return Ok(());
+            }
+        }
         let not_found = || {
-            let mut known: Vec<_> = holders
-                .iter()
-                .map(|(node, it)| it.instance_id(node))
-                .collect();
+            let mut known: Vec<_> = self.instances().into_iter().map(|it| it.instance).collect();
             known.sort();
             Status::not_found(match &known[..] {
                 [] => format!(
@@ -105,29 +157,22 @@ impl<'a> Disconnection<'a> {
                 ),
             })
         };
-        let (name, row) = holders
-            .iter()
-            .find(|(node, it)| it.instance_id(node) == request.instance)
-            .ok_or_else(not_found)?;
-        if row.node == self.registry.node_id() {
+        let row = found.ok_or_else(not_found)?;
+        let ((node, id), name) = (key_of(&row), row.node);
+        if node == self.registry.node_id() {
             let seconds = match request.seconds {
                 0 => DEFAULT_DRAIN_SECONDS,
                 seconds => seconds.min(MAX_DRAIN_SECONDS),
             };
-            return match self.switch.drain(
-                &self.domain,
-                row.id,
-                Duration::from_secs(seconds.into()),
-            ) {
+            return match self
+                .switch
+                .drain(&self.domain, id, Duration::from_secs(seconds.into()))
+            {
                 Ok(is_found) => is_found.then_some(()).ok_or_else(not_found),
                 Err(error) => Err(Status::failed_precondition(error.to_string())),
             };
         }
-        let node = self
-            .registry
-            .routes()
-            .node(row.node)
-            .ok_or_else(not_found)?;
+        let node = self.registry.routes().node(node).ok_or_else(not_found)?;
         let mut client = TrafficClient::new(self.registry.channel(&node)?);
         let request = DrainInstanceRequest {
             node: self.registry.node_id().0,
@@ -144,6 +189,12 @@ impl<'a> Disconnection<'a> {
         Err(Status::failed_precondition(format!(
             "node {name} did not confirm the drain: {reason}"
         )))
+    }
+
+    /// The connected and the awaited instances of the domain.
+    fn instances(&self) -> Vec<Component> {
+        self.registry
+            .components_at(&DomainKey::prepared(&*self.domain))
     }
 
     /// The registrations of the domain, with the names of their nodes.
@@ -166,4 +217,21 @@ impl<'a> Disconnection<'a> {
             routes.changed(seen).await;
         }
     }
+}
+
+fn is_awaited(instance: &Component) -> bool {
+    instance.role == InstanceRole::Awaited.to_string()
+}
+
+fn key_of(instance: &Component) -> ConnectionKey {
+    (
+        NodeId(instance.node_id),
+        RegistrationId(instance.connection),
+    )
+}
+
+fn not_dismissed(error: NoQuorum) -> Status {
+    Status::failed_precondition(format!(
+        "cannot dismiss an awaited instance: {error}: see \"switchyard cluster status\""
+    ))
 }

@@ -10,11 +10,11 @@ mod collator;
 mod disconnection;
 mod node_trace;
 mod others;
-pub(crate) mod proto;
 mod remotes;
 mod rows;
 mod service;
 
+pub(crate) use crate::telemetry::proto;
 pub(crate) use census::LONGEST_ANSWER;
 pub(crate) use others::Others;
 pub(crate) use service::{Scope, TrafficService};

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use switchyard_listener::Holdup;
+use switchyard_registry::registry_api::Component;
 use tokio::time::Instant;
 
 use super::proto::Connection;
@@ -24,6 +25,7 @@ enum State {
     Slow,
     Floods,
     Down,
+    Awaited,
     Absent,
     Held,
     Errors,
@@ -172,6 +174,26 @@ pub(super) fn of_departure(departure: Departure) -> Connection {
     }
 }
 
+pub(super) fn of_awaited(instance: Component) -> Connection {
+    let mut row = Connection {
+        node: instance.node.clone(),
+        state: State::Awaited.to_string(),
+        why: "keeps its role and share until it returns or its hold ends".to_owned(),
+        ..of_domain(instance.domain.clone())
+    };
+    set_instance(&mut row, instance);
+    row
+}
+
+pub(super) fn set_instance(row: &mut Connection, listed: Component) {
+    (row.instance, row.resumptions) = (listed.instance, listed.resumptions);
+    (row.policy, row.role) = (listed.policy, listed.role);
+}
+
+fn is_awaited(row: &Connection) -> bool {
+    row.kind == DOMAIN && !row.instance.is_empty()
+}
+
 fn of_domain(name: String) -> Connection {
     Connection {
         kind: DOMAIN.to_owned(),
@@ -193,14 +215,15 @@ fn by_reason(counts: &[(&str, u64)]) -> BTreeMap<String, u64> {
 }
 
 /// The rows of all nodes as an operator sees them. What waits or was bounced for a domain, wherever, counts for its
-/// connection; of several, for the one that has most waiting itself.
+/// connection; of several, for an awaited instance, or else for the one that has most waiting itself.
 pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
-    let (domains, mut rows): (Vec<_>, Vec<_>) =
-        rows.into_iter().partition(|row| row.kind == DOMAIN);
+    let (domains, mut rows): (Vec<_>, Vec<_>) = rows
+        .into_iter()
+        .partition(|row| row.kind == DOMAIN && !is_awaited(row));
     let mut departures: Vec<_> = rows.extract_if(.., |row| row.kind == DEPARTURE).collect();
-    rows.sort_by_key(|row| row.waiting_bytes);
+    rows.sort_by_key(|row| (is_awaited(row), row.waiting_bytes));
     let is_destination = |row: &Connection| {
-        row.kind == Kind::Component.as_ref() || row.kind == Kind::S2sOut.as_ref()
+        row.kind == Kind::Component.as_ref() || row.kind == Kind::S2sOut.as_ref() || is_awaited(row)
     };
     let destinations = rows
         .iter()
@@ -222,7 +245,7 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
         let row = places
             .get(&gone.name)
             .and_then(|place| rows.get_mut(*place));
-        if let Some(row) = row.filter(|row| row.kind == DOMAIN) {
+        if let Some(row) = row.filter(|row| row.kind == DOMAIN && !is_awaited(row)) {
             let ago = duration(Duration::from_millis(gone.state_ms));
             row.why = format!("left {} {ago} ago: {}", gone.node, gone.why);
             (row.node, row.address) = (gone.node, gone.address);
@@ -257,7 +280,7 @@ fn conclude(row: &mut Connection) {
         Ok(state) => state,
     };
     let mut words = vec![std::mem::take(&mut row.why)];
-    if row.waiting_bytes > 0 && (row.oldest_ms >= 1000 || state == State::Absent) {
+    if row.waiting_bytes > 0 && (row.oldest_ms >= 1000 || row.kind == DOMAIN) {
         let oldest = duration(Duration::from_millis(row.oldest_ms));
         words.push(format!(
             "{} wait, the oldest for {oldest}",

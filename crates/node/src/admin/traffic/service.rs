@@ -219,6 +219,12 @@ impl Traffic for TrafficService {
     ) -> Result<Response<ConnectionsResponse>, Status> {
         self.check_peer(&Caller::of(request.extensions()), request.get_ref().node)?;
         let response = match self.scope {
+            Scope::Node if request.get_ref().only_responsiveness => Ok(ConnectionsResponse {
+                unresponsive: !self
+                    .switch
+                    .has_responsive_instance(request.get_ref().domain()),
+                ..ConnectionsResponse::default()
+            }),
             Scope::Node => self.census.of_node(request.into_inner().domain).await,
             Scope::Cluster => self.connections_of_cluster(request.into_inner()).await,
         };
@@ -255,7 +261,10 @@ impl Traffic for TrafficService {
             address, certificate, %domain, at,
             "An administrator disconnects a component"
         );
-        Ok(Response::new(disconnection.in_cluster(at.as_deref()).await))
+        disconnection
+            .in_cluster(at.as_deref())
+            .await
+            .map(Response::new)
     }
 
     async fn drain_instance(

@@ -11,7 +11,7 @@ use crate::cli::exit::Failure;
 use crate::cli::output::{print, print_json};
 use crate::cli::runtime::block_on;
 
-/// Ends the connections of a component. Fails if there was none, or if one may be left.
+/// Ends the connections and the awaited instances of a component. Fails if there was none, or if one may be left.
 pub(super) fn run(args: &DisconnectArgs) -> Result<(), Failure> {
     let (target, domain) = (api_target::resolve(&args.api)?, &args.domain);
     Ok(block_on(async {
@@ -24,11 +24,18 @@ pub(super) fn run(args: &DisconnectArgs) -> Result<(), Failure> {
         let done = client.disconnect(request).await?;
         if args.api.json {
             print_json(&done)?;
-        } else if !done.nodes.is_empty() {
-            print(&format!(
-                "{domain} was disconnected from {}; it may connect again\n",
-                done.nodes.join(", ")
-            ))?;
+        } else {
+            if !done.nodes.is_empty() {
+                print(&format!(
+                    "{domain} was disconnected from {}; it may connect again\n",
+                    done.nodes.join(", ")
+                ))?;
+            }
+            for instance in &done.dismissed {
+                print(&format!(
+                    "instance {instance} of {domain} is no longer awaited\n"
+                ))?;
+            }
         }
         ensure!(
             done.silent.is_empty(),
@@ -36,7 +43,7 @@ pub(super) fn run(args: &DisconnectArgs) -> Result<(), Failure> {
              cluster status\"",
             done.silent.join(", ")
         );
-        if done.nodes.is_empty() {
+        if done.nodes.is_empty() && done.dismissed.is_empty() {
             bail!(not_there(&client, args).await?);
         }
         Ok(())

@@ -42,9 +42,10 @@ pub(super) fn run(args: &DrainInstanceArgs) -> Result<(), Failure> {
                 domain: Some(domain.to_owned()),
                 ..ListRequest::default()
             };
-            let listed = client.list(request).await?.components;
-            if listed.iter().all(|it| it.instance != *instance) {
-                break listed.len();
+            let listed = client.list(request).await?;
+            let mut all = listed.components.iter().chain(&listed.awaited);
+            if all.all(|it| it.instance != *instance) {
+                break listed.components.len();
             }
             ensure!(
                 Instant::now() < deadline + CLOSE_TIMEOUT,

@@ -13,27 +13,33 @@ use crate::units::{bytes, count, duration};
 /// So many that are in trouble are explained.
 const EXPLAINED: usize = 10;
 
-/// A row for each component, and how many there are. Figures that its node has not told are question marks.
-/// A second table lists the instances of replicated components, or all instances if `is_detailed`.
-pub(super) fn table(listing: &Listing, connections: &[Connection], is_detailed: bool) -> String {
+/// Finds the connection of a listed component.
+fn connection_of<'a>(
+    connections: &'a [Connection],
+) -> impl Fn(&'a Component) -> Option<&'a Connection> {
     let known = connections.iter().filter(|it| it.kind == "component");
     let known: HashMap<_, _> = known
         .map(|it| ((&it.name, &it.node, &*it.instance), it))
         .collect();
+    move |component| {
+        // Older releases report no instance id.
+        let mut ids = [&*component.instance, ""].into_iter();
+        ids.find_map(|id| {
+            known
+                .get(&(&component.domain, &component.node, id))
+                .copied()
+        })
+    }
+}
+
+/// A row for each connected component, and how many there are. Figures that its node has not told are question marks.
+pub(super) fn table(listing: &Listing, connections: &[Connection]) -> String {
+    let connection_of = connection_of(connections);
     let mut table = Table::new([
         "DOMAIN", "NODE", "STATE", "UP", "IN/S", "OUT/S", "WAITING", "ERRORS", "KIND",
     ]);
-    let mut instances = None;
-    for (component, copies) in listing
-        .components
-        .chunk_by(|a, b| a.domain == b.domain)
-        .flat_map(|all| all.iter().map(|it| (it, all.len())))
-    {
-        // Older releases report no instance id.
-        let mut ids = [&*component.instance, ""].into_iter();
-        let connection = ids
-            .find_map(|id| known.get(&(&component.domain, &component.node, id)))
-            .copied();
+    for component in &listing.components {
+        let connection = connection_of(component);
         let cell = |of: fn(&Connection) -> String| connection.map_or_else(|| "?".to_owned(), of);
         table.push([
             component.domain.clone(),
@@ -46,38 +52,61 @@ pub(super) fn table(listing: &Listing, connections: &[Connection], is_detailed: 
             cell(|it| count(it.refused.values().chain(it.bounced.values()).sum::<u64>() as f64)),
             kind(component),
         ]);
-        if !component.instance.is_empty()
-            && (is_detailed || copies > 1 || component.policy != "local")
-        {
-            let Component {
-                domain,
-                instance,
-                policy,
-                role,
-                ..
-            } = component.clone();
-            instances
-                .get_or_insert_with(|| {
-                    Table::new(["DOMAIN", "INSTANCE", "POLICY", "ROLE", "ADDRESS"])
-                })
-                .push([
-                    domain,
-                    instance,
-                    policy,
-                    role,
-                    cell(|it| it.address.clone()),
-                ]);
-        }
     }
-    let instances = instances.map(|it| format!("\n{it}")).unwrap_or_default();
     let count = match listing.components.len() {
         1 => "1 component".to_owned(),
         count => format!("{count} components"),
     };
-    format!(
-        "{table}{count} (revision {})\n{instances}",
-        listing.revision
-    )
+    format!("{table}{count} (revision {})\n", listing.revision)
+}
+
+/// The instances that are replicated, awaited or have resumed, or all of them if `is_detailed`.
+pub(super) fn instances(
+    listing: &Listing,
+    connections: &[Connection],
+    is_detailed: bool,
+) -> String {
+    let mut all: Vec<_> = listing.components.iter().chain(&listing.awaited).collect();
+    all.sort_by_key(|it| &it.domain);
+    let has_moved = |it: &Component| it.role == "awaited" || it.resumptions > 0;
+    let mut shown = Vec::new();
+    for copies in all.chunk_by(|a, b| a.domain == b.domain) {
+        shown.extend(copies.iter().copied().filter(|it| {
+            !it.instance.is_empty()
+                && (is_detailed || copies.len() > 1 || it.policy != "local" || has_moved(it))
+        }));
+    }
+    if shown.is_empty() {
+        return String::new();
+    }
+    let connection_of = connection_of(connections);
+    let cells = |it| {
+        let address = connection_of(it).map(|it| &*it.address);
+        let address = address.unwrap_or(if it.role == "awaited" { "-" } else { "?" });
+        [&*it.domain, &it.instance, &it.policy, &it.role, address].map(str::to_owned)
+    };
+    if !shown.iter().copied().any(has_moved) {
+        let mut table = Table::new(["DOMAIN", "INSTANCE", "POLICY", "ROLE", "ADDRESS"]);
+        shown.into_iter().for_each(|it| table.push(cells(it)));
+        return format!("\n{table}");
+    }
+    // The id names only the first node of an instance.
+    let mut table = Table::new([
+        "DOMAIN", "INSTANCE", "POLICY", "ROLE", "ADDRESS", "NODE", "RESUMED",
+    ]);
+    for it in shown {
+        let [domain, instance, policy, role, address] = cells(it);
+        table.push([
+            domain,
+            instance,
+            policy,
+            role,
+            address,
+            it.node.clone(),
+            it.resumptions.to_string(),
+        ]);
+    }
+    format!("\n{table}")
 }
 
 fn kind(component: &Component) -> String {
@@ -109,6 +138,10 @@ fn verdict(it: &Connection) -> String {
         ..
     } = it;
     let heading = match (&*it.kind, it.state_ms) {
+        ("domain", _) if state == "awaited" => format!(
+            "{name}: instance {} is awaited, last on {node}",
+            it.instance
+        ),
         ("domain", _) => format!("{name}: no connection is known"),
         (_, 0) => format!("{name} on {node}, from {address}: {state}"),
         (_, since) => format!(

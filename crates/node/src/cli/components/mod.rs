@@ -46,7 +46,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
             domain,
             at,
             limit: u32::MAX,
-            node: 0,
+            ..ConnectionsRequest::default()
         });
         let (waiting, traffic) = tokio::join!(waiting, traffic);
         // The table is worth having without the figures, from a node of an earlier version for one.
@@ -68,8 +68,9 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
     let connections = traffic.connections;
     let table = match listing.components.is_empty() {
         true => describe_none(args, listing.revision),
-        false => listing::table(&listing, &connections, args.domain.is_some()),
+        false => listing::table(&listing, &connections),
     };
+    let table = table + &listing::instances(&listing, &connections, args.domain.is_some());
     let more = match args.domain {
         Some(_) => connections.iter().map(listing::details).collect(),
         None => listing::troubles(&connections),
@@ -112,6 +113,8 @@ struct ComponentsJson<'a> {
     connections: &'a [Connection],
     /// How many connections of any kind there are beside those that were told.
     connections_omitted: u64,
+    /// Instances without a connection that keep their role and share.
+    awaited: &'a [Component],
 }
 
 impl<'a> ComponentsJson<'a> {
@@ -128,6 +131,7 @@ impl<'a> ComponentsJson<'a> {
             waiting_omitted: waiting.omitted,
             connections: &traffic.connections,
             connections_omitted: traffic.omitted,
+            awaited: &listing.awaited,
         }
     }
 }
@@ -191,10 +195,12 @@ mod tests {
             instance: "node1/3".to_owned(),
             policy: "local".to_owned(),
             role: "active".to_owned(),
+            resumptions: 0,
         };
         Listing {
             revision: 42,
             components: vec![component],
+            awaited: Vec::new(),
         }
     }
 
@@ -234,8 +240,8 @@ mod tests {
         .unwrap();
         let expected = "{\"revision\":42,\"components\":[{\"domain\":\"a.example\",\
                         \"node\":\"node1\",\"incarnation\":7,\"is_subdomain\":true,\
-                        \"hidden\":false,\"connection\":3,\"node_id\":11,\"exclusive\":true,\"instance\":\"node1/3\",\"policy\":\"local\",\"role\":\"active\"}],\"waiting\":[{\"domain\":\"b.example\",\"node\":\"node2\",\
-                        \"stanzas\":3,\"bytes\":600,\"waiting_ms\":1250}],\"silent\":[\"node3\"],\"waiting_omitted\":2,\"connections\":[],\"connections_omitted\":0}";
+                        \"hidden\":false,\"connection\":3,\"node_id\":11,\"exclusive\":true,\"instance\":\"node1/3\",\"policy\":\"local\",\"role\":\"active\",\"resumptions\":0}],\"waiting\":[{\"domain\":\"b.example\",\"node\":\"node2\",\
+                        \"stanzas\":3,\"bytes\":600,\"waiting_ms\":1250}],\"silent\":[\"node3\"],\"waiting_omitted\":2,\"connections\":[],\"connections_omitted\":0,\"awaited\":[]}";
         assert_eq!(json, expected);
     }
 
@@ -244,12 +250,13 @@ mod tests {
         let expected = "DOMAIN     NODE   STATE  UP  IN/S  OUT/S  WAITING  ERRORS  KIND\n\
                         a.example  node1  ?      ?   ?     ?      ?        ?       subdomain, exclusive\n\
                         1 component (revision 42)\n";
-        assert_eq!(listing::table(&listing(), &[], false), expected);
+        assert_eq!(listing::table(&listing(), &[]), expected);
+        assert_eq!(listing::instances(&listing(), &[], false), "");
         let instances = "DOMAIN     INSTANCE  POLICY  ROLE    ADDRESS\n\
                          a.example  node1/3   local   active  ?\n";
         assert_eq!(
-            listing::table(&listing(), &[], true),
-            format!("{expected}\n{instances}")
+            listing::instances(&listing(), &[], true),
+            format!("\n{instances}")
         );
         for (options, expected) in [
             (&[][..], "no components are connected (revision 9)\n"),

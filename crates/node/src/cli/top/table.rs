@@ -5,14 +5,18 @@ use super::text::{cut, cut_middle, pad, style, width_of};
 use crate::admin::overview::{Column, Level, Selection, title};
 use crate::admin::traffic::proto::Connection;
 
-/// Columns in the order in which they get room, after the name, the sort column, the state and those for replicas.
-const IMPORTANCE: [Column; 16] = [
+/// Columns in the order in which they get room, after the name, the sort column and the state.
+const IMPORTANCE: [Column; 20] = [
     Column::Node,
+    Column::Waiting,
     Column::In,
     Column::Out,
-    Column::Waiting,
     Column::Errors,
+    Column::Role,
+    Column::Resumed,
     Column::Oldest,
+    Column::Instance,
+    Column::Policy,
     Column::Why,
     Column::Address,
     Column::Age,
@@ -23,6 +27,14 @@ const IMPORTANCE: [Column; 16] = [
     Column::HeldUp,
     Column::Tls,
     Column::Kind,
+];
+/// The backlog and the rates. If one of them does not fit, the policy and TLS do not take its place.
+const LOAD: [Column; 5] = [
+    Column::Waiting,
+    Column::In,
+    Column::Out,
+    Column::Errors,
+    Column::Oldest,
 ];
 /// The least room for reasons. They get what the other columns leave.
 const WHY: usize = 36;
@@ -37,21 +49,30 @@ impl Table {
     /// For `rows`, sorted by `sort`, in `width` cells.
     pub(super) fn new(rows: &[&Connection], sort: Column, width: usize) -> Self {
         let (mut columns, mut left) = (Vec::new(), width.saturating_add(1));
-        let replicas = Column::for_replicas(rows).iter().copied();
+        let useful = Column::for_instances(rows);
+        let others = IMPORTANCE
+            .into_iter()
+            .filter(|it| useful.contains(it) || !Column::OF_INSTANCES.contains(it));
+        let mut lacks_load = false;
         for column in [Column::Name, sort, Column::State]
             .into_iter()
-            .chain(replicas)
-            .chain(IMPORTANCE)
+            .chain(others)
         {
+            let is_displaced = lacks_load && matches!(column, Column::Policy | Column::Tls);
+            if is_displaced || columns.iter().any(|(it, _)| *it == column) {
+                continue;
+            }
             let least = match column {
                 Column::Name | Column::Address => wanted(column, rows).min(width / 3),
                 Column::Node => wanted(column, rows).min((width / 8).max(5)),
                 Column::Why => (width / 4).clamp(WHY, 2 * WHY),
                 _ => wanted(column, rows),
             };
-            if least < left && columns.iter().all(|(it, _)| *it != column) {
+            if least < left {
                 columns.push((column, least));
                 left -= least + 1;
+            } else {
+                lacks_load |= LOAD.contains(&column);
             }
         }
         columns.sort_by_key(|(column, _)| *column as usize);

@@ -114,3 +114,31 @@ fn no_text_commands_the_terminal_and_no_size_is_too_small() {
     assert!(shown.contains("日本"));
     assert!(!shown.contains(['\x1b', '\x07', '\u{9b}', '\r', '\u{202e}']));
 }
+
+#[test]
+fn replicas_leave_the_backlog_and_the_rates_their_room_in_80_columns() {
+    for name in ["irc.example.org", "a-rather-long-name.example.org"] {
+        let mut snapshot = snapshot();
+        for it in &mut snapshot.traffic.connections {
+            (it.name, it.node) = (name.to_owned(), "node1".to_owned());
+            (it.instance, it.tls) = ("node1/1700000000".to_owned(), "1.3".to_owned());
+            (it.policy, it.role) = ("standby".to_owned(), "standby".to_owned());
+        }
+        let mut view = View::new(snapshot, Selection::default());
+        let mut headings = |width| {
+            let screen = drawn(&mut view, width, 24);
+            let line = screen.lines().find(|it| it.starts_with("NAME"));
+            line.unwrap().to_owned()
+        };
+        let (narrow, wide) = (headings(80), headings(250));
+        for column in ["IN/s", "OUT/s", "WAITING", "ERR/s"] {
+            assert!(narrow.contains(column), "{narrow}");
+        }
+        for column in ["POLICY", "TLS"] {
+            assert!(
+                !narrow.contains(column) && wide.contains(column),
+                "{narrow}\n{wide}"
+            );
+        }
+    }
+}

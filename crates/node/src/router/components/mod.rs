@@ -7,8 +7,10 @@ mod kick_damper;
 mod local_components;
 mod local_instance;
 mod response_ids;
+mod silence_queries;
 
 pub(crate) use instance::{ActiveSet, DrainStep, Requester};
 pub(crate) use kick_damper::{Damping, KickDamper};
 pub(crate) use local_components::{Local, LocalComponents, Superseded};
 pub(crate) use local_instance::LocalInstance;
+pub(crate) use silence_queries::{SilenceQueries, VALIDITY};

@@ -1,0 +1,89 @@
+//! A silent instance is disconnected early only if another one can take its traffic (contract B3).
+
+use std::thread;
+
+use anyhow::{Context, Result, ensure};
+use switchyard_tests::{Cluster, Component, Node, PATIENCE, SECRET, eventually};
+
+use super::relay::{DeadHost, Relay};
+use super::{SENDER, SILENCE};
+
+const SAME_NODE: &str = "same-node.example";
+const TWO_NODES: &str = "two-nodes.example";
+const DRAINING: &str = "draining.example";
+/// Enough that both instances of a domain get some.
+const USERS: usize = 40;
+
+fn start() -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(2)?;
+    for node in &mut cluster[..] {
+        node.configure(|config| {
+            config.more = format!(
+                "[[listen.component]]\nip_address = '{}'\nport = {}\npassword = '{SECRET}'\n\
+                 write_timeout = 600000\nconflict_behaviour = 'share'\nbalance = 'recipient'\n",
+                config.spare.ip(),
+                config.spare.port()
+            );
+        })?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+fn dead_instance(node: &Node, domain: &str) -> Result<(Component, DeadHost)> {
+    let relay = Relay::to(node.config().spare)?;
+    let component = Component::connect(relay.address, domain)?;
+    Ok((component, relay.power_off()?))
+}
+
+/// Waits until `node` lists instances with these roles. Returns the id of the last.
+fn wait_for_roles(node: &Node, domain: &str, roles: &[&str]) -> Result<String> {
+    eventually("the roles", PATIENCE, || {
+        let listed = node.query(&["components", "--domain", domain])?;
+        let rows = listed["components"].as_array().context("no rows")?;
+        ensure!(rows.iter().map(|it| &it["role"]).eq(roles), "{rows:?}");
+        let id = rows.last().and_then(|it| it["instance"].as_str());
+        Ok(id.context("no id")?.to_owned())
+    })
+}
+
+#[test]
+fn contract_b3_a_silent_or_draining_instance_replaces_no_other() -> Result<()> {
+    start()?.run(|cluster| {
+        let (one, two) = (&cluster[0], &cluster[1]);
+        let mut sender = one.connect(SENDER)?;
+        let _dead = [
+            dead_instance(one, SAME_NODE)?,
+            dead_instance(one, SAME_NODE)?,
+            dead_instance(one, TWO_NODES)?,
+            dead_instance(two, TWO_NODES)?,
+            dead_instance(one, DRAINING)?,
+        ];
+        // Its open request keeps it draining.
+        let mut draining = Component::connect(two.config().spare, DRAINING)?;
+        let id = wait_for_roles(one, DRAINING, &["active"; 2])?;
+        draining.send(&format!(
+            "<iq type='get' id='open' from='{DRAINING}' to='{SENDER}'><ping xmlns='urn:xmpp:ping'/></iq>"
+        ))?;
+        sender.receive()?;
+        thread::scope(|scope| {
+            let drain = scope.spawn(|| two.query(&["components", "drain", DRAINING, "--instance", &id]));
+            wait_for_roles(one, DRAINING, &["active", "draining"])?;
+            let messages = (0..USERS).flat_map(|user| {
+                [SAME_NODE, TWO_NODES, DRAINING]
+                    .map(|to| format!("<message from='{SENDER}' to='u{user}@{to}' id='{user}'/>"))
+            });
+            sender.send(&messages.collect::<String>())?;
+            let bounce = sender.receive_within(SILENCE)?;
+            draining.close()?;
+            ensure!(bounce.is_none(), "an instance was disconnected: {bounce:?}");
+            drain.join().expect("no thread panics").map(drop)
+        })?;
+
+        for (node, domain) in [(one, SAME_NODE), (two, TWO_NODES), (two, DRAINING)] {
+            let _responsive = Component::connect(node.config().spare, domain)?;
+            wait_for_roles(node, domain, &["active"])?;
+        }
+        Ok(())
+    })
+}
