@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Follows the component table from node to node, and prints each change once. docs/guides/api.md explains the rules.
 
-    pip install grpcio grpcio-tools
-    docs/examples/watch.py 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383
+    python3 -m venv .venv && .venv/bin/pip install grpcio grpcio-tools
+    .venv/bin/python docs/examples/watch.py 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383
 
 SWITCHYARD_TOKEN is the token, where the API wants one; SWITCHYARD_CACERT names its authority, where it speaks TLS.
 """
@@ -16,7 +16,8 @@ import sys
 import grpc
 
 # The protocol file is compiled at each start. A copy of this program needs the folder proto/ in PYTHONPATH.
-sys.path.append(str((pathlib.Path(__file__).parent / "../../proto").resolve()))
+# It is two levels up in the repository, and one in the Debian package.
+sys.path += [str((pathlib.Path(__file__).parent / folder).resolve()) for folder in ("../../proto", "../proto")]
 messages, services = grpc.protos_and_services("switchyard/registry/v1/registry.proto")
 ADDED, REMOVED = messages.Change.KIND_ADDED, messages.Change.KIND_REMOVED
 
@@ -90,7 +91,7 @@ class LiveList:
 
     def apply(self, revision, kind, row):
         """Your program goes here."""
-        print(revision, "+" if kind == ADDED else "-", row.domain, row.node, flush=True)
+        print(revision, "+" if kind == ADDED else "-", row.domain, row.node, row.instance, row.role, flush=True)
         if kind == ADDED:
             self.table[key(row)] = row
         else:

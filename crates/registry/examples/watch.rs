@@ -105,11 +105,14 @@ impl LiveList {
 
     /// Your program goes here.
     fn apply(&mut self, revision: u64, kind: Kind, row: Component) {
+        let sign = if kind == Kind::Added { '+' } else { '-' };
+        println!(
+            "{revision} {sign} {} {} {} {}",
+            row.domain, row.node, row.instance, row.role
+        );
         if kind == Kind::Added {
-            println!("{revision} + {} {}", row.domain, row.node);
             self.table.insert(key(&row), row);
         } else {
-            println!("{revision} - {} {}", row.domain, row.node);
             self.table.remove(&key(&row));
         }
     }
