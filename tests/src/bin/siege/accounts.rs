@@ -8,6 +8,11 @@ use parking_lot::Mutex;
 /// Within so many milliseconds a node has said what it has written.
 const HEARD: Moment = 1000;
 
+/// For so many milliseconds after a failure, stanzas between components behind connectors may still bounce.
+const AFTERMATH: Moment = 8000;
+/// The node of a connection that a connector moves.
+pub(crate) const ANY_NODE: usize = usize::MAX;
+
 /// What became of every stanza.
 #[derive(Debug)]
 pub(crate) struct Accounts {
@@ -32,6 +37,8 @@ struct Book {
     delivered: usize,
     answered: usize,
     results: usize,
+    /// Components that have connected through a connector.
+    resumable: usize,
     /// By domain and connection, when the last request was sent that got its result.
     last_results: HashMap<String, HashMap<usize, Moment>>,
 }
@@ -40,6 +47,7 @@ struct Book {
 struct Trouble {
     node: usize,
     lasts: RangeInclusive<Moment>,
+    is_graceful: bool,
 }
 
 /// What one connection has sent to one domain.
@@ -50,6 +58,8 @@ struct Flow {
     stanzas: Vec<Stanza>,
     /// The sender is gone: nobody hears of errors.
     is_over: bool,
+    /// Both ends are behind a connector, so only a failure may bounce a stanza.
+    is_resumable: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -112,8 +122,16 @@ impl Accounts {
             to: to.to_owned(),
             stanzas: Vec::new(),
             is_over: false,
+            is_resumable: false,
         });
         book.flows.len() - 1
+    }
+
+    /// The same between two components behind connectors.
+    pub(crate) fn begin_resumable(&self, from: &str, to: &str) -> usize {
+        let flow = self.begin(from, to);
+        self.book.lock().flows[flow].is_resumable = true;
+        flow
     }
 
     /// The number of the next stanza of a flow, which is about to be sent.
@@ -158,7 +176,9 @@ impl Accounts {
             let what = format!("came twice, at {before} and at {now} to {}", seat.name);
             book.note(flow, number, &what);
         }
-        if let Some(answered) = answered {
+        // A connector may still hold a stanza that its previous node has bounced as uncertain.
+        let is_uncertain = |at| seat.receiver.node == ANY_NODE && book.has_failed(at..=at);
+        if let Some(answered) = answered.filter(|at| !is_uncertain(*at)) {
             let seat = &seat.name;
             let what = format!("came at {now} to {seat} and was answered at {answered}");
             book.note(flow, number, &what);
@@ -181,7 +201,14 @@ impl Accounts {
             return;
         };
         let before = stanza.answered.replace(now);
-        let delivered = stanza.delivered;
+        let (sent, delivered) = (stanza.sent, stanza.delivered);
+        if book.flows[flow].is_resumable && !book.has_failed(sent..=now) {
+            book.note(
+                flow,
+                number,
+                &format!("bounced at {now} although nothing failed"),
+            );
+        }
         if let Some(before) = before {
             let what = format!("was answered twice, at {before} and at {now}");
             book.note(flow, number, &what);
@@ -189,9 +216,16 @@ impl Accounts {
         let broken = book.broken.get(&book.flows[flow].to).copied();
         if let Some((at, Receiver { node, .. })) = delivered
             && broken.is_none_or(|broken| broken < at)
-            && !book.is_troubled(node, at)
+            && !match node {
+                ANY_NODE => book.has_failed(at..=now),
+                node => book.is_troubled(node, at),
+            }
         {
-            let what = format!("was answered at {now} and came at {at} by node{}", node + 1);
+            let way = match node {
+                ANY_NODE => "a connector".to_owned(),
+                node => format!("node{}", node + 1),
+            };
+            let what = format!("was answered at {now} and came at {at} by {way}");
             book.note(flow, number, &what);
         }
     }
@@ -228,10 +262,47 @@ impl Accounts {
         !self.book.lock().troubles.is_empty()
     }
 
-    /// Something is about to be done to a node.
+    /// A node is about to fail.
     pub(crate) fn disturb(&self, node: usize) {
+        self.note_trouble(node, false);
+    }
+
+    /// A node is about to restart gracefully.
+    pub(crate) fn restart(&self, node: usize) {
+        self.note_trouble(node, true);
+    }
+
+    fn note_trouble(&self, node: usize, is_graceful: bool) {
         let lasts = self.now()..=Moment::MAX;
-        self.book.lock().troubles.push(Trouble { node, lasts });
+        self.book.lock().troubles.push(Trouble {
+            node,
+            lasts,
+            is_graceful,
+        });
+    }
+
+    /// Whether an earlier failure would excuse the bounce of a stanza that is sent now.
+    pub(crate) fn is_recovering(&self) -> bool {
+        let now = self.now();
+        self.book.lock().has_failed(now..=now)
+    }
+
+    /// Whether a stanza between components behind connectors, sent up to `moment`, has no outcome yet.
+    pub(crate) fn has_open_resumable(&self, moment: Moment) -> bool {
+        let book = self.book.lock();
+        book.open().any(|(flow, number)| {
+            let flow = &book.flows[flow];
+            flow.is_resumable && flow.stanzas[number].sent <= moment
+        })
+    }
+
+    /// A component has connected through a connector.
+    pub(crate) fn note_resumable(&self) {
+        self.book.lock().resumable += 1;
+    }
+
+    pub(crate) fn resumable(&self) -> usize {
+        self.book.lock().resumable
     }
 
     /// That is over for all nodes.
@@ -265,8 +336,12 @@ impl Accounts {
     pub(crate) fn summary(&self) -> String {
         let book = self.book.lock();
         let sent: usize = book.flows.iter().map(|flow| flow.stanzas.len()).sum();
+        let flows = book.flows.iter().filter(|flow| flow.is_resumable);
+        let resumable = flows.flat_map(|flow| &flow.stanzas);
+        let bounced = resumable.clone().filter(|it| it.answered.is_some()).count();
+        let resumable = resumable.count();
         format!(
-            "{sent} sent, {} delivered, {} answered, {} iq results",
+            "{sent} sent, {} delivered, {} answered, {} iq results; between connectors {resumable} sent, {bounced} bounced",
             book.delivered, book.answered, book.results
         )
     }
@@ -306,6 +381,15 @@ impl Book {
         let of_node = self.troubles.iter().filter(|trouble| trouble.node == node);
         let mut lasts = of_node.map(|trouble| &trouble.lasts);
         lasts.any(|lasts| *lasts.start() <= at + HEARD && at <= lasts.end().saturating_add(HEARD))
+    }
+
+    /// Whether a failure, or its aftermath, overlaps `period`. A graceful restart is no failure.
+    fn has_failed(&self, period: RangeInclusive<Moment>) -> bool {
+        let mut failures = self.troubles.iter().filter(|it| !it.is_graceful);
+        failures.any(|Trouble { lasts, .. }| {
+            lasts.start() <= period.end()
+                && *period.start() <= lasts.end().saturating_add(AFTERMATH)
+        })
     }
 
     fn note(&mut self, flow: usize, number: usize, what: &str) {
@@ -386,6 +470,19 @@ mod tests {
         wrong("never sent", |accounts, seat, flow| {
             accounts.deliver(seat, flow, 2)
         });
+    }
+
+    #[test]
+    fn only_a_failure_excuses_a_bounce_between_connectors() {
+        let bounce_after = |event: fn(&Accounts, usize)| {
+            let accounts = Accounts::new(1);
+            let flow = accounts.begin_resumable("writer", "reader");
+            event(&accounts, 0);
+            accounts.answer(flow, accounts.send(flow, false));
+            accounts.faults()
+        };
+        assert!(bounce_after(Accounts::restart)[0].contains("nothing failed"));
+        assert!(bounce_after(Accounts::disturb).is_empty());
     }
 
     #[test]

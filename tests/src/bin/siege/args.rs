@@ -10,7 +10,7 @@ pub(crate) struct Siege {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "blackout,kill,crash,pause,blink,cut,cut,isolate,term,stampede,kill,stampede"
+        default_value = "blackout,kill,crash,pause,blink,cut,cut,isolate,sever,term,stampede,kill,stampede"
     )]
     pub(crate) faults: Vec<Fault>,
     /// The policies of the domains that have several instances.
@@ -32,7 +32,10 @@ pub(crate) struct Siege {
     /// Components that write.
     #[arg(long, default_value_t = 12)]
     pub(crate) senders: usize,
-    /// Stanzas that each of these writes in a second.
+    /// Components behind `switchyard connect`, which write to each other at a tenth of the rate.
+    #[arg(long, default_value_t = 12)]
+    pub(crate) resumable: usize,
+    /// Stanzas that each sender writes in a second.
     #[arg(long, default_value_t = 1000)]
     pub(crate) rate: usize,
 }

@@ -1,12 +1,13 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Cut};
+use switchyard_tests::{Cluster, Cut, PATIENCE, eventually};
 
 use super::accounts::Accounts;
+use super::connectors::Connectors;
 use super::people::{Crowd, INSTANCES};
 
 /// What can be done to a cluster. All but a cut are over when the next begins.
@@ -32,6 +33,8 @@ pub(crate) enum Fault {
     Crash,
     /// One instance of each replicated domain drops all packets for a while, then resets its connection.
     Blackout,
+    /// A node exchanges no packets with the connectors, for a while.
+    Sever,
 }
 
 impl Fault {
@@ -40,6 +43,7 @@ impl Fault {
         self,
         cluster: &mut Cluster,
         crowd: &Crowd,
+        connectors: &Connectors,
         accounts: &Accounts,
         chance: &mut Rng,
     ) -> Result<String> {
@@ -47,6 +51,10 @@ impl Fault {
         let other = (node + chance.usize(1..cluster.len())) % cluster.len();
         let instance = chance.usize(..INSTANCES);
         let mut moment = |range| Duration::from_millis(chance.u64(range));
+        // No earlier failure may excuse what a graceful restart bounces.
+        while self == Self::Term && accounts.is_recovering() {
+            thread::sleep(Duration::from_millis(100));
+        }
         let (name, at) = (cluster[node].name().to_owned(), accounts.now());
         match self {
             Self::Stampede | Self::Crash | Self::Blackout => {}
@@ -54,7 +62,8 @@ impl Fault {
             Self::Outage | Self::Cut => [node, other]
                 .into_iter()
                 .for_each(|node| accounts.disturb(node)),
-            Self::Kill | Self::Term | Self::Pause | Self::Blink => accounts.disturb(node),
+            Self::Kill | Self::Pause | Self::Blink | Self::Sever => accounts.disturb(node),
+            Self::Term => accounts.restart(node),
         }
         match self {
             Self::Kill => {
@@ -77,6 +86,17 @@ impl Fault {
                 cluster[node].terminate()?;
                 cluster[node].start()?;
                 cluster[node].wait_ready()?;
+                // Nor may the next one. The end of the round reports what stays open.
+                let end = accounts.now();
+                let _ = eventually("outcomes", PATIENCE, || {
+                    ensure!(!accounts.has_open_resumable(end));
+                    Ok(())
+                });
+            }
+            Self::Sever => {
+                connectors.sever(Some(node));
+                thread::sleep(moment(1000..8000));
+                connectors.sever(None);
             }
             Self::Pause | Self::Blink => {
                 let lasts = if self == Self::Pause {

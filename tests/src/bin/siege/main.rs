@@ -1,6 +1,7 @@
 //! Besieges a cluster: hundreds of components come, go and move, some of them write to all others, and the nodes
 //! are killed, stopped, restarted and cut off from each other. Every stanza is accounted for (contract D1, D2).
 //! Some domains have several instances, under each `balance` policy, which send iq requests with equal ids (B1 to B3).
+//! Some components are behind `switchyard connect`: they must keep their connection, and only failures may bounce their stanzas.
 //!
 //! ```sh
 //! cargo build --release --workspace
@@ -14,11 +15,13 @@
 
 mod accounts;
 mod args;
+mod connectors;
 mod faults;
 mod people;
 mod policy;
 mod probes;
 mod requests;
+mod resumable;
 mod wire;
 
 use std::fs;
@@ -29,11 +32,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Parser;
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Listener, Node, PortBlock, SECRET};
+use switchyard_tests::{Cluster, Listener, Node, PATIENCE, PortBlock, SECRET, eventually};
 use tokio::runtime::Runtime;
 
 use self::accounts::Accounts;
 use self::args::Siege;
+use self::connectors::Connectors;
 use self::people::{Crowd, Doors, SPAMMER};
 use self::policy::Policy;
 
@@ -62,11 +66,20 @@ fn main() -> Result<()> {
         deny_spam(node)?;
     }
     cluster.start_all()?;
+    let connectors = Connectors::start(cluster.dir(), &shared, &runtime)?;
     let mut chance = Rng::with_seed(siege.seed);
     for round in 1..=siege.rounds {
-        let outcome = play(&siege, round, &mut cluster, &shared, &runtime, &mut chance);
+        let outcome = play(
+            &siege,
+            round,
+            &mut cluster,
+            &shared,
+            &connectors,
+            &runtime,
+            &mut chance,
+        );
         if outcome.is_err() {
-            keep_logs(&cluster)?;
+            keep_logs(&cluster, &connectors)?;
         }
         println!("round {round}: {}", outcome?);
     }
@@ -108,6 +121,7 @@ fn play(
     round: u64,
     cluster: &mut Cluster,
     shared: &[(Policy, Doors)],
+    connectors: &Connectors,
     runtime: &Runtime,
     chance: &mut Rng,
 ) -> Result<String> {
@@ -116,10 +130,19 @@ fn play(
         .iter()
         .map(|node| node.listener(Listener::Disconnect))
         .collect();
-    let crowd = runtime.block_on(async { Crowd::gather(siege, &doors, shared, &accounts, chance) });
+    let crowd = runtime
+        .block_on(async { Crowd::gather(siege, &doors, shared, connectors, &accounts, chance) });
+    eventually("the components behind connectors", PATIENCE, || {
+        ensure!(
+            accounts.resumable() == siege.resumable,
+            "only {} are connected",
+            accounts.resumable()
+        );
+        Ok(())
+    })?;
     thread::sleep(Duration::from_secs(2));
     for fault in siege.faults.iter().copied() {
-        let what = fault.strike(cluster, &crowd, &accounts, chance)?;
+        let what = fault.strike(cluster, &crowd, connectors, &accounts, chance)?;
         accounts.calm();
         println!("{:>7} {what}", accounts.now());
         // Some at once: what is mended has to get on with what comes next.
@@ -151,10 +174,16 @@ fn play(
 }
 
 /// The directory of the cluster goes with it.
-fn keep_logs(cluster: &Cluster) -> Result<()> {
+fn keep_logs(cluster: &Cluster, connectors: &Connectors) -> Result<()> {
     let dir = tempfile::Builder::new().prefix("siege-").tempdir()?.keep();
     for node in cluster.iter() {
         fs::write(dir.join(format!("{}.log", Node::name(node))), node.log())?;
+    }
+    for connector in &connectors.all {
+        fs::copy(
+            &connector.log,
+            dir.join(connector.log.file_name().unwrap_or_default()),
+        )?;
     }
     println!("logs kept in {}", dir.display());
     Ok(())

@@ -15,8 +15,10 @@ use tokio::time::{interval, sleep, timeout};
 
 use super::accounts::{Accounts, Seat};
 use super::args::Siege;
+use super::connectors::Connectors;
 use super::policy::Policy;
 use super::requests::{self, PERIOD, RESPONDER, Requests};
+use super::resumable::Resumables;
 use super::wire::{self, Ear};
 
 /// Where components connect, by node.
@@ -40,6 +42,7 @@ struct Signs {
     crashes: [u64; INSTANCES],
     /// The instance of the replicated domains that drops packets.
     blackout: Option<usize>,
+    has_blacked_out: bool,
 }
 
 /// How a component behaves that is written to.
@@ -55,6 +58,8 @@ struct Manners {
     copies: usize,
     /// The copies use a listener with `share` and a policy, and send iq requests.
     is_shared: bool,
+    /// Under its policy, a new connection continues an instance whose node has ended the connection.
+    is_continued: bool,
     /// Its number among the instances of a replicated domain.
     instance: Option<usize>,
 }
@@ -92,6 +97,7 @@ impl Manners {
             thinks: 0,
             copies: 1,
             is_shared: false,
+            is_continued: false,
             instance: None,
         };
         match number % KINDS {
@@ -141,6 +147,7 @@ impl Crowd {
         siege: &Siege,
         doors: &Doors,
         shared: &[(Policy, Doors)],
+        connectors: &Connectors,
         accounts: &Arc<Accounts>,
         chance: &mut Rng,
     ) -> Self {
@@ -167,12 +174,20 @@ impl Crowd {
                 let instance = is_replicated.then_some(copy);
                 tasks.spawn(person(domain, doors).listen(Manners {
                     instance,
+                    is_continued: manners.is_shared && *policy != Policy::Local,
                     ..manners.clone()
                 }));
             }
         }
         // With only one, most responses enter at another node than the asker's.
         tasks.spawn(person(RESPONDER, doors).respond());
+        let resumables = Resumables::new(siege.resumable, siege.rate / 10, accounts);
+        for (number, connector) in (0..siege.resumable).zip(connectors.all.iter().cycle()) {
+            let signs = signs.subscribe();
+            let is_silent = move || signs.borrow().is_silent;
+            tasks.spawn(Arc::clone(&resumables).run(number, connector.address, is_silent));
+        }
+        let domains: Arc<[String]> = [&domains[..], &resumables.domains].concat().into();
         for number in 0..siege.senders {
             let writer = person(&format!("w{number}.example"), doors);
             tasks.spawn(writer.write(Arc::clone(&domains), siege.rate));
@@ -196,7 +211,8 @@ impl Crowd {
 
     /// Makes this instance of every replicated domain drop packets. `None` makes it reconnect.
     pub(crate) fn black_out(&self, instance: Option<usize>) {
-        self.signs.send_modify(|signs| signs.blackout = instance);
+        self.signs
+            .send_modify(|signs| (signs.blackout, signs.has_blacked_out) = (instance, true));
     }
 
     /// Nobody writes any more.
@@ -249,6 +265,11 @@ impl Person {
         let mut is_dropping = false;
         let crashes = self.signs.borrow_and_update().crashes;
         let mut requests = Requests::new(seat.receiver.connection);
+        if manners.is_continued
+            && (self.accounts.is_disturbed() || self.signs.borrow().has_blacked_out)
+        {
+            requests.inherit_until(self.accounts.now());
+        }
         let mut ticks = interval(Duration::from_millis(PERIOD));
         loop {
             let heard = tokio::select! {

@@ -70,6 +70,9 @@ fn active_nodes(cluster: &Cluster, domain: &str) -> Result<Vec<usize>> {
     let listing = cluster[0].query(&["components", "--linearizable", "--domain", domain])?;
     let rows = listing["components"].as_array().context("no components")?;
     ensure!(rows.len() == INSTANCES, "the registry lists {rows:?}");
+    // Such an instance keeps its role and share until `hold` ends.
+    let awaited = listing["awaited"].as_array().context("no awaited list")?;
+    ensure!(awaited.is_empty(), "the registry awaits {awaited:?}");
     let active = rows.iter().filter(|row| row["role"] == "active");
     active
         .map(|row| {

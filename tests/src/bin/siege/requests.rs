@@ -20,6 +20,8 @@ pub(crate) struct Requests {
     connection: usize,
     last: Moment,
     open: HashSet<Moment>,
+    /// Requests up to this moment may be those of an earlier connection of the same instance.
+    inherited: Option<Moment>,
 }
 
 impl Requests {
@@ -28,6 +30,11 @@ impl Requests {
             connection,
             ..Self::default()
         }
+    }
+
+    /// The connection may continue an instance, and then gets the responses to its earlier requests.
+    pub(crate) fn inherit_until(&mut self, connected: Moment) {
+        self.inherited = Some(connected);
     }
 
     /// The request of this period, unless it has been sent.
@@ -55,12 +62,15 @@ impl Requests {
         let Some(seen) = attribute(iq, "seen") else {
             return Ok(None);
         };
+        let sent = id.parse()?;
         if attribute(iq, "asker") != Some(&self.connection.to_string()) {
             // A sole instance sends unchanged ids, and their responses may reach its successor.
-            ensure!(seen == original, "another instance asked");
+            ensure!(
+                seen == original || Some(sent) <= self.inherited,
+                "another instance asked"
+            );
             return Ok(None);
         }
-        let sent = id.parse()?;
         ensure!(self.open.remove(&sent), "the result came twice");
         Ok(Some(sent))
     }
@@ -93,6 +103,10 @@ mod tests {
         let restored = tagged.replace(" id='tag-", " id='");
         assert!(asker.check(&tagged).is_err());
         assert!(other.check(&restored).is_err());
+        other.inherit_until(PERIOD - 1);
+        assert!(other.check(&restored).is_err());
+        other.inherit_until(PERIOD);
+        assert_eq!(other.check(&restored).unwrap(), None);
         assert_eq!(asker.check(&restored).unwrap(), Some(PERIOD));
         assert!(asker.check(&restored).is_err());
     }

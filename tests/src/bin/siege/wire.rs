@@ -73,6 +73,11 @@ impl Ear {
         }
     }
 
+    /// What follows the last stanza, such as a stream error.
+    pub(crate) fn rest(&self) -> String {
+        String::from_utf8_lossy(&self.bytes[self.heard..]).into_owned()
+    }
+
     fn whole_stanzas(&mut self) -> Result<Batch> {
         let mut batch = Batch::default();
         loop {

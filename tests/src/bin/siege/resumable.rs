@@ -1,0 +1,108 @@
+//! Components behind a connector. They write to each other, and their one connection must last the whole round.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use tokio::io::AsyncWriteExt;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::sync::Barrier;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use super::accounts::{ANY_NODE, Accounts, Seat};
+use super::wire::{self, Ear};
+
+const BURST: Duration = Duration::from_millis(50);
+const RETRY: Duration = Duration::from_millis(100);
+
+/// What these components share.
+pub(crate) struct Resumables {
+    pub(crate) domains: Vec<String>,
+    /// Stanzas that each writes in a second.
+    rate: usize,
+    accounts: Arc<Accounts>,
+    all_connected: Barrier,
+}
+
+impl Resumables {
+    pub(crate) fn new(count: usize, rate: usize, accounts: &Arc<Accounts>) -> Arc<Self> {
+        // The instances of the previous round may still be registered.
+        let domain = |number| format!("r{number}.round{}.example", accounts.round);
+        Arc::new(Self {
+            domains: (0..count).map(domain).collect(),
+            rate,
+            accounts: Arc::clone(accounts),
+            all_connected: Barrier::new(count),
+        })
+    }
+
+    /// Runs one component. It writes until `is_silent`.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        number: usize,
+        connector: SocketAddr,
+        is_silent: impl Fn() -> bool,
+    ) {
+        let domain = &self.domains[number];
+        let (ear, mouth) = loop {
+            match wire::connect(connector, domain).await {
+                Ok(connection) => break connection,
+                Err(_) => sleep(RETRY).await,
+            }
+        };
+        self.accounts.note_resumable();
+        self.all_connected.wait().await;
+        let ended = tokio::select! {
+            ended = self.read(domain, ear) => ended,
+            ended = self.write(domain, mouth, is_silent) => ended,
+        };
+        if let Err(error) = ended {
+            let now = self.accounts.now();
+            let fault = format!("{domain} lost its connection to the connector at {now}: {error}");
+            self.accounts.note_fault(fault);
+        }
+    }
+
+    async fn read(&self, domain: &str, mut ear: Ear) -> Result<()> {
+        let mut seat = Seat::new(format!("{domain} behind a connector"), ANY_NODE);
+        while let Some(heard) = ear.hear().await? {
+            for it in heard.messages {
+                match it.is_error {
+                    true => self.accounts.answer(it.flow, it.number),
+                    false => self.accounts.deliver(&mut seat, it.flow, it.number),
+                }
+            }
+        }
+        bail!("the stream ended with {}", ear.rest())
+    }
+
+    async fn write(
+        &self,
+        domain: &str,
+        mut mouth: OwnedWriteHalf,
+        is_silent: impl Fn() -> bool,
+    ) -> Result<()> {
+        let others = self.domains.iter().filter(|it| *it != domain);
+        let flows: Vec<_> = others
+            .map(|to| (to, self.accounts.begin_resumable(domain, to)))
+            .collect();
+        let mut turns = flows.iter().cycle();
+        let mut ticks = interval(BURST);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            if is_silent() {
+                continue;
+            }
+            let mut burst = String::new();
+            for (to, flow) in turns.by_ref().take((self.rate / 20).max(1)) {
+                let (round, number) = (self.accounts.round, self.accounts.send(*flow, false));
+                burst += &format!(
+                    "<message from='user@{domain}' to='u{flow}@{to}' id='{round}.{flow}.{number}'><body>tick</body></message>"
+                );
+            }
+            mouth.write_all(burst.as_bytes()).await?;
+        }
+    }
+}
