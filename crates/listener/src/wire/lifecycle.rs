@@ -84,7 +84,9 @@ impl WriterTask {
     pub(crate) fn spawn(writer: Writer, abandon: CancellationToken) -> Self {
         Self {
             outbox: Arc::clone(&writer.outbox),
-            task: tokio::spawn(FairShare::new(Box::pin(writer.run(abandon.clone())))),
+            task: tokio::spawn(FairShare::new(Box::pin(
+                Box::new(writer).run(abandon.clone()),
+            ))),
             abandon,
         }
     }

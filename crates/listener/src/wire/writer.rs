@@ -83,8 +83,8 @@ enum WriteError {
 
 impl Writer {
     /// Runs until the outbox is closed and written out, the connection breaks, or `abandon` is
-    /// cancelled. A broken connection closes the outbox.
-    pub(crate) async fn run(mut self, abandon: CancellationToken) -> Finished {
+    /// cancelled. A broken connection closes the outbox. Boxed, because the future would hold `self` twice.
+    pub(crate) async fn run(mut self: Box<Self>, abandon: CancellationToken) -> Finished {
         let mut ledger = Ledger::new(Arc::clone(self.outbox.account()));
         let outcome = self.write_all(&mut ledger, &abandon).await;
         let mut is_intact = ledger.is_at_boundary();
@@ -447,7 +447,7 @@ mod tests {
             write_timeout: Duration::from_secs(600),
             longest: None,
         };
-        tokio::spawn(writer.run(CancellationToken::new()));
+        tokio::spawn(Box::new(writer).run(CancellationToken::new()));
         sleep(Duration::from_secs(1)).await;
         assert!(outbox.meter().bytes_out() < 64 * 1024);
         let released = async {
@@ -481,7 +481,7 @@ mod tests {
         };
         let abandon = CancellationToken::new();
         abandon.cancel();
-        let finished = writer.run(abandon).await;
+        let finished = Box::new(writer).run(abandon).await;
         let left = finished.unwritten.into_iter().chain(outbox.finish());
         assert_eq!(left.map(|it| it.count).sum::<u32>(), 1);
     }
