@@ -288,6 +288,10 @@ impl LocalComponents {
         self.announce(holder);
         attach(&self.names, holder.name.clone(), holder);
         for domain in holder.name.domains(&*self.hosts) {
+            // A connection that registers again keeps its outbox, which will not settle while it is open.
+            if let Some(mut leaving) = self.leaving.get_mut(&domain) {
+                leaving.retain(|it| !Arc::ptr_eq(&it.outbox, &holder.outbox));
+            }
             attach(&self.domains, domain, holder);
         }
         self.changed();
@@ -381,6 +385,18 @@ mod tests {
         assert!(locals.take(&holder(1, 1)).is_ok());
         let present = locals.take(&holder(2, 2)).unwrap_err();
         assert_eq!(present[0].connection, ConnectionId(1));
+    }
+
+    #[test]
+    fn contract_c3_a_connection_that_registers_twice_does_not_wait_for_itself() {
+        let (locals, first) = (locals(), holder(1, 1));
+        locals.take(&first).unwrap();
+        locals.release(&first.name, first.connection).unwrap();
+        assert!(locals.leaving("a.example").is_some());
+        let (name, outbox) = (first.name.clone(), Arc::clone(&first.outbox));
+        let second = LocalInstance::new(name, first.connection, RegistrationId(2), outbox);
+        locals.take(&Arc::new(second)).unwrap();
+        assert!(locals.leaving("a.example").is_none());
     }
 
     #[test]
