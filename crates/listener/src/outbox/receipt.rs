@@ -47,6 +47,11 @@ pub trait Consignor: Send + Sync + 'static {
     /// Nothing more of the delivery will be written. True if the consignor answers for the rest of
     /// it, false if that is left to this node.
     fn lost(&self, number: u64) -> bool;
+
+    /// Like [`Self::lost`], but the rest may have arrived, so the consignor must not send it again.
+    fn unacknowledged(&self, number: u64) {
+        self.lost(number);
+    }
 }
 
 /// Tells a [`Consignor`] what became of one delivery. Dropped unused, as by a task that panicked, it
@@ -81,6 +86,13 @@ impl Receipt {
     pub fn lost(mut self) -> bool {
         let consignor = self.consignor.take();
         consignor.is_some_and(|consignor| consignor.lost(self.number))
+    }
+
+    /// See [`Consignor::unacknowledged`].
+    pub(crate) fn unacknowledged(mut self) {
+        if let Some(consignor) = self.consignor.take() {
+            consignor.unacknowledged(self.number);
+        }
     }
 
     /// The delivery was refused, which the consignor learns in another way.

@@ -381,7 +381,8 @@ impl Ledger {
         self.report_progress();
         let retained = self.retained.map(|it| it.into_deliveries());
         let rest = |(mut delivery, start): (Delivery, Position)| {
-            if delivery.receipt.is_some() {
+            if let Some(receipt) = delivery.receipt.take() {
+                receipt.unacknowledged();
                 return None;
             }
             let none = Progress::default();

@@ -173,3 +173,40 @@ fn contract_f8_a_count_may_arrive_before_the_write_is_recorded() {
     let rest = ledger.into_unacknowledged();
     assert_eq!((rest.len(), &*rest[0].bytes), (1, &b"<iq id='2'/>"[..]));
 }
+
+#[test]
+fn contract_c5_a_written_stanza_is_not_sent_again_after_the_lease_has_ended() {
+    #[derive(Default)]
+    struct Expired(Mutex<Vec<(&'static str, u64)>>);
+
+    impl Consignor for Expired {
+        fn may_write(&self) -> bool {
+            false
+        }
+
+        fn written(&self, number: u64) {
+            self.0.lock().push(("written", number));
+        }
+
+        fn partly_written(&self, _: u64, _: Progress) {}
+
+        fn denied(&self, _: u64, _: &[Portion]) {}
+
+        fn lost(&self, number: u64) -> bool {
+            self.0.lock().push(("lost", number));
+            true
+        }
+
+        fn unacknowledged(&self, number: u64) {
+            self.0.lock().push(("unacknowledged", number));
+        }
+    }
+
+    let (mut ledger, peer) = (Ledger::default(), Arc::<Expired>::default());
+    let mut delivery = Delivery::reply("<iq id='0'/>".into(), 1);
+    delivery.receipt = Some(Receipt::new(Arc::clone(&peer) as Arc<dyn Consignor>, 7));
+    ledger.push(delivery);
+    ledger.wrote(ledger.unwritten_bytes());
+    assert!(ledger.into_unacknowledged().is_empty());
+    assert_eq!(*peer.0.lock(), [("unacknowledged", 7)]);
+}

@@ -276,6 +276,10 @@ impl Consignor for Settlements {
             true
         })
     }
+
+    fn unacknowledged(&self, seq: u64) {
+        self.reject(seq, proto::reject::Reason::Unacknowledged);
+    }
 }
 
 impl State {

@@ -151,6 +151,7 @@ impl LinkState {
             Reason::Denied if reject.filtered => ReturnReason::Filtered,
             Reason::Denied => ReturnReason::Denied,
             Reason::Lost => ReturnReason::Lost,
+            Reason::Unacknowledged => ReturnReason::PeerGone,
             // A reason that only a later version knows is, like this one, worth another try.
             Reason::Overloaded | Reason::Unspecified => ReturnReason::Overloaded,
         };
