@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Cut, Host, SecondConnection};
 
 use super::release::wait_for_cluster_version;
+use crate::uplinks::holder;
 
 const GATEWAY: &str = "gateway.host.test";
 
@@ -23,13 +24,9 @@ fn contract_b4_a_member_that_never_joined_does_not_prevent_a_handover() -> Resul
         wait_for_cluster_version(&cluster[0], 1)?;
         host.wait_for(GATEWAY, 1)?;
 
-        for holder in [0, 1] {
-            let name = cluster[holder].name();
-            for command in ["drain", "undrain"] {
-                let done = cluster[holder].cluster(&[command, name])?;
-                ensure!(done.code == 0, "{done:?}");
-            }
-        }
+        let holder = &cluster[holder(cluster)?];
+        let drained = holder.cluster(&["drain", holder.name()])?;
+        ensure!(drained.code == 0, "{drained:?}");
         host.wait_for(GATEWAY, 2)?;
         ensure!(host.gaps() == 0, "the uplink closed before it moved");
         Ok(())
