@@ -161,6 +161,7 @@ class Deployment:
 
         async def moved():
             expect(await self.uplinks(), dict.fromkeys(UPLINKED, target))
+            expect(await self.leader(), target)
         await eventually(moved)
         for name in others:
             await self.run(f"switchyard cluster undrain {name} --api {NODES[target]}:7381")
