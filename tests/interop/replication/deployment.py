@@ -155,13 +155,19 @@ class Deployment:
 
     async def gather_on(self, target):
         """Drains the other nodes, which moves components, uplinks and leadership here, and undrains them."""
-        others = [name for name in NODES if name != target]
-        for name in others:
-            await self.run(f"switchyard cluster drain {name} --api {NODES[target]}:7381")
+        others, drained = [name for name in NODES if name != target], []
+
+        async def led_elsewhere():
+            assert await self.leader() not in (None, *drained), f"one of {drained} still leads"
 
         async def moved():
             expect(await self.uplinks(), dict.fromkeys(UPLINKED, target))
-            expect(await self.leader(), target)
+
+        for name in others:
+            await self.run(f"switchyard cluster drain {name} --api {NODES[target]}:7381")
+            drained.append(name)
+            # The command can return before the transfer, which could then go to the next node that is drained.
+            await eventually(led_elsewhere)
         await eventually(moved)
         for name in others:
             await self.run(f"switchyard cluster undrain {name} --api {NODES[target]}:7381")
