@@ -3,11 +3,11 @@
 import asyncio
 import collections
 
+from comparison.endpoints import eventually
 from driver.report import PATIENCE, expect
 
 from .deployment import NODES
 
-LEADER = "node2"
 # Prosody bounces what it wrote to an s2s stream after a stopping node's last acknowledgement.
 ALLOWED_BOUNCES = {"uplink": None, "s2s": "recipient-unavailable"}
 
@@ -20,7 +20,7 @@ class Outages:
         events = [
             ("the gateways' node is killed", self.kill_gateway_node, False),
             ("all nodes are restarted in turn", self.restart_all, True),
-            ("two nodes are drained", lambda: self.deployment.gather_on(LEADER), True),
+            ("two nodes are drained", self.gather_on_leader, True),
             ("the leader is killed, with the gateways and uplinks", self.kill_leader, False),
         ]
         for what, event, lossless in events:
@@ -75,12 +75,19 @@ class Outages:
             expect(await asyncio.to_thread(process.wait), 0)
             await self.deployment.start_nodes()
 
+    async def gather_on_leader(self):
+        async def known():
+            leader = await self.deployment.leader()
+            assert leader in NODES, "the cluster has no leader"
+            return leader
+        await self.deployment.gather_on(await eventually(known))
+
     async def kill_leader(self):
         async def nodes_in_use():
             uplinks = await self.deployment.uplinks()
             return {await self.deployment.leader(), *uplinks.values(), *await self.active_nodes()}
 
         # On a loaded machine, an election or a move can happen at any time.
-        while await nodes_in_use() != {LEADER}:
-            await self.deployment.gather_on(LEADER)
-        self.deployment.kill(self.deployment.nodes[LEADER])
+        while len(nodes := await nodes_in_use()) > 1:
+            await self.gather_on_leader()
+        self.deployment.kill(self.deployment.nodes[nodes.pop()])
