@@ -310,6 +310,9 @@ fn contract_a4_health_asks_a_node_with_and_without_http_and_a_full_disk_is_told(
 fn the_demonstration_delivers_every_message_and_ends_by_itself() -> Result<()> {
     let output = cli::run(["demo", "--seconds", "3"])?;
     ensure!(output.code == 0, "{output:?}");
+    for words in ["Killed node1", " 0 lost", "stayed connected"] {
+        ensure!(output.stdout.contains(words), "{output:?}");
+    }
     Ok(())
 }
 

@@ -39,7 +39,7 @@ pub(crate) enum Command {
     /// Run it on the component's machine, and point the component at --listen with its usual secret. The connector keeps
     /// the component's socket open and resumes its instance on another node.
     Connect(ConnectArgs),
-    /// Run three nodes on this machine and two components that exchange messages
+    /// Run three nodes on this machine, and kill one while two components exchange messages
     Demo(DemoArgs),
     /// Check whether a node is ready; exits 0 if it is, 1 if not
     Health(HealthArgs),
@@ -324,7 +324,7 @@ fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
 /// Arguments of `demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoArgs {
-    /// Stop after N seconds; exit with 0 only if every message arrived once and in order
+    /// Stop after N seconds; exit with 0 only if both components stayed connected and no message was lost, repeated or reordered
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) seconds: Option<u64>,
 }

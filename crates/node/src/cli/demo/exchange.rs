@@ -1,13 +1,15 @@
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use switchyard_listener::{Stanza, StanzaKind};
+use switchyard_listener::{Connector, ConnectorConfig, NodeAddress, Secret, Stanza, StanzaKind};
 use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use super::component::{Incoming, connect};
 use super::lane::Lane;
+use super::plan::{NodePlan, PASSWORD};
 
 /// Domain of the one example component.
 pub(crate) const ALPHA: &str = "alpha.example";
@@ -25,17 +27,15 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// Connects the components to two nodes and starts.
-    pub(crate) async fn start(
-        alpha: SocketAddr,
-        beta: SocketAddr,
-        password: &str,
-    ) -> anyhow::Result<Self> {
+    /// Connects the components, each through a connector, to the first and second node, and starts.
+    pub(crate) async fn start(plan: &[NodePlan]) -> anyhow::Result<Self> {
         let lanes = [Lane::new(ALPHA, BETA), Lane::new(BETA, ALPHA)].map(Arc::new);
         let [forth, back] = &lanes;
-        let (alpha_in, alpha_out) = connect(alpha, ALPHA, password).await?;
-        let (beta_in, beta_out) = connect(beta, BETA, password).await?;
         let mut tasks = JoinSet::new();
+        let alpha = start_connector(plan, 0, &mut tasks)?;
+        let beta = start_connector(plan, 1, &mut tasks)?;
+        let (alpha_in, alpha_out) = connect(alpha, ALPHA, PASSWORD).await?;
+        let (beta_in, beta_out) = connect(beta, BETA, PASSWORD).await?;
         tasks.spawn(receive(alpha_in, Arc::clone(back), Arc::clone(forth)));
         tasks.spawn(receive(beta_in, Arc::clone(forth), Arc::clone(back)));
         tasks.spawn(send(alpha_out, Arc::clone(forth)));
@@ -60,13 +60,33 @@ impl Exchange {
         }
     }
 
-    /// Stops sending; ready when everything that was sent has arrived.
+    /// Stops sending; ready when everything that was sent has arrived or bounced.
     pub(crate) async fn drain(&self) {
         self.lanes.iter().for_each(|lane| lane.stop());
         for lane in &self.lanes {
             lane.drained().await;
         }
     }
+}
+
+/// Starts a connector that prefers the node at index `first`. Returns its address.
+fn start_connector(
+    plan: &[NodePlan],
+    first: usize,
+    tasks: &mut JoinSet<()>,
+) -> anyhow::Result<SocketAddr> {
+    let nodes = plan.iter().cycle().skip(first).take(plan.len());
+    let nodes = nodes
+        .map(|node| node.ports.components)
+        .map(|address| NodeAddress::new(address.ip().to_string(), address.port()));
+    let connector = Connector::bind(ConnectorConfig::new(
+        (Ipv4Addr::LOCALHOST, 0).into(),
+        nodes.collect(),
+        Box::new(|| Ok(Secret::new(PASSWORD))),
+    ))?;
+    let address = connector.local_addr()?;
+    tasks.spawn(connector.serve(CancellationToken::new()));
+    Ok(address)
 }
 
 async fn send(mut stream: OwnedWriteHalf, lane: Arc<Lane>) {
@@ -90,9 +110,15 @@ async fn receive(mut incoming: Incoming, lane: Arc<Lane>, sent: Arc<Lane>) {
         };
         numbers.clear();
         for stanza in &stanzas {
-            match number(stanza, bytes, lane.from) {
-                Some(number) => numbers.push(number),
-                None => note_other(stanza, bytes, &sent),
+            // Other stanzas come from a component that has joined the demo.
+            match (number(stanza, bytes, lane.from), &*stanza.type_in(bytes)) {
+                (Some(number), "") => numbers.push(number),
+                (Some(number), "error") => sent.bounced(number),
+                _ if stanza.is_stream_error() => {
+                    let error = String::from_utf8_lossy(stanza.span.of(bytes));
+                    lane.fault(format!("{} was disconnected: {error}", lane.to));
+                }
+                _ => {}
             }
         }
         lane.arrived(&numbers);
@@ -102,18 +128,7 @@ async fn receive(mut incoming: Incoming, lane: Arc<Lane>, sent: Arc<Lane>) {
 /// The number of a message from `from`.
 fn number(stanza: &Stanza, bytes: &[u8], from: &str) -> Option<u64> {
     let from_is_right = stanza.from?.of(bytes) == from.as_bytes();
-    let is_message = stanza.kind == StanzaKind::Message && stanza.kind_attribute.is_none();
+    let is_message = stanza.kind == StanzaKind::Message;
     let id = std::str::from_utf8(stanza.id?.of(bytes)).ok()?;
     id.parse().ok().filter(|_| from_is_right && is_message)
-}
-
-/// A message that came back is a fault. Anything else comes from somebody who has joined the
-/// demo, and is none of its business.
-fn note_other(stanza: &Stanza, bytes: &[u8], sent: &Lane) {
-    let kind = stanza.kind_attribute.map(|kind| kind.of(bytes));
-    let from = stanza.from.map(|from| from.of(bytes));
-    if kind == Some(b"error") && from == Some(sent.to.as_bytes()) {
-        let stanza = String::from_utf8_lossy(stanza.span.of(bytes));
-        sent.fault(format!("a message bounced: {stanza}"));
-    }
 }

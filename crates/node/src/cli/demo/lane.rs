@@ -1,7 +1,9 @@
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::tally::Tally;
 
@@ -19,15 +21,15 @@ pub(crate) struct Lane {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Messages that were sent, or are about to be.
-    sent: u64,
-    /// No more are to be.
+    /// No more messages are to be sent.
     stopped: bool,
     tally: Tally,
+    last_arrival: Option<Instant>,
+    longest_pause: Duration,
 }
 
 /// How many messages may be under way.
-const WINDOW: u64 = 256;
+const WINDOW: usize = 256;
 
 impl Lane {
     /// Nothing sent yet.
@@ -44,16 +46,11 @@ impl Lane {
     /// the lane is stopped.
     pub(crate) async fn next_messages(&self) -> Option<String> {
         self.wait_for(|state| {
-            let first = state.sent + 1;
-            let last = state.tally.received() + WINDOW;
             if state.stopped {
                 return Some(None);
             }
-            if first > last {
-                return None;
-            }
-            state.sent = last;
-            Some(Some(self.messages(first, last)))
+            let room = WINDOW - state.tally.open();
+            (room > 0).then(|| Some(self.messages((0..room).map(|_| state.tally.send()))))
         })
         .await
     }
@@ -65,11 +62,27 @@ impl Lane {
 
     /// Notes the arrival of messages.
     pub(crate) fn arrived(&self, numbers: &[u64]) {
+        if numbers.is_empty() {
+            return;
+        }
         self.change(|state| {
+            let now = Instant::now();
+            let pause = now - state.last_arrival.replace(now).unwrap_or(now);
+            state.longest_pause = state.longest_pause.max(pause);
             numbers
                 .iter()
                 .for_each(|&number| state.tally.arrived(number))
         });
+    }
+
+    /// Notes that a message came back as an error.
+    pub(crate) fn bounced(&self, number: u64) {
+        self.change(|state| state.tally.bounced(number));
+    }
+
+    /// A node is about to be killed.
+    pub(crate) fn allow_bounces(&self) {
+        self.change(|state| state.tally.allow_bounces());
     }
 
     /// Notes that something went wrong.
@@ -77,11 +90,10 @@ impl Lane {
         self.change(|state| state.tally.fault(what));
     }
 
-    /// Ready when everything sent has arrived or something has gone wrong.
+    /// Ready when everything sent has arrived or bounced, or something has gone wrong.
     pub(crate) async fn drained(&self) {
         self.wait_for(|state| {
-            let arrived = state.tally.received() >= state.sent;
-            (arrived || state.tally.first_fault().is_some()).then_some(())
+            (state.tally.open() == 0 || state.tally.first_fault().is_some()).then_some(())
         })
         .await;
     }
@@ -92,9 +104,9 @@ impl Lane {
         format!("{} to {}: {}", self.from, self.to, fault.await)
     }
 
-    /// How many were sent.
-    pub(crate) fn sent(&self) -> u64 {
-        self.state.lock().sent
+    /// The longest time between two arrivals.
+    pub(crate) fn longest_pause(&self) -> Duration {
+        self.state.lock().longest_pause
     }
 
     /// How many arrived.
@@ -102,11 +114,13 @@ impl Lane {
         self.state.lock().tally.received()
     }
 
-    /// Whether all that was sent arrived once and in order; if not, why.
-    pub(crate) fn verdict(&self) -> Result<(), String> {
-        let state = self.state.lock();
-        let verdict = state.tally.verdict(state.sent);
-        verdict.map_err(|fault| format!("{} to {}: {fault}", self.from, self.to))
+    /// What became of the messages, or what went wrong.
+    pub(crate) fn verdict(&self) -> Result<String, String> {
+        let (tally, Self { from, to, .. }) = (&self.state.lock().tally, self);
+        match tally.verdict() {
+            Ok(()) => Ok(format!("{from} to {to}: {tally}")),
+            Err(fault) => Err(format!("{from} to {to}: {fault}")),
+        }
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -126,10 +140,10 @@ impl Lane {
         }
     }
 
-    fn messages(&self, first: u64, last: u64) -> String {
+    fn messages(&self, numbers: impl Iterator<Item = u64>) -> String {
         let Self { from, to, .. } = self;
         let mut messages = String::new();
-        for number in first..=last {
+        for number in numbers {
             // Writing to a string cannot fail.
             let _ = write!(
                 messages,
@@ -153,18 +167,17 @@ mod tests {
     #[test]
     fn at_most_a_window_is_under_way_and_nothing_follows_a_stop() {
         let lane = Lane::new("a", "b");
-        let count =
-            |messages: Option<String>| messages.unwrap().matches("<message ").count() as u64;
+        let count = |messages: Option<String>| messages.unwrap().matches("<message ").count();
         assert_eq!(now(lane.next_messages()).map(count), Some(WINDOW));
         assert_eq!(now(lane.next_messages()), None);
         assert_eq!(now(lane.drained()), None);
         lane.arrived(&[1, 2, 3]);
         assert_eq!(now(lane.next_messages()).map(count), Some(3));
-        lane.arrived(&(4..=WINDOW + 3).collect::<Vec<u64>>());
+        lane.arrived(&(4..=WINDOW as u64 + 3).collect::<Vec<u64>>());
         lane.stop();
         assert_eq!(now(lane.next_messages()), Some(None));
         assert_eq!(now(lane.drained()), Some(()));
-        assert_eq!((lane.sent(), lane.verdict()), (WINDOW + 3, Ok(())));
+        assert!(lane.verdict().unwrap().starts_with("a to b: 259 messages"));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! `switchyard demo`: a cluster of three nodes on this machine, and two components on different
-//! nodes that exchange numbered messages.
+//! nodes that exchange numbered messages through connectors while one node is killed.
 //!
 //! The nodes are processes of this very program, in temporary directories; the components speak
-//! XEP-0114 like anybody else's. What arrives is counted: once and in order, or the demo fails.
+//! XEP-0114 like anybody else's. Each message must arrive once and in order, or bounce after the kill.
 
 mod component;
 mod exchange;

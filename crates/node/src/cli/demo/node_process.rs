@@ -72,6 +72,11 @@ impl NodeProcess {
         }
     }
 
+    /// Sends SIGKILL and waits for the process to end.
+    pub(crate) async fn kill(&mut self) -> anyhow::Result<()> {
+        self.child.kill().await.context("cannot kill a node")
+    }
+
     /// Asks the node to stop.
     pub(crate) fn terminate(&self) {
         // Without an id it has ended and been waited for, and there is nobody to ask.
@@ -85,7 +90,7 @@ impl NodeProcess {
     /// Waits until the node has stopped; kills it if that takes too long.
     pub(crate) async fn stopped(&mut self) -> anyhow::Result<()> {
         let Ok(status) = timeout(STOP_PATIENCE, self.child.wait()).await else {
-            self.child.kill().await.context("cannot kill a node")?;
+            self.kill().await?;
             return Err(anyhow!(
                 "{} did not stop within {} s and was killed; the end of its log:\n{}",
                 self.name,

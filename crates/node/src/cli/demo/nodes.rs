@@ -20,6 +20,8 @@ const READY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Nodes {
     processes: Vec<NodeProcess>,
+    /// The killed node, from its restart until it is ready.
+    restarting: Option<NodeProcess>,
     directory: TempDir,
 }
 
@@ -34,18 +36,41 @@ impl Nodes {
         let processes = plan.iter().map(start).collect::<anyhow::Result<_>>()?;
         Ok(Self {
             processes,
+            restarting: None,
             directory,
         })
     }
 
     /// Ready when a node has died, with the reason.
     pub(crate) async fn died(&mut self) -> anyhow::Error {
-        let deaths = self.processes.iter_mut().map(|node| Box::pin(node.died()));
-        select_all(deaths).await.0
+        let nodes = self.processes.iter_mut().chain(&mut self.restarting);
+        select_all(nodes.map(|node| Box::pin(node.died()))).await.0
+    }
+
+    /// Kills the first node.
+    pub(crate) async fn kill_first(&mut self) -> anyhow::Result<()> {
+        self.processes.remove(0).kill().await
+    }
+
+    /// Starts the killed `node` again, or checks on it. True once it is ready.
+    pub(crate) async fn restart(
+        &mut self,
+        node: &NodePlan,
+        plan: &[NodePlan],
+    ) -> anyhow::Result<bool> {
+        if self.restarting.is_none() {
+            self.restarting = Some(NodeProcess::start(node, plan, self.directory.path())?);
+        }
+        let is_ready = is_ready(node.ports.http).await;
+        self.processes.extend(self.restarting.take_if(|_| is_ready));
+        Ok(is_ready)
     }
 
     /// Stops all nodes and removes their directory.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        if let Some(node) = &mut self.restarting {
+            node.kill().await?;
+        }
         self.processes.iter().for_each(NodeProcess::terminate);
         let stopped = self.processes.iter_mut().map(NodeProcess::stopped);
         let stopped: anyhow::Result<()> = join_all(stopped).await.into_iter().collect();

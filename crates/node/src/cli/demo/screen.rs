@@ -65,12 +65,21 @@ impl Screen {
         }
         let picture = format!("{}{line}", describe_listing(&standing.listing));
         let picture = fit(&picture, size());
-        let up = match self.drawn_lines {
-            0 => String::new(),
-            lines => format!("\x1b[{lines}A\x1b[J"),
-        };
+        self.replace_picture(&picture)?;
         self.drawn_lines = picture.lines().count();
-        print(&format!("{up}{picture}"))
+        Ok(())
+    }
+
+    /// Prints a line that stays on the screen.
+    pub(crate) fn note(&mut self, line: &str) -> anyhow::Result<()> {
+        self.replace_picture(&format!("{line}\n"))
+    }
+
+    fn replace_picture(&mut self, text: &str) -> anyhow::Result<()> {
+        match std::mem::take(&mut self.drawn_lines) {
+            0 => print(text),
+            lines => print(&format!("\x1b[{lines}A\x1b[J{text}")),
+        }
     }
 }
 
@@ -134,7 +143,8 @@ fn introduction(plan: &[NodePlan]) -> String {
              {program} components --api {api}\n    \
              {program} cluster status --api {api}\n    \
              curl http://{http}/metrics\n\n\
-             Ctrl-C ends the demo.\n\n",
+             Two components exchange messages, each behind a connector. The demo kills the\n\
+             first node once, and restarts it. Ctrl-C ends the demo.\n\n",
             components.ip(),
             components.port(),
         );
