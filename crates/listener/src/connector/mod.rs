@@ -4,10 +4,13 @@
 //!
 //! - `header`, `failure`: the stream header that goes to a node, and the stream error that goes to a component
 //! - `session`: one component's session as a state machine, without I/O
-//! - `dial`: finds a node and opens a stream to it
+//! - `dial`: finds a node and opens a stream to it; `dialler`: does so whenever a session needs one
+//! - `common`: what the sessions share
 //! - `login`: authenticates a component; `relay`: runs its session on sockets; `server`: the port
 
+mod common;
 mod dial;
+mod dialler;
 mod failure;
 mod header;
 mod login;

@@ -3,7 +3,6 @@
 use std::future::{pending, poll_fn};
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,37 +13,17 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::dial::{AttemptError, Avoid, Joined, Node, Opened, Search, handshake, reset};
-use super::header::Header;
+use super::common::{Closing, Common};
+use super::dial::reset;
+use super::dialler::Dialler;
 use super::login::Login;
-use super::session::{Need, Session};
-use crate::guard::{Printable, Secret};
+use super::session::Session;
 use crate::wire::{Transport, closing, is_hung_up};
 use crate::xmpp::{Domain, Farewell};
 
 const READ_SIZE: usize = 64 * 1024;
-/// A node holds a handshake for up to four seconds during an election. The timeout doubles when it expires.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Keeps a node that accepts and disconnects from causing a busy loop.
-const MIN_CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
 /// At the end of a session, a component must accept some bytes within this time.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
-
-type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-/// Only one handshake runs at a time: a second would register another instance, or fence the first.
-enum Dial {
-    Idle,
-    Searching(Task<(Search, Result<Opened, AttemptError>)>),
-    Joining(Box<Joining>),
-}
-
-struct Joining {
-    search: Search,
-    node: Arc<Node>,
-    address: SocketAddr,
-    handshake: Task<Result<Joined, AttemptError>>,
-}
 
 struct Upstream {
     transport: Transport,
@@ -52,51 +31,29 @@ struct Upstream {
     needs_flush: bool,
 }
 
-/// The node that has accepted the session last.
-struct LastNode {
-    description: String,
-    address: SocketAddr,
-    accepted_at: Instant,
-}
-
 pub(super) struct Relay {
     session: Session,
     domain: Domain,
-    header: Arc<Header>,
-    secret: Secret,
-    nodes: Arc<[Arc<Node>]>,
+    common: Arc<Common>,
     component: Transport,
     upstream: Option<Upstream>,
-    last_node: Option<LastNode>,
-    dial: Dial,
-    handshake_timeout: Duration,
-    /// Called when a node accepts the component without resumption.
-    on_plain: Box<dyn Fn(&str) + Send>,
+    dialler: Dialler,
+    closing: Option<Closing>,
 }
 
 impl Relay {
-    pub(super) fn new(
-        component: Transport,
-        login: Login,
-        nodes: Arc<[Arc<Node>]>,
-        timeout: Duration,
-        on_plain: Box<dyn Fn(&str) + Send>,
-    ) -> Self {
+    pub(super) fn new(component: Transport, login: Login, common: Arc<Common>) -> Self {
         let now = Instant::now();
-        let mut session = Session::new(login.header.clone(), timeout, now);
+        let mut session = Session::new(login.header.clone(), common.timeout, now);
         session.component_input(&login.input, now);
         Self {
             session,
-            domain: login.domain,
-            header: Arc::new(login.header),
-            secret: login.secret,
-            nodes,
+            domain: login.domain.clone(),
             component,
             upstream: None,
-            last_node: None,
-            dial: Dial::Idle,
-            handshake_timeout: HANDSHAKE_TIMEOUT,
-            on_plain,
+            dialler: Dialler::new(login, Arc::clone(&common)),
+            common,
+            closing: None,
         }
     }
 
@@ -122,6 +79,9 @@ impl Relay {
             self.session.advance(now);
             if !self.session.has_node() {
                 self.upstream = None;
+            }
+            if self.closing.is_none() && self.session.is_closing() {
+                self.closing = Some(self.common.mark_closing(&self.domain));
             }
             has_progressed |= self.poll_dial(cx, now);
             if self.session.is_ended() {
@@ -231,121 +191,20 @@ impl Relay {
     }
 
     fn poll_dial(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let need = self.session.need();
-        self.dial = match (std::mem::replace(&mut self.dial, Dial::Idle), need) {
-            (Dial::Idle, Some(need)) => searching(self.start_search(need)),
-            (Dial::Searching(mut task), Some(_)) => match task.as_mut().poll(cx) {
-                Poll::Ready((search, Ok(opened))) => self.join(search, opened),
-                Poll::Ready((search, Err(error))) => self.attempt_failed(search, error, now),
-                Poll::Pending => {
-                    self.dial = Dial::Searching(task);
-                    return false;
-                }
-            },
-            (Dial::Joining(mut joining), _) if self.session.is_active() => {
-                let Poll::Ready(outcome) = joining.handshake.as_mut().poll(cx) else {
-                    self.dial = Dial::Joining(joining);
-                    return false;
-                };
-                self.handshake_ended(*joining, outcome, now)
-            }
-            _ => return false,
+        let Poll::Ready(joined) = self.dialler.poll(cx, &mut self.session, now) else {
+            return false;
         };
+        if let Some(joined) = joined {
+            let previous = self.upstream.replace(Upstream {
+                transport: joined.transport,
+                needs_flush: false,
+            });
+            if let Some(previous) = previous {
+                reset(previous.transport);
+            }
+            self.session.accepted(joined.accepted, now);
+        }
         true
-    }
-
-    fn start_search(&self, need: Need) -> Search {
-        let (nodes, header) = (Arc::clone(&self.nodes), Arc::clone(&self.header));
-        let Some(last) = &self.last_node else {
-            return Search::new(nodes, header, Avoid::Nothing, Instant::now());
-        };
-        let (avoid, reason) = match need {
-            Need::Disconnected => (Avoid::TryLast(last.address), self.session.cause()),
-            Need::Silent => (Avoid::TryLast(last.address), "the node is silent"),
-            Need::Isolated => (Avoid::Skip(last.address), "the node has no quorum"),
-        };
-        tracing::info!(
-            event = "connector_resuming",
-            domain = %self.domain, node = %last.description, reason = %Printable(reason),
-            "Looking for another node"
-        );
-        let start_at = last.accepted_at + MIN_CONNECTION_INTERVAL;
-        Search::new(nodes, header, avoid, start_at)
-    }
-
-    fn join(&mut self, search: Search, opened: Opened) -> Dial {
-        let (node, address) = (Arc::clone(&opened.node), opened.address);
-        let (secret, token) = (self.secret.clone(), self.session.begin_handshake());
-        Dial::Joining(Box::new(Joining {
-            search,
-            node,
-            address,
-            handshake: Box::pin(handshake(opened, secret, token, self.handshake_timeout)),
-        }))
-    }
-
-    fn handshake_ended(
-        &mut self,
-        joining: Joining,
-        outcome: Result<Joined, AttemptError>,
-        now: Instant,
-    ) -> Dial {
-        let Joining {
-            search,
-            node,
-            address,
-            ..
-        } = joining;
-        let joined = match outcome {
-            Ok(joined) => joined,
-            Err(error) => {
-                if matches!(error, AttemptError::TimedOut) {
-                    self.handshake_timeout = (self.handshake_timeout * 2).min(FLUSH_TIMEOUT);
-                }
-                return self.attempt_failed(search, error.reported(&node, Some(address)), now);
-            }
-        };
-        search.finish();
-        let (domain, node) = (&self.domain, node.describe(Some(address)));
-        match self.last_node {
-            None => tracing::info!(
-                event = "connector_connected",
-                %domain, %node,
-                "Component connected"
-            ),
-            Some(_) => tracing::info!(
-                event = "connector_resumed",
-                %domain, %node,
-                "Component resumed"
-            ),
-        }
-        if joined.accepted.token.is_none() {
-            (self.on_plain)(&node);
-        }
-        self.last_node = Some(LastNode {
-            description: node,
-            address,
-            accepted_at: now,
-        });
-        self.handshake_timeout = HANDSHAKE_TIMEOUT;
-        let previous = self.upstream.replace(Upstream {
-            transport: joined.transport,
-            needs_flush: false,
-        });
-        if let Some(previous) = previous {
-            reset(previous.transport);
-        }
-        self.session.accepted(joined.accepted, now);
-        Dial::Idle
-    }
-
-    fn attempt_failed(&mut self, search: Search, error: AttemptError, now: Instant) -> Dial {
-        match error {
-            AttemptError::Refused(failure) => self.session.refused(failure, now),
-            AttemptError::Failed(cause) => self.session.attempt_failed(cause),
-            AttemptError::TimedOut => {}
-        }
-        searching(search)
     }
 
     fn log_end(&self, is_stopping: bool) {
@@ -372,10 +231,11 @@ impl Relay {
             mut session,
             mut component,
             upstream,
-            dial,
+            dialler,
+            closing,
             ..
         } = self;
-        drop((upstream, dial));
+        drop((upstream, dialler, closing));
         let flush = async {
             while !session.for_component().is_empty() {
                 let write = component.writing.write(session.for_component());
@@ -401,11 +261,4 @@ impl Relay {
             closing::close(component, &nothing).await;
         }
     }
-}
-
-fn searching(mut search: Search) -> Dial {
-    Dial::Searching(Box::pin(async move {
-        let outcome = search.next().await;
-        (search, outcome)
-    }))
 }

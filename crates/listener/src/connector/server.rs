@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::dial::{Node, NodeAddress};
+use super::common::Common;
+use super::dial::NodeAddress;
 use super::login::{Authenticator, SecretSource};
 use super::relay::Relay;
 use crate::guard::{LogLimit, Printable, RefusalDelays};
@@ -58,12 +59,10 @@ pub struct Connector {
 }
 
 struct Shared {
-    nodes: Arc<[Arc<Node>]>,
-    timeout: Duration,
+    common: Arc<Common>,
     authenticator: Authenticator,
     refusal_delays: Mutex<RefusalDelays>,
     refusal_log: LogLimit,
-    plain_log: Once,
 }
 
 impl Connector {
@@ -74,14 +73,11 @@ impl Connector {
     /// When the port cannot be opened, or the secret cannot be read.
     pub fn bind(config: ConnectorConfig) -> io::Result<Self> {
         let authenticator = Authenticator::new(config.listen, config.secret);
-        let nodes = config.nodes.into_iter().map(Node::new).map(Arc::new);
         let shared = Arc::new(Shared {
-            nodes: nodes.collect(),
-            timeout: config.timeout,
+            common: Arc::new(Common::new(config.nodes, config.timeout)),
             authenticator: authenticator.map_err(io::Error::other)?,
             refusal_delays: Mutex::default(),
             refusal_log: LogLimit::default(),
-            plain_log: Once::new(),
         });
         let socket = sockets::listen(&ListenerConfig::new(config.listen, Secrets::default()))?;
         Ok(Self { socket, shared })
@@ -133,9 +129,7 @@ impl Shared {
         };
         match self.authenticator.log_in(&mut transport, id, &stop).await {
             Ok(login) => {
-                let (nodes, timeout) = (Arc::clone(&self.nodes), self.timeout);
-                let on_plain = Box::new(move |node: &str| self.log_plain(node));
-                let relay = Relay::new(transport, login, nodes, timeout, on_plain);
+                let relay = Relay::new(transport, login, Arc::clone(&self.common));
                 relay.run(&stop).await;
             }
             Err(farewell) => self.refuse(transport, peer, &farewell).await,
@@ -158,15 +152,5 @@ impl Shared {
             sleep(delay).await;
         }
         closing::close(transport, farewell).await;
-    }
-
-    fn log_plain(&self, node: &str) {
-        self.plain_log.call_once(|| {
-            tracing::warn!(
-                event = "connector_plain_proxy",
-                %node,
-                "Working as a plain proxy: resumption needs cluster version 4"
-            );
-        });
     }
 }

@@ -26,6 +26,8 @@ const ACK_BYTES: u64 = 32 * 1024;
 const SILENCE: [Duration; 2] = [Duration::from_millis(1400), Duration::from_millis(600)];
 /// A node repeats `<isolated/>` more often than this.
 const ISOLATION: Duration = Duration::from_millis(1200);
+/// Leaving a node bounces the stanzas in flight, so a shorter loss of quorum is ignored.
+const MIN_ISOLATION: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -54,7 +56,8 @@ pub(super) struct Link {
     pub(super) begun: usize,
     stage: Stage,
     liveness: Liveness,
-    isolated_at: Option<Instant>,
+    /// When the first and the latest `<isolated/>` of the current series arrived.
+    isolated: Option<(Instant, Instant)>,
     /// The node's last `h`.
     acknowledged: u32,
     is_request_needed: bool,
@@ -83,7 +86,7 @@ impl Link {
             begun: 0,
             stage: Stage::Open,
             liveness: Liveness::Heard(now),
-            isolated_at: None,
+            isolated: None,
             acknowledged: 0,
             is_request_needed: count > 0,
             next_request: now,
@@ -103,7 +106,8 @@ impl Link {
     }
 
     pub(super) fn is_isolated(&self) -> bool {
-        self.isolated_at.is_some() && self.stage == Stage::Open
+        let is_lasting = |(first, latest)| latest >= first + MIN_ISOLATION;
+        self.isolated.is_some_and(is_lasting) && self.stage == Stage::Open
     }
 
     pub(super) const fn heard(&mut self, now: Instant) {
@@ -151,14 +155,14 @@ impl Link {
             (SM, "r") => self.ack_due = Some(now),
             (RS, "move") if self.stage == Stage::Open => self.stage = Stage::Pausing,
             (RS, "unsent") => self.unsent_left = number("count").unwrap_or(0) as usize,
-            (RS, "isolated") => self.isolated_at = Some(now),
+            (RS, "isolated") => self.isolated.get_or_insert((now, now)).1 = now,
             _ => {}
         }
     }
 
     /// Updates what depends on time alone.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.isolated_at.take_if(|at| now >= *at + ISOLATION);
+        self.isolated.take_if(|(_, at)| now >= *at + ISOLATION);
         self.liveness = match self.liveness {
             _ if self.liveness_deadline().is_none_or(|at| now < at) => return,
             Liveness::Heard(_) => Liveness::Suspected(now),
@@ -253,7 +257,7 @@ impl Link {
         let request = self.is_request_needed.then_some(self.next_request);
         let controls = [request, self.ack_due].into_iter().flatten().min();
         let controls = controls.filter(|_| self.can_send_controls());
-        let isolation = self.isolated_at.map(|at| at + ISOLATION);
+        let isolation = self.isolated.map(|(_, at)| at + ISOLATION);
         let deadlines = [controls, isolation, self.liveness_deadline()];
         deadlines.into_iter().flatten().min()
     }

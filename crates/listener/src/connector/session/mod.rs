@@ -202,6 +202,11 @@ impl Session {
         self.keepalive_at = now + KEEPALIVE;
     }
 
+    /// Whether the session only has to end its instance.
+    pub(super) fn is_closing(&self) -> bool {
+        self.phase == Phase::Running && (self.is_hung_up || self.intake != Intake::Forward)
+    }
+
     /// The connector is shutting down.
     pub(super) fn stop(&mut self, now: Instant) {
         let text = "The connector is shutting down";
