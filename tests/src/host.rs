@@ -98,6 +98,12 @@ impl Host {
         })
     }
 
+    /// Where it listens.
+    #[must_use]
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// The section by which a cluster is its component `domain`.
     #[must_use]
     pub fn uplink(&self, domain: &str) -> String {

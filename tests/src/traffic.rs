@@ -13,6 +13,8 @@ use crate::{
 
 /// Stanzas of one flow that may be without an outcome before the sender waits.
 const WINDOW: u64 = 256;
+/// Light traffic has this window, and sends at most four stanzas per flow in 20 ms.
+const LIGHT_WINDOW: u64 = 48;
 
 /// Components that all send numbered messages to each other, each a bounded number ahead, while
 /// the test does something to their nodes. Every message is accounted for.
@@ -20,6 +22,8 @@ const WINDOW: u64 = 256;
 pub struct Traffic {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
+    /// A node crashed under components that stayed connected.
+    had_crash: bool,
 }
 
 #[derive(Debug)]
@@ -28,6 +32,7 @@ struct Shared {
     flows: BTreeMap<(String, String), Mutex<History>>,
     /// Why a component's stream ended, by its domain.
     ended: Mutex<BTreeMap<String, String>>,
+    is_light: bool,
     stopping: AtomicBool,
     finished: AtomicBool,
 }
@@ -36,6 +41,16 @@ impl Traffic {
     /// Starts to send from each component to each other.
     #[must_use]
     pub fn between(components: Vec<(String, Component)>) -> Self {
+        Self::start(components, false)
+    }
+
+    /// The same at a rate that leaves the CPU to other tests.
+    #[must_use]
+    pub fn light(components: Vec<(String, Component)>) -> Self {
+        Self::start(components, true)
+    }
+
+    fn start(components: Vec<(String, Component)>, is_light: bool) -> Self {
         let domains: Vec<String> = components
             .iter()
             .map(|(domain, _)| domain.clone())
@@ -49,6 +64,7 @@ impl Traffic {
                 .map(|pair| (pair, Mutex::default()))
                 .collect(),
             ended: Mutex::default(),
+            is_light,
             stopping: AtomicBool::new(false),
             finished: AtomicBool::new(false),
         });
@@ -62,7 +78,11 @@ impl Traffic {
             ]
         });
         let threads = threads.collect();
-        Self { shared, threads }
+        Self {
+            shared,
+            threads,
+            had_crash: false,
+        }
     }
 
     /// Waits until `count` further messages from `from` have reached `to`.
@@ -131,6 +151,17 @@ impl Traffic {
         Ok(sent)
     }
 
+    /// As [`Self::finish`], where all streams have lasted through the crash of a node. A delivered message may have
+    /// bounced too.
+    ///
+    /// # Errors
+    ///
+    /// When a stanza is not accounted for.
+    pub fn finish_after_crash(mut self) -> Result<()> {
+        self.had_crash = true;
+        self.finish(&[]).map(drop)
+    }
+
     fn flow(&self, from: &str, to: &str) -> Result<&Mutex<History>> {
         let flow = self.shared.flows.get(&(from.to_owned(), to.to_owned()));
         flow.with_context(|| format!("no traffic from {from} to {to}"))
@@ -189,7 +220,7 @@ impl Traffic {
         );
         for ((from, to), history) in judged.clone() {
             eprintln!("{from} to {to}: {}", history.lock());
-            let fate = if killed.contains(&to.as_str()) {
+            let fate = if self.had_crash || killed.contains(&to.as_str()) {
                 Fate::Killed
             } else if hung.contains(&to.as_str()) {
                 Fate::Hung
@@ -219,7 +250,11 @@ impl Shared {
             let mut burst = String::new();
             for ((_, to), history) in &flows {
                 let mut history = history.lock();
-                while history.outstanding() < WINDOW {
+                let window = match self.is_light {
+                    true => LIGHT_WINDOW.min(history.outstanding() + 4),
+                    false => WINDOW,
+                };
+                while history.outstanding() < window {
                     let number = history.send();
                     burst += &format!(
                         "<message from='x@{own}' to='x@{to}' id='{number}'><body>{number}</body></message>"
@@ -230,6 +265,9 @@ impl Shared {
                 thread::sleep(Duration::from_millis(1));
             } else if sender.send(&burst).is_err() {
                 return;
+            }
+            if self.is_light {
+                thread::sleep(Duration::from_millis(20));
             }
         }
     }

@@ -8,6 +8,7 @@ mod chaos;
 mod cli;
 mod component_tls;
 mod conflict;
+mod connector;
 #[cfg(target_os = "linux")]
 mod continuity;
 mod dead_hosts;

@@ -1,0 +1,162 @@
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use switchyard_tests::{
+    Cluster, Component, Node, PATIENCE, PortBlock, SECRET, eventually, switchyard,
+};
+use tempfile::TempDir;
+
+/// A running `switchyard connect`. Its log is shown if the test fails.
+pub(super) struct Connector {
+    process: Child,
+    dir: TempDir,
+    ports: PortBlock,
+    nodes: Vec<String>,
+}
+
+impl Connector {
+    /// Connects to the listeners on the spare ports of these nodes.
+    pub(super) fn to(cluster: &Cluster, nodes: &[usize]) -> Result<Self> {
+        Self::start(nodes.iter().map(|it| cluster[*it].config().spare), &[])
+    }
+
+    pub(super) fn start(
+        nodes: impl IntoIterator<Item = impl ToString>,
+        options: &[&str],
+    ) -> Result<Self> {
+        let (dir, ports) = (tempfile::tempdir()?, PortBlock::reserve()?);
+        fs::write(dir.path().join("secret"), format!("{SECRET}\r\n"))?;
+        let nodes: Vec<_> = nodes.into_iter().map(|it| it.to_string()).collect();
+        let process = Command::new(switchyard()?)
+            .args(["connect", "--password-file", "secret", "--listen"])
+            .arg(ports.address(0).to_string())
+            .args(nodes.iter().flat_map(|node| ["--node", node]))
+            .args(options)
+            .current_dir(dir.path())
+            .env_remove("RUST_LOG")
+            .stdin(Stdio::null())
+            .stderr(File::create(dir.path().join("log"))?)
+            .spawn()?;
+        let connector = Self {
+            process,
+            dir,
+            ports,
+            nodes,
+        };
+        connector.wait_for_log("Listening for components")?;
+        Ok(connector)
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.ports.address(0)
+    }
+
+    pub(super) fn password_file(&self) -> PathBuf {
+        self.dir.path().join("secret")
+    }
+
+    pub(super) fn connect(&self, domain: &str) -> Result<Component> {
+        Component::connect(self.address(), domain)
+    }
+
+    /// Connects until the component is on the first node. On a busy machine the second can respond sooner.
+    pub(super) fn connect_to_first(&self, domain: &str) -> Result<Component> {
+        let line = format!("connected domain={domain} node={}", self.nodes[0]);
+        eventually("a connection to the first node", PATIENCE, || {
+            let component = self.connect(domain)?;
+            if self.log().contains(&line) {
+                return Ok(component);
+            }
+            component.close_and_receive_rest()?;
+            bail!("it went to another node")
+        })
+    }
+
+    /// Expects the handshake with `secret` to get the stream error `condition`. Returns its text.
+    pub(super) fn refuses(&self, domain: &str, secret: &str, condition: &str) -> Result<String> {
+        let mut component = Component::open(self.address(), domain, "")?.send_digest(secret)?;
+        component.receive_stream_error(condition)
+    }
+
+    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.process), signal)?)
+    }
+
+    pub(super) fn wait_exit(&mut self) -> Result<ExitStatus> {
+        eventually("the connector to exit", PATIENCE, || {
+            self.process.try_wait()?.context("it runs")
+        })
+    }
+
+    pub(super) fn log(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    }
+
+    pub(super) fn wait_for_log(&self, words: &str) -> Result<()> {
+        eventually(&format!("the connector to log {words:?}"), PATIENCE, || {
+            ensure!(self.log().contains(words), "it has not");
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Connector {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        // The test harness captures this unless the test fails.
+        eprintln!("--- the connector's log\n{}", self.log());
+    }
+}
+
+/// Starts `count` nodes, each with a listener on its spare port that has these `keys`.
+pub(super) fn start(count: usize, keys: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(count)?;
+    start_prepared(&mut cluster, keys)?;
+    Ok(cluster)
+}
+
+pub(super) fn start_prepared(cluster: &mut Cluster, keys: &str) -> Result<()> {
+    for node in &mut cluster[..] {
+        node.configure(|config| {
+            let (ip, port) = (config.spare.ip(), config.spare.port());
+            config.more = format!(
+                "[[listen.component]]\nip_address = '{ip}'\nport = {port}\npassword = '{SECRET}'\n{keys}\n"
+            );
+        })?;
+    }
+    cluster.start_all()
+}
+
+/// The keys of a listener for several instances. The long `hold` keeps a slow machine from ending an instance.
+pub(super) fn replicas(policy: &str) -> String {
+    format!("conflict_behaviour = 'share'\nbalance = '{policy}'\nhold = 30000")
+}
+
+/// Waits until `node` lists exactly these values of `field` for the instances of `domain`. Returns the rows.
+pub(super) fn wait_for(
+    node: &Node,
+    domain: &str,
+    field: &str,
+    values: &[&str],
+) -> Result<Vec<Value>> {
+    eventually(&format!("{field} of {domain}"), PATIENCE, || {
+        let listed = node.query(&["components", "--domain", domain])?;
+        let rows = listed["components"].as_array().context("no rows")?;
+        ensure!(rows.iter().map(|it| &it[field]).eq(values), "{rows:?}");
+        Ok(rows.clone())
+    })
+}
+
+/// Sends a message each way, and checks that it is the next stanza to arrive.
+pub(super) fn talk(one: &mut Component, other: &mut Component, body: &str) -> Result<()> {
+    one.send_message(other.domain(), body)?;
+    other.receive_message(body)?;
+    other.send_message(one.domain(), body)?;
+    one.receive_message(body).map(drop)
+}

@@ -1,0 +1,8 @@
+//! `switchyard connect` between unmodified components and a real cluster.
+
+mod endings;
+mod fixture;
+mod instances;
+mod node_events;
+mod proxy;
+mod tls;

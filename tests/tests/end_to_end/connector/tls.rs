@@ -1,0 +1,47 @@
+//! `--ca`: TLS to the nodes in every mode of a listener, and never plain text.
+
+use anyhow::{Context, Result, ensure};
+use switchyard_tests::{Authority, Component, Listener, SECRET};
+
+use super::fixture::{Connector, start, talk};
+
+#[test]
+fn every_tls_mode_works_and_a_node_must_prove_its_name() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let certfile = Authority::new(dir.path(), "ca")?.issue("node", &["localhost"])?;
+    Authority::new(dir.path(), "other")?;
+    let [ca, other] = ["ca.pem", "other.pem"].map(|it| dir.path().join(it));
+    let [ca, other] = [&ca, &other].map(|it| it.to_str().context("not UTF-8"));
+    let (ca, other) = (ca?, other?);
+    let keys = format!(
+        "hold = 30000\n[listen.component.tls]\nmode = 'tls'\nverify_mode = 'none'\ncertfile = {certfile:?}"
+    );
+    start(1, &keys)?.run(|cluster| {
+        let by_address = cluster[0].config().spare.to_string();
+        let by_name = by_address.replace("127.0.0.1", "localhost");
+        let connector = Connector::start([&by_name], &["--ca", ca])?;
+        let (mut a, mut b) = (connector.connect("a.test")?, connector.connect("b.test")?);
+        talk(&mut a, &mut b, "tls")?;
+        let modes = ["'tls'", "'starttls'", "'starttls_required'", "'tls'"];
+        for change in modes.windows(2) {
+            cluster[0].edit(|text| text.replace(change[0], change[1]))?;
+            ensure!(cluster[0].terminate()?.success());
+            cluster.start_all()?;
+            talk(&mut a, &mut b, &change[1].replace('\'', ""))?;
+        }
+        let plain = cluster[0].listener(Listener::Disconnect).to_string();
+        for (node, options, cause) in [
+            (&by_name, &["--ca", other][..], "the peer's certificate"),
+            (&by_address, &["--ca", ca], "the peer's certificate"),
+            (&plain, &["--ca", ca], "offers no TLS"),
+            (&by_name, &[], "needs --ca"),
+        ] {
+            let connector = Connector::start([node], options)?;
+            let component = Component::open(connector.address(), "c.test", "")?;
+            let _waiting = component.send_digest(SECRET)?;
+            connector.wait_for_log(cause)?;
+            ensure!(!connector.log().contains("Component connected"));
+        }
+        Ok(())
+    })
+}
