@@ -7,6 +7,7 @@ mod elements;
 mod fifo;
 mod inbound;
 mod link;
+mod node_events;
 mod outbound;
 mod repeats;
 
@@ -29,14 +30,14 @@ use crate::xmpp::xml::{Framer, Outcome};
 
 /// The node limits unacknowledged bytes. This bounds what adds up over several connections and moves.
 const MAX_INBOUND: usize = 32 * 1024 * 1024;
-/// Without acknowledgements, only TCP can slow the node down.
-const MAX_PLAIN_INBOUND: usize = 128 * 1024;
 /// Some libraries end a stream after a minute without input.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// How long a node may take to close a plain stream after the connector has.
 const PLAIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a stopping connector tries to hand the waiting stanzas to a node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long it first waits for the node's acknowledgement, which follows the bounces of the last stanzas.
+const LAST_ACK_TIMEOUT: Duration = Duration::from_millis(500);
 /// A session without a node ends once the component's socket has shown no backlog for this long.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 /// A read of this size indicates a backlog.
@@ -101,6 +102,9 @@ pub(super) struct Session {
     cause: String,
     offline_since: Option<Instant>,
     close_by: Option<Instant>,
+    await_ack_until: Option<Instant>,
+    /// Handshakes since the last one that succeeded. A node may still commit one that has failed.
+    handshakes: u32,
     keepalive_at: Instant,
     /// The error that ends the component's stream. The first one wins.
     failure: Option<StreamFailure>,
@@ -126,6 +130,8 @@ impl Session {
             cause: "no response".to_owned(),
             offline_since: Some(now),
             close_by: None,
+            await_ack_until: None,
+            handshakes: 0,
             keepalive_at: now + KEEPALIVE,
             failure: None,
             undelivered: 0,
@@ -215,6 +221,7 @@ impl Session {
             self.intake = Intake::Bounce;
         }
         self.close_by = Some(now + STOP_TIMEOUT);
+        self.await_ack_until = Some(now + LAST_ACK_TIMEOUT);
         if self.phase == Phase::Starting {
             self.end();
         }
@@ -225,143 +232,12 @@ impl Session {
     }
 }
 
-// === the node ===
-
-impl Session {
-    /// Whether to look for a node. A handshake that was sent must be completed even if this becomes `None`.
-    pub(super) fn need(&self) -> Option<Need> {
-        match &self.link {
-            _ if !self.is_active() => None,
-            None => Some(Need::Disconnected),
-            Some((link, _)) if link.is_silent() => Some(Need::Silent),
-            Some((link, _)) => link.is_isolated().then_some(Need::Isolated),
-        }
-    }
-
-    /// False once the session needs no node any more.
-    pub(super) const fn is_active(&self) -> bool {
-        matches!(self.phase, Phase::Starting | Phase::Running)
-    }
-
-    /// A handshake is about to be sent. Returns the token to resume with.
-    pub(super) fn begin_handshake(&mut self) -> Option<String> {
-        if let Some((link, _)) = &mut self.link {
-            link.may_be_fenced = true;
-        }
-        self.token.clone()
-    }
-
-    /// An attempt has failed, and the search continues.
-    pub(super) fn attempt_failed(&mut self, cause: String) {
-        self.cause = cause;
-    }
-
-    /// A node has accepted the handshake. Its connection replaces the previous one.
-    pub(super) fn accepted(&mut self, accepted: Accepted, now: Instant) {
-        match self.phase {
-            Phase::Starting => self.inbound.push_separately(b"<handshake/>"),
-            Phase::Running => self.inbound.repeats.expect(now),
-            Phase::Bouncing { .. } | Phase::Ended => return,
-        }
-        self.phase = Phase::Running;
-        self.token = accepted.token;
-        self.inbound.restart();
-        if self.is_hung_up {
-            self.inbound.close();
-        }
-        let link = Link::new(self.token.is_some(), &self.outbound, now);
-        self.link = Some((link, Elements::new(accepted.framer)));
-        self.node_input(&accepted.input, now);
-    }
-
-    /// A node has refused the handshake for good.
-    pub(super) fn refused(&mut self, failure: StreamFailure, now: Instant) {
-        // A session that is closing resumes only to end its instance.
-        if self.intake == Intake::Forward || self.phase == Phase::Starting {
-            self.fail_with(failure);
-        }
-        self.give_up(now);
-    }
-
-    pub(super) const fn has_node(&self) -> bool {
-        self.link.is_some()
-    }
-
-    pub(super) const fn wants_node_input(&self) -> bool {
-        match self.token {
-            Some(_) => self.inbound.len() < MAX_INBOUND,
-            None => self.inbound.len() < MAX_PLAIN_INBOUND,
-        }
-    }
-
-    pub(super) fn node_input(&mut self, bytes: &[u8], now: Instant) {
-        let Some((link, elements)) = &mut self.link else {
-            return;
-        };
-        link.heard(now);
-        if !bytes.is_empty() && bytes.trim_ascii().is_empty() && elements.incomplete().is_empty() {
-            self.keepalive_at = now;
-        }
-        let mut failure = None;
-        let outcome = elements.read(bytes, |element| {
-            if failure.is_none() {
-                failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
-            }
-        });
-        match (failure, outcome) {
-            (Some(failure), _) => {
-                let is_fence = failure.is_conflict() && link.may_be_fenced;
-                if link.is_resumable && (failure.is_temporary() || is_fence) {
-                    return self.node_lost(failure.to_string(), now);
-                }
-                self.fail_with(failure);
-                self.node_ended();
-            }
-            (None, Outcome::End) if link.is_closed() || !link.is_resumable => self.node_ended(),
-            (None, Outcome::End) => self.node_lost("the node ended the stream".to_owned(), now),
-            (None, Outcome::Error(error)) => self.node_lost(format!("invalid XML: {error}"), now),
-            (None, Outcome::More | Outcome::Limit) => {}
-        }
-    }
-
-    /// The connection to the node has ended, and the instance may not have.
-    pub(super) fn node_lost(&mut self, cause: String, now: Instant) {
-        let Some((link, _)) = self.link.take() else {
-            return;
-        };
-        self.cause = cause;
-        if !link.is_resumable {
-            let text = format!("The connection to the node was lost: {}", self.cause);
-            self.refused(StreamFailure::no_node(text), now);
-        }
-    }
-
-    /// The node has ended the instance, after it has handled or discarded what it was sent.
-    fn node_ended(&mut self) {
-        if self.begun() > 0 {
-            self.outbound.send();
-        }
-        self.outbound.forget(usize::MAX);
-        self.end();
-    }
-
-    pub(super) fn for_node(&self) -> &[u8] {
-        let link = self.link.as_ref();
-        link.map_or(&[], |(link, _)| link.unwritten.as_slice())
-    }
-
-    pub(super) fn wrote_to_node(&mut self, count: usize) {
-        if let Some((link, _)) = &mut self.link {
-            link.unwritten.consume(count);
-        }
-    }
-}
-
 // === time and the end ===
 
 impl Session {
     /// Queues what is due. Call it after each event, and at [`Self::deadline`].
     pub(super) fn advance(&mut self, now: Instant) {
+        self.await_ack_until.take_if(|until| now >= *until);
         self.advance_link(now);
         let is_offline = matches!(self.need(), Some(Need::Disconnected | Need::Silent));
         self.offline_since = is_offline.then(|| self.offline_since.unwrap_or(now));
@@ -398,7 +274,8 @@ impl Session {
             Intake::Bounce | Intake::Closed => &[],
         };
         link.send_stanzas(&mut self.outbound, incomplete);
-        if self.intake != Intake::Forward && self.outbound.waiting().is_empty() {
+        let awaits_ack = self.await_ack_until.is_some() && self.outbound.sent_count() > 0;
+        if self.intake != Intake::Forward && self.outbound.waiting().is_empty() && !awaits_ack {
             link.close(&self.header.end_tag(), &mut self.inbound, now);
         }
         link.send_controls(&mut self.inbound, now);
@@ -414,7 +291,10 @@ impl Session {
             Phase::Starting | Phase::Ended => None,
         };
         let link = self.link.as_ref().and_then(|(link, _)| link.deadline());
-        [own, link, self.give_up_at()].into_iter().flatten().min()
+        [own, link, self.await_ack_until, self.give_up_at()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn give_up_at(&self) -> Option<Instant> {

@@ -191,6 +191,33 @@ fn only_a_temporary_error_or_a_fence_leads_to_a_resumption() {
 }
 
 #[test]
+fn a_failed_resumption_that_commits_late_does_not_end_the_session() {
+    let mut it = Fixture::new();
+    it.lose_node();
+    it.session.begin_handshake();
+    it.resume();
+    it.node_writes(&stream_error("conflict"));
+    assert_eq!(it.session.need(), Some(Need::Disconnected));
+    it.resume();
+    it.node_writes(&stream_error("conflict"));
+    assert!(it.session.is_ended());
+}
+
+#[test]
+fn a_stopping_connector_waits_for_bounces_and_bounces_later_input() {
+    let mut it = Fixture::new();
+    it.component_writes(&message(1));
+    it.session.stop(it.now);
+    it.component_writes(&message(2));
+    assert!(it.component_reads().contains("id='2' type='error'"));
+    assert!(!it.node_reads().contains(END));
+    it.node_writes(&format!("<a xmlns='{SM}' h='1'/>"));
+    assert!(it.node_reads().ends_with(END));
+    it.node_writes(END);
+    assert!(it.component_reads().contains("<system-shutdown "));
+}
+
+#[test]
 fn a_plain_stream_has_no_protocol_elements_and_ends_with_its_node() {
     let mut it = Fixture::connected(None);
     it.component_writes(&message(1));

@@ -1,0 +1,145 @@
+//! What a session needs from the nodes, and how it responds to them.
+
+use tokio::time::Instant;
+
+use super::elements::Elements;
+use super::link::Link;
+use super::{Accepted, Intake, MAX_INBOUND, Need, Phase, Session};
+use crate::connector::failure::StreamFailure;
+use crate::xmpp::xml::Outcome;
+
+/// Without acknowledgements, only TCP can slow the node down.
+const MAX_PLAIN_INBOUND: usize = 128 * 1024;
+
+impl Session {
+    /// Whether to look for a node. A handshake that was sent must be completed even if this becomes `None`.
+    pub(in crate::connector) fn need(&self) -> Option<Need> {
+        match &self.link {
+            _ if !self.is_active() => None,
+            None => Some(Need::Disconnected),
+            Some((link, _)) if link.is_silent() => Some(Need::Silent),
+            Some((link, _)) => link.is_isolated().then_some(Need::Isolated),
+        }
+    }
+
+    /// False once the session needs no node any more.
+    pub(in crate::connector) const fn is_active(&self) -> bool {
+        matches!(self.phase, Phase::Starting | Phase::Running)
+    }
+
+    /// A handshake is about to be sent. Returns the token to resume with.
+    pub(in crate::connector) fn begin_handshake(&mut self) -> Option<String> {
+        if let Some((link, _)) = &mut self.link {
+            link.may_be_fenced = true;
+        }
+        self.handshakes = self.handshakes.saturating_add(1);
+        self.token.clone()
+    }
+
+    /// An attempt has failed, and the search continues.
+    pub(in crate::connector) fn attempt_failed(&mut self, cause: String) {
+        self.cause = cause;
+    }
+
+    /// A node has accepted the handshake. Its connection replaces the previous one.
+    pub(in crate::connector) fn accepted(&mut self, accepted: Accepted, now: Instant) {
+        match self.phase {
+            Phase::Starting => self.inbound.push_separately(b"<handshake/>"),
+            Phase::Running => self.inbound.repeats.expect(now),
+            Phase::Bouncing { .. } | Phase::Ended => return,
+        }
+        let is_resumption = self.token.is_some();
+        self.phase = Phase::Running;
+        self.token = accepted.token;
+        self.inbound.restart();
+        if self.is_hung_up {
+            self.inbound.close();
+        }
+        let mut link = Link::new(self.token.is_some(), &self.outbound, now);
+        link.may_be_fenced = std::mem::take(&mut self.handshakes) > 1 && is_resumption;
+        self.link = Some((link, Elements::new(accepted.framer)));
+        self.node_input(&accepted.input, now);
+    }
+
+    /// A node has refused the handshake for good.
+    pub(in crate::connector) fn refused(&mut self, failure: StreamFailure, now: Instant) {
+        // A session that is closing resumes only to end its instance.
+        if self.intake == Intake::Forward || self.phase == Phase::Starting {
+            self.fail_with(failure);
+        }
+        self.give_up(now);
+    }
+
+    pub(in crate::connector) const fn has_node(&self) -> bool {
+        self.link.is_some()
+    }
+
+    pub(in crate::connector) const fn wants_node_input(&self) -> bool {
+        match self.token {
+            Some(_) => self.inbound.len() < MAX_INBOUND,
+            None => self.inbound.len() < MAX_PLAIN_INBOUND,
+        }
+    }
+
+    pub(in crate::connector) fn node_input(&mut self, bytes: &[u8], now: Instant) {
+        let Some((link, elements)) = &mut self.link else {
+            return;
+        };
+        link.heard(now);
+        if !bytes.is_empty() && bytes.trim_ascii().is_empty() && elements.incomplete().is_empty() {
+            self.keepalive_at = now;
+        }
+        let mut failure = None;
+        let outcome = elements.read(bytes, |element| {
+            if failure.is_none() {
+                failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
+            }
+        });
+        match (failure, outcome) {
+            (Some(failure), _) => {
+                let is_fence = failure.is_conflict() && link.may_be_fenced;
+                if link.is_resumable && (failure.is_temporary() || is_fence) {
+                    return self.node_lost(failure.to_string(), now);
+                }
+                self.fail_with(failure);
+                self.node_ended();
+            }
+            (None, Outcome::End) if link.is_closed() || !link.is_resumable => self.node_ended(),
+            (None, Outcome::End) => self.node_lost("the node ended the stream".to_owned(), now),
+            (None, Outcome::Error(error)) => self.node_lost(format!("invalid XML: {error}"), now),
+            (None, Outcome::More | Outcome::Limit) => {}
+        }
+    }
+
+    /// The connection to the node has ended, and the instance may not have.
+    pub(in crate::connector) fn node_lost(&mut self, cause: String, now: Instant) {
+        let Some((link, _)) = self.link.take() else {
+            return;
+        };
+        self.cause = cause;
+        if !link.is_resumable {
+            let text = format!("The connection to the node was lost: {}", self.cause);
+            self.refused(StreamFailure::no_node(text), now);
+        }
+    }
+
+    /// The node has ended the instance, after it has handled or discarded what it was sent.
+    fn node_ended(&mut self) {
+        if self.begun() > 0 {
+            self.outbound.send();
+        }
+        self.outbound.forget(usize::MAX);
+        self.end();
+    }
+
+    pub(in crate::connector) fn for_node(&self) -> &[u8] {
+        let link = self.link.as_ref();
+        link.map_or(&[], |(link, _)| link.unwritten.as_slice())
+    }
+
+    pub(in crate::connector) fn wrote_to_node(&mut self, count: usize) {
+        if let Some((link, _)) = &mut self.link {
+            link.unwritten.consume(count);
+        }
+    }
+}
