@@ -31,6 +31,8 @@ pub struct History {
     /// How many were answered with an error, by its condition.
     bounces: BTreeMap<String, u64>,
     violations: Vec<String>,
+    /// Stanzas that were delivered after a later one, with that one.
+    overtaken: Vec<(u64, Option<u64>)>,
 }
 
 #[derive(Debug, Default)]
@@ -62,10 +64,7 @@ impl History {
         self.check_sent(number, "delivered");
         let late = self.last_delivered.is_some_and(|last| number < last);
         if late && !self.unordered {
-            self.violations.push(format!(
-                "{number} delivered after {:?}",
-                self.last_delivered
-            ));
+            self.overtaken.push((number, self.last_delivered));
         }
         self.last_delivered = self.last_delivered.max(Some(number));
         let outcomes = self.outcomes.entry(number).or_default();
@@ -87,6 +86,12 @@ impl History {
         }
         outcomes.bounced = true;
         *self.bounces.entry(condition.to_owned()).or_default() += 1;
+    }
+
+    /// Lets bounced stanzas arrive out of order: a node that was frozen or cut off may still forward them.
+    pub fn ignore_order_of_bounced(&mut self) {
+        let has_bounced = |number| self.outcomes.get(&number).is_some_and(|it| it.bounced);
+        self.overtaken.retain(|(number, _)| !has_bounced(*number));
     }
 
     fn check_sent(&mut self, number: u64, what: &str) {
@@ -132,6 +137,10 @@ impl History {
                 "{first} (and {} more violations)",
                 self.violations.len() - 1
             );
+        }
+        if let Some((number, later)) = self.overtaken.first() {
+            let more = self.overtaken.len() - 1;
+            bail!("{number} delivered after {later:?} (and {more} more violations)");
         }
         let lost: Vec<u64> = (0..self.sent)
             .filter(|n| !self.outcomes.contains_key(n))

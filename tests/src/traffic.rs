@@ -152,7 +152,7 @@ impl Traffic {
     }
 
     /// As [`Self::finish`], where all streams have lasted through the crash of a node. A delivered message may have
-    /// bounced too.
+    /// bounced too, and only then may it be out of order.
     ///
     /// # Errors
     ///
@@ -220,6 +220,9 @@ impl Traffic {
         );
         for ((from, to), history) in judged.clone() {
             eprintln!("{from} to {to}: {}", history.lock());
+            if self.had_crash {
+                history.lock().ignore_order_of_bounced();
+            }
             let fate = if self.had_crash || killed.contains(&to.as_str()) {
                 Fate::Killed
             } else if hung.contains(&to.as_str()) {
