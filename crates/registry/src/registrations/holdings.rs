@@ -299,6 +299,21 @@ impl Holdings {
         }
     }
 
+    /// Releases and returns the replicas in a refused `entry`. After an older node has joined, they would block every
+    /// later entry of this node.
+    pub(crate) fn release_placed(&mut self, entry: &Entry) -> Vec<(Name, RegistrationId)> {
+        let mut released = Vec::new();
+        for change in &entry.changes {
+            if let RowChange::Place(new, _) = change
+                && self.has(&new.name, new.id)
+            {
+                self.release(&new.name, new.id);
+                released.push((new.name.clone(), new.id));
+            }
+        }
+        released
+    }
+
     /// Another node has taken the name from `id`.
     pub(crate) fn lose(&mut self, name: &Name, id: RegistrationId) {
         let place = self.names.get_mut(name);

@@ -366,3 +366,18 @@ fn a_newcomer_that_fails_leaves_the_name_to_who_had_it() {
     world.check();
     assert_eq!(world.table.rows_on(&name, NODE)[0].id, RegistrationId(1));
 }
+
+#[test]
+fn a_replica_that_an_older_cluster_refuses_does_not_block_other_names() {
+    let [replica, plain] = ["a.h", "b.h"].map(|it| Name::of_domain(DomainKey::prepared(it)));
+    let mut world = World::new();
+    world.take(Step::Share(replica.clone(), Policy::Standby));
+    world.take(Step::Ask(plain, Claim::Exclusive));
+    world.take(Step::Propose(Fate::Applied));
+    world.begin_life();
+    let refused = world.holdings.next_entry(&world.table).unwrap();
+    let released = world.holdings.release_placed(&refused);
+    assert_eq!(released, [(replica, RegistrationId(1))]);
+    let next = world.holdings.next_entry(&world.table).unwrap();
+    assert!(matches!(next.changes[..], [RowChange::Register(_)]));
+}

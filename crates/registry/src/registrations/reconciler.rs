@@ -288,6 +288,10 @@ impl Reconciler {
             SubmitError::Stopped(_) => RegistrationError::Stopped,
         };
         self.holdings.lock().refuse(entry, &error);
+        if !self.core.supports(ClusterVersion::V3) {
+            let lost = self.holdings.lock().release_placed(entry);
+            self.publish_own(lost);
+        }
     }
 
     /// What the entry did is read from the table, which is right even if an earlier attempt had put the same
@@ -298,10 +302,14 @@ impl Reconciler {
             let is_current = state.table.is_current(node, incarnation);
             is_current.then(|| self.holdings.lock().settle(entry, &state.table))
         });
-        for (name, registration) in lost.into_iter().flatten() {
+        self.publish_own(lost.unwrap_or_default());
+    }
+
+    fn publish_own(&self, lost: Vec<(Name, RegistrationId)>) {
+        for (name, registration) in lost {
             self.publish(&Loss {
                 name,
-                node,
+                node: self.core.id(),
                 registration,
                 by: None,
             });
