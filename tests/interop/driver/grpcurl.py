@@ -1,4 +1,4 @@
-"""Makes a call of the Registry service from grpcurl's arguments, and prints the first response. Debian has no grpcurl."""
+"""Calls the Registry service with grpcurl's arguments, and prints the first response. Debian has no grpcurl."""
 
 import argparse
 import pathlib
