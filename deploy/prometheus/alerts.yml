@@ -184,3 +184,45 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is running out of open files"
           description: "Components may use only part of the limit, so new connections may soon wait. Raise the limit (LimitNOFILE)."
+
+      - alert: SwitchyardComponentAbsent
+        expr: max without (instance) (switchyard_domain_instances) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.domain }} has no connected instance"
+          description: "Start the component. If it runs, the node's log says why it is refused."
+
+      - alert: SwitchyardComponentReconnects
+        expr: max without (instance) (increase(switchyard_domain_reconnects_total[10m])) > 10
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.domain }} keeps reconnecting"
+          description: "switchyard components --domain {{ $labels.domain }} shows why its last connection ended."
+
+      - alert: SwitchyardUplinkDown
+        expr: max without (instance) (switchyard_domain_uplink_open) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The uplink of {{ $labels.domain }} to {{ $labels.server }} is down"
+          description: "switchyard s2s status shows the reason."
+
+      - alert: SwitchyardUplinkLosesStanzas
+        expr: max without (instance) (switchyard_domain_uplink_lossy) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.server }} sends stanzas for {{ $labels.domain }} to a stale connection"
+          description: "Stop the process of the frozen node, or close its connection on the server."
+
+      - alert: SwitchyardUplinkReconnects
+        expr: max without (instance) (increase(switchyard_domain_uplink_reconnects_total[10m])) > 10
+        labels:
+          severity: warning
+        annotations:
+          summary: "The uplink of {{ $labels.domain }} keeps reconnecting"
+          description: "The log gives the reason with each \"Uplink has ended\"."

@@ -371,3 +371,99 @@ tests:
             exp_annotations:
               summary: "a.pem on urgent expires in 2d 0h 0m 0s"
               description: "Renew the certificate of a (s2s.certfiles). The node loads the new files automatically."
+
+  # Every node reports every domain. A node that is cut off from the others must not raise these alerts.
+  - interval: 1m
+    input_series:
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="bad"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="b", domain="bad"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="good"}
+        values: "1x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="b", domain="good"}
+        values: "0x20"
+      - series: switchyard_domain_instances{job="switchyard", instance="a", domain="brief"}
+        values: "1x19 0"
+    alert_rule_test:
+      - alertname: SwitchyardComponentAbsent
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", severity: "critical"}
+            exp_annotations:
+              summary: "bad has no connected instance"
+              description: "Start the component. If it runs, the node's log says why it is refused."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_domain_reconnects_total{job="switchyard", instance="a", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_domain_reconnects_total{job="switchyard", instance="b", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_domain_reconnects_total{job="switchyard", instance="a", domain="good"}
+        values: "0x15 6x5"
+      - series: switchyard_domain_reconnects_total{job="switchyard", instance="b", domain="good"}
+        values: "0x15 6x5"
+    alert_rule_test:
+      - alertname: SwitchyardComponentReconnects
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "bad keeps reconnecting"
+              description: "switchyard components --domain bad shows why its last connection ended."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_domain_uplink_open{job="switchyard", instance="a", domain="bad", server="s:5347"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", instance="b", domain="bad", server="s:5347"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", instance="a", domain="good", server="s:5347"}
+        values: "1x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", instance="b", domain="good", server="s:5347"}
+        values: "0x20"
+      - series: switchyard_domain_uplink_open{job="switchyard", instance="a", domain="brief", server="s:5347"}
+        values: "1x19 0"
+    alert_rule_test:
+      - alertname: SwitchyardUplinkDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", server: "s:5347", severity: "critical"}
+            exp_annotations:
+              summary: "The uplink of bad to s:5347 is down"
+              description: "switchyard s2s status shows the reason."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_domain_uplink_lossy{job="switchyard", instance="a", domain="bad", server="s:5347"}
+        values: "0x19 1"
+      - series: switchyard_domain_uplink_lossy{job="switchyard", instance="a", domain="good", server="s:5347"}
+        values: "1x19 0"
+    alert_rule_test:
+      - alertname: SwitchyardUplinkLosesStanzas
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", server: "s:5347", severity: "critical"}
+            exp_annotations:
+              summary: "s:5347 sends stanzas for bad to a stale connection"
+              description: "Stop the process of the frozen node, or close its connection on the server."
+
+  - interval: 1m
+    input_series:
+      - series: switchyard_domain_uplink_reconnects_total{job="switchyard", instance="a", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_domain_uplink_reconnects_total{job="switchyard", instance="b", domain="bad"}
+        values: "0+2x20"
+      - series: switchyard_domain_uplink_reconnects_total{job="switchyard", instance="a", domain="good"}
+        values: "0x15 6x5"
+      - series: switchyard_domain_uplink_reconnects_total{job="switchyard", instance="b", domain="good"}
+        values: "0x15 6x5"
+    alert_rule_test:
+      - alertname: SwitchyardUplinkReconnects
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "switchyard", domain: "bad", severity: "warning"}
+            exp_annotations:
+              summary: "The uplink of bad keeps reconnecting"
+              description: "The log gives the reason with each \"Uplink has ended\"."

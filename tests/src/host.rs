@@ -26,7 +26,7 @@ pub struct Host {
 pub enum SecondConnection {
     /// As Prosody by default.
     Refuse,
-    /// As a busy Prosody with `kick_old`: it is slow to read a component's message to itself, and
+    /// As a busy Prosody with `kick_old`: it is slow to read the message that precedes a handover, and
     /// [`Host::expelled`] reports a connection that was replaced with unread input.
     KickOld,
     /// As ejabberd. The oldest connection receives everything, including the greeting for a newer one.
@@ -34,8 +34,25 @@ pub enum SecondConnection {
     Share,
 }
 
+/// What a [`Host`] does besides its normal work.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum HostFailure {
+    /// Nothing.
+    #[default]
+    None,
+    /// It closes new connections at once.
+    Down,
+    /// It reads stanzas and discards them, as a proxy does whose server is gone.
+    Deaf,
+    /// It returns a component's messages to itself on any connection, as ejabberd does.
+    Spreading,
+}
+
 #[derive(Debug)]
 struct State {
+    failure: Mutex<HostFailure>,
+    /// Messages from a component to itself that it has returned.
+    returned: Mutex<usize>,
     second: SecondConnection,
     /// How often a domain's last connection has closed.
     gaps: Mutex<u64>,
@@ -76,6 +93,8 @@ impl Host {
         let (sender, received) = channel();
         let state = Arc::new(State {
             second,
+            failure: Mutex::default(),
+            returned: Mutex::default(),
             gaps: Mutex::default(),
             greeting: greeting.to_owned(),
             connected: Mutex::default(),
@@ -178,6 +197,24 @@ impl Host {
         Ok(())
     }
 
+    /// Changes how it fails.
+    pub fn fail(&self, failure: HostFailure) {
+        *self.state.failure.lock() = failure;
+    }
+
+    /// Waits until it has returned two more probes. The second was sent after this call, so it follows all earlier stanzas.
+    ///
+    /// # Errors
+    ///
+    /// When they do not come in time.
+    pub fn wait_for_probes(&self) -> Result<()> {
+        let before = *self.state.returned.lock();
+        eventually("two probes", PATIENCE, || {
+            ensure!(*self.state.returned.lock() >= before + 2);
+            Ok(())
+        })
+    }
+
     /// How many connections `domain` has.
     #[must_use]
     pub fn connections(&self, domain: &str) -> usize {
@@ -199,6 +236,7 @@ impl Host {
 
 impl State {
     fn serve(&self, mut socket: TcpStream) -> Result<()> {
+        ensure!(*self.failure.lock() != HostFailure::Down);
         let mut reader = StreamReader::new(socket.try_clone()?);
         let domain = reader.header(PATIENCE)?.attribute("to").to_owned();
         let id = if self.second == SecondConnection::Share {
@@ -265,6 +303,10 @@ impl State {
             let Some(element) = element else {
                 continue;
             };
+            let failure = *self.failure.lock();
+            if failure == HostFailure::Deaf {
+                continue;
+            }
             let from = element.attribute("from");
             let from = from.split('/').next().unwrap_or_default();
             if from.rsplit('@').next() != Some(domain) {
@@ -274,7 +316,7 @@ impl State {
                 return Err("policy-violation");
             }
             if self.second == SecondConnection::KickOld {
-                if element.attribute("to") == domain {
+                if element.attribute("id") == "switchyard-handover" {
                     thread::sleep(DELAY);
                 }
                 let connected = self.connected.lock();
@@ -286,8 +328,17 @@ impl State {
                 }
             }
             if element.attribute("to") == domain {
-                let _writing = self.connected.lock();
-                let _closed = (&**own).write_all(element.raw.as_ref());
+                let (connected, mut returned) = (self.connected.lock(), self.returned.lock());
+                let all: Vec<_> = connected.values().flatten().collect();
+                let chosen = match failure {
+                    // A pseudo-random choice, so that the probes of several connections do not fall into step with it.
+                    HostFailure::Spreading if !all.is_empty() => {
+                        all[usize::from(Sha1::digest(returned.to_string())[0]) % all.len()]
+                    }
+                    _ => own,
+                };
+                let _closed = (&**chosen).write_all(element.raw.as_ref());
+                *returned += 1;
                 continue;
             }
             // The test may have ended.

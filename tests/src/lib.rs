@@ -50,7 +50,7 @@ pub use eventually::{PATIENCE, eventually};
 pub use foreign::{Foreign, ForeignStream, Manner};
 pub use handshake::{Authenticated, authenticate};
 pub use history::{Fate, History};
-pub use host::{Host, SecondConnection};
+pub use host::{Host, HostFailure, SecondConnection};
 pub use impostor::Impostor;
 pub use intruder::{CALLS, ForgedLink, Intruder, Speaks};
 pub use links::{Cut, Links};

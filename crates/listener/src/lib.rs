@@ -58,10 +58,13 @@ pub use settings::{
     ConflictScope, Decision, DomainPatterns, JidPart, ListenerConfig, LiveConfig, OutboxLimits,
     PartTest, RegexpError, SecretSet, Secrets, ServerRules,
 };
-pub use uplink::{HostDial, HostRouter, HostStream, Joining};
+pub use uplink::{
+    HostDial, HostEnd, HostError, HostFault, HostRouter, HostStream, Joining, ProbeId, ProbeReport,
+    Probes, ServerType,
+};
 pub use wire::DialError;
 pub use xmpp::{
     Component, Domain, DomainError, Passage, SenderRule, Span, Stanza, StanzaBatch,
     StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_in_place, error_reply,
-    filter, jid, may_be_answered, xml, xml::for_servers,
+    escape_bidi, filter, is_bidi_control, jid, may_be_answered, xml, xml::for_servers,
 };

@@ -5,6 +5,7 @@ import collections
 import contextlib
 import itertools
 import json
+import signal
 import time
 
 from driver import servers
@@ -12,7 +13,7 @@ from driver.report import PATIENCE, expect
 
 from .endpoints import body, condition, element, eventually, kind
 from .privileges import INFO, Delegate
-from .topology import EJABBERD, NODE_PORT, NODES, PROSODY, SECRET
+from .topology import EJABBERD, IS_CURRENT, NODE_PORT, NODES, PROSODY, SECRET
 
 KICK_OLD, REFUSING = "kick.prosody.example", "refusing.prosody.example"
 # These share a listener, so ejabberd revokes the delegations of both when either connection closes.
@@ -38,10 +39,12 @@ EJABBERD_LISTENERS = "".join(
     f'  - {{port: {PORTS[domains[0]]}, ip: "{EJABBERD.address}", module: ejabberd_service, '
     f'hosts: {json.dumps({domain: {"password": SECRET} for domain in domains})}}}\n'
     for domains in ([SINGLE], SHARED, PRIVILEGED))
+# With this module, current ejabberd drops the iqs of the other bots. `differential` tests its privileges.
+PRIVILEGES = "" if IS_CURRENT else f'mod_privilege: {{roster: {{both: "{PRIVILEGED[0]}"}}}}'
 EJABBERD_MODULES = f"""
   mod_muc: {{hosts: ["rooms.ejabberd.example"]}}
   mod_delegation: {{namespaces: {json.dumps({f"urn:example:{it}": {"access": it} for it in DELEGATED})}}}
-  mod_privilege: {{roster: {{both: "{PRIVILEGED[0]}"}}}}
+  {PRIVILEGES}
 access_rules: {json.dumps({it: {"allow": {"server": it}} for it in DELEGATED})}
 """
 
@@ -162,7 +165,8 @@ async def settle(cluster, bots):
     await asyncio.gather(*(bot.responds() for bot in bots.values()))
     for domain in DELEGATED:
         await eventually(bots[domain].is_delegate)
-    await eventually(bots[PRIVILEGED[0]].is_privileged)
+    if PRIVILEGES:
+        await eventually(bots[PRIVILEGED[0]].is_privileged)
     return holders
 
 
@@ -220,6 +224,30 @@ async def kill(cluster, bots, domain):
     await settle(cluster, bots)
 
 
+async def freeze(cluster, bots, domain):
+    """ejabberd keeps the frozen node's connection, and revokes the grants when it ends (contract U9)."""
+    frozen = (await settle(cluster, bots))[domain]
+    others = [name for name in NODES if name != frozen]
+
+    def count(words):
+        lines = (line for name in others for line in cluster.nodes[name].log.read_text().splitlines())
+        return sum(words in line and f"domain={domain}" in line for line in lines)
+
+    async def logged(words, before):
+        while count(words) == before:
+            await asyncio.sleep(0.2)
+
+    losses, restorations = count("is losing stanzas"), count("restore the grants")
+    cluster.nodes[frozen].process.send_signal(signal.SIGSTOP)
+    await logged("is losing stanzas", losses)
+    streams = (await cluster.query(others[0], "s2s", "status"))["streams"]
+    assert any(it["own"] == domain and "stale connection" in it["failure"] for it in streams), streams
+    cluster.nodes[frozen].process.kill()
+    await logged("restore the grants", restorations)
+    cluster.start(frozen)
+    await settle(cluster, bots)
+
+
 async def run(directory, binary, running, report, restarts):
     cluster = Cluster(directory, binary, running)
     for node in NODES:
@@ -241,5 +269,9 @@ async def run(directory, binary, running, report, restarts):
         if report.failed:
             break
         await report.check(domain, "the bot rejoins after a kill", kill(cluster, bots, domain), 3 * PATIENCE)
+    # It takes about a minute, so only longer runs include it.
+    if restarts > 2 and not report.failed:
+        await report.check(PRIVILEGED[0], "a frozen node is reported, and the grants return",
+                           freeze(cluster, bots, PRIVILEGED[0]), 240)
     for task in tasks:
         task.cancel()

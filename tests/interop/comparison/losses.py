@@ -74,6 +74,12 @@ async def large_messages(component, user):
             expect([condition(stanza) for stanza in component.by_id.get(identifier, [])], ["policy-violation"])
 
 
+async def long_attributes(component, peer):
+    for size in (9000, 100_000):
+        identifier = component.post("message", peer.jid, extension(attributes=f"a='{'A' * size}'"))
+        await peer.expect_id(f"a message with a {size} byte attribute", identifier)
+
+
 async def large_result(requester, responder, size):
     identifier = requester.post("iq", responder.jid, QUERY, type="get")
     await responder.expect_id("the request", identifier)
@@ -88,6 +94,9 @@ async def large_result(requester, responder, size):
 async def sizes(deployment, route, check):
     component, user = await deployment.component(route, "size"), await route.server.client()
     await component.round_trip(user)
+    if route.name == "uplink":
+        await check(route, "a long attribute needs no later stanza",
+                    long_attributes(component, deployment.peers[route.server]))
     for size in (300, 600):
         await check(route, f"a user gets a {size} kB result or an error", large_result(user, component, size * 1000))
     # ejabberd has no limit for its own components, so the result can exceed the limit of the cluster.

@@ -68,7 +68,8 @@ async def delegate(deployment, route, role, online):
             expect({feature for feature in features if feature.rpartition("#")[0] in namespaces}, wanted)
 
     async def has_state(component):
-        expect(component.granted("{*}privilege/{*}perm", "access"), {"roster", "presence"})
+        # Current ejabberd also lists its iq permission, even if that is empty.
+        expect(component.granted("{*}privilege/{*}perm", "access") - {"iq"}, {"roster", "presence"})
         expect(component.granted("{*}delegation/{*}delegated", "namespace"), namespaces)
         # Prosody queries the features once per process, ejabberd once per connection.
         version = 1 if server == PROSODY else component.version

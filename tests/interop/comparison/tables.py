@@ -5,7 +5,7 @@ import re
 from . import cases
 from .deployment import connected
 from .endpoints import condition, eventually
-from .topology import CLUSTER_DOMAIN, NODE_PORT, NODES, PROSODY
+from .topology import CLUSTER_DOMAIN, IS_CURRENT, NODE_PORT, NODES, PROSODY
 
 LANG = "{http://www.w3.org/XML/1998/namespace}lang"
 STREAM_NAMESPACE = re.compile(r"^\{jabber:(client|server|component:accept)\}")
@@ -75,12 +75,20 @@ async def compare(direct, sender, receiver, to_cluster, addresses=True):
     await eventually(same)
 
 
+def payloads(server):
+    """Current Prosody stalls after a long tag on every route but an uplink, which `losses` checks."""
+    def has_long_tag(case):
+        return re.search("<[^>]{1000}", case.content) or len(str(case.attributes)) > 1000
+
+    return [case for case in cases.payloads() if not (IS_CURRENT and server == PROSODY and has_long_tag(case))]
+
+
 async def run(deployment, server, check):
     direct, *others = server.routes
     components = {route: await deployment.component(route, "table") for route in server.routes}
     peer, user = deployment.peers[server], await server.client()
-    for name, table, other in (("addresses", list(cases.addresses()), peer), ("payloads", list(cases.payloads()), peer),
-                               ("payloads", list(cases.payloads()), user)):
+    for name, table, other in (("addresses", list(cases.addresses()), peer), ("payloads", payloads(server), peer),
+                               ("payloads", payloads(server), user)):
         what, whom = f"{len(table)} {name}", "a user" if other is user else "another component"
         sent, got = Transfer(table, components[direct], other), Transfer(table, other, components[direct])
         await check(direct, f"{what} to {whom}", baseline(server, sent))

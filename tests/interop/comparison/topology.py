@@ -3,10 +3,13 @@
 Each scenario has a role, and each role has one component domain per route, so scenarios can run concurrently.
 """
 
+import os
 from dataclasses import dataclass
 
 from .endpoints import Client
 
+# Set by tests/interop/current-servers. docs/guides/uplinks.md lists the problems of those versions.
+IS_CURRENT = os.environ.get("SWITCHYARD_CURRENT_SERVERS") == "1"
 SECRET = "secret"
 NODES = {"sy1": "127.0.0.11", "sy2": "127.0.0.12", "sy3": "127.0.0.13"}
 # DNS sends all incoming s2s streams to this node.

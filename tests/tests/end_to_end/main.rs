@@ -42,6 +42,7 @@ mod steering;
 mod unwritten;
 mod upgrade;
 mod uplink_failover;
+mod uplink_outages;
 mod uplink_sessions;
 mod uplinks;
 mod zombies;

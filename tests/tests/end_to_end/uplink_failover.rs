@@ -2,7 +2,10 @@
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Cluster, Component, Host, SHORT_LEASE, SecondConnection};
+use switchyard_tests::{
+    Cluster, Component, Host, HostFailure, PATIENCE, SHORT_LEASE, SecondConnection, eventually,
+    http,
+};
 
 use crate::uplinks::holder;
 
@@ -173,6 +176,7 @@ fn contract_u6_each_gap_resets_the_domains_components_on_all_nodes() -> Result<(
             }
             let mut gateway = cluster[others[0]].connect(GATEWAY)?;
             round_trip(&host, &mut gateway)?;
+            host.wait_for_probes()?;
             host.hang_up()?;
             gateway.receive_stream_error("reset")?;
             unrelated.send_message("unrelated.test", "connected")?;
@@ -221,6 +225,45 @@ fn contract_u5_queries_wait_until_another_domains_old_connection_has_closed() ->
         host.send(SIBLING, &QUERY.replace(GATEWAY, SIBLING))?;
         expect_id(&mut sibling, "query")?;
         ensure!(host.connections(GATEWAY) == 1);
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u5_a_remote_domains_grant_does_not_cause_a_gap() -> Result<()> {
+    let host = Host::start_with("", SecondConnection::Share)?;
+    let (cluster, holder, [other, _]) = start(&host, RESET, LONG_LEASE)?;
+    cluster.run(|cluster| {
+        let mut gateway = cluster[other].connect(GATEWAY)?;
+        host.wait_for_probes()?;
+        host.send(GATEWAY, &GRANT.replace("'host.test'", "'remote.test'"))?;
+        expect_id(&mut gateway, "grant")?;
+        cluster[holder].terminate()?;
+        round_trip(&host, &mut gateway)?;
+        ensure!(host.gaps() == 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u9_a_stale_connection_is_reported_and_its_end_restores_the_grants() -> Result<()> {
+    let host = Host::start_with("", SecondConnection::Share)?;
+    host.fail(HostFailure::Spreading);
+    let (cluster, frozen, [other, _]) = start(&host, "", SHORT_LEASE)?;
+    cluster.run(|cluster| {
+        cluster[frozen].pause()?;
+        host.wait_for(GATEWAY, 2)?;
+        let lossy = "switchyard_domain_uplink_lossy";
+        eventually("a report of the loss", PATIENCE * 2, || {
+            ensure!(http::metric(cluster[other].config().http, lossy)? == 1);
+            Ok(())
+        })?;
+        cluster[frozen].kill();
+        let status = cluster[other].switchyard(&["s2s", "status"])?.stdout;
+        ensure!(status.contains("stale connection"), "{status}");
+        host.wait_for(GATEWAY, 3)?;
+        round_trip(&host, &mut cluster[other].connect(GATEWAY)?)?;
+        ensure!(http::metric(cluster[other].config().http, lossy)? == 0);
         Ok(())
     })
 }

@@ -71,6 +71,8 @@ pub enum Admission {
     Plain,
     /// As the [`Resumption`] requested.
     Resumable,
+    /// Not at all, because its domain requires an uplink that is down. The stream ends with `policy-violation`.
+    UplinkDown,
 }
 
 /// Why a connection ended whose instance is expected back.

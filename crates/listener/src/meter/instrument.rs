@@ -137,6 +137,10 @@ impl Drop for HeldUp {
 // === what is read ===
 
 impl Meter {
+    pub(crate) fn stanzas_in(&self) -> u64 {
+        self.stanzas_in.load(Ordering::Relaxed)
+    }
+
     /// Whole stanzas written.
     #[must_use]
     pub fn stanzas_out(&self) -> u64 {

@@ -17,7 +17,7 @@ pub use account::OutboxAccount;
 pub(crate) use account::Share;
 pub use close_reason::CloseReason;
 pub use compactor::Compactor;
-pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked};
+pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};
 pub(crate) use queue::Sink;
 pub use queue::{Delivery, Origin, Outbox, PushError, Sender};
 pub use receipt::{Consignor, Portion, Progress, Receipt};

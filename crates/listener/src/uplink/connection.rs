@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
@@ -10,15 +11,19 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
+use super::fault::{HostEnd, HostError, HostFault};
 use super::host::{Host, HostRouter};
+use super::probes::Probes;
+use super::server_type::ServerType;
 use super::stream::Joining;
 use crate::component::{Router, bounce_unacknowledged, give_back};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
-    AckTracker, Close, Conversation, DialError, Flush, LAST_ACK, LAST_COUNT, LateInput, Patience,
-    ReadEnd, Reader, Shaper, Transport, Writer, WriterTask, close_stream,
+    AckTracker, Close, Conversation, DialError, Flush, Input, LAST_ACK, LAST_COUNT, LateInput,
+    Patience, ReadEnd, ReadHalf, Reader, Shaper, Transport, Writer, WriterTask, ask_tcp,
+    close_stream,
 };
 use crate::xmpp::xml::Limits;
 use crate::xmpp::{Farewell, SenderRule};
@@ -44,7 +49,8 @@ pub struct HostDial {
 /// A stream on which a server takes us for a component of its.
 pub struct HostStream {
     conversation: Conversation,
-    is_ejabberd: bool,
+    server_type: Option<ServerType>,
+    probes: Option<Arc<Probes>>,
     read_only: ReadOnly,
 }
 
@@ -77,6 +83,15 @@ impl HostStream {
     ///
     /// When it does not, with the reason in words.
     pub async fn open(socket: TcpStream, dial: HostDial) -> Result<Self, DialError> {
+        Self::connect(socket, dial).await.map_err(|it| it.error)
+    }
+
+    /// Like [`Self::open`], but classifies the error.
+    ///
+    /// # Errors
+    ///
+    /// When the server does not accept the connection.
+    pub async fn connect(socket: TcpStream, dial: HostDial) -> Result<Self, HostError> {
         if let Err(error) = sockets::set_options(&socket, WRITE_TIMEOUT) {
             tracing::debug!(%error, "Socket options not set");
         }
@@ -100,21 +115,35 @@ impl HostStream {
         let header = conversation.header().await?;
         conversation.write(&joining.header(&header)?).await?;
         let answer = conversation.element().await?;
-        joining.accepted(&answer)?;
-        let id = header.id.unwrap_or_default();
-        let is_ejabberd = (10..=20).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_digit());
+        joining
+            .accepted(&answer)
+            .map_err(|error| HostError::new(HostFault::of(&answer), error))?;
         Ok(Self {
             conversation,
-            is_ejabberd,
+            server_type: ServerType::guess(&header.id.unwrap_or_default()),
+            probes: None,
             read_only: ReadOnly::default(),
         })
     }
 
-    /// Whether the server is ejabberd. XEP-0114 has no server identification, so this goes by the stream id: ejabberd
-    /// sends a random 64-bit decimal number, and Prosody sends a UUID.
+    /// Whether the stream id is like ejabberd's.
     #[must_use]
     pub const fn is_ejabberd(&self) -> bool {
-        self.is_ejabberd
+        matches!(self.server_type, Some(ServerType::Ejabberd) | None)
+    }
+
+    /// See [`ServerType::guess`].
+    #[must_use]
+    pub const fn server_type(&self) -> Option<ServerType> {
+        self.server_type
+    }
+
+    /// Makes [`Self::run`] send `probes`. If the server returns them, it is dropped when it stops doing so, and the
+    /// stanzas that it has not confirmed in the end count as unacknowledged.
+    #[must_use]
+    pub fn probed_by(mut self, probes: &Arc<Probes>) -> Self {
+        self.probes = Some(Arc::clone(probes));
+        self
     }
 
     /// When `trigger` is cancelled, [`Self::run`] closes and flushes the outbox and writes `last`. The stream then stays
@@ -138,6 +167,20 @@ impl HostStream {
         stop: CancellationToken,
         abandon: CancellationToken,
     ) -> String {
+        let end = self.exchange(session, router, outbox, metrics, stop, abandon);
+        end.await.reason
+    }
+
+    /// Like [`Self::run`], but classifies the end.
+    pub async fn exchange(
+        self,
+        session: impl HostRouter,
+        router: &Arc<impl Router>,
+        outbox: Arc<Outbox>,
+        metrics: Arc<ListenerMetrics>,
+        stop: CancellationToken,
+        abandon: CancellationToken,
+    ) -> HostEnd {
         self.conversation.transport.note_dialled(outbox.meter());
         let Conversation {
             transport: Transport { reading, writing },
@@ -145,8 +188,10 @@ impl HostStream {
             buffer,
             ..
         } = self.conversation;
+        let (probes, mut acks) = (self.probes.as_ref(), AckTracker::dialled(&writing));
+        acks.prober = probes.map(Probes::prober);
         let writer = Writer {
-            acks: AckTracker::dialled(&writing),
+            acks,
             socket: writing,
             outbox: Arc::clone(&outbox),
             metrics: Arc::clone(&metrics),
@@ -159,6 +204,7 @@ impl HostStream {
             rule: SenderRule::of_server(),
             session,
             last_words: None,
+            probes: probes.cloned(),
         };
         let shaper = Shaper::unlimited();
         let mut reader = Reader::new(
@@ -172,8 +218,14 @@ impl HostStream {
         reader.buffer = buffer;
         let hush = CancellationToken::new();
         let mut reading = FairShare::new(Box::pin(reader.run(hush.clone())));
+        let mut is_silent = false;
         let ended = tokio::select! {
             ended = &mut reading => Some(ended),
+            Some(()) = async { probes?.silence(outbox.meter()).await; Some(()) } => {
+                is_silent = true;
+                abandon.cancel();
+                None
+            }
             _ = outbox.closed() => None,
             () = stop.cancelled() => None,
             () = self.read_only.trigger.cancelled() => None,
@@ -212,11 +264,30 @@ impl HostStream {
             Some(finished) => finished,
             None => finishing.await,
         };
-        let reason = reason(&reader.party, &end);
+        let reason = match is_silent {
+            true => HostEnd::new(HostFault::Silent, "the server stopped responding to probes"),
+            false => reason(&reader.party, &end),
+        };
         let mut finished = finished.unwrap_or_default();
         finished.unwritten.extend(outbox.finish());
         let unwritten = std::mem::take(&mut finished.unwritten);
         give_back(&outbox, unwritten, router, &metrics).await;
+        let bounce = |unacknowledged| {
+            let mut stanzas = probes.map(|it| it.take_unconfirmed()).unwrap_or_default();
+            stanzas.extend(unacknowledged);
+            bounce_unacknowledged(stanzas, &**router)
+        };
+        if is_silent {
+            // A reset keeps a server that wakes up from handling the stanzas that bounce now.
+            if let Some(socket) = finished.socket.take() {
+                let _already_closed = ask_tcp(&socket, |tcp| {
+                    SockRef::from(tcp).set_linger(Some(Duration::ZERO))
+                });
+            }
+            drop(reader);
+            bounce(finished.outstanding.finish()).await;
+            return reason;
+        }
         let farewell = Farewell {
             bytes: b"</stream:stream>".as_slice().into(),
             error: None,
@@ -231,17 +302,55 @@ impl HostStream {
             count_timeout: LAST_COUNT,
             tcp_timeout: sleep(LAST_ACK),
         };
-        let bounce = |stanzas| bounce_unacknowledged(stanzas, &**router);
-        close_stream(finished, reader, close, bounce).await;
+        let is_confirmable = finished.socket.is_some();
+        close_stream(
+            finished,
+            Closing {
+                reader,
+                is_confirmable,
+            },
+            close,
+            bounce,
+        )
+        .await;
         reason
     }
 }
 
-fn reason<S>(host: &Host<S>, end: &ReadEnd) -> String {
-    if let Some(words) = &host.last_words {
-        return format!("the server ended the stream: {words}");
+/// The input of a stream that this node closes.
+struct Closing<S> {
+    reader: Box<Reader<Host<S>>>,
+    /// The server gets a closing tag.
+    is_confirmable: bool,
+}
+
+impl<S: HostRouter> Input for Closing<S> {
+    /// A server responds to the closing tag after it has handled the rest. A proxy may close the connection on its own.
+    async fn listen(&mut self, stop: &CancellationToken) {
+        let has_ended = matches!(self.reader.read(stop).await, ReadEnd::Ended);
+        let Host {
+            probes, last_words, ..
+        } = &self.reader.party;
+        if let Some(probes) = probes
+            && self.is_confirmable
+            && has_ended
+            && last_words.is_none()
+            && !(self.reader.is_cut_off() && probes.is_overdue())
+        {
+            probes.acknowledge_all();
+        }
     }
-    match end {
+
+    fn into_socket(self) -> ReadHalf {
+        self.reader.into_socket()
+    }
+}
+
+fn reason<S>(host: &Host<S>, end: &ReadEnd) -> HostEnd {
+    if let Some(words) = &host.last_words {
+        return words.clone();
+    }
+    let reason = match end {
         ReadEnd::Stopped => "closed by this node".to_owned(),
         ReadEnd::Lost(error) => format!("the connection was lost: {error}"),
         ReadEnd::Xml(error) => format!("the server sent invalid XMPP: {error}"),
@@ -249,5 +358,6 @@ fn reason<S>(host: &Host<S>, end: &ReadEnd) -> String {
         ReadEnd::Ended | ReadEnd::StartTls | ReadEnd::Restart => {
             "the server ended the stream".to_owned()
         }
-    }
+    };
+    HostEnd::new(HostFault::Closed, reason)
 }

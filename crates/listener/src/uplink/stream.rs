@@ -1,13 +1,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::fault::CONDITIONS;
 use crate::component::digest;
 use crate::guard::Secret;
 use crate::wire::DialError;
 use crate::xmpp::Tree;
 use crate::xmpp::xml::{COMPONENT_ACCEPT, STREAMS, StreamHeader, escape};
-
-/// The namespace of conditions of stream errors (RFC 6120 §4.9.2).
-const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-streams";
 
 /// The stream to a server that is to accept us as its component `domain`: decisions alone, no sockets.
 #[derive(Debug, Clone)]
@@ -73,7 +71,8 @@ impl Joining {
             () if says("conflict") => format!(
                 "{domain} is connected to the server already: by another program, by a node that \
                  is not in this [cluster], or by a stale connection (to replace those, set \
-                 component_conflict_resolve = \"kick_old\" in Prosody)"
+                 component_conflict_resolve = \"kick_old\" in Prosody, or conflict_behaviour = \"kick_old\" in \
+                 MongooseIM)"
             ),
             () if says("host-unknown") => {
                 format!("the server has no component {domain}: declare it there")

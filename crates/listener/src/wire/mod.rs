@@ -23,7 +23,9 @@ mod transport;
 mod unfinished;
 mod writer;
 
-pub(crate) use acks::{AckPolicy, AckTracker, SM, StanzaAcks, ack_element, request_element};
+pub(crate) use acks::{
+    AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, request_element,
+};
 pub(crate) use conversation::{Conversation, Patience};
 pub use dial_error::DialError;
 pub(crate) use lifecycle::{

@@ -204,7 +204,7 @@ impl<P: Party> Reader<P> {
     }
 
     /// Like [`Self::run`], by reference.
-    pub(super) async fn read(&mut self, stop: &CancellationToken) -> ReadEnd {
+    pub(crate) async fn read(&mut self, stop: &CancellationToken) -> ReadEnd {
         let end = self.read_all(stop).await;
         if let ReadEnd::Xml(error) = &end {
             self.note_fatal(error);

@@ -86,6 +86,7 @@ impl Writer {
     /// cancelled. A broken connection closes the outbox. Boxed, because the future would hold `self` twice.
     pub(crate) async fn run(mut self: Box<Self>, abandon: CancellationToken) -> Finished {
         let mut ledger = Ledger::new(Arc::clone(self.outbox.account()));
+        ledger.confirm_by(self.acks.prober.as_ref().map(|it| it.unconfirmed()));
         let outcome = self.write_all(&mut ledger, &abandon).await;
         let mut is_intact = ledger.is_at_boundary();
         let is_stuck = match &outcome {
@@ -206,14 +207,21 @@ impl Writer {
         if let Poll::Ready(error) = acks.poll_counted(cx, socket, ledger, outbox) {
             return Poll::Ready(Err(error.into()));
         }
+        let is_paused = acks
+            .prober
+            .as_ref()
+            .is_some_and(|it| it.is_paused(cx.waker()));
         let taken = match &self.longest {
-            _ if acks.is_window_full() => {
+            _ if is_paused || acks.is_window_full() => {
                 outbox.note_stalled(ledger.backlog());
                 Poll::Pending
             }
             Some(longest) => longest.poll_take(cx, outbox, ledger),
             None => outbox.poll_take_into(cx.waker(), ledger),
         };
+        if let Some(prober) = &mut acks.prober {
+            prober.poll_probe(cx, ledger);
+        }
         if !ledger.is_written() {
             acks.note_queued(ledger);
             return Poll::Ready(Ok(true));

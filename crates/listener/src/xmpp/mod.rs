@@ -8,6 +8,7 @@
 //! - `tree`: a small element, read as a whole
 //! - `stanza_error`, `stream_error`: what is answered otherwise; `farewell`: the last words of a stream
 
+mod bidi;
 mod component;
 mod domain;
 mod farewell;
@@ -25,6 +26,7 @@ mod stringprep_profiles;
 mod tree;
 pub mod xml;
 
+pub use bidi::{escape_bidi, is_bidi_control};
 pub use component::Component;
 pub use domain::{Domain, DomainError};
 pub use farewell::Farewell;

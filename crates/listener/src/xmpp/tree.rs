@@ -3,6 +3,8 @@ use quick_xml::events::{BytesStart, Event};
 use quick_xml::name::ResolveResult;
 use quick_xml::reader::NsReader;
 
+use super::bidi::escape_bidi;
+
 /// An element read as a whole, with what is in it: for the few and small ones by which two sides agree on a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tree {
@@ -108,7 +110,7 @@ impl Tree {
         let plain = words
             .chars()
             .map(|it| if it.is_control() { ' ' } else { it });
-        plain.take(MOST).collect()
+        escape_bidi(&plain.take(MOST).collect::<String>()).into_owned()
     }
 
     fn of_tag(namespace: &ResolveResult<'_>, tag: &BytesStart<'_>) -> Option<Self> {

@@ -1,5 +1,7 @@
 use std::process::ExitCode;
 
+use switchyard_listener::escape_bidi;
+
 use crate::config::LoadError;
 use crate::logging::last_words;
 use crate::serve::Removed;
@@ -32,7 +34,7 @@ impl Failure {
                 ExitCode::from(CONFIGURATION)
             }
             Self::Other(error) => {
-                last_words(&format!("switchyard: {}", one_line(&error)));
+                last_words(&format!("switchyard: {}", escape_bidi(&one_line(&error))));
                 match error.is::<Removed>() {
                     true => ExitCode::from(CONFIGURATION),
                     false => ExitCode::FAILURE,

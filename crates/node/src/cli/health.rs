@@ -1,28 +1,34 @@
 use anyhow::{Context, bail};
+use switchyard_listener::Domain;
+use switchyard_registry::registry_api::ListRequest;
 
 use super::api_client::{ApiAddress, ApiClient, ApiTarget};
 use super::api_target::reachable;
 use super::args::HealthArgs;
 use super::exit::Failure;
-use super::http_client;
 use super::output::print;
 use super::runtime::block_on;
-use crate::config::{self, Api};
+use super::{http_client, uplinks};
+use crate::admin::traffic::proto::RemotesRequest;
+use crate::config::{self, Config};
+use crate::uplink::LOSS;
 
-/// Asks a node whether it is ready; for health checks of containers.
+/// Asks a node whether it is ready, or whether a domain is reachable; for health checks.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), Failure> {
+    let domain = args.domain.as_ref();
     let Some(file) = &args.config else {
-        return Ok(block_on(ask_any(&args.http))?);
+        return Ok(block_on(ask_any(&args.http, domain))?);
     };
     let config = config::load(file)?.config;
-    Ok(match config.http {
-        Some(http) => block_on(ask(&reachable(http.listen).into())),
-        None => block_on(ask_api(&config.api)),
+    Ok(match &config.http {
+        Some(http) => block_on(ask(&reachable(http.listen).into(), domain)),
+        None => block_on(ask_api(&config, domain)),
     }?)
 }
 
 /// Asks a node without `[http]`, whose API says the same.
-async fn ask_api(api: &Api) -> anyhow::Result<()> {
+async fn ask_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()> {
+    let api = &config.api;
     if api.tls.is_some() || !api.access.is_open() {
         bail!(
             "the configuration has no [http] section, and the API needs TLS or authentication: \
@@ -30,40 +36,110 @@ async fn ask_api(api: &Api) -> anyhow::Result<()> {
         );
     }
     let target = ApiTarget::plain(reachable(api.listen).into());
-    match ApiClient::connect(target).await?.is_serving().await? {
+    let client = ApiClient::connect(target).await?;
+    if let Some(domain) = domain {
+        return ask_api_for_domain(&client, config, domain).await;
+    }
+    match client.is_serving().await? {
         true => print("ready\n"),
         false => bail!("not ready (add [http] to the configuration to see the reason)"),
     }
 }
 
+async fn ask_api_for_domain(
+    client: &ApiClient,
+    config: &Config,
+    domain: &Domain,
+) -> anyhow::Result<()> {
+    let request = ListRequest {
+        domain: Some(domain.to_string()),
+        ..ListRequest::default()
+    };
+    let (instances, mut reasons) = (client.list(request).await?.components, Vec::new());
+    // A draining instance takes traffic while it is the only one.
+    if instances.is_empty() {
+        reasons.push(format!("{domain} has no connected instance"));
+    }
+    let mut configured = config.uplinks.iter().flat_map(|it| &it.value.domains);
+    if configured.any(|(it, _)| it == domain) {
+        let request = RemotesRequest {
+            domain: Some(domain.to_string()),
+            ..RemotesRequest::default()
+        };
+        let streams = client.remotes(request).await?.streams;
+        let mut open = streams
+            .iter()
+            .filter(|it| it.direction == "uplink" && it.state == "open");
+        if open.all(|it| it.failure == LOSS) {
+            let faults = Some(uplinks::faults(&streams)).filter(|it| !it.is_empty());
+            reasons
+                .extend(faults.unwrap_or_else(|| vec![format!("the uplink of {domain} is down")]));
+        }
+    }
+    match reasons.is_empty() {
+        true => print("ready\n"),
+        false => bail!("not ready: {}", reasons.join("; ")),
+    }
+}
+
 /// Succeeds at the first node that is ready.
-async fn ask_any(addresses: &[ApiAddress]) -> anyhow::Result<()> {
+async fn ask_any(addresses: &[ApiAddress], domain: Option<&Domain>) -> anyhow::Result<()> {
     if let [address] = addresses {
-        return ask(address).await;
+        return ask(address, domain).await;
     }
     let mut reasons = String::new();
     for address in addresses {
-        match ask(address).await {
+        match ask(address, domain).await {
             Ok(()) => return Ok(()),
             Err(error) => reasons.push_str(&format!("\n  {address}: {}", error.root_cause())),
         }
     }
-    bail!("no node in --http is ready:{reasons}")
+    match domain {
+        Some(domain) => bail!("no node in --http can reach {domain}:{reasons}"),
+        None => bail!("no node in --http is ready:{reasons}"),
+    }
 }
 
-async fn ask(address: &ApiAddress) -> anyhow::Result<()> {
-    let response = http_client::get(address.clone(), "/readyz")
+async fn ask(address: &ApiAddress, domain: Option<&Domain>) -> anyhow::Result<()> {
+    let path = domain.map_or_else(
+        || "/readyz".to_owned(),
+        |it| format!("/readyz/{}", encode(it)),
+    );
+    let response = http_client::get(address.clone(), &path)
         .await
         .with_context(|| {
             format!(
-                "cannot get {address}/readyz (check that the node runs and has [http], or pass --config FILE)"
+                "cannot get {address}{path} (check that the node runs and has [http], or pass --config FILE)"
             )
         })?;
     let body = response.body.trim();
-    match response.status {
-        200 => print("ready\n")?,
-        503 => bail!("not ready: {body}"),
-        status => bail!("{address}/readyz answers with status {status}"),
+    match (response.status, domain) {
+        (200, _) => print("ready\n")?,
+        (503, None) => bail!("not ready: {body}"),
+        (503, Some(_)) => bail!("not ready: {}", reasons(body).as_deref().unwrap_or(body)),
+        (404, Some(_)) => {
+            bail!("{address} does not support --domain: upgrade that node, or ask another")
+        }
+        (status, _) => bail!("{address}{path} answers with status {status}"),
     }
     Ok(())
+}
+
+/// Percent-encodes a path segment.
+fn encode(domain: &Domain) -> String {
+    let encode = |byte: u8| match byte {
+        b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    domain.as_str().bytes().map(encode).collect()
+}
+
+/// The reasons of the unmet conditions in a readiness report.
+fn reasons(body: &str) -> Option<String> {
+    let report: serde_json::Value = serde_json::from_str(body).ok()?;
+    let conditions = report.get("conditions")?.as_array()?.iter();
+    let reasons: Vec<_> = conditions
+        .filter_map(|it| it.get("reason")?.as_str())
+        .collect();
+    Some(reasons.join("; "))
 }

@@ -22,6 +22,7 @@ mod serve;
 mod table;
 mod top;
 mod trace;
+mod uplinks;
 mod writable;
 
 use std::process::ExitCode;

@@ -2,15 +2,16 @@ use std::io::{ErrorKind, Write};
 
 use anyhow::Context;
 use serde::Serialize;
+use switchyard_listener::escape_bidi;
 
 /// The width of the narrowest terminal.
 pub(crate) const COLUMNS: usize = 80;
 
-/// Writes `text` to standard output. A reader that has gone, such as `head`, is no failure.
+/// Writes `text` to standard output, with bidirectional controls escaped. A reader that has gone, such as `head`, is no failure.
 pub(crate) fn print(text: &str) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     match stdout
-        .write_all(text.as_bytes())
+        .write_all(escape_bidi(text).as_bytes())
         .and_then(|()| stdout.flush())
     {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {

@@ -12,6 +12,7 @@ use super::table::Table;
 use crate::admin::traffic::proto::{
     Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
 };
+use crate::uplink::LOSS;
 
 /// Looks at federation.
 pub(crate) fn run(command: &S2sCommand) -> Result<(), Failure> {
@@ -73,6 +74,7 @@ fn describe(remotes: &RemotesResponse) -> String {
         let seconds = stream.retry_ms.div_ceil(1000);
         let retry = match (stream.state.as_str(), stream.direction.as_str()) {
             ("failed", "uplink") => format!(" (the node tries again in {seconds} s)"),
+            ("open", "uplink") if stream.failure == LOSS => String::new(),
             (_, "uplink") => " (previous connection)".to_owned(),
             ("failed", _) if seconds > 0 => {
                 format!(" (the next stanza after {seconds} s tries again)")

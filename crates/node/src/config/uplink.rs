@@ -3,11 +3,12 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use switchyard_listener::tls::rustls::ClientConfig;
 use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
-use switchyard_listener::{Domain, Secret};
+use switchyard_listener::{Domain, Secret, ServerType};
 
 use super::listen::read_secret;
 use super::reading::{
@@ -33,10 +34,19 @@ pub(crate) struct Uplink {
     pub(crate) check_from: bool,
     /// Whether a gap in the connection ends the streams of the components (contract U6).
     pub(crate) reset_components: bool,
+    /// How long stanzas wait for the server.
+    pub(crate) hold: Duration,
+    /// Whether the components are disconnected and refused while the server is down (contract U8).
+    pub(crate) required: bool,
+    /// Overrides the guess from the stream id.
+    pub(crate) server_type: Option<ServerType>,
 }
 
 /// What Prosody takes from its own users; of components it takes more.
 const MAX_STANZA_SIZE: u64 = 262_144;
+/// Milliseconds. An uplink moves to another node within a lease (contract U1).
+const HOLD: u64 = 30_000;
+const MAX_HOLD: u64 = 600_000;
 
 impl Uplink {
     /// Reads `[[uplink]]`. What is wrong has been reported and is left out. The router itself answers for `hosts`, and has
@@ -98,6 +108,11 @@ impl Uplink {
         let reset_components = section
             .optional("reset_components", boolean)
             .unwrap_or(false);
+        let hold = section
+            .optional("hold", integer(0..=MAX_HOLD))
+            .unwrap_or(HOLD);
+        let required = section.optional("required", boolean).unwrap_or(false);
+        let server_type = section.optional("server_type", one_of::<ServerType>);
         let has_tls = section.value("tls").is_some();
         let tls = read_client(section, server.as_ref(), inputs);
         let uplink = Self {
@@ -111,9 +126,13 @@ impl Uplink {
             max_stanza_size: usize::try_from(max_stanza_size).unwrap_or(usize::MAX),
             check_from,
             reset_components,
+            hold: Duration::from_millis(hold),
+            required,
+            server_type,
         };
         (&uplink.server, uplink.secret.expose(), has_tls).hash(inputs);
         (max_stanza_size, check_from, reset_components).hash(inputs);
+        (hold, required, server_type).hash(inputs);
         Some(uplink)
     }
 }

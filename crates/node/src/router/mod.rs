@@ -35,6 +35,7 @@ mod switch;
 mod topology;
 mod undeliverable;
 mod uplinks;
+mod upstream;
 mod worker;
 
 pub(crate) use batch::domain_of;
@@ -49,4 +50,5 @@ pub(crate) use route::Sink;
 pub(crate) use session::Session;
 pub(crate) use switch::{Switch, SwitchConfig};
 pub(crate) use undeliverable::Undeliverable;
-pub(crate) use uplinks::{Announcement, Announcements, Uplink};
+pub(crate) use uplinks::{Announcement, Announcements, Uplink, UplinkGroup};
+pub(crate) use upstream::UplinkState;

@@ -57,6 +57,9 @@ impl Switch {
     ) -> Result<Admission, RegisterError> {
         let name = name(&request.component);
         self.refuse_served_hosts(&name)?;
+        if arrival.is_some() && self.lacks_uplink(&name).await {
+            return Ok(Admission::UplinkDown);
+        }
         if self.check_policy(&name, request).is_err() {
             // The table may still list instances that have left.
             let _revision = self.registry().confirm().await;

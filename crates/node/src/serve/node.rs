@@ -21,6 +21,7 @@ use super::renewal::Watcher;
 use super::security::Security;
 use super::service_state::ServiceState;
 use super::{api_server, links, node_metrics, peer_server, settings};
+use crate::admin::domains::DomainMonitor;
 use crate::admin::http::{HttpServer, HttpState};
 use crate::admin::page::{self, Recorder, Reporter};
 use crate::admin::traffic::{Scope, TrafficService};
@@ -52,6 +53,7 @@ pub(super) struct Node {
     peers: Arc<Peers>,
     components: Arc<ComponentPorts>,
     uplinks: Arc<Connections>,
+    domains: Arc<DomainMonitor>,
     tasks: Tasks,
     state: ServiceState,
 }
@@ -109,8 +111,9 @@ impl Node {
         switch.connect(Arc::clone(&peers));
         let components = ComponentPorts::new(switch.clone(), &budget, Arc::clone(&outboxes));
         let components = Arc::new(components);
-        let uplinks = Connections::new(switch.clone(), registry.clone(), outboxes);
+        let uplinks = Connections::new(switch.clone(), outboxes);
         uplinks.set(&config.uplinks);
+        let domains = DomainMonitor::new(switch.clone(), Arc::clone(&uplinks), &config);
         let reloader = Reloader {
             file: file.to_owned(),
             running: config,
@@ -119,6 +122,7 @@ impl Node {
             switch: switch.clone(),
             federation: Arc::clone(&federation),
             uplinks: Arc::clone(&uplinks),
+            domains: Arc::clone(&domains),
             logging,
             security: security.clone(),
             counters: Arc::default(),
@@ -133,6 +137,7 @@ impl Node {
             peers,
             components,
             uplinks,
+            domains,
             tasks: Tasks::default(),
         };
         node.serve(
@@ -168,6 +173,7 @@ impl Node {
         let history = recorder.service();
         let http = ports
             .http
+            .map(|server| server.with(self.domains.routes()))
             .zip(http)
             .map(|(server, http)| self.add_page(server, http, traffic, recorder));
         let stop = &self.tasks.stop_servers;
@@ -216,6 +222,8 @@ impl Node {
             Ok(())
         });
         if let Some(http) = http {
+            let counting = Arc::clone(&self.domains).run();
+            servers.spawn(async { match counting.await {} });
             let (most, stop) = (budget.http, stop.clone());
             servers.spawn(apart("HTTP server", move || async move {
                 Ok(http.serve(http_state, most, stop).await?)
@@ -253,6 +261,7 @@ impl Node {
         node_metrics::listeners(&mut metrics, &self.components);
         node_metrics::remotes(&mut metrics, &self.federation);
         node_metrics::uplinks(&mut metrics, &self.uplinks);
+        self.domains.export(&mut metrics);
         reloads.add_to(&mut metrics);
         node_metrics::readiness(&mut metrics, self.state.clone());
         node_metrics::certificates(&mut metrics, security.certificates());

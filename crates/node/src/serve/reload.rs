@@ -14,6 +14,7 @@ use super::ports::purpose;
 use super::reload_counters::ReloadCounters;
 use super::renewal::{Renewal, Watcher};
 use super::security::Security;
+use crate::admin::domains::DomainMonitor;
 use crate::config::profile::NodeProfile;
 use crate::config::{self, Changes, Config, FileChange};
 use crate::federation::Federation;
@@ -32,6 +33,7 @@ pub(super) struct Reloader {
     pub(super) switch: Switch,
     pub(super) federation: Arc<Federation>,
     pub(super) uplinks: Arc<Connections>,
+    pub(super) domains: Arc<DomainMonitor>,
     pub(super) logging: Logging,
     pub(super) security: Security,
     pub(super) counters: Arc<ReloadCounters>,
@@ -192,6 +194,7 @@ impl Reloader {
         self.switch.expect(new.expected());
         self.federation.set(new.federation());
         self.uplinks.set(&new.uplinks);
+        self.domains.configure(new);
         for handle in self.ports.handles() {
             let address = handle.address();
             match new

@@ -2,14 +2,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
-use switchyard_registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::driver::{ClientTls, Driver};
-use super::reset;
+use super::dial::ClientTls;
+use super::driver::Driver;
+use super::rows::Table;
 use super::status::Progress;
+use super::{outages, reset};
 use crate::config;
 use crate::config::FromFiles;
 use crate::router::{Switch, Uplink};
@@ -18,7 +19,6 @@ use crate::telemetry::meters::StreamStatus;
 /// The connections to servers whose component the cluster is. Each node is ready to have any of them.
 pub(crate) struct Connections {
     switch: Switch,
-    registry: Registry,
     metrics: Arc<ListenerMetrics>,
     outboxes: Arc<OutboxAccount>,
     tasks: TaskTracker,
@@ -40,16 +40,12 @@ struct Driven {
 
 impl Connections {
     /// None yet.
-    pub(crate) fn new(
-        switch: Switch,
-        registry: Registry,
-        outboxes: Arc<OutboxAccount>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(switch: Switch, outboxes: Arc<OutboxAccount>) -> Arc<Self> {
         let (reset_domains, watched) = watch::channel(Vec::new());
         tokio::spawn(reset::run(switch.clone(), watched));
+        tokio::spawn(outages::run(switch.clone()));
         Arc::new(Self {
             switch,
-            registry,
             metrics: Arc::default(),
             outboxes,
             tasks: TaskTracker::new(),
@@ -129,13 +125,14 @@ impl Connections {
             stop: self.stop.lock().child_token(),
         };
         let driver = Driver {
-            switch: self.switch.clone(),
-            registry: self.registry.clone(),
+            table: Table {
+                switch: self.switch.clone(),
+                uplink: Arc::clone(&driven.uplink),
+            },
             metrics: Arc::clone(&self.metrics),
             outboxes: Arc::clone(&self.outboxes),
             settings: settings.value.clone(),
             tls: Arc::clone(&driven.tls),
-            uplink: Arc::clone(&driven.uplink),
             progress: Arc::clone(&driven.progress),
             stop: driven.stop.clone(),
             draining: self.stop.lock().clone(),

@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Stanzas queue for longer than this, so a component loses none if the first connection opens sooner.
-const STARTUP: Duration = Duration::from_secs(20);
-
 /// `T` identifies a series of connections without a gap.
 pub(super) struct Gaps<T> {
-    started_at: Instant,
+    /// A component loses no stanza if the first connection opens before this time.
+    startup_ends_at: Instant,
     last_open: Vec<T>,
 }
 
 impl<T: PartialEq> Gaps<T> {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant, hold: Duration) -> Self {
         Self {
-            started_at: now,
+            // The hold began a little earlier, when the process started.
+            startup_ends_at: now + hold * 2 / 3,
             last_open: Vec::new(),
         }
     }
@@ -26,7 +25,7 @@ impl<T: PartialEq> Gaps<T> {
         if open.is_empty() {
             return false;
         }
-        let is_startup = self.last_open.is_empty() && now < self.started_at + STARTUP;
+        let is_startup = self.last_open.is_empty() && now < self.startup_ends_at;
         let is_continuous = open.iter().any(|it| self.last_open.contains(it));
         self.last_open = open;
         !is_startup && !is_continuous
@@ -39,8 +38,8 @@ mod tests {
 
     #[test]
     fn contract_u6_a_gap_is_reported_once_and_only_if_no_uplink_stayed_open() {
-        let now = Instant::now();
-        let mut gaps = Gaps::new(now);
+        let (now, hold) = (Instant::now(), Duration::from_secs(30));
+        let mut gaps = Gaps::new(now, hold);
         for (open, is_gap) in [
             (vec![1], false),
             (vec![], false),
@@ -51,6 +50,6 @@ mod tests {
         ] {
             assert_eq!(gaps.observe(open.clone(), now), is_gap, "{open:?}");
         }
-        assert!(Gaps::new(now).observe(vec![1], now + STARTUP));
+        assert!(Gaps::new(now, hold).observe(vec![1], now + hold));
     }
 }

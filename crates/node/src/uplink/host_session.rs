@@ -2,16 +2,18 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use switchyard_listener::{
-    Delivery, Domain, HostRouter, LogLimit, Outbox, RouteSession, Sender, Stanza, StanzaBatch,
-    StanzaCondition, StanzaKind, error_reply, jid,
+    Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, Sender, ServerType,
+    Stanza, StanzaBatch, StanzaCondition, StanzaKind, error_reply, jid,
 };
-use tokio_util::sync::CancellationToken;
+use tokio::time::Instant;
 
 use super::overlap::{self, Overlap, QueryGate};
-use super::replay;
+use super::trust::{GREETING, Hosts};
+use super::{replay, rows};
 use crate::router::{
     Announcement, Announcements, Dispatcher, Session, Switch, Undeliverable, Uplink,
     canonical_sender, domain_of, rewrite_addresses,
@@ -19,16 +21,20 @@ use crate::router::{
 use crate::telemetry::trace::{Event, Step};
 
 pub(super) struct HostSession {
+    switch: Switch,
     dispatcher: Arc<Dispatcher>,
     uplink: Arc<Uplink>,
     outbox: Arc<Outbox>,
     session: Session,
-    /// Present if the server is ejabberd, see [`Announcements`].
-    reconnect: Option<CancellationToken>,
+    server: ServerType,
+    hosts: Hosts,
+    probes: Arc<Probes>,
     announced: HashMap<Domain, Arc<Announcements>>,
     overlap: Arc<Overlap>,
     queries: QueryGate,
     log: LogLimit,
+    /// The connection has carried a stanza for another domain.
+    has_siblings: AtomicBool,
 }
 
 /// What to do with a stanza from the server.
@@ -46,20 +52,25 @@ impl HostSession {
     pub(super) fn new(
         switch: &Switch,
         uplink: &Arc<Uplink>,
+        server: ServerType,
         outbox: &Arc<Outbox>,
         overlap: &Arc<Overlap>,
-        reconnect: Option<CancellationToken>,
+        probes: &Arc<Probes>,
     ) -> Self {
         Self {
+            switch: switch.clone(),
             dispatcher: Arc::clone(&switch.dispatcher),
             uplink: Arc::clone(uplink),
             outbox: Arc::clone(outbox),
             session: switch.open_session(Sender::server(Arc::clone(outbox.meter()), false)),
-            reconnect,
+            server,
+            hosts: Hosts::new(Instant::now()),
+            probes: Arc::clone(probes),
             announced: HashMap::new(),
             overlap: Arc::clone(overlap),
             queries: QueryGate::new(switch),
             log: LogLimit::default(),
+            has_siblings: AtomicBool::new(false),
         }
     }
 
@@ -86,6 +97,7 @@ impl HostSession {
             else {
                 return Action::Unroutable;
             };
+            self.note_sibling(&found);
             sibling = found;
             domain = &sibling;
         }
@@ -115,13 +127,60 @@ impl HostSession {
             .map_or(Action::Route, Action::TrackPresence)
     }
 
+    /// Warns once per server that it spreads a domain's stanzas over the connections of other domains.
+    fn note_sibling(&self, other: &Domain) {
+        let Uplink { server, domain, .. } = &*self.uplink;
+        if other != domain
+            && !self.has_siblings.swap(true, Ordering::Relaxed)
+            && self.switch.uplinks().note_mixing(server)
+        {
+            tracing::warn!(
+                event = "uplink_order_not_guaranteed",
+                %server, %domain, %other,
+                "Uplink server mixes domains, which reorders stanzas; set global_routes: false in ejabberd"
+            );
+        }
+    }
+
+    /// Whether the server itself sent an announcement to `domain`, and not a remote domain.
+    fn is_from_host(&mut self, from: &[u8], domain: &Domain) -> bool {
+        let (switch, own, now) = (&self.switch, &self.uplink, Instant::now());
+        let is_connecting = |it: &Arc<Uplink>| {
+            let is_dialling = rows::find(switch, &it.name).is_some_and(|row| row.hidden);
+            let group = switch.uplinks().of(&it.domain);
+            let opened_at = group.and_then(|it| switch.observe_uplinks(&it, now).opened_at);
+            it.name != own.name && (is_dialling || opened_at.is_some_and(|at| now < at + GREETING))
+        };
+        let greets_sibling = || {
+            switch
+                .uplinks()
+                .at_server(&own.server)
+                .iter()
+                .any(is_connecting)
+        };
+        let has_answered = self.probes.has_answered();
+        self.hosts
+            .contains((from, domain.as_str()), has_answered, greets_sibling, now)
+    }
+
     /// Carries out `action`. True if that is the stanza's outcome, false if it must still be routed.
-    fn intercept(&mut self, action: Action, bytes: &[u8], stanza: &Stanza) -> bool {
+    fn intercept(
+        &mut self,
+        action: Action,
+        is_trusted: bool,
+        bytes: &[u8],
+        stanza: &Stanza,
+    ) -> bool {
         let is_stored = match action {
             Action::Route => false,
-            Action::Announce(..) if self.overlap.capture(stanza.span.of(bytes)) => true,
+            Action::Announce(..) if is_trusted && self.overlap.capture(stanza.span.of(bytes)) => {
+                true
+            }
+            // A stored query can cause a reconnect.
+            Action::Announce(_, announcement) if !is_trusted && announcement.is_query() => false,
             Action::Announce(domain, announcement) => {
-                if self.reconnect.is_some() && announcement.is_privilege() {
+                if is_trusted && self.server.grants_per_connection() && announcement.is_privilege()
+                {
                     self.overlap.forbidden.cancel();
                 }
                 for earlier in self
@@ -146,6 +205,7 @@ impl HostSession {
             Action::Forged
                 if self.overlap.begun.is_cancelled() && overlap::is_marker(bytes, stanza) =>
             {
+                self.probes.acknowledge_all();
                 self.overlap.flushed.cancel();
                 return true;
             }
@@ -171,8 +231,11 @@ impl HostSession {
 
     fn announcements(&mut self, domain: Domain) -> &Announcements {
         self.announced.entry(domain).or_insert_with_key(|domain| {
-            let announcements =
-                Arc::new(Announcements::new(domain.clone(), self.reconnect.clone()));
+            let reconnect = self
+                .server
+                .grants_per_connection()
+                .then(|| self.overlap.reconnect.clone());
+            let announcements = Arc::new(Announcements::new(domain.clone(), reconnect));
             replay::start(&self.dispatcher, &announcements);
             announcements
         })
@@ -230,7 +293,8 @@ impl HostSession {
         error_reply(bytes, stanza, condition, Some(text), &mut bounce);
         // ejabberd accepts each domain that it routes to a connection. Prosody ends the stream for any but its own.
         let sender = |from: &[u8]| {
-            canonical_sender(from, &self.uplink.spelling).filter(|_| self.reconnect.is_none())
+            canonical_sender(from, &self.uplink.spelling)
+                .filter(|_| !self.server.accepts_routed_domains())
         };
         let bounce = rewrite_addresses(&bounce.freeze(), sender, |_| None);
         if (1..=self.uplink.max_stanza_size).contains(&bounce.len())
@@ -268,13 +332,17 @@ impl RouteSession for HostSession {
                         stanzas: &stanzas[start..index],
                     })
                     .await;
-                if self.reconnect.is_some()
-                    && matches!(&action, Action::Announce(_, it) if it.is_query())
+                let mut is_trusted = true;
+                if let Action::Announce(domain, announcement) = &action
+                    && self.server.grants_per_connection()
                 {
-                    let gate = self.queries.wait(&self.uplink.server);
-                    self.overlap.begun.run_until_cancelled(gate).await;
+                    is_trusted = self.is_from_host(stanza.sender_in(bytes), domain);
+                    if is_trusted && announcement.is_query() {
+                        let gate = self.queries.wait(&self.uplink.server);
+                        self.overlap.begun.run_until_cancelled(gate).await;
+                    }
                 }
-                start = index + usize::from(self.intercept(action, bytes, stanza));
+                start = index + usize::from(self.intercept(action, is_trusted, bytes, stanza));
             }
         }
         self.session
@@ -301,6 +369,11 @@ impl RouteSession for HostSession {
 impl HostRouter for HostSession {
     fn reply(&self, reply: Delivery) {
         self.dispatcher.reply(None, reply);
+    }
+
+    fn pass_probe(&self, domain: &Domain, probe: Bytes) {
+        self.note_sibling(domain);
+        self.switch.pass_probe(domain, probe);
     }
 }
 

@@ -1,24 +1,24 @@
 //! Connections to servers that accept the cluster as a component (contract U). One node holds each.
 //!
 //! - `connections` starts a `driver` for each configured uplink, and `status` reports its state.
-//! - `vacancy`, `turn` and `handover` choose the node, through the registry's `rows`.
-//! - `exchange` runs a connection. `host_session`, `replay` and `overlap` handle the server's stanzas.
-//! - `privileges` decides whether an old and a new connection may overlap.
-//! - `reset` ends the components' streams after `gaps`.
+//! - `machine` decides which node connects, and when. The driver executes its commands on `rows` and `dial`.
+//! - `exchange` runs a connection. `host_session`, `replay`, `overlap` and `trust` handle the server's stanzas.
+//! - `reset` ends the components' streams after `gaps`, and `outages` ends them while a required uplink is down.
 
 mod connections;
+mod dial;
 mod driver;
 mod exchange;
 mod gaps;
-mod handover;
 mod host_session;
+mod machine;
+mod outages;
 mod overlap;
-mod privileges;
 mod replay;
 mod reset;
 mod rows;
 mod status;
-mod turn;
-mod vacancy;
+mod trust;
 
 pub(crate) use connections::Connections;
+pub(crate) use status::LOSS;

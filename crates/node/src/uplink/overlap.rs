@@ -10,11 +10,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::rows;
 use crate::router::{Switch, Uplink};
+use crate::stanzas::stanzas_in;
 
 const MARKER_ID: &str = "switchyard-handover";
 const MAX_CAPTURED_BYTES: usize = 1024 * 1024;
 const MAX_QUERY_DELAY: Duration = Duration::from_secs(10);
-/// Remote domains can send queries too, so the quorum reads that they cause are limited.
+/// The queries for one connection share a quorum read.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that the old connection's session shares with its driver.
@@ -26,6 +27,8 @@ pub(super) struct Overlap {
     pub(super) flushed: CancellationToken,
     /// ejabberd has granted privileges, which an overlap would revoke.
     pub(super) forbidden: CancellationToken,
+    /// The server must repeat its delegation queries (contract U5).
+    pub(super) reconnect: CancellationToken,
     captured: Mutex<BytesMut>,
 }
 
@@ -50,6 +53,14 @@ impl Overlap {
 pub(super) fn marker(uplink: &Uplink) -> Bytes {
     let domain = &uplink.spelling;
     format!("<message type='headline' id='{MARKER_ID}' from='{domain}' to='{domain}'/>").into()
+}
+
+/// The announcements in a predecessor's report.
+pub(super) fn without_marker(report: &Bytes) -> Bytes {
+    let marker = stanzas_in(report)
+        .first()
+        .map(|it| it.span.of(report).len());
+    report.slice(marker.unwrap_or(report.len())..)
 }
 
 pub(super) fn is_marker(bytes: &[u8], stanza: &Stanza) -> bool {
@@ -79,6 +90,7 @@ impl QueryGate {
         let switch = &self.switch;
         let uplinks = switch.dispatcher.resolver.uplinks.at_server(server);
         if uplinks.len() > 1
+            && !*switch.registry().quorum_lost().borrow()
             && self
                 .confirmed_at
                 .is_none_or(|at| at.elapsed() > CONFIRM_INTERVAL)

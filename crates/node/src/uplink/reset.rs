@@ -8,7 +8,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::gaps::Gaps;
-use super::rows::{self, Epoch};
+use super::machine::Epoch;
+use super::rows;
 use crate::peer::ConnectionRef;
 use crate::router::{Sink, Switch, Uplink};
 
@@ -34,7 +35,8 @@ pub(super) async fn run(switch: Switch, mut domains: watch::Receiver<Vec<Domain>
                 let domains = domains.borrow_and_update();
                 watched.retain(|domain, _| domains.contains(domain));
                 for domain in domains.iter() {
-                    watched.entry(domain.clone()).or_insert_with(|| Gaps::new(Instant::now()));
+                    let hold = switch.uplinks().of(domain).map(|it| it.hold()).unwrap_or_default();
+                    watched.entry(domain.clone()).or_insert_with(|| Gaps::new(Instant::now(), hold));
                 }
             }
         }
@@ -42,14 +44,11 @@ pub(super) async fn run(switch: Switch, mut domains: watch::Receiver<Vec<Domain>
 }
 
 /// Each connection of a node that publishes no epochs counts as an epoch of its own.
-fn open_epochs(switch: &Switch, domain: &Domain) -> Vec<(Epoch, Option<ConnectionRef>)> {
+fn open_epochs(switch: &Switch, domain: &Domain) -> Vec<(Option<Epoch>, Option<ConnectionRef>)> {
     let epoch = |uplink: &Arc<Uplink>| {
         let row = rows::find(switch, &uplink.name).filter(|row| !row.hidden)?;
-        let epoch = Epoch::of(&row);
-        Some((
-            epoch,
-            (epoch == Epoch::UNKNOWN).then_some((row.incarnation, row.id)),
-        ))
+        let epoch = rows::epoch_of(&row);
+        Some((epoch, epoch.is_none().then_some((row.incarnation, row.id))))
     };
     let group = switch.dispatcher.resolver.uplinks.of(domain);
     group

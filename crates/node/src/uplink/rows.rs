@@ -1,81 +1,81 @@
-//! The registry rows through which nodes coordinate an uplink. See docs/internals/uplinks.md.
+//! Encodes the records of an uplink as registry rows that all releases understand. See docs/internals/uplinks.md.
+
+use std::sync::Arc;
 
 use switchyard_registry::{
-    Claim, ClusterVersion, Name, NewRegistration, Registration, RegistrationError, RegistrationId,
+    Claim, ClusterVersion, Incarnation, Name, NewRegistration, Registration, RegistrationError,
+    RegistrationId,
 };
 
-use crate::router::Switch;
+use super::machine::{Epoch, Listed, Owner, Record, RowError, View};
+use crate::router::{Switch, Uplink};
 
-/// Identifies a series of connections without a gap between them.
-///
-/// A row stores it in `hold_ms`, which has no other meaning for uplinks. Nodes below cluster version 3 store zero.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Epoch(u32);
-
-impl Epoch {
-    pub(super) const UNKNOWN: Self = Self(0);
-
-    pub(super) fn random() -> Self {
-        Self(fastrand::u32(1..))
-    }
-
-    pub(super) fn of(row: &Registration) -> Self {
-        Self(row.hold_ms)
+/// The name, the `hidden` flag and the epoch of a record's row.
+fn encode(uplink: &Uplink, record: Record) -> (Name, bool, Option<Epoch>) {
+    match record {
+        Record::Turn => (uplink.name.clone(), true, None),
+        Record::Open(epoch) => (uplink.name.clone(), false, epoch),
+        Record::Reconnecting => (uplink.offer_name(), true, None),
+        Record::Offer(epoch) => (uplink.offer_name(), false, epoch),
+        Record::Elected => (uplink.successor_name(), true, None),
+        Record::Ready => (uplink.successor_name(), false, None),
+        Record::Privileged => (uplink.privileged_name(), true, None),
+        Record::Lossy => (uplink.lossy_name(), true, None),
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum RowError {
-    #[error("another node has the connection")]
-    Taken,
-    #[error("{0}")]
-    Refused(String),
+/// The epoch travels in `hold_ms`, which has no other meaning for these rows.
+pub(super) fn epoch_of(row: &Registration) -> Option<Epoch> {
+    Epoch::new(row.hold_ms)
 }
 
 /// An exclusive registration of this node. Dropping it restores the node's earlier row of that name, if any.
 pub(super) struct Row {
     switch: Switch,
     name: Name,
+    is_hidden: bool,
+    epoch: Option<Epoch>,
     pub(super) id: RegistrationId,
 }
 
 impl Row {
-    pub(super) fn new(switch: &Switch, name: Name) -> Self {
+    pub(super) fn new(switch: &Switch, uplink: &Uplink, record: Record) -> Self {
+        let (name, is_hidden, epoch) = encode(uplink, record);
         Self {
             switch: switch.clone(),
             name,
+            is_hidden,
+            epoch,
             id: switch.locals().next_registration(),
         }
     }
 
-    /// Registers a hidden row.
-    pub(super) async fn reserve(&self, claim: Claim) -> Result<(), RowError> {
-        self.register(claim, true, Epoch::UNKNOWN).await
-    }
-
-    /// Registers a visible row.
-    pub(super) async fn publish(&self, claim: Claim, epoch: Epoch) -> Result<(), RowError> {
-        self.register(claim, false, epoch).await
-    }
-
-    async fn register(&self, claim: Claim, hidden: bool, epoch: Epoch) -> Result<(), RowError> {
-        let registry = self.switch.registry();
+    /// The future must not be polled after the row is dropped.
+    pub(super) fn register(
+        &self,
+        claim: Claim,
+    ) -> impl Future<Output = Result<(), RowError>> + use<> {
+        let (switch, name, id) = (self.switch.clone(), self.name.clone(), self.id);
         let new = NewRegistration {
-            name: self.name.clone(),
-            id: self.id,
-            hidden,
+            name: name.clone(),
+            id,
+            hidden: self.is_hidden,
             internal: true,
-            hold_ms: epoch.0,
+            hold_ms: self.epoch.map_or(0, Epoch::get),
             claim,
         };
-        match registry.register(new).await {
-            // Under `accept_local` a name can be registered on this node only, and other nodes would connect too.
-            Ok(()) => match find(&self.switch, &self.name) {
-                Some(row) if is_own(&self.switch, &row) && row.id == self.id => Ok(()),
-                _ => Err(RowError::Refused("no cluster quorum".to_owned())),
-            },
-            Err(RegistrationError::Taken | RegistrationError::Superseded) => Err(RowError::Taken),
-            Err(error) => Err(RowError::Refused(error.to_string())),
+        async move {
+            match switch.registry().register(new).await {
+                // Under `accept_local` a name can be registered on this node only, and other nodes would connect too.
+                Ok(()) => match find(&switch, &name) {
+                    Some(row) if is_own(&switch, &row) && row.id == id => Ok(()),
+                    _ => Err(RowError::Refused("no cluster quorum".to_owned())),
+                },
+                Err(RegistrationError::Taken | RegistrationError::Superseded) => {
+                    Err(RowError::Taken)
+                }
+                Err(error) => Err(RowError::Refused(error.to_string())),
+            }
         }
     }
 }
@@ -83,6 +83,101 @@ impl Row {
 impl Drop for Row {
     fn drop(&mut self) {
         self.switch.registry().unregister(&self.name, self.id);
+    }
+}
+
+/// The records of one uplink in this node's copy of the registry.
+pub(super) struct Table {
+    pub(super) switch: Switch,
+    pub(super) uplink: Arc<Uplink>,
+}
+
+impl Table {
+    fn decode(
+        &self,
+        name: &Name,
+        hidden: Record,
+        visible: fn(Option<Epoch>) -> Record,
+    ) -> Option<Listed> {
+        let row = find(&self.switch, name)?;
+        Some(Listed {
+            record: if row.hidden {
+                hidden
+            } else {
+                visible(epoch_of(&row))
+            },
+            owner: (row.node, row.incarnation),
+            is_own: is_own(&self.switch, &row),
+            is_reachable: is_reachable(&self.switch, &row),
+        })
+    }
+
+    fn at_server(&self) -> Vec<Arc<Uplink>> {
+        self.switch.uplinks().at_server(&self.uplink.server)
+    }
+}
+
+impl View for Table {
+    fn incarnation(&self) -> Option<Incarnation> {
+        *self.switch.registry().incarnation().borrow()
+    }
+
+    fn is_joined(&self, (node, incarnation): Owner) -> bool {
+        let node = self.switch.registry().routes().node(node);
+        node.is_some_and(|it| it.incarnation == incarnation)
+    }
+
+    fn serves_without_lease(&self) -> bool {
+        self.switch
+            .locals()
+            .serves_without_lease(self.uplink.domain.as_str())
+    }
+
+    fn supports_handover(&self) -> bool {
+        supports_handover(&self.switch)
+    }
+
+    fn is_last_node(&self) -> bool {
+        self.switch.is_last_node()
+    }
+
+    fn holder(&self) -> Option<Listed> {
+        self.decode(&self.uplink.name, Record::Turn, Record::Open)
+    }
+
+    fn offer(&self) -> Option<Listed> {
+        self.decode(
+            &self.uplink.offer_name(),
+            Record::Reconnecting,
+            Record::Offer,
+        )
+    }
+
+    fn successor(&self) -> Option<Listed> {
+        self.decode(&self.uplink.successor_name(), Record::Elected, |_| {
+            Record::Ready
+        })
+    }
+
+    fn has_privileges(&self) -> bool {
+        let is_privileged = |it: &Arc<Uplink>| find(&self.switch, &it.privileged_name()).is_some();
+        self.at_server().iter().any(is_privileged)
+    }
+
+    fn has_announcements(&self) -> bool {
+        !self
+            .switch
+            .uplinks()
+            .announcements(self.uplink.domain.as_str())
+            .is_empty()
+    }
+
+    fn siblings(&self) -> usize {
+        self.at_server().len().saturating_sub(1)
+    }
+
+    fn forwards_probes(&self) -> bool {
+        self.switch.registry().supports(ClusterVersion::V4)
     }
 }
 
@@ -96,7 +191,7 @@ pub(super) fn find(switch: &Switch, name: &Name) -> Option<Registration> {
     rows.first().cloned()
 }
 
-pub(super) fn is_own(switch: &Switch, row: &Registration) -> bool {
+fn is_own(switch: &Switch, row: &Registration) -> bool {
     row.node == switch.registry().node_id()
 }
 
@@ -106,18 +201,14 @@ pub(super) fn is_reachable(switch: &Switch, row: &Registration) -> bool {
     is_own(switch, row) || topology.link(row).is_some_and(|link| link.is_open())
 }
 
-/// Repeats `check` whenever the table or a link changes, until it returns a value.
-pub(super) async fn wait_for<T>(switch: &Switch, mut check: impl FnMut() -> Option<T>) -> T {
+/// Repeats `is_reached` whenever the table or a link changes, until it is true.
+pub(super) async fn wait_until(switch: &Switch, is_reached: impl Fn() -> bool) {
     let resolver = &switch.dispatcher.resolver;
     loop {
         let seen = resolver.generation();
-        if let Some(found) = check() {
-            return found;
+        if is_reached() {
+            return;
         }
         resolver.changed(seen).await;
     }
-}
-
-pub(super) async fn wait_until(switch: &Switch, is_reached: impl Fn() -> bool) {
-    wait_for(switch, || is_reached().then_some(())).await;
 }

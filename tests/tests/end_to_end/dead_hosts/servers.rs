@@ -74,7 +74,9 @@ fn contract_d1_a_dead_uplink_server_causes_bounces() -> Result<()> {
             let server = uplink.split('"').nth(1).context("no server")?;
             let sections = |relay: SocketAddr| uplink.replace(server, &relay.to_string()) + tls;
             check_dead_server("uplink", server.parse()?, !tls.is_empty(), sections, || {
-                host.receive()
+                let received = host.receive()?;
+                host.wait_for_probes()?;
+                Ok(received)
             })
         })
 }

@@ -143,7 +143,7 @@ impl<R: Registrar> Negotiation<'_, R> {
         let registering = self.registrar.admit(registration, arrival.clone());
         let outcome = self.watch_while(registering).await?;
         self.holds_name = match &outcome {
-            Ok(_) => true,
+            Ok(admission) => *admission != Admission::UplinkDown,
             Err(RegisterError::Unavailable(_)) => request.is_some_and(Request::is_resume),
             Err(RegisterError::Conflict(_)) => false,
         };

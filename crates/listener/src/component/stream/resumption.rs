@@ -81,6 +81,10 @@ impl Stream {
         request: Option<&Request>,
         arrival: &Arrival,
     ) -> Result<(Admission, Cow<'static, [u8]>), Farewell> {
+        if outcome == Ok(Admission::UplinkDown) {
+            let text = "The uplink to the XMPP server is down, and this domain requires it; please try again later";
+            return Err(self.fail(StreamError::new(StreamCondition::PolicyViolation, text)));
+        }
         let granted = arrival.resumption.as_ref();
         let granted = granted.filter(|_| outcome == Ok(Admission::Resumable));
         let outcome = match outcome {

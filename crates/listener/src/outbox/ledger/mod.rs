@@ -13,6 +13,7 @@ mod parts;
 mod retained;
 #[cfg(test)]
 mod tests;
+mod unconfirmed;
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -21,9 +22,10 @@ use std::sync::Arc;
 use self::judge::Judge;
 use self::parts::{acknowledged_part, scan};
 use self::retained::{Position, Retained};
+pub(crate) use self::unconfirmed::Unconfirmed;
 use super::account::OutboxAccount;
 use super::queue::{Delivery, Sink};
-use super::receipt::{Progress, Receipt};
+use super::receipt::Progress;
 use crate::meter::Backlog;
 
 /// As many slices as one vectored write takes (`IOV_MAX` on Linux).
@@ -55,6 +57,8 @@ pub(crate) struct Ledger {
     /// The part of the oldest delivery that is known to be acknowledged.
     front: Progress,
     account: Arc<OutboxAccount>,
+    /// Takes the acknowledged deliveries, if the peer confirms them by probes.
+    unconfirmed: Option<Arc<Unconfirmed>>,
 }
 
 /// The stream cannot continue, because part of a stanza is out that may no longer be written.
@@ -78,7 +82,13 @@ impl Ledger {
             acknowledged: Position::default(),
             front: Progress::default(),
             account,
+            unconfirmed: None,
         }
+    }
+
+    /// Must precede the first write.
+    pub(crate) fn confirm_by(&mut self, unconfirmed: Option<Arc<Unconfirmed>>) {
+        self.unconfirmed = unconfirmed;
     }
 
     /// Bytes that are queued and not written.
@@ -188,7 +198,7 @@ impl Ledger {
     }
 
     /// Takes a delivery that ends `offset` bytes before the written position.
-    fn retain(&mut self, delivery: Delivery) {
+    fn retain(&mut self, mut delivery: Delivery) {
         if delivery.count == 0 {
             return;
         }
@@ -199,11 +209,17 @@ impl Ledger {
         };
         if self.acknowledged.covers(end) {
             self.front = Progress::default();
-            return delivery.receipt.map_or((), Receipt::written);
+            if let Some(receipt) = delivery.receipt.take() {
+                receipt.written();
+            }
+            return self
+                .unconfirmed
+                .as_ref()
+                .map_or((), |it| it.keep(delivery, end.stanzas));
         }
         self.retained
             .get_or_insert_with(|| Box::new(Retained::new(Arc::clone(&self.account))))
-            .push(delivery, end);
+            .push(delivery, end, self.unconfirmed.is_none());
     }
 
     /// Notes that TLS has passed all output to the socket.
@@ -302,7 +318,7 @@ impl Ledger {
 
     fn release(&mut self) {
         if let Some(retained) = &mut self.retained
-            && retained.release(self.acknowledged)
+            && retained.release(self.acknowledged, self.unconfirmed.as_deref())
         {
             self.front = Progress::default();
         }
@@ -387,7 +403,11 @@ impl Ledger {
             }
             let none = Progress::default();
             let arrived = acknowledged_part(&delivery.bytes, start, none, self.acknowledged);
-            drop(delivery.take_first(arrived));
+            let arrived = delivery.take_first(arrived);
+            if let Some(unconfirmed) = &self.unconfirmed {
+                let end = start.stanzas + u64::from(arrived.count);
+                unconfirmed.keep(arrived, end);
+            }
             (delivery.count > 0).then_some(delivery)
         };
         retained.into_iter().flatten().filter_map(rest).collect()

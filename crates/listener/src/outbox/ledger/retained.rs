@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::unconfirmed::Unconfirmed;
 use crate::outbox::account::{OutboxAccount, Share};
 use crate::outbox::queue::Delivery;
 use crate::outbox::receipt::Receipt;
@@ -76,9 +77,9 @@ impl Retained {
         self.receipts > 0
     }
 
-    pub(super) fn push(&mut self, mut delivery: Delivery, end: Position) {
+    pub(super) fn push(&mut self, mut delivery: Delivery, end: Position, may_copy: bool) {
         let mut copied = 0;
-        if delivery.bytes.len() < COPIED_BELOW {
+        if may_copy && delivery.bytes.len() < COPIED_BELOW {
             copied = delivery.bytes.len();
             self.copies.extend(&std::mem::take(&mut delivery.bytes));
         }
@@ -94,14 +95,18 @@ impl Retained {
     }
 
     /// Drops the acknowledged deliveries and confirms their receipts. True if there were any.
-    pub(super) fn release(&mut self, acknowledged: Position) -> bool {
+    /// They go to `next` if there is one, and must not have been copied then.
+    pub(super) fn release(&mut self, acknowledged: Position, next: Option<&Unconfirmed>) -> bool {
         let (before, mut copied) = (self.size, 0);
-        while let Some(entry) = self.entries.pop_front_if(|it| acknowledged.covers(it.end)) {
+        while let Some(mut entry) = self.entries.pop_front_if(|it| acknowledged.covers(it.end)) {
             copied += entry.copied;
             self.size -= entry.size();
-            if let Some(receipt) = entry.delivery.receipt {
+            if let Some(receipt) = entry.delivery.receipt.take() {
                 self.receipts -= 1;
                 receipt.written();
+            }
+            if let Some(next) = next {
+                next.keep(entry.delivery, entry.end.stanzas);
             }
         }
         self.copies.drain(..copied);

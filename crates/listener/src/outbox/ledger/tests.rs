@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 
 use super::retained::COPIED_BELOW;
 use super::*;
-use crate::outbox::{Consignor, Portion};
+use crate::outbox::{Consignor, Portion, Receipt};
 
 /// The sending node. A delivery has the number of its first stanza.
 #[derive(Default)]

@@ -5,8 +5,10 @@
 //!   detects a dead host; `window`: waits for the peer's receive window
 //! - XEP-0198: `stanza_acks` connects the reader to the writer; `requests`: when to request an acknowledgement;
 //!   `responses`: when to send one
+//! - `prober`: a further stage after TCP
 
 mod outstanding;
+mod prober;
 mod records;
 mod requests;
 mod responses;
@@ -20,6 +22,7 @@ mod tracker;
 mod window;
 
 pub(crate) use outstanding::Outstanding;
+pub(crate) use prober::Prober;
 pub(crate) use requests::AckPolicy;
 pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, request_element};
 pub(crate) use tracker::{AckTracker, Unresponsive};

@@ -10,6 +10,7 @@ use socket2::SockRef;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::outstanding::{Outstanding, Tcp};
+use super::prober::Prober;
 use super::records::Records;
 use super::sampler::{Peer, Sampler};
 use super::stanza_acks::StanzaAcks;
@@ -34,6 +35,7 @@ pub(crate) struct AckTracker {
     active: Option<Box<Active>>,
     /// While this is set, TCP acknowledges nothing.
     counted: Option<Box<Counted>>,
+    pub(crate) prober: Option<Box<dyn Prober>>,
     is_replaceable: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 

@@ -60,6 +60,7 @@ impl HttpServer {
 
     /// Serves `more` as well, whose requests have the client's address as [`ConnectInfo`].
     pub(crate) fn with(self, more: Router) -> Self {
+        let more = self.more.merge(more);
         Self { more, ..self }
     }
 

@@ -9,6 +9,7 @@ pub(crate) fn title(connection: &Connection) -> String {
     let name = &connection.name;
     match connection.kind.as_str() {
         "component" | "domain" => name.clone(),
+        "uplink" => format!("{} via {name}", connection.own),
         "s2s-in" => format!("from {name}"),
         "s2s-out" => format!("to {name}"),
         kind => format!("{kind} to {name}"),

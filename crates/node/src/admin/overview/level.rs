@@ -15,7 +15,8 @@ impl Level {
     /// A connection that causes trouble is a problem; one that suffers from it is a warning.
     pub(crate) fn of(connection: &Connection) -> Self {
         match connection.state.as_str() {
-            "ok" | "quiet" => Self::Ok,
+            // `quiet` is a domain without a connection.
+            "ok" => Self::Ok,
             "slow" | "floods" | "down" => Self::Problem,
             _ => Self::Warning,
         }

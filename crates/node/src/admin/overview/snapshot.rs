@@ -1,8 +1,10 @@
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::fmt::Display;
 use std::time::Duration;
 
 use serde::Serialize;
+use switchyard_listener::escape_bidi;
 use switchyard_registry::cluster_api::StatusResponse;
 
 use super::node_row::is_down;
@@ -29,6 +31,29 @@ pub(crate) struct Finding {
     pub(crate) text: String,
 }
 
+/// Every node that has tried to connect reports the uplink. Keeps the open connection, or else a failure.
+fn keep_one_row_per_uplink(rows: &mut Vec<Connection>) {
+    let mut uplinks: Vec<_> = rows
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| it.kind == "uplink")
+        .collect();
+    uplinks.sort_by_key(|(_, it)| {
+        ["down", "connecting"]
+            .iter()
+            .position(|state| *state == it.state)
+    });
+    let mut seen = HashSet::new();
+    uplinks.retain(|(_, it)| !seen.insert((&it.own, &it.name)));
+    let repeated: HashSet<_> = uplinks.into_iter().map(|(index, _)| index).collect();
+    let mut indexes = 0..;
+    rows.retain(|_| {
+        indexes
+            .next()
+            .is_some_and(|index| !repeated.contains(&index))
+    });
+}
+
 impl Snapshot {
     /// Asks for all connections, since any of them may be searched for or sorted to the top.
     pub(crate) fn request() -> ConnectionsRequest {
@@ -43,12 +68,16 @@ impl Snapshot {
         mut status: StatusResponse,
         traffic: Result<ConnectionsResponse, impl Display>,
     ) -> Self {
-        let traffic = traffic.unwrap_or_else(|error| {
+        let mut traffic = traffic.unwrap_or_else(|error| {
             status
                 .problems
                 .push(format!("the connections are not known: {error}"));
             ConnectionsResponse::default()
         });
+        keep_one_row_per_uplink(&mut traffic.connections);
+        for connection in &mut traffic.connections {
+            connection.why = escape_bidi(&connection.why).into_owned();
+        }
         Self { status, traffic }
     }
 

@@ -126,6 +126,9 @@ pub(super) fn of_missing_stream(stream: StreamStatus) -> Option<Connection> {
             (Kind::S2sOut, State::Down)
         }
         (Endpoints::Uplink { .. }, Phase::Failed) => (Kind::Uplink, State::Down),
+        (Endpoints::Uplink { .. }, Phase::Connecting) if stream.failure.is_some() => {
+            (Kind::Uplink, State::Down)
+        }
         (Endpoints::Uplink { .. }, Phase::Connecting) => (Kind::Uplink, State::Connecting),
         _ => return None,
     };

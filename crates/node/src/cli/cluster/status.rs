@@ -10,13 +10,18 @@ use crate::cli::exit::Failure;
 use crate::cli::output::{COLUMNS, paragraph, print, print_json};
 use crate::cli::runtime::block_on;
 use crate::cli::table::Table;
+use crate::cli::uplinks;
 
 /// Shows the cluster; fails if something is wrong with it.
 pub(super) fn run(args: &ApiArgs) -> Result<(), Failure> {
     let target = api_target::resolve(args)?;
     let mut status = block_on(async {
         let client = ApiClient::connect(target).await?;
-        client.status().await
+        let (status, uplinks) = tokio::join!(client.status(), uplinks::warnings(&client));
+        status.map(|mut status| {
+            status.warnings.extend(uplinks);
+            status
+        })
     })?;
     if status.problems.is_empty() && status.nodes.iter().all(|node| node.version.is_empty()) {
         judge_for_earlier_version(&mut status);

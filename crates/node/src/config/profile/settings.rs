@@ -114,6 +114,9 @@ fn uplinks<'a>(uplinks: impl Iterator<Item = &'a Uplink>) -> Vec<Setting> {
                 Setting::shown(&key("max_stanza_size"), uplink.max_stanza_size),
                 Setting::shown(&key("check_from"), uplink.check_from),
                 Setting::shown(&key("reset_components"), uplink.reset_components),
+                Setting::shown(&key("hold"), uplink.hold.as_millis()),
+                Setting::shown(&key("required"), uplink.required),
+                Setting::shown(&key("server_type"), list(uplink.server_type)),
             ]);
             names.push(name);
         }

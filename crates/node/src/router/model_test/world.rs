@@ -132,6 +132,8 @@ impl World {
             server: "server".to_owned(),
             max_stanza_size: usize::MAX,
             check_from: true,
+            hold: Duration::from_secs(30),
+            required: false,
             name: Name::of_domain(DomainKey::prepared(UPLINK)),
         })]);
         let dispatcher = worker::start(

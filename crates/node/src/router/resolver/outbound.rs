@@ -14,8 +14,8 @@ use crate::router::route::{Route, Target, Targets, Wait};
 use crate::router::undeliverable::Undeliverable;
 use crate::router::uplinks::{Uplink, UplinkGroup, Uplinks};
 
-/// How long stanzas wait for a connection. An uplink moves to another node within a lease (contract U1).
-const HOLD: Duration = Duration::from_secs(30);
+/// How long stanzas wait for an s2s stream.
+const S2S_HOLD: Duration = Duration::from_secs(30);
 
 /// The way out for a batch.
 pub(super) enum Exit {
@@ -53,7 +53,7 @@ pub(super) fn exit(
     }
     Ok(Exit::S2s(Route::Send(Targets::single(
         Target::Server(Arc::clone(federation)),
-        HOLD,
+        S2S_HOLD,
     ))))
 }
 
@@ -96,12 +96,12 @@ pub(super) fn through_uplinks(
     };
     let mut open: Vec<_> = group.all.iter().filter_map(listed).collect();
     if open.is_empty() {
-        let left_at = group
+        let until = group
             .all
             .iter()
-            .map(|it| topology.left_at(it.name.domain.as_str()))
+            .map(|it| topology.left_at(it.name.domain.as_str()) + it.hold)
             .max();
-        return match left_at.map(|at| at + HOLD).filter(|until| now < *until) {
+        return match until.filter(|until| now < *until) {
             Some(until) => Route::Queue(Wait::Absent(until)),
             None => Route::Bounce(Undeliverable::UplinkDown),
         };
@@ -110,7 +110,7 @@ pub(super) fn through_uplinks(
     let in_use = *group.in_use.lock();
     let current = open.iter().find(|(_, row)| in_use == Some(connection(row)));
     let Some((uplink, row)) = current.or_else(|| open.first()) else {
-        return Route::Queue(Wait::Absent(now + HOLD));
+        return Route::Queue(Wait::Absent(now + group.hold()));
     };
     if current.is_none() {
         let names: Vec<_> = group.all.iter().map(|it| it.name.clone()).collect();
@@ -131,5 +131,5 @@ pub(super) fn through_uplinks(
         connection: connection(row),
         sink: domains.sink(row),
     };
-    Route::Send(Targets::single(target, HOLD))
+    Route::Send(Targets::single(target, group.hold()))
 }

@@ -2,10 +2,13 @@
 
 mod announcement;
 mod announcements;
+mod outage;
 mod stream_key;
 mod table;
 
 pub(crate) use announcement::Announcement;
 pub(crate) use announcements::Announcements;
+pub(crate) use outage::Outage;
 pub(crate) use stream_key::StreamKey;
+pub(super) use table::PROBES;
 pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

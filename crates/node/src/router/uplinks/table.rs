@@ -1,17 +1,23 @@
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use dashmap::DashMap;
+use dashmap::{DashMap, DashSet};
 use parking_lot::Mutex;
-use switchyard_listener::{Delivery, Domain};
+use switchyard_listener::{Delivery, Domain, ProbeId, Probes};
 use switchyard_registry::{DomainKey, Name};
 use tokio::sync::oneshot;
 
 use super::announcements::Announcements;
+use super::outage::Outage;
 use crate::config;
 use crate::peer::{ConnectionRef, Outcome};
+use crate::stanzas::stanzas_in;
+
+/// The name to which a node sends the probes of another node's connection.
+pub(in crate::router) const PROBES: &str = "probes/uplink";
 
 /// A server to which the cluster connects as the component for one domain.
 #[derive(Debug)]
@@ -24,6 +30,10 @@ pub(crate) struct Uplink {
     pub(crate) max_stanza_size: usize,
     /// Whether the connection carries only stanzas from `domain`.
     pub(crate) check_from: bool,
+    /// How long stanzas wait for the server.
+    pub(crate) hold: Duration,
+    /// Whether the domain's components need the connection (contract U8).
+    pub(crate) required: bool,
     /// The name of the connection in the component table.
     pub(crate) name: Name,
 }
@@ -33,6 +43,7 @@ pub(crate) struct UplinkGroup {
     pub(crate) all: Vec<Arc<Uplink>>,
     /// The connection that this node last sent on.
     pub(crate) in_use: Mutex<Option<ConnectionRef>>,
+    pub(in crate::router) outage: Arc<Mutex<Outage>>,
 }
 
 /// The configured uplinks, and what their servers announced to this node.
@@ -42,6 +53,10 @@ pub(crate) struct Uplinks {
     announced: DashMap<Domain, Vec<Arc<Announcements>>>,
     /// The handovers in which this node waits for the previous holder, by [`Uplink::successor_name`].
     reports: DashMap<Name, oneshot::Sender<Bytes>>,
+    /// The probes of this node's connections, by [`ProbeId::connection`].
+    probes: DashMap<u64, Weak<Probes>>,
+    /// The servers that have sent one domain's stanzas on another's connection.
+    mixing: DashSet<String>,
 }
 
 impl Uplink {
@@ -55,6 +70,8 @@ impl Uplink {
             server,
             max_stanza_size: settings.max_stanza_size,
             check_from: settings.check_from,
+            hold: settings.hold,
+            required: settings.required,
             name,
         }
     }
@@ -74,6 +91,11 @@ impl Uplink {
         Name::of_domain(DomainKey::prepared(format!("privileged/{}", self.name)))
     }
 
+    /// The name that the holder registers while the server loses stanzas to a stale connection.
+    pub(crate) fn lossy_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("lossy/{}", self.name)))
+    }
+
     /// The domain in `name`, if that is the name of an uplink.
     pub(crate) fn domain_in(name: &Name) -> Option<&str> {
         name.domain
@@ -81,6 +103,18 @@ impl Uplink {
             .strip_prefix("uplink/")?
             .rsplit('/')
             .next()
+    }
+}
+
+impl UplinkGroup {
+    /// How long stanzas wait for any of the servers.
+    pub(crate) fn hold(&self) -> Duration {
+        self.all.iter().map(|it| it.hold).max().unwrap_or_default()
+    }
+
+    /// The hold, if the domain's components need an open uplink.
+    pub(crate) fn required_hold(&self) -> Option<Duration> {
+        self.all.iter().any(|it| it.required).then(|| self.hold())
     }
 }
 
@@ -95,14 +129,50 @@ impl Uplinks {
                 .push(Arc::clone(uplink));
         }
         let groups = by_domain.into_iter().map(|(domain, all)| {
-            let in_use = Mutex::new(self.of(&domain).and_then(|former| *former.in_use.lock()));
-            (domain, Arc::new(UplinkGroup { all, in_use }))
+            let former = self.of(&domain);
+            let in_use = Mutex::new(former.as_ref().and_then(|it| *it.in_use.lock()));
+            let outage = former.map(|it| Arc::clone(&it.outage)).unwrap_or_default();
+            (
+                domain,
+                Arc::new(UplinkGroup {
+                    all,
+                    in_use,
+                    outage,
+                }),
+            )
         });
         self.groups.store(Arc::new(groups.collect()));
     }
 
     pub(crate) fn of(&self, domain: &Domain) -> Option<Arc<UplinkGroup>> {
         self.groups.load().get(domain).cloned()
+    }
+
+    pub(crate) fn groups(&self) -> Vec<Arc<UplinkGroup>> {
+        self.groups.load().values().cloned().collect()
+    }
+
+    /// True the first time that `server` is seen to send one domain's stanzas on another's connection.
+    pub(crate) fn note_mixing(&self, server: &str) -> bool {
+        self.mixing.insert(server.to_owned())
+    }
+
+    /// Lets `probes` receive those that return on another connection.
+    pub(crate) fn add_probes(&self, probes: &Arc<Probes>) {
+        self.probes.retain(|_, it| it.strong_count() > 0);
+        self.probes
+            .insert(probes.connection(), Arc::downgrade(probes));
+    }
+
+    /// True if a connection of this node sent one of the probes in `stanzas`.
+    pub(in crate::router) fn accept_probes(&self, stanzas: &[u8]) -> bool {
+        let accept = |id: ProbeId| {
+            self.probes.get(&id.connection)?.upgrade()?.receive(id);
+            Some(())
+        };
+        let found = stanzas_in(stanzas);
+        let ids = found.iter().filter_map(|it| ProbeId::of(stanzas, it));
+        ids.filter_map(accept).count() > 0
     }
 
     pub(crate) fn at_server(&self, server: &str) -> Vec<Arc<Uplink>> {
@@ -118,14 +188,17 @@ impl Uplinks {
         receiver
     }
 
-    /// Accepts a peer's batch if a handover expects it, and otherwise refuses it.
+    /// Accepts a peer's batch if it holds probes or a handover expects it, and otherwise refuses it.
     pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> Outcome {
-        let Some((_, sender)) = self.reports.remove(name) else {
+        if name.domain.as_str() == PROBES {
+            self.accept_probes(&delivery.bytes);
+        } else if let Some((_, sender)) = self.reports.remove(name) {
+            // The successor may have timed out.
+            let _ = sender.send(delivery.bytes);
+        } else {
             delivery.refuse();
             return Outcome::NotHere;
-        };
-        // The successor may have timed out.
-        let _ = sender.send(delivery.bytes);
+        }
         if let Some(receipt) = delivery.receipt {
             receipt.written();
         }

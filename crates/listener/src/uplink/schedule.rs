@@ -1,0 +1,300 @@
+//! Decides when to probe a server, and what the returned probes prove. It has no I/O and no clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The shortest time between two probes.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// The time between probes while nothing is written and none is missing.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// A server that has ignored so many probes, and returned none, gets them only rarely.
+const TRIES: usize = 10;
+const RARE_INTERVAL: Duration = Duration::from_secs(30);
+/// With `IDLE_INTERVAL`, this detects a dead server within 30 seconds.
+pub(super) const SILENCE: Duration = Duration::from_secs(24);
+const LONGEST_SILENCE: Duration = Duration::from_secs(600);
+/// Bytes per second that a server is assumed to handle at least. Strict traffic shapers allow about this much.
+const SLOWEST_RATE: f64 = 1000.0;
+/// A probe is overdue after this time.
+const GRACE: Duration = Duration::from_secs(2);
+/// The number of recent probes that a [`ProbeReport`] covers.
+const WINDOW: u64 = 64;
+const MAX_PENDING: usize = 1024;
+/// The range of the padding. Below it, a tag is too short to stall a parser. Above it, Prosody's size limit is near.
+const PADDING: (u64, u64) = (2048, 256 * 1024);
+
+/// The fate of the last 64 probes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProbeReport {
+    /// Probes that are overdue although a later one has returned.
+    pub missing: u32,
+    /// Consecutive returned probes, up to the newest.
+    pub streak: u32,
+}
+
+impl ProbeReport {
+    /// A report with these counts.
+    #[must_use]
+    pub const fn new(missing: u32, streak: u32) -> Self {
+        Self { missing, streak }
+    }
+}
+
+/// How much a connection has written.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) stanzas: u64,
+    pub(super) bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Probe {
+    number: u64,
+    position: Position,
+    at: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    /// The probe that was sent last.
+    last: Option<Probe>,
+    /// The newest returned probe, with the time of its return.
+    newest: Option<Probe>,
+    /// Sent after `newest`.
+    pending: VecDeque<Probe>,
+    /// Sent before `newest`, and not returned.
+    skipped: VecDeque<Probe>,
+    /// Bytes per second that the server handled between the last two returns.
+    rate: f64,
+    /// How long a probe has been pending without a sign of life.
+    silence: Duration,
+    /// The last padded probe and when it was sent, unless it returned promptly.
+    padded: Option<(u64, Instant)>,
+    /// Probe at `INTERVAL` even while idle.
+    pub(super) is_verifying: bool,
+    /// Most probes may be lost, so silence proves less.
+    pub(super) is_lenient: bool,
+}
+
+impl Schedule {
+    pub(super) const fn has_answered(&self) -> bool {
+        self.newest.is_some()
+    }
+
+    pub(super) const fn has_sent(&self) -> bool {
+        self.last.is_some()
+    }
+
+    fn next_number(&self) -> u64 {
+        self.last.map_or(0, |it| it.number + 1)
+    }
+
+    /// Whether the server has had its chance to return a first probe.
+    pub(super) fn is_ignored(&self) -> bool {
+        !self.has_answered() && self.pending.len() >= TRIES
+    }
+
+    /// When the next probe is due, if `stanzas` have been written. `None`: at once.
+    pub(super) fn due_at(&self, stanzas: u64) -> Option<Instant> {
+        let last = self.last?;
+        let is_settled = self.pending.is_empty() && self.skipped.is_empty() && !self.is_verifying;
+        let interval = if self.is_ignored() {
+            RARE_INTERVAL
+        } else if is_settled && stanzas == last.position.stanzas {
+            IDLE_INTERVAL
+        } else {
+            INTERVAL
+        };
+        Some(last.at + interval)
+    }
+
+    /// Notes a probe that follows `position`, and returns its number.
+    pub(super) fn send(&mut self, position: Position, now: Instant) -> u64 {
+        let number = self.next_number();
+        let probe = Probe {
+            number,
+            position,
+            at: now,
+        };
+        self.pending.truncate(MAX_PENDING - 1);
+        self.pending.push_back(probe);
+        self.last = Some(probe);
+        number
+    }
+
+    /// How much whitespace the next probe needs. libexpat parses a long tag only after as much input has followed it.
+    pub(super) fn take_padding(&mut self, now: Instant) -> usize {
+        let stalled = self.backlog().min(PADDING.1);
+        // If padding did not help, the server is slow, and more would make it slower.
+        let is_futile = self
+            .padded
+            .is_some_and(|(_, at)| now - at < LONGEST_SILENCE);
+        if is_futile || stalled < PADDING.0 || !self.is_overdue(now) {
+            return 0;
+        }
+        self.padded = Some((self.next_number(), now));
+        stalled as usize
+    }
+
+    /// Notes a returned probe. Returns the number of stanzas that the server has handled, if that is news.
+    pub(super) fn receive(&mut self, number: u64, now: Instant) -> Option<u64> {
+        self.last.filter(|last| number <= last.number)?;
+        self.silence = Duration::ZERO;
+        self.skipped.retain(|it| it.number != number);
+        let mut handled = None;
+        while let Some(probe) = self
+            .pending
+            .front()
+            .copied()
+            .filter(|it| it.number <= number)
+        {
+            self.pending.pop_front();
+            self.skipped
+                .extend(Some(probe).filter(|it| it.number < number));
+            handled = Some(probe.position);
+        }
+        let position = handled?;
+        if let Some(newest) = self.newest {
+            let time = INTERVAL.max(now - newest.at);
+            self.rate = (position.bytes - newest.position.bytes) as f64 / time.as_secs_f64();
+        }
+        self.skipped.retain(|it| it.number + WINDOW > number);
+        self.padded
+            .take_if(|(padded, at)| *padded <= number && now - *at < GRACE);
+        self.newest = Some(Probe {
+            number,
+            position,
+            at: now,
+        });
+        Some(position.stanzas)
+    }
+
+    pub(super) fn report(&self, now: Instant) -> ProbeReport {
+        let missing = self.skipped.iter().filter(|it| now - it.at >= GRACE);
+        let returned = self.newest.map_or(0, |it| it.number + 1);
+        let streak = returned - self.skipped.back().map_or(0, |it| it.number + 1);
+        ProbeReport::new(missing.count() as u32, streak.min(WINDOW) as u32)
+    }
+
+    /// Whether a server that returns probes is behind with them.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.has_answered() && self.pending.front().is_some_and(|it| now - it.at >= GRACE)
+    }
+
+    /// Call once per `INTERVAL`. True if the server is dead. Counting calls ignores the time for which this process was
+    /// suspended. `has_sent`: the server sent a stanza since the last call, so the probe may be queued behind others.
+    pub(super) fn tick(&mut self, has_sent: bool) -> bool {
+        if has_sent || self.pending.is_empty() || !self.has_answered() {
+            self.silence = Duration::ZERO;
+            return false;
+        }
+        self.silence += INTERVAL;
+        // A slow server must first handle the stanzas in front of the oldest probe.
+        let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(SLOWEST_RATE));
+        let limit = match self.is_lenient {
+            true => LONGEST_SILENCE,
+            false => (SILENCE / 2 + work).clamp(SILENCE, LONGEST_SILENCE),
+        };
+        self.silence > limit
+    }
+
+    /// The bytes between the newest returned probe and the next one.
+    fn backlog(&self) -> u64 {
+        let probes = self.pending.front().zip(self.newest);
+        probes.map_or(0, |(next, newest)| {
+            next.position.bytes - newest.position.bytes
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A server that handles `rate` bytes per second until `dies_at`, behind unlimited buffers. Returns the second in
+    /// which it is declared dead.
+    fn run(seed: u64, rate: u64, dies_at: u64, burst: u64) -> Option<u64> {
+        let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
+        let (mut schedule, mut written) = (Schedule::default(), Position::default());
+        let (mut in_flight, mut handled) = (VecDeque::<(u64, Position)>::new(), 0);
+        let mut last_sent = None;
+        for tenth in 0..3000 {
+            let now = start + Duration::from_millis(tenth * 100);
+            if schedule.due_at(written.stanzas).is_none_or(|at| at <= now) {
+                assert!(last_sent.replace(now).is_none_or(|at| now - at >= INTERVAL));
+                in_flight.push_back((schedule.send(written, now), written));
+            }
+            if tenth > 0 && random.u8(..50) == 0 {
+                written.stanzas += 1;
+                written.bytes += random.u64(1..=burst);
+            }
+            if tenth < dies_at * 10 {
+                handled = written.bytes.min(handled + rate / 10);
+                while in_flight.front().is_some_and(|(_, it)| it.bytes <= handled) {
+                    let (number, position) = in_flight.pop_front().unwrap();
+                    assert_eq!(schedule.receive(number, now), Some(position.stanzas));
+                }
+            }
+            if tenth % 10 == 0 && schedule.tick(false) {
+                return Some(tenth / 10);
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn contract_u7_a_dead_server_is_noticed_within_30_seconds() {
+        for seed in 0..200 {
+            let dies_at = 1 + seed % 50;
+            let noticed = run(seed, 1_000_000, dies_at, 2000).expect("never noticed");
+            assert!(
+                (dies_at + 20..dies_at + 29).contains(&noticed),
+                "seed {seed}: {noticed}"
+            );
+        }
+    }
+
+    #[test]
+    fn contract_u7_a_slow_server_or_one_without_probes_is_never_dropped() {
+        for seed in 0..200 {
+            assert_eq!(run(seed, 1000, u64::MAX / 10, 100_000), None, "seed {seed}");
+            assert_eq!(run(seed, 1000, 0, 2000), None, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_skipped_probe_is_missing_until_it_returns() {
+        let (start, mut schedule) = (Instant::now(), Schedule::default());
+        for _ in 0..5 {
+            schedule.send(Position::default(), start);
+        }
+        assert_eq!(schedule.receive(5, start), None, "never sent");
+        for number in [0, 3, 4] {
+            schedule.receive(number, start);
+        }
+        assert_eq!(schedule.report(start), ProbeReport::new(0, 2));
+        assert_eq!(schedule.report(start + GRACE), ProbeReport::new(2, 2));
+        assert_eq!(schedule.receive(2, start), None);
+        assert_eq!(schedule.report(start + GRACE), ProbeReport::new(1, 3));
+    }
+
+    #[test]
+    fn an_overdue_probe_behind_a_long_stanza_is_padded_once() {
+        let (start, mut schedule) = (Instant::now(), Schedule::default());
+        schedule.send(Position::default(), start);
+        schedule.receive(0, start);
+        schedule.send(
+            Position {
+                stanzas: 1,
+                bytes: 9000,
+            },
+            start,
+        );
+        assert_eq!(schedule.take_padding(start + INTERVAL), 0);
+        assert_eq!(schedule.take_padding(start + GRACE), 9000);
+        assert_eq!(schedule.take_padding(start + GRACE), 0);
+    }
+}

@@ -1,0 +1,295 @@
+//! Answers "is my gateway reachable?" for one domain: in metrics, and at `/readyz/DOMAIN` (contract A7).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use parking_lot::Mutex;
+use switchyard_listener::Domain;
+use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
+use tokio::time::{Instant, sleep};
+
+use super::http::{Condition, Readiness};
+use crate::config::Config;
+use crate::router::{Sink, Switch, Uplink, UplinkState};
+use crate::telemetry::meters::Endpoints;
+use crate::telemetry::metrics::Metrics;
+use crate::uplink::{Connections, LOSS};
+
+/// Follows the domains that the configuration names.
+pub(crate) struct DomainMonitor {
+    switch: Switch,
+    uplinks: Arc<Connections>,
+    named: Mutex<BTreeMap<String, Counters>>,
+}
+
+#[derive(Default)]
+struct Counters {
+    components: Reconnects,
+    uplinks: Reconnects,
+}
+
+/// Counts the connections that replace an earlier one. An additional replica is no reconnect.
+#[derive(Default)]
+struct Reconnects {
+    present: Vec<(Incarnation, RegistrationId)>,
+    vacant: usize,
+    count: u64,
+}
+
+impl Reconnects {
+    fn observe(&mut self, present: Vec<(Incarnation, RegistrationId)>) {
+        let stayed = present
+            .iter()
+            .filter(|it| self.present.contains(it))
+            .count();
+        self.vacant += self.present.len() - stayed;
+        let replaced = self.vacant.min(present.len() - stayed);
+        self.vacant -= replaced;
+        self.count += replaced as u64;
+        self.present = present;
+    }
+}
+
+impl DomainMonitor {
+    pub(crate) fn new(switch: Switch, uplinks: Arc<Connections>, config: &Config) -> Arc<Self> {
+        let named = Mutex::default();
+        let monitor = Arc::new(Self {
+            switch,
+            uplinks,
+            named,
+        });
+        monitor.configure(config);
+        monitor
+    }
+
+    /// Domains that stay keep their counters.
+    pub(crate) fn configure(&self, config: &Config) {
+        let mut named = self.named.lock();
+        let mut former = std::mem::take(&mut *named);
+        for (name, _) in config.expected().filter(|(name, _)| !name.is_subdomain) {
+            let domain = name.domain.as_str();
+            let counters = || former.remove(domain).unwrap_or_default();
+            named.entry(domain.to_owned()).or_insert_with(counters);
+        }
+    }
+
+    /// Counts reconnects. Never returns.
+    pub(crate) async fn run(self: Arc<Self>) -> std::convert::Infallible {
+        let routes = self.switch.registry().routes();
+        loop {
+            let (seen, began) = (routes.generation(), Instant::now());
+            self.count_reconnects();
+            // With very many domains, this task takes at most 5 % of a core.
+            sleep(began.elapsed() * 20).await;
+            routes.changed(seen).await;
+        }
+    }
+
+    fn count_reconnects(&self) {
+        let routes = self.switch.registry().routes();
+        let id = |row: &Registration| (row.incarnation, row.id);
+        for (domain, counters) in self.named.lock().iter_mut() {
+            let Ok(domain) = Domain::prepare(domain) else {
+                continue;
+            };
+            let rows = routes
+                .lookup(self.address_of(&domain).as_str())
+                .unwrap_or_default();
+            counters.components.observe(rows.iter().map(id).collect());
+            let uplinks = self.uplinks_of(&domain).into_iter();
+            let rows: Vec<_> = uplinks
+                .filter_map(|it| routes.lookup(it.name.domain.as_str()))
+                .collect();
+            let open = rows
+                .iter()
+                .flat_map(|it| it.iter())
+                .filter(|row| !row.hidden);
+            counters.uplinks.observe(open.map(id).collect());
+        }
+    }
+
+    /// A component that registered `domain` as a prefix is reached below a served host (contract R4).
+    fn address_of(&self, domain: &Domain) -> Domain {
+        let routes = self.switch.registry().routes();
+        let is_prefix = |row: &Registration| {
+            let Name {
+                domain: name,
+                is_subdomain,
+            } = &row.name;
+            *is_subdomain && name.as_str() == domain.as_str()
+        };
+        let mut below = self
+            .switch
+            .hosts()
+            .iter()
+            .map(|host| format!("{domain}.{host}"));
+        let below = below.find(|it| {
+            routes
+                .lookup(it)
+                .is_some_and(|rows| rows.iter().any(is_prefix))
+        });
+        below
+            .and_then(|it| Domain::prepare(&it).ok())
+            .unwrap_or_else(|| domain.clone())
+    }
+
+    fn uplinks_of(&self, domain: &Domain) -> Vec<Arc<Uplink>> {
+        let group = self.switch.uplinks().of(domain);
+        group.map(|it| it.all.clone()).unwrap_or_default()
+    }
+
+    /// How many instances this node can reach, and whether one of them takes traffic.
+    fn instances(&self, domain: &Domain) -> (u64, bool) {
+        let targets = self
+            .switch
+            .dispatcher
+            .resolver
+            .instances(&self.address_of(domain));
+        let reachable = || {
+            targets.components().filter(|it| match &it.sink {
+                Some(Sink::Link(link, _)) => !link.is_down(),
+                sink => sink.is_some(),
+            })
+        };
+        (
+            reachable().count() as u64,
+            reachable().any(|it| it.is_active),
+        )
+    }
+
+    fn readiness(&self, domain: &Domain) -> Readiness {
+        let (count, takes_traffic) = self.instances(domain);
+        let reason = match count {
+            0 => format!("{domain} has no connected instance"),
+            _ => format!("no instance of {domain} takes traffic"),
+        };
+        let mut conditions = vec![Condition::check("instance", takes_traffic, &reason)];
+        let uplinks = self.uplinks_of(domain);
+        if !uplinks.is_empty() {
+            let faults: Option<Vec<_>> = uplinks.iter().map(|it| self.fault(it)).collect();
+            conditions.push(match faults {
+                Some(faults) => Condition::unmet("uplink", faults.join("; ")),
+                None => Condition::met("uplink"),
+            });
+        }
+        Readiness::new(conditions)
+    }
+
+    fn fault(&self, uplink: &Uplink) -> Option<String> {
+        let (own, server) = (uplink.domain.clone(), uplink.server.clone());
+        let name = format!("the uplink of {own} to {server}");
+        let endpoints = Endpoints::Uplink { own, server };
+        match self.switch.uplink_state(uplink) {
+            UplinkState::Open => None,
+            UplinkState::Lossy => Some(format!("{name} is open, but {LOSS}")),
+            UplinkState::Down => {
+                let status = self
+                    .uplinks
+                    .status()
+                    .into_iter()
+                    .find(|it| it.endpoints == endpoints);
+                let failure = status.and_then(|it| it.failure);
+                let failure = failure
+                    .as_deref()
+                    .unwrap_or("see \"switchyard s2s status\"");
+                Some(format!("{name} is down: {failure}"))
+            }
+        }
+    }
+
+    pub(crate) fn routes(self: &Arc<Self>) -> Router {
+        let routes = Router::new().route("/readyz/{domain}", get(readyz));
+        routes.with_state(Arc::clone(self))
+    }
+
+    pub(crate) fn export(self: &Arc<Self>, metrics: &mut Metrics) {
+        let monitor = Arc::clone(self);
+        let help = "Instances of a configured domain that this node can reach, on all nodes";
+        metrics.gauges("domain_instances", help, "domain", move || {
+            let names: Vec<_> = monitor.named.lock().keys().cloned().collect();
+            let count = |name: &str| Domain::prepare(name).map_or(0, |it| monitor.instances(&it).0);
+            names
+                .into_iter()
+                .map(|it| (it.clone(), count(&it)))
+                .collect()
+        });
+        let mut by_uplink = |name, help, test: fn(UplinkState) -> bool| {
+            let switch = self.switch.clone();
+            metrics.labelled_gauges(name, help, move || {
+                let sample = |it: &Arc<Uplink>| {
+                    let labels = vec![
+                        ("domain", it.domain.to_string()),
+                        ("server", it.server.clone()),
+                    ];
+                    (labels, u64::from(test(switch.uplink_state(it))))
+                };
+                switch
+                    .uplinks()
+                    .groups()
+                    .iter()
+                    .flat_map(|it| &it.all)
+                    .map(sample)
+                    .collect()
+            });
+        };
+        let help = "1 while a domain's uplink is open on any node";
+        by_uplink("domain_uplink_open", help, |it| it != UplinkState::Down);
+        let help = "1 while the server sends part of a domain's stanzas to a stale connection";
+        by_uplink("domain_uplink_lossy", help, |it| it == UplinkState::Lossy);
+        let mut by_domain = |name, help, read: fn(&Counters) -> u64| {
+            let monitor = Arc::clone(self);
+            metrics.counters(name, help, "domain", move || {
+                let named = monitor.named.lock();
+                named
+                    .iter()
+                    .map(|(domain, it)| (domain.clone(), read(it)))
+                    .collect()
+            });
+        };
+        let help = "Instances of a configured domain that replaced an earlier one, on all nodes";
+        by_domain("domain_reconnects", help, |it| it.components.count);
+        let help =
+            "Uplink connections of a configured domain that replaced an earlier one, on all nodes";
+        by_domain("domain_uplink_reconnects", help, |it| it.uplinks.count);
+    }
+}
+
+async fn readyz(State(monitor): State<Arc<DomainMonitor>>, Path(domain): Path<String>) -> Response {
+    match Domain::prepare(&domain) {
+        Ok(domain) => monitor.readiness(&domain).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, format!("not a domain: {error}\n")).into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_connection_that_replaces_another_is_a_reconnect() {
+        let mut reconnects = Reconnects::default();
+        let steps: [(&[u64], u64); 7] = [
+            (&[], 0),
+            (&[1], 0),
+            (&[1, 2], 0),
+            (&[2], 0),
+            (&[2, 3], 1),
+            (&[4, 5], 3),
+            (&[4, 5, 6], 3),
+        ];
+        for (present, expected) in steps {
+            reconnects.observe(
+                present
+                    .iter()
+                    .map(|it| (Incarnation(1), RegistrationId(*it)))
+                    .collect(),
+            );
+            assert_eq!(reconnects.count, expected, "{present:?}");
+        }
+    }
+}

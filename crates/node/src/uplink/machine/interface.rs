@@ -1,0 +1,163 @@
+//! What the state machine reads, receives and commands.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use switchyard_listener::{HostEnd, HostError, ProbeReport, ServerType};
+use switchyard_registry::{Claim, Incarnation, NodeId};
+
+/// Identifies a series of connections without a gap between them.
+pub(crate) type Epoch = NonZeroU32;
+
+/// One incarnation of a node.
+pub(crate) type Owner = (NodeId, Incarnation);
+
+/// What a node publishes about an uplink in the registry. One node at a time holds each kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Record {
+    /// The node has the exclusive right to connect. Stanzas for the server queue.
+    Turn,
+    /// The connection is open. Nodes below cluster version 3 publish no epoch.
+    Open(Option<Epoch>),
+    /// The holder is replacing its own connection.
+    Reconnecting,
+    /// The holder wants a successor. Without an epoch, the successor must not dial before the holder has closed.
+    Offer(Option<Epoch>),
+    /// The node may take the turn from its holder.
+    Elected,
+    /// The holder may close its connection.
+    Ready,
+    /// The server granted privileges on the holder's connection, and revokes them when any connection closes.
+    Privileged,
+    /// The server sends part of the domain's stanzas to a connection that nobody reads.
+    Lossy,
+}
+
+/// A record in this node's copy of the registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Listed {
+    pub(crate) record: Record,
+    pub(crate) owner: Owner,
+    pub(crate) is_own: bool,
+    /// It belongs to this node or to a node with an open link.
+    pub(crate) is_reachable: bool,
+}
+
+/// This node's knowledge of the cluster. No method blocks or changes anything.
+pub(crate) trait View {
+    /// `None` without a lease.
+    fn incarnation(&self) -> Option<Incarnation>;
+    /// Whether `owner` has neither left nor lost its lease.
+    fn is_joined(&self, owner: Owner) -> bool;
+    /// Whether this node has an instance of the domain to deliver to without a lease (contract R6).
+    fn serves_without_lease(&self) -> bool;
+    /// Whether all members act on offers and notice when their uplink is taken over.
+    fn supports_handover(&self) -> bool;
+    fn is_last_node(&self) -> bool;
+    /// [`Record::Turn`] or [`Record::Open`].
+    fn holder(&self) -> Option<Listed>;
+    /// [`Record::Reconnecting`] or [`Record::Offer`].
+    fn offer(&self) -> Option<Listed>;
+    /// [`Record::Elected`] or [`Record::Ready`].
+    fn successor(&self) -> Option<Listed>;
+    /// Whether any uplink to this server has [`Record::Privileged`].
+    fn has_privileges(&self) -> bool;
+    /// Whether the server has announced anything to this domain.
+    fn has_announcements(&self) -> bool;
+    /// The number of other domains with an uplink to this server. Their connections can receive this domain's stanzas.
+    fn siblings(&self) -> usize;
+    /// Whether all members pass on the probes that they receive for another connection.
+    fn forwards_probes(&self) -> bool;
+}
+
+/// At most one *operation* runs at a time: `Register`, `Dial` or `WaitUntilRefused`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Command {
+    /// Results in [`Event::Registered`]. After [`Record::Ready`], [`Event::Reported`] can follow.
+    Register(Record, Claim),
+    /// Registers in the background, and retries until it succeeds.
+    Flag(Record),
+    /// Withdraws a record of this kind, if this node has one.
+    Release(Record),
+    /// Withdraws all records, and drops a dialled connection that has not started.
+    ReleaseAll,
+    /// Results in [`Event::Dialled`].
+    Dial,
+    /// Results in [`Event::PortRefused`] when the node's peer port refuses a connection.
+    WaitUntilRefused(NodeId),
+    /// Drops the running operation.
+    Cancel,
+    /// Starts to read and write the dialled connection. `inherits`: first routes what its predecessor captured for it.
+    Start {
+        inherits: bool,
+    },
+    /// Probes every second, even while the connection is idle.
+    Verify,
+    /// Flushes the outbox and continues to read. Results in [`Event::Flushed`] if the server confirms.
+    StopWriting,
+    /// Results in [`Event::Ended`]. Unless it `flushes`, unwritten stanzas return to the router.
+    Close {
+        flushes: bool,
+    },
+    /// Tells the successor that the connection has closed.
+    Report,
+    Notify(Notice),
+}
+
+/// For the log and the status.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Notice {
+    Standby,
+    Opened,
+    /// This node closed the connection for that reason.
+    Closed(String),
+    Failed {
+        failure: Failure,
+        pause: Duration,
+    },
+    Lossy(bool),
+}
+
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// The uplink is no longer wanted on this node. A draining or stopping node `hands_over`, and a reload does not.
+    Stop {
+        hands_over: bool,
+    },
+    Registered(Result<(), RowError>),
+    Dialled(Result<ServerType, HostError>),
+    PortRefused,
+    /// The predecessor has closed its connection.
+    Reported,
+    /// The server has handled everything that was written.
+    Flushed,
+    /// The server has granted privileges that an overlap would revoke.
+    Privileged,
+    /// The server must repeat its delegation queries (contract U5).
+    QueriesExpired,
+    Probed(ProbeReport),
+    Ended(HostEnd),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RowError {
+    #[error("another node has the connection")]
+    Taken,
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Why this node has no connection.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Row(#[from] RowError),
+    #[error(transparent)]
+    Dial(#[from] HostError),
+    #[error("this node is rejoining the cluster")]
+    Lapsed,
+    #[error("closed by this node")]
+    Stopped,
+    #[error("{}", end.reason)]
+    Ended { end: HostEnd, lasted: Duration },
+}

@@ -1,0 +1,253 @@
+//! Decides when this node holds one uplink. It has no I/O and no clock. See docs/internals/uplinks.md.
+//!
+//! The driver passes each event to [`Machine::handle`], calls [`Machine::poll`] when the [`View`] changes or the
+//! [`Machine::deadline`] passes, and executes the commands in order.
+//!
+//! - `acquire`: from standby to an open connection
+//! - `hold`: the open connection, and its replacement by this node or another
+//! - `retry`: the pause after a failure
+
+mod acquire;
+mod hold;
+mod interface;
+#[cfg(test)]
+mod model_test;
+mod retry;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use switchyard_listener::{HostEnd, HostFault, ServerType};
+use switchyard_registry::Incarnation;
+use tokio::time::Instant;
+
+pub(super) use self::interface::{
+    Command, Epoch, Event, Failure, Listed, Notice, Owner, Record, RowError, View,
+};
+pub(super) use self::retry::LASTING;
+
+/// How long either node of a handover waits for the other's next step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Machine {
+    state: State,
+    /// When the current state times out.
+    deadline: Option<Instant>,
+    commands: VecDeque<Command>,
+    random: fastrand::Rng,
+    /// The incarnation in which this node asked for the uplink.
+    incarnation: Option<Incarnation>,
+    /// Set by [`Event::Stop`]: whether to hand over.
+    stop: Option<bool>,
+    /// A connection that the server has accepted, and that has not started.
+    dialled: Option<Dialled>,
+    connection: Option<Connection>,
+    /// The last other node that was seen with an open connection.
+    last_holder: Option<Owner>,
+    /// An earlier connection ended without the server's knowledge, so the server may still use it.
+    suspects_stale: bool,
+    pause: Duration,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum State {
+    Acquiring(Acquiring),
+    Open,
+    Replacing(Goal, Replacing),
+    /// Waits for the connection to end, and then fails.
+    Closing(Failure),
+    Stopped,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Acquiring {
+    Paused,
+    /// Waits for a vacancy. It checks the peer port of a holder that is unreachable.
+    Watching(Option<Owner>),
+    Hesitating(Vacancy),
+    Electing(Owner, Vacancy),
+    /// Dials while the predecessor is still connected.
+    DiallingEarly(Owner, Epoch),
+    /// Waits for the predecessor's report. The epoch continues if that arrives.
+    AwaitingClose(Owner, Option<Epoch>),
+    /// Dials after the predecessor has closed, and before taking the turn.
+    DiallingLate(Owner),
+    Claiming,
+    /// Dials with the turn.
+    Dialling,
+    Publishing,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Vacancy {
+    /// No node has the turn.
+    Free,
+    /// The holder is stopping and has published an offer.
+    Offered(Owner, Option<Epoch>),
+    /// The holder's process is gone.
+    Orphaned(Owner),
+}
+
+/// Why an open connection is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    HandOver,
+    RepeatQueries,
+    RestoreGrants,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Replacing {
+    Flushing,
+    /// Registers the offer, or [`Record::Reconnecting`].
+    Offering,
+    /// The value is the deadline for a successor that has been elected.
+    AwaitingSuccessor(Instant),
+    DiallingEarly,
+    /// Gives the server time to send its grants and queries for the new connection.
+    Overlapping,
+    Closing,
+    /// Gives the server time to revoke the old connection's grants.
+    CleaningUp,
+    DiallingLate,
+    /// Keeps the offer and the turn until the successor has taken over, and at least until then.
+    Lingering(Instant),
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Dialled {
+    server: ServerType,
+    epoch: Epoch,
+    inherits: bool,
+    /// It overlapped a connection that it replaces to restore the grants.
+    restores: bool,
+}
+
+#[derive(Debug)]
+struct Connection {
+    server: ServerType,
+    epoch: Epoch,
+    since: Instant,
+    is_privileged: bool,
+    is_lossy: bool,
+    /// The replacement must not open before this connection has closed.
+    closes_first: bool,
+    /// Privileges that appear until then were revoked by the overlap with the previous connection.
+    regrants_until: Option<Instant>,
+    end: Option<HostEnd>,
+}
+
+impl Machine {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            state: State::Acquiring(Acquiring::Watching(None)),
+            deadline: None,
+            commands: VecDeque::new(),
+            random: fastrand::Rng::with_seed(seed),
+            incarnation: None,
+            stop: None,
+            dialled: None,
+            connection: None,
+            last_holder: None,
+            suspects_stale: false,
+            pause: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn handle(&mut self, event: Event, view: &impl View, now: Instant) {
+        match (event, &mut self.connection, self.state.clone()) {
+            (Event::Stop { hands_over }, ..) => self.stop = Some(hands_over),
+            (Event::Ended(end), Some(connection), _) => {
+                self.suspects_stale |= end.fault == HostFault::Silent;
+                connection.end = Some(end);
+            }
+            (event, _, State::Acquiring(step)) => self.on_acquiring(step, event, view, now),
+            (event, _, State::Open) => self.on_open(event, view, now),
+            (event, _, State::Replacing(goal, step)) => {
+                self.on_replacing(goal, step, event, view, now);
+            }
+            (_, _, State::Closing(_) | State::Stopped) => {}
+        }
+        self.poll(view, now);
+    }
+
+    /// Makes every transition that needs no event.
+    pub(super) fn poll(&mut self, view: &impl View, now: Instant) {
+        loop {
+            let before = self.state.clone();
+            let is_due = self.deadline.is_some_and(|at| at <= now);
+            match before.clone() {
+                State::Acquiring(step) => self.poll_acquiring(step, is_due, view, now),
+                State::Open => self.poll_open(view, now),
+                State::Replacing(goal, step) => self.poll_replacing(goal, step, is_due, view, now),
+                State::Closing(failure) => {
+                    if let Some(end) = self.connection.as_ref().and_then(|it| it.end.as_ref()) {
+                        self.notify(Notice::Closed(end.reason.clone()));
+                        self.fail(failure, now);
+                    }
+                }
+                State::Stopped => {}
+            }
+            if self.state == before {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn next_command(&mut self) -> Option<Command> {
+        self.commands.pop_front()
+    }
+
+    pub(super) const fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.state == State::Stopped
+    }
+
+    fn enter(&mut self, state: State, deadline: Option<Instant>) {
+        (self.state, self.deadline) = (state, deadline);
+    }
+
+    fn command(&mut self, command: Command) {
+        self.commands.push_back(command);
+    }
+
+    fn notify(&mut self, notice: Notice) {
+        self.command(Command::Notify(notice));
+    }
+
+    fn new_epoch(&mut self) -> Epoch {
+        Epoch::MIN.saturating_add(self.random.u32(..))
+    }
+
+    /// Why an attempt to connect must end now, if it must.
+    fn interruption(&self, view: &impl View) -> Option<Failure> {
+        let has_lapsed = view.incarnation() != self.incarnation;
+        let stopped = self.stop.map(|_| Failure::Stopped);
+        stopped.or_else(|| has_lapsed.then_some(Failure::Lapsed))
+    }
+
+    /// Closes the started connection, and then fails.
+    fn close(&mut self, failure: Failure) {
+        let flushes = failure == Failure::Stopped;
+        self.command(Command::Close { flushes });
+        self.enter(State::Closing(failure), None);
+    }
+
+    /// Gives up everything, and stops or pauses. No started connection may be open.
+    fn fail(&mut self, failure: Failure, now: Instant) {
+        self.commands.extend([Command::Cancel, Command::ReleaseAll]);
+        self.dialled = None;
+        self.connection = None;
+        if failure == Failure::Stopped {
+            self.notify(Notice::Standby);
+            return self.enter(State::Stopped, None);
+        }
+        self.pause = retry::pause_after(&failure, self.pause);
+        let pause = self.pause;
+        self.notify(Notice::Failed { failure, pause });
+        self.enter(State::Acquiring(Acquiring::Paused), Some(now + pause));
+    }
+}

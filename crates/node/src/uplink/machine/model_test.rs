@@ -1,0 +1,546 @@
+//! Three machines against a model of the registry and the server, with random delays and faults.
+
+use std::collections::{BTreeMap, HashSet};
+use std::mem::discriminant;
+
+use switchyard_listener::{DialError, HostError, ProbeReport};
+use switchyard_registry::{Claim, NodeId};
+
+use super::*;
+
+const NODES: usize = 3;
+/// Times are in ticks.
+const TICK: Duration = Duration::from_millis(20);
+const SECOND: u64 = 50;
+const LEASE: u64 = 6 * SECOND;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Server {
+    KickOld,
+    Refuse,
+    Share { grants_privileges: bool },
+}
+
+/// For each name, its owner and that node's records. The last one is visible.
+type Table = BTreeMap<u8, (Owner, Vec<Record>)>;
+
+fn name(record: Record) -> u8 {
+    match record {
+        Record::Turn | Record::Open(_) => 0,
+        Record::Reconnecting | Record::Offer(_) => 1,
+        Record::Elected | Record::Ready => 2,
+        Record::Privileged => 3,
+        Record::Lossy => 4,
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Process {
+    Running,
+    Stopping,
+    Exited,
+    Frozen,
+}
+
+struct Node {
+    machine: Machine,
+    owner: Owner,
+    process: Process,
+    /// When its lease ends, if the process does not run.
+    expires_at: u64,
+    /// Its copy of the registry, which lags.
+    table: Table,
+    operation: Option<(u64, Command)>,
+    inbox: Vec<(u64, Event)>,
+    dialled: Option<u32>,
+    started: Option<u32>,
+    is_writing: bool,
+    probes: Vec<bool>,
+}
+
+struct World {
+    random: fastrand::Rng,
+    start: Instant,
+    now: u64,
+    nodes: Vec<Node>,
+    table: Table,
+    server: Server,
+    is_up: bool,
+    connections: Vec<u32>,
+    /// The connections of a frozen node.
+    stale: HashSet<u32>,
+    counter: u32,
+    has_grants: bool,
+    /// The epoch that was opened last, unless the server has been without a connection since.
+    continuous: Option<Epoch>,
+    epochs: HashSet<Epoch>,
+    loses_reports: bool,
+    saw_loss: bool,
+}
+
+struct Seen<'a>(&'a World, usize);
+
+impl Seen<'_> {
+    fn listed(&self, record: Record) -> Option<Listed> {
+        let own = &self.0.nodes[self.1];
+        let (owner, records) = own.table.get(&name(record))?;
+        let is_running = |it: &Node| it.owner == *owner && it.process != Process::Exited;
+        Some(Listed {
+            record: *records.last()?,
+            owner: *owner,
+            is_own: owner.0 == own.owner.0,
+            is_reachable: self.0.nodes.iter().any(is_running) && self.is_joined(*owner),
+        })
+    }
+}
+
+impl View for Seen<'_> {
+    fn incarnation(&self) -> Option<Incarnation> {
+        Some(self.0.nodes[self.1].owner.1)
+    }
+    fn is_joined(&self, owner: Owner) -> bool {
+        let is_it = |it: &Node| it.owner == owner && self.0.now < it.expires_at;
+        self.0.nodes.iter().any(is_it)
+    }
+    fn serves_without_lease(&self) -> bool {
+        false
+    }
+    fn supports_handover(&self) -> bool {
+        true
+    }
+    fn is_last_node(&self) -> bool {
+        false
+    }
+    fn holder(&self) -> Option<Listed> {
+        self.listed(Record::Turn)
+    }
+    fn offer(&self) -> Option<Listed> {
+        self.listed(Record::Reconnecting)
+    }
+    fn successor(&self) -> Option<Listed> {
+        self.listed(Record::Elected)
+    }
+    fn has_privileges(&self) -> bool {
+        self.listed(Record::Privileged).is_some()
+    }
+    fn has_announcements(&self) -> bool {
+        false
+    }
+    fn siblings(&self) -> usize {
+        0
+    }
+    fn forwards_probes(&self) -> bool {
+        true
+    }
+}
+
+impl World {
+    fn new(seed: u64, server: Server) -> Self {
+        let mut world = Self {
+            random: fastrand::Rng::with_seed(seed),
+            start: Instant::now(),
+            now: 0,
+            nodes: Vec::new(),
+            table: Table::new(),
+            server,
+            is_up: true,
+            connections: Vec::new(),
+            stale: HashSet::new(),
+            counter: 0,
+            has_grants: false,
+            continuous: None,
+            epochs: HashSet::new(),
+            loses_reports: false,
+            saw_loss: false,
+        };
+        world.nodes = (0..NODES).map(|index| world.boot(index)).collect();
+        world
+    }
+
+    fn boot(&mut self, index: usize) -> Node {
+        self.counter += 1;
+        Node {
+            machine: Machine::new(self.random.u64(..)),
+            owner: (NodeId(index as u64), Incarnation(self.counter.into())),
+            process: Process::Running,
+            expires_at: u64::MAX,
+            table: self.table.clone(),
+            operation: None,
+            inbox: Vec::new(),
+            dialled: None,
+            started: None,
+            is_writing: false,
+            probes: Vec::new(),
+        }
+    }
+
+    fn soon(&mut self) -> u64 {
+        self.now + self.random.u64(1..=4)
+    }
+
+    fn send(&mut self, index: usize, event: Event) {
+        let at = self.soon();
+        self.nodes[index].inbox.push((at, event));
+    }
+
+    fn disconnect(&mut self, connection: Option<u32>, fault: HostFault) {
+        if let Some(position) = self
+            .connections
+            .iter()
+            .position(|it| Some(*it) == connection)
+        {
+            self.connections.remove(position);
+            self.has_grants = false;
+            self.continuous = self.continuous.filter(|_| !self.connections.is_empty());
+            if let Some(index) = self.nodes.iter().position(|it| it.started == connection) {
+                self.send(index, Event::Ended(HostEnd::new(fault, "")));
+            }
+        }
+    }
+
+    fn dial(&mut self, index: usize) -> Result<ServerType, HostError> {
+        let refusal = |fault| Err(HostError::new(fault, DialError::TimedOut));
+        let old = self.connections.first().copied();
+        match self.server {
+            _ if !self.is_up => return refusal(HostFault::Unreachable),
+            Server::Refuse if old.is_some() => return refusal(HostFault::Conflict),
+            _ => self.counter += 1,
+        }
+        self.connections.push(self.counter);
+        self.nodes[index].dialled = Some(self.counter);
+        if self.server == Server::KickOld {
+            self.disconnect(old, HostFault::Conflict);
+        }
+        self.has_grants = true;
+        Ok(match self.server {
+            Server::Share { .. } => ServerType::Ejabberd,
+            _ => ServerType::Prosody,
+        })
+    }
+
+    fn register(&mut self, index: usize, record: Record, claim: Claim) -> Result<(), RowError> {
+        let own = self.nodes[index].owner;
+        let (owner, records) = self.table.entry(name(record)).or_insert((own, Vec::new()));
+        if *owner != own && claim == Claim::Exclusive {
+            return Err(RowError::Taken);
+        }
+        if std::mem::replace(owner, own) != own {
+            records.clear();
+        }
+        records.push(record);
+        if let Record::Open(Some(epoch)) = record {
+            let is_continued = !self.epochs.insert(epoch);
+            // The server can fail between the overlap and this registration.
+            let is_connected = self
+                .connections
+                .iter()
+                .any(|it| Some(*it) == self.nodes[index].dialled);
+            assert!(
+                !is_continued || !is_connected || self.continuous == Some(epoch),
+                "an epoch hides a gap"
+            );
+            self.continuous = Some(epoch).filter(|_| is_connected);
+        }
+        Ok(())
+    }
+
+    fn release(&mut self, owner: Owner, is_released: impl Fn(&Record) -> bool) {
+        self.table.retain(|_, (it, records)| {
+            records.retain(|record| *it != owner || !is_released(record));
+            !records.is_empty()
+        });
+    }
+
+    fn execute(&mut self, index: usize, command: Command) {
+        let at = self.soon();
+        let node = &mut self.nodes[index];
+        let owner = node.owner;
+        match command {
+            Command::Register(..) | Command::Dial | Command::WaitUntilRefused(_) => {
+                node.operation = Some((at, command));
+            }
+            Command::Cancel => node.operation = None,
+            Command::Flag(record) => {
+                self.saw_loss |= record == Record::Lossy;
+                self.register(index, record, Claim::TakeOver).unwrap();
+            }
+            Command::Release(record) => {
+                self.release(owner, |it| discriminant(it) == discriminant(&record))
+            }
+            Command::ReleaseAll => {
+                let (started, dialled) = (node.started.take(), node.dialled.take());
+                node.is_writing = false;
+                node.inbox.clear();
+                assert!(
+                    started.is_none_or(|it| !self.connections.contains(&it)),
+                    "a connection leaks"
+                );
+                self.disconnect(dialled, HostFault::Closed);
+                self.release(owner, |_| true);
+            }
+            Command::Start { .. } => {
+                let connection = node.dialled.take().expect("nothing was dialled");
+                let old = node.started.replace(connection);
+                (node.is_writing, node.probes, node.inbox) = (true, Vec::new(), Vec::new());
+                assert!(
+                    old.is_none_or(|it| !self.connections.contains(&it)),
+                    "a connection leaks"
+                );
+                if !self.connections.contains(&connection) {
+                    self.send(index, Event::Ended(HostEnd::new(HostFault::Closed, "")));
+                } else if self.server
+                    == (Server::Share {
+                        grants_privileges: true,
+                    })
+                {
+                    self.nodes[index].inbox.push((0, Event::Privileged));
+                }
+            }
+            Command::StopWriting => {
+                node.is_writing = false;
+                self.send(index, Event::Flushed);
+            }
+            Command::Close { .. } => {
+                node.is_writing = false;
+                self.disconnect(self.nodes[index].started, HostFault::Closed);
+            }
+            Command::Report => {
+                let successor = self
+                    .table
+                    .get(&name(Record::Ready))
+                    .map(|(it, _)| it.0.0 as usize);
+                if let Some(successor) = successor.filter(|_| !self.loses_reports) {
+                    self.send(successor, Event::Reported);
+                }
+            }
+            Command::Verify | Command::Notify(_) => {}
+        }
+    }
+
+    fn next_event(&mut self, index: usize) -> Option<Event> {
+        let (now, node) = (self.now, &mut self.nodes[index]);
+        if let Some(position) = node.inbox.iter().position(|(at, _)| *at <= now) {
+            return Some(node.inbox.remove(position).1);
+        }
+        Some(match node.operation.take_if(|(at, _)| *at <= now)? {
+            (_, Command::Register(record, claim)) => {
+                let outcome = self.register(index, record, claim);
+                self.nodes[index].table = self.table.clone();
+                Event::Registered(outcome)
+            }
+            (_, Command::WaitUntilRefused(id))
+                if self.nodes[id.0 as usize].process == Process::Exited =>
+            {
+                Event::PortRefused
+            }
+            (_, Command::Dial) => Event::Dialled(self.dial(index)),
+            waiting => {
+                self.nodes[index].operation = Some(waiting);
+                return None;
+            }
+        })
+    }
+
+    /// The server returns the probe on a random connection.
+    fn probe(&mut self, index: usize) {
+        let is_open = |it: &u32| self.nodes[index].is_writing && self.connections.contains(it);
+        if self.nodes[index].started.filter(is_open).is_none() {
+            return;
+        }
+        let chosen = self.connections[self.random.usize(..self.connections.len())];
+        let node = &mut self.nodes[index];
+        node.probes.push(!self.stale.contains(&chosen));
+        let recent = || node.probes.iter().rev().take(64);
+        let (missing, streak) = (
+            recent().filter(|it| !**it).count(),
+            recent().take_while(|it| **it).count(),
+        );
+        if streak > 0 {
+            let report = ProbeReport::new(missing as u32, streak as u32);
+            node.inbox.push((0, Event::Probed(report)));
+        }
+    }
+
+    fn step(&mut self, index: usize) {
+        if self.random.bool() {
+            self.nodes[index].table = self.table.clone();
+        }
+        if self.now.is_multiple_of(SECOND) {
+            self.probe(index);
+        }
+        let (event, now) = (self.next_event(index), self.start + TICK * self.now as u32);
+        let mut machine = std::mem::replace(&mut self.nodes[index].machine, Machine::new(0));
+        match event {
+            Some(event) => machine.handle(event, &Seen(self, index), now),
+            None => machine.poll(&Seen(self, index), now),
+        }
+        while let Some(command) = machine.next_command() {
+            self.execute(index, command);
+        }
+        if machine.is_stopped() {
+            self.end(index, Process::Exited, 0);
+        }
+        self.nodes[index].machine = machine;
+    }
+
+    fn end(&mut self, index: usize, process: Process, lease: u64) {
+        let node = &mut self.nodes[index];
+        (node.process, node.is_writing) = (process, false);
+        node.expires_at = node.expires_at.min(self.now + lease);
+        for connection in [node.started, node.dialled] {
+            match process {
+                Process::Frozen => self.stale.extend(connection),
+                _ => self.disconnect(connection, HostFault::Closed),
+            }
+        }
+    }
+
+    fn stop(&mut self, index: usize) {
+        self.nodes[index].process = Process::Stopping;
+        self.send(index, Event::Stop { hands_over: true });
+    }
+
+    fn run(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.now += 1;
+            for index in 0..NODES {
+                let node = &self.nodes[index];
+                let (owner, has_expired) = (node.owner, node.expires_at <= self.now);
+                match node.process {
+                    Process::Running | Process::Stopping => self.step(index),
+                    Process::Exited | Process::Frozen if !has_expired => {}
+                    process => {
+                        self.release(owner, |_| true);
+                        if process == Process::Exited {
+                            self.nodes[index] = self.boot(index);
+                        }
+                    }
+                }
+            }
+            let is_open = |it: &&Node| it.is_writing && it.machine.state == State::Open;
+            assert!(
+                self.nodes.iter().filter(is_open).count() <= 1,
+                "two nodes write"
+            );
+        }
+    }
+
+    fn holder(&self) -> Option<usize> {
+        let is_open = |it: &Node| it.process == Process::Running && it.machine.state == State::Open;
+        self.nodes.iter().position(is_open)
+    }
+
+    fn restart_server(&mut self, down_for: u64) {
+        self.is_up = false;
+        while let Some(connection) = self.connections.first().copied() {
+            self.disconnect(Some(connection), HostFault::Closed);
+        }
+        self.run(down_for);
+        self.is_up = true;
+    }
+
+    fn assert_settled(&self) {
+        let holder = &self.nodes[self.holder().expect("no node is connected")];
+        assert_eq!(self.connections, Vec::from_iter(holder.started));
+        let names = self
+            .table
+            .keys()
+            .filter(|it| **it != name(Record::Privileged));
+        assert_eq!(names.count(), 1, "{:?}", self.table);
+        let is_privileged = self.server
+            == (Server::Share {
+                grants_privileges: true,
+            });
+        assert!(self.has_grants || !is_privileged, "the privileges are lost");
+    }
+}
+
+/// Runs `test` on a connected cluster for each kind of server.
+fn for_seeds(seeds: u64, test: impl Fn(&mut World)) {
+    let shares = [false, true].map(|grants_privileges| Server::Share { grants_privileges });
+    for server in [Server::KickOld, Server::Refuse, shares[0], shares[1]] {
+        for seed in 0..seeds {
+            println!("{server:?}, seed {seed}");
+            let mut world = World::new(seed, server);
+            world.run(SECOND);
+            test(&mut world);
+        }
+    }
+}
+
+#[test]
+fn contract_u1_the_uplink_settles_after_any_faults() {
+    for_seeds(25, |world| {
+        for _ in 0..8 {
+            let other = world.random.usize(..NODES);
+            let index = world
+                .holder()
+                .filter(|_| world.random.u8(..3) > 0)
+                .unwrap_or(other);
+            let is_running = world.nodes[index].process == Process::Running;
+            world.loses_reports = world.random.u8(..4) == 0;
+            match world.random.u8(..5) {
+                0 | 1 if is_running => world.stop(index),
+                2 => world.end(index, Process::Exited, LEASE),
+                3 if is_running => world.end(index, Process::Frozen, LEASE),
+                _ => world.restart_server(world.now % (3 * SECOND)),
+            }
+            let longest = [10, SECOND, 10 * SECOND][world.random.usize(..3)];
+            let pause = world.random.u64(..longest);
+            world.run(pause);
+        }
+        for index in 0..NODES {
+            if world.nodes[index].process == Process::Frozen {
+                world.end(index, Process::Exited, LEASE);
+            }
+        }
+        world.run(60 * SECOND);
+        world.assert_settled();
+    });
+}
+
+#[test]
+fn contract_b4_a_handover_has_a_gap_only_if_the_server_needs_one() {
+    for_seeds(20, |world| {
+        let epoch = world.continuous;
+        world.stop(world.holder().unwrap());
+        world.run(2 * SECOND);
+        world.assert_settled();
+        let overlaps = matches!(
+            world.server,
+            Server::KickOld
+                | Server::Share {
+                    grants_privileges: false
+                }
+        );
+        assert_eq!(world.continuous == epoch, overlaps);
+    });
+}
+
+#[test]
+fn contract_u1_the_uplink_is_back_within_two_seconds_of_its_server() {
+    for_seeds(20, |world| {
+        let down_for = world.random.u64(..20 * SECOND);
+        world.restart_server(down_for);
+        world.run(2 * SECOND);
+        assert!(world.holder().is_some());
+    });
+}
+
+#[test]
+fn contract_u9_a_stale_connection_is_reported_and_its_end_restores_the_grants() {
+    for_seeds(10, |world| {
+        let (frozen, shares) = (
+            world.holder().unwrap(),
+            matches!(world.server, Server::Share { .. }),
+        );
+        world.end(frozen, Process::Frozen, LEASE);
+        // The stale connection may end before any probe is lost.
+        let lasts = world.random.bool();
+        world.run(LEASE + if lasts { 30 * SECOND } else { SECOND });
+        assert!(!lasts || world.saw_loss == shares);
+        world.end(frozen, Process::Exited, 0);
+        world.run(30 * SECOND);
+        world.assert_settled();
+    });
+}

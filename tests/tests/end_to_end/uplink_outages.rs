@@ -1,0 +1,221 @@
+//! The server of an uplink fails, and components and operators learn of it (contract U7, U8, A7).
+
+use anyhow::{Result, ensure};
+use switchyard_tests::{
+    Cluster, Component, Host, HostFailure, Listener, Node, PATIENCE, SECRET, SecondConnection, cli,
+    eventually, http,
+};
+
+use crate::uplinks::holder;
+
+const GATEWAY: &str = "gateway.host.test";
+const USER: &str = "romeo@host.test";
+
+fn start(nodes: usize, uplinks: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(nodes)?;
+    for node in &mut cluster[..] {
+        node.configure(|config| uplinks.clone_into(&mut config.more))?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+/// Waits until `health --domain` exits with `code` and prints `words`.
+fn wait_for_health(node: &Node, code: i32, words: &str) -> Result<()> {
+    let address = node.config().http.to_string();
+    eventually(words, PATIENCE, || {
+        let health = cli::run(["health", "--http", &address, "--domain", GATEWAY])?;
+        let printed = format!("{}{}", health.stdout, health.stderr);
+        ensure!(health.code == code && printed.contains(words), "{health:?}");
+        Ok(())
+    })
+}
+
+fn expect_refusal(node: &Node) -> Result<()> {
+    let handshaking = Component::open(node.listener(Listener::Disconnect), GATEWAY, "")?;
+    let text = handshaking
+        .send_digest(SECRET)?
+        .receive_stream_error("policy-violation")?;
+    ensure!(text.contains("uplink"), "{text}");
+    Ok(())
+}
+
+#[test]
+fn contract_u7_a_server_that_reads_without_handling_is_redialled_and_the_stanzas_bounce()
+-> Result<()> {
+    let host = Host::start("")?;
+    start(2, &host.uplink(GATEWAY))?.run(|cluster| {
+        let holder = holder(cluster)?;
+        // The second instance's stanzas cross a link.
+        let mut instances = [
+            cluster[holder].connect(GATEWAY)?,
+            cluster[1 - holder].connect(GATEWAY)?,
+        ];
+        instances[0].send_message(USER, "handled")?;
+        ensure!(host.receive()?.body() == "handled");
+        host.wait_for_probes()?;
+        host.fail(HostFailure::Deaf);
+        for instance in &mut instances {
+            instance.send(&format!(
+                "<iq type='get' id='lost' from='{GATEWAY}' to='{USER}'><query xmlns='urn:x'/></iq>"
+            ))?;
+        }
+        for instance in &mut instances {
+            let bounce = instance.receive_within(PATIENCE * 2)?;
+            let is_it = |it: &switchyard_tests::Element| {
+                it.attribute("id") == "lost"
+                    && it.stanza_error() == Some(("remote-server-timeout", "wait"))
+            };
+            ensure!(bounce.as_ref().is_some_and(is_it), "{bounce:?}");
+        }
+        cluster[holder].wait_for_log("stopped responding")?;
+        host.fail(HostFailure::None);
+        host.wait_for(GATEWAY, 2)
+    })
+}
+
+#[test]
+fn contract_u7_probes_that_return_on_another_domains_connection_count_and_reach_no_component()
+-> Result<()> {
+    let host = Host::start_with("", SecondConnection::Share)?;
+    host.fail(HostFailure::Spreading);
+    // With six domains, both nodes are likely to hold some.
+    let siblings: String = (0..5)
+        .map(|it| host.uplink(&format!("{it}.host.test")))
+        .collect();
+    start(2, &(host.uplink(GATEWAY) + &siblings))?.run(|cluster| {
+        host.wait_for(GATEWAY, 6)?;
+        let mut gateway = cluster[0].connect(GATEWAY)?;
+        gateway.send_message(USER, &"x".repeat(100_000))?;
+        host.receive()?;
+        for _ in 0..10 {
+            host.wait_for_probes()?;
+        }
+        eventually("the message to be confirmed", PATIENCE, || {
+            for node in cluster.iter() {
+                ensure!(http::metric(node.config().http, "switchyard_outbox_bytes")? == 0);
+            }
+            Ok(())
+        })?;
+        host.send_message(USER, GATEWAY, "first")?;
+        gateway.receive_message("first")?;
+        let warnings: Vec<_> = cluster
+            .iter()
+            .map(|it| it.log().matches("global_routes: false").count())
+            .collect();
+        ensure!(warnings.iter().max() == Some(&1), "{warnings:?}");
+        ensure!(
+            cluster
+                .iter()
+                .all(|it| !it.log().contains("unroutable") && !it.log().contains("losing"))
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_u8_a7_components_and_operators_learn_that_a_required_uplink_is_down() -> Result<()> {
+    let host = Host::start("")?;
+    host.fail(HostFailure::Down);
+    start(
+        2,
+        &(host.uplink(GATEWAY) + "required = true\nhold = 1500\n"),
+    )?
+    .run(|cluster| {
+        let metric = |name: &str| {
+            http::metric(
+                cluster[1].config().http,
+                &format!("switchyard_domain_{name}"),
+            )
+        };
+        cluster.iter().try_for_each(expect_refusal)?;
+        ensure!(
+            (
+                metric("instances")?,
+                metric("uplink_open")?,
+                metric("uplink_reconnects_total")?
+            ) == (0, 0, 0)
+        );
+        for outage in 0..2 {
+            wait_for_health(&cluster[1], 1, "is down")?;
+            eventually("a warning", PATIENCE, || {
+                let status = cluster[0].cluster(&["status"])?;
+                ensure!(
+                    status.code == 0 && status.stdout.contains("warning: the uplink of"),
+                    "{status:?}"
+                );
+                Ok(())
+            })?;
+            let top = cluster[0].switchyard(&["top", "--once"])?.stdout;
+            ensure!(
+                top.contains("1 connection down") && top.contains("gateway."),
+                "{top}"
+            );
+            host.fail(HostFailure::None);
+            holder(cluster)?;
+            wait_for_health(&cluster[1], 1, "no connected instance")?;
+            let mut gateway = cluster[outage].connect(GATEWAY)?;
+            wait_for_health(&cluster[1], 0, "ready")?;
+            ensure!((metric("instances")?, metric("uplink_open")?) == (1, 1));
+            eventually("the reconnects to be counted", PATIENCE, || {
+                ensure!(
+                    [
+                        metric("reconnects_total")?,
+                        metric("uplink_reconnects_total")?
+                    ] == [outage as u64; 2]
+                );
+                Ok(())
+            })?;
+            host.fail(HostFailure::Down);
+            host.hang_up()?;
+            let text = gateway.receive_stream_error("reset")?;
+            ensure!(text.contains("uplink"), "{text}");
+            expect_refusal(&cluster[outage])?;
+        }
+        cluster[0].connect("unrelated.test").map(drop)
+    })
+}
+
+#[test]
+fn contract_u8_without_required_stanzas_bounce_after_the_hold_and_the_component_stays() -> Result<()>
+{
+    let host = Host::start("")?;
+    host.fail(HostFailure::Down);
+    start(1, &(host.uplink(GATEWAY) + "hold = 0\n"))?.run(|cluster| {
+        let mut gateway = cluster[0].connect(GATEWAY)?;
+        gateway.send_message(USER, "early")?;
+        let bounce = gateway.receive_within(PATIENCE / 2)?;
+        ensure!(
+            bounce.is_some_and(|it| it.stanza_error().is_some()),
+            "the default hold applies"
+        );
+        host.fail(HostFailure::None);
+        holder(cluster)?;
+        gateway.send_message(USER, "late")?;
+        ensure!(host.receive()?.body() == "late");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_a7_bidirectional_controls_in_a_servers_error_are_escaped() -> Result<()> {
+    let host = Host::start("")?;
+    start(1, &host.uplink(GATEWAY))?.run(|cluster| {
+        holder(cluster)?;
+        let streams = "xmlns='urn:ietf:params:xml:ns:xmpp-streams'";
+        host.send(
+            GATEWAY,
+            &format!(
+                "<stream:error><reset {streams}/><text {streams}>a\u{202e}b</text></stream:error>"
+            ),
+        )?;
+        cluster[0].wait_for_log("Uplink has ended")?;
+        let status = cluster[0].query(&["s2s", "status"])?;
+        let failure = status["streams"][0]["failure"].as_str();
+        ensure!(
+            failure.is_some_and(|it| it.ends_with("a\\u202eb")),
+            "{status}"
+        );
+        Ok(())
+    })
+}
