@@ -58,6 +58,13 @@ struct Node {
     probes: Vec<bool>,
 }
 
+impl Node {
+    fn forget_connection_events(&mut self) {
+        self.inbox
+            .retain(|(_, it)| matches!(it, Event::Stop { .. }));
+    }
+}
+
 struct World {
     random: fastrand::Rng,
     start: Instant,
@@ -270,7 +277,7 @@ impl World {
             Command::ReleaseAll => {
                 let (started, dialled) = (node.started.take(), node.dialled.take());
                 node.is_writing = false;
-                node.inbox.clear();
+                node.forget_connection_events();
                 assert!(
                     started.is_none_or(|it| !self.connections.contains(&it)),
                     "a connection leaks"
@@ -281,7 +288,8 @@ impl World {
             Command::Start { .. } => {
                 let connection = node.dialled.take().expect("nothing was dialled");
                 let old = node.started.replace(connection);
-                (node.is_writing, node.probes, node.inbox) = (true, Vec::new(), Vec::new());
+                (node.is_writing, node.probes) = (true, Vec::new());
+                node.forget_connection_events();
                 assert!(
                     old.is_none_or(|it| !self.connections.contains(&it)),
                     "a connection leaks"
@@ -440,7 +448,14 @@ impl World {
     }
 
     fn assert_settled(&self) {
-        let holder = &self.nodes[self.holder().expect("no node is connected")];
+        let states: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|it| (it.process, &it.machine.state))
+            .collect();
+        let Some(holder) = self.holder().map(|it| &self.nodes[it]) else {
+            panic!("no node is connected: {states:?}, {:?}", self.table);
+        };
         assert_eq!(self.connections, Vec::from_iter(holder.started));
         let names = self
             .table
