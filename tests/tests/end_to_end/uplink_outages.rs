@@ -86,7 +86,7 @@ fn contract_u7_probes_that_return_on_another_domains_connection_count_and_reach_
     start(2, &(host.uplink(GATEWAY) + &siblings))?.run(|cluster| {
         host.wait_for(GATEWAY, 6)?;
         let mut gateway = cluster[0].connect(GATEWAY)?;
-        gateway.send_message(USER, &"x".repeat(100_000))?;
+        gateway.send_message(USER, &"x".repeat(40_000))?;
         host.receive()?;
         for _ in 0..10 {
             host.wait_for_probes()?;
