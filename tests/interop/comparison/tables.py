@@ -48,9 +48,13 @@ class Transfer:
 
 
 async def baseline(server, transfer):
+    def is_dropped(case):
+        """With mod_privilege, current ejabberd drops iqs to bare JIDs from components that have no privilege."""
+        return IS_CURRENT and server != PROSODY and case.kind == "iq" and case.receiver and not case.receiver[1]
+
     await transfer.send()
     missing = [case.name for case, (arrived, _) in zip(transfer.table, transfer.outcomes())
-               if server.name in case.delivered_by and not arrived]
+               if server.name in case.delivered_by and not arrived and not is_dropped(case)]
     assert not missing, f"not delivered: {missing}"
 
 
