@@ -82,6 +82,9 @@ impl Channels {
 fn endpoint(address: &str) -> Result<Endpoint, BadAddress> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| BadAddress(address.to_owned()))?;
+    // h2 expires reset streams by the real clock, which would make a simulated run depend on the machine's speed.
+    #[cfg(test)]
+    let endpoint = endpoint.http2_reset_stream_duration(Duration::from_secs(3600));
     // Fixed windows: hyper's adaptive ones start from 64 KiB whatever is asked for.
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
