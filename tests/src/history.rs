@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::{Result, bail, ensure};
@@ -33,6 +33,8 @@ pub struct History {
     violations: Vec<String>,
     /// Stanzas that were delivered after a later one, with that one.
     overtaken: Vec<(u64, Option<u64>)>,
+    /// Stanzas that bounced again, once for each further bounce.
+    bounced_again: Vec<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -81,15 +83,16 @@ impl History {
         self.check_sent(number, "bounced");
         let outcomes = self.outcomes.entry(number).or_default();
         if outcomes.bounced {
-            self.violations
-                .push(format!("{number} answered with two errors"));
+            self.bounced_again.push(number);
         }
         outcomes.bounced = true;
         *self.bounces.entry(condition.to_owned()).or_default() += 1;
     }
 
-    /// Lets bounced stanzas arrive out of order: a node that was frozen or cut off may still forward them.
-    pub fn ignore_order_of_bounced(&mut self) {
+    /// Allows what a failed node may still do with an uncertain stanza: deliver it late, or bounce it too (contract C5).
+    pub fn allow_for_crash(&mut self) {
+        let mut seen = BTreeSet::new();
+        self.bounced_again.retain(|number| !seen.insert(*number));
         let has_bounced = |number| self.outcomes.get(&number).is_some_and(|it| it.bounced);
         self.overtaken.retain(|(number, _)| !has_bounced(*number));
     }
@@ -137,6 +140,10 @@ impl History {
                 "{first} (and {} more violations)",
                 self.violations.len() - 1
             );
+        }
+        if let Some(number) = self.bounced_again.first() {
+            let more = self.bounced_again.len() - 1;
+            bail!("{number} answered with two errors (and {more} more violations)");
         }
         if let Some((number, later)) = self.overtaken.first() {
             let more = self.overtaken.len() - 1;

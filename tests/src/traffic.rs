@@ -221,7 +221,7 @@ impl Traffic {
         for ((from, to), history) in judged.clone() {
             eprintln!("{from} to {to}: {}", history.lock());
             if self.had_crash {
-                history.lock().ignore_order_of_bounced();
+                history.lock().allow_for_crash();
             }
             let fate = if self.had_crash || killed.contains(&to.as_str()) {
                 Fate::Killed
