@@ -1,4 +1,3 @@
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
@@ -6,6 +5,7 @@ use switchyard_listener::Domain;
 use switchyard_listener::jid::JidError;
 
 use super::api_client::{ApiAddress, parse_address};
+use super::connect::ConnectArgs;
 use crate::admin::overview::Column;
 use crate::config::{DEFAULT_API_LISTEN, DEFAULT_HTTP_LISTEN, HostPort, is_name};
 use crate::telemetry::trace::Address;
@@ -294,31 +294,6 @@ pub(crate) struct TopArgs {
     /// Whom to ask, and how to print
     #[command(flatten)]
     pub(crate) api: ApiArgs,
-}
-
-/// Arguments of `connect`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ConnectArgs {
-    /// IP address and port for components
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:5347", value_parser = parse_listen)]
-    pub(crate) listen: SocketAddr,
-    /// File with the components' secret; read again for each component that connects
-    #[arg(long, value_name = "FILE")]
-    pub(crate) password_file: PathBuf,
-    /// Component listener of a node; repeat it in order of preference. A name may have several addresses
-    #[arg(long = "node", value_name = "HOST:PORT", required = true, num_args = 1.., value_delimiter = ',')]
-    pub(crate) nodes: Vec<HostPort>,
-    /// Require TLS, and verify each node's certificate against its HOST with the CAs in this PEM file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) ca: Option<PathBuf>,
-    /// Keep a component connected for this long while no node is available
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
-    pub(crate) timeout: u64,
-}
-
-fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
-    let parsed = text.replacen("localhost:", "127.0.0.1:", 1).parse();
-    parsed.map_err(|_| "expected an IP address and a port, such as 127.0.0.1:5347")
 }
 
 /// Arguments of `demo`.

@@ -1,6 +1,7 @@
 //! `switchyard connect`: keeps components connected while nodes restart or fail.
 
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +15,35 @@ use switchyard_listener::{Connector, ConnectorConfig, NodeAddress, SecretSource}
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 
-use super::args::ConnectArgs;
 use super::exit::Failure;
 use crate::config::{HostPort, read_secret_file};
 use crate::serve::{Signals, raise_file_limit};
 use crate::{allocator, logging};
+
+/// Arguments of `connect`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConnectArgs {
+    /// IP address and port for components
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:5347", value_parser = parse_listen)]
+    listen: SocketAddr,
+    /// File with the components' secret; read again for each component that connects
+    #[arg(long, value_name = "FILE")]
+    password_file: PathBuf,
+    /// Component listener of a node; repeat it in order of preference. A name may have several addresses
+    #[arg(long = "node", value_name = "HOST:PORT", required = true, num_args = 1.., value_delimiter = ',')]
+    nodes: Vec<HostPort>,
+    /// Require TLS, and verify each node's certificate against its HOST with the CAs in this PEM file
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// Keep a component connected for this long while no node is available
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
+    timeout: u64,
+}
+
+fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
+    let parsed = text.replacen("localhost:", "127.0.0.1:", 1).parse();
+    parsed.map_err(|_| "expected an IP address and a port, such as 127.0.0.1:5347")
+}
 
 /// Serves components until SIGTERM or SIGINT.
 pub(crate) fn run(args: &ConnectArgs) -> Result<(), Failure> {
