@@ -55,8 +55,8 @@ pub use server::{
 };
 pub use settings::{
     AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, Balance, ConflictBehaviour,
-    ConflictScope, Decision, DomainPatterns, JidPart, ListenerConfig, LiveConfig, OutboxLimits,
-    PartTest, RegexpError, SecretSet, Secrets, ServerRules,
+    ConflictScope, Decision, DomainPatterns, InstanceOptions, JidPart, ListenerConfig, LiveConfig,
+    OutboxLimits, PartTest, RegexpError, SecretSet, Secrets, ServerRules,
 };
 pub use uplink::{
     HostDial, HostEnd, HostError, HostFault, HostRouter, HostStream, Joining, ProbeId, ProbeReport,

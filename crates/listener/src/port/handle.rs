@@ -4,7 +4,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::ListenerMetrics;
-use crate::settings::{ListenerConfig, LiveConfig};
+use crate::settings::{InstanceOptions, ListenerConfig, LiveConfig};
 
 /// What is left in hand of a [`Listener`](crate::Listener) that serves: it replaces the
 /// configuration, or ends the listener alone (contract A4).
@@ -70,6 +70,11 @@ impl ListenerHandle {
         }
         self.config.replace(config);
         Ok(())
+    }
+
+    /// Replaces the options for instances, which [`Self::reload`] leaves unchanged.
+    pub fn set_instance_options(&self, options: InstanceOptions) {
+        self.config.set_instance_options(options);
     }
 
     /// Ends the listener, which must be serving: it stops accepting, and its connections

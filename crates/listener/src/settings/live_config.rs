@@ -1,8 +1,10 @@
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::instance_options::InstanceOptions;
 use super::listener_config::ListenerConfig;
 
 /// The configuration of a listener that may be serving: replaced as a whole, read without a lock.
@@ -13,6 +15,7 @@ use super::listener_config::ListenerConfig;
 #[derive(Debug)]
 pub struct LiveConfig {
     current: ArcSwap<ListenerConfig>,
+    instances: Mutex<InstanceOptions>,
     /// Says that there is another.
     changes: watch::Sender<()>,
 }
@@ -21,6 +24,7 @@ impl LiveConfig {
     pub(crate) fn new(config: ListenerConfig) -> Self {
         Self {
             current: ArcSwap::from_pointee(config),
+            instances: Mutex::default(),
             changes: watch::Sender::default(),
         }
     }
@@ -36,6 +40,17 @@ impl LiveConfig {
     #[must_use]
     pub fn load(&self) -> Guard<Arc<ListenerConfig>> {
         self.current.load()
+    }
+
+    /// The current options for instances.
+    #[must_use]
+    pub fn instance_options(&self) -> InstanceOptions {
+        *self.instances.lock()
+    }
+
+    pub(crate) fn set_instance_options(&self, options: InstanceOptions) {
+        *self.instances.lock() = options;
+        self.changes.send_replace(());
     }
 
     /// Changes from here on.

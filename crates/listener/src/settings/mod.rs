@@ -3,6 +3,7 @@
 mod access;
 mod conflict;
 mod domain_patterns;
+mod instance_options;
 mod listener_config;
 mod live_config;
 mod outbox_limits;
@@ -15,6 +16,7 @@ pub use access::{
 };
 pub use conflict::{Balance, ConflictBehaviour, ConflictScope};
 pub use domain_patterns::DomainPatterns;
+pub use instance_options::InstanceOptions;
 pub use listener_config::ListenerConfig;
 pub use live_config::LiveConfig;
 pub use outbox_limits::OutboxLimits;

@@ -1,8 +1,10 @@
 use std::fmt::{self, Display};
 
-use switchyard_listener::{ListenerConfig, Secrets};
+use switchyard_listener::{InstanceOptions, ListenerConfig, Secrets};
 
-use crate::config::{COMPONENT_KEYS, ComponentListener, Keys, SERVER_KEYS, ServerListener};
+use crate::config::{
+    COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, Keys, SERVER_KEYS, ServerListener,
+};
 
 /// What a listener does, a line for each matter: the first has its address. No secrets.
 pub(super) struct ListenerSummary<'a>(pub(super) &'a ComponentListener);
@@ -17,7 +19,11 @@ impl Display for ListenerSummary<'_> {
         }
         line(f, "secrets", &self.0.secrets)?;
         line(f, "access", &self.0.access_shown)?;
-        options(f, &COMPONENT_KEYS, config, &self.0.shaper_name)
+        options(f, &COMPONENT_KEYS, config, &self.0.shaper_name)?;
+        INSTANCE_KEYS
+            .summary(&self.0.instances, &InstanceOptions::default())
+            .into_iter()
+            .try_for_each(|(name, value)| line(f, name, value))
     }
 }
 
@@ -88,7 +94,8 @@ mod tests {
                     keepalive = \"infinity\", write_timeout = 1000, hold = 0, max_connections = 10, max_stanza_size = \"infinity\", \
                     conflict_behaviour = \"kick_old\", conflict_scope = \"cluster\", \
                     passwords = {a = \"hunter3\"}, check_from = false, hidden_components = true, \
-                    disconnect_revoked = true, proxy_protocol = true, reuse_port = true";
+                    disconnect_revoked = true, proxy_protocol = true, reuse_port = true, \
+                    ping_timeout = 10000, rejoin = true";
         let given = "127.0.0.1:8888, plain text\n    \
             secrets             secret from password, 1 name with their own\n    \
             access              helpdesk (staff allow, otherwise deny)\n    \
@@ -105,7 +112,9 @@ mod tests {
             max_connections     10\n    \
             max_stanza_size     infinity\n    \
             reuse_port          true\n    \
-            proxy_protocol      true";
+            proxy_protocol      true\n    \
+            ping_timeout        10000 ms\n    \
+            rejoin              true";
         assert_eq!(shown(keys), given);
     }
 }

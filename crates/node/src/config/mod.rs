@@ -38,7 +38,9 @@ pub(crate) use configuration::Config;
 pub(crate) use disco::{Disco, ServerInfo};
 pub(crate) use general::{GENERAL_KEYS, General};
 pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http, PageAccess};
-pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, ListenerSecrets, SERVER_KEYS};
+pub(crate) use listen::{
+    COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, ListenerSecrets, SERVER_KEYS,
+};
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
 pub(crate) use node::{Node, is_name};

@@ -21,7 +21,7 @@ use super::close_reason::CloseReason;
 use super::compactor::{COPIED_BELOW, Compactor};
 use super::receipt::Receipt;
 use crate::meter::{Backlog, Meter, Timestamp};
-use crate::settings::{AccessRule, LiveConfig, OutboxLimits};
+use crate::settings::{AccessRule, InstanceOptions, LiveConfig, OutboxLimits};
 
 /// Once this much is queued, small deliveries are copied, so that memory stays in proportion to the
 /// bytes that the limits count.
@@ -279,6 +279,13 @@ impl Outbox {
     #[must_use]
     pub fn flood_rate(&self) -> Option<u64> {
         self.listener.as_ref()?.load().flood_rate
+    }
+
+    /// The current options of its component's listener.
+    #[must_use]
+    pub fn instance_options(&self) -> InstanceOptions {
+        let listener = self.listener.as_ref();
+        listener.map(|it| it.instance_options()).unwrap_or_default()
     }
 
     /// Queues what a component of this node sends.

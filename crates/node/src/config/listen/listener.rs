@@ -2,9 +2,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use strum::{EnumString, VariantNames};
-use switchyard_listener::{AccessRule, Balance, ConflictScope, ListenerConfig, Secrets};
+use switchyard_listener::{
+    AccessRule, Balance, ConflictScope, InstanceOptions, ListenerConfig, Secrets,
+};
 
 use super::access::AccessRules;
+use super::instance_keys::INSTANCE_KEYS;
 use super::keys::COMPONENT_KEYS;
 use super::shaper::Shapers;
 use crate::config::reading::{
@@ -20,6 +23,7 @@ const ALL: &str = "all";
 pub(crate) struct ComponentListener {
     /// What the listener crate needs to serve it, save for the hosts of the router.
     pub(crate) config: ListenerConfig,
+    pub(crate) instances: InstanceOptions,
     /// What components prove to know, and where that comes from.
     pub(crate) secrets: ListenerSecrets,
     /// The name of its access rule, and what that says, for people.
@@ -51,6 +55,8 @@ impl ComponentListener {
         config.access = Arc::new(access);
         config.max_rate = max_rate;
         COMPONENT_KEYS.read(&mut section, &mut config);
+        let mut instances = InstanceOptions::default();
+        INSTANCE_KEYS.read(&mut section, &mut instances);
         if config.conflict_scope == ConflictScope::Cluster {
             let reason =
                 "conflict_scope = \"cluster\" allows only one instance: remove one of the two keys";
@@ -73,6 +79,7 @@ impl ComponentListener {
         config.tls = tls.as_ref().map(|tls| tls.value.tls.clone());
         Some(Self {
             config,
+            instances,
             secrets,
             access_shown,
             shaper_name,
@@ -84,6 +91,7 @@ impl ComponentListener {
     pub(crate) fn changes_since(&self, old: &Self) -> Vec<&'static str> {
         let mut changes = self.secrets.changes_since(&old.secrets);
         changes.extend(COMPONENT_KEYS.live_changes(&old.config, &self.config));
+        changes.extend(INSTANCE_KEYS.live_changes(&old.instances, &self.instances));
         changes.extend((self.tls != old.tls).then_some("tls"));
         changes
     }

@@ -2,6 +2,7 @@
 
 mod access;
 mod acl;
+mod instance_keys;
 mod keys;
 mod listener;
 mod secrets;
@@ -9,6 +10,7 @@ mod shaper;
 
 pub(super) use access::AccessRules;
 pub(super) use acl::Acl;
+pub(crate) use instance_keys::INSTANCE_KEYS;
 pub(crate) use keys::{COMPONENT_KEYS, SERVER_KEYS};
 pub(super) use keys::{millis_text, timeout, tls_mode};
 pub(crate) use listener::ComponentListener;

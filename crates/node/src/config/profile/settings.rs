@@ -7,8 +7,8 @@ use switchyard_listener::DialbackSecret;
 use switchyard_registry::{OnNoQuorum, Setting};
 
 use crate::config::{
-    COMPONENT_KEYS, Cluster, Config, Disco, Entry, GENERAL_KEYS, OUTGOING_KEYS, SERVER_KEYS,
-    Uplink, list, set,
+    COMPONENT_KEYS, Cluster, Config, Disco, Entry, GENERAL_KEYS, INSTANCE_KEYS, OUTGOING_KEYS,
+    SERVER_KEYS, Uplink, list, set,
 };
 use crate::federation::{Policy, Settings};
 
@@ -34,6 +34,7 @@ pub(super) fn of(config: &Config) -> Vec<Setting> {
     settings.extend(uplinks(config.uplinks.iter().map(|it| &it.value)));
     for (position, listener) in (1..).zip(&config.listeners) {
         let keys = COMPONENT_KEYS.settings("", &listener.config).into_iter();
+        let keys = keys.chain(INSTANCE_KEYS.settings("", &listener.instances));
         let port = listener.config.address.port();
         settings.extend(keys.map(|key| key.of_listener("listen.component", position, port)));
     }

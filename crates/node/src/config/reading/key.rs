@@ -120,6 +120,11 @@ impl<T> Key<T> {
         }
     }
 
+    /// `check-config` prints `unit` after a number.
+    pub(crate) const fn with_unit(self, unit: &'static str) -> Self {
+        Self { unit, ..self }
+    }
+
     fn differs(&self, one: &T, other: &T) -> bool {
         (self.text)(one) != (self.text)(other)
     }
