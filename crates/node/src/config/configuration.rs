@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::{DomainPatterns, ListenerConfig};
+use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle};
 use switchyard_registry::{DomainKey, Name};
 
 use super::reading::{FromFiles, Snapshot};
@@ -56,6 +56,14 @@ impl Config {
             hosts: Arc::clone(&hosts),
             ..config.clone()
         })
+    }
+
+    /// Gives `listener` the options for instances that are configured for its address.
+    pub(crate) fn set_instance_options(&self, listener: &ListenerHandle) {
+        let mut listeners = self.listeners.iter();
+        if let Some(found) = listeners.find(|it| it.config.address == listener.address()) {
+            listener.set_instance_options(found.instances);
+        }
     }
 
     /// The ports for components, and those for servers.

@@ -39,7 +39,10 @@ impl Ports {
             .as_ref()
             .map(|http| bind(http.listen, "http.listen"));
         let components = config.listener_configs().map(Listener::bind);
-        let components = components.collect::<Result<_, _>>()?;
+        let components = components.collect::<Result<Vec<_>, _>>()?;
+        for listener in &components {
+            config.set_instance_options(&listener.handle());
+        }
         Ok(Self {
             peers: peers.transpose()?,
             api: bind(config.api.listen, "api.listen")?,

@@ -196,6 +196,7 @@ impl Reloader {
         self.uplinks.set(&new.uplinks);
         self.domains.configure(new);
         for handle in self.ports.handles() {
+            new.set_instance_options(&handle);
             let address = handle.address();
             match new
                 .listener_configs()
@@ -217,6 +218,7 @@ impl Reloader {
             let address = listener.local_addr();
             let purpose = purpose(&listener);
             tracing::info!(event = "listening", %address, purpose, "Listening");
+            new.set_instance_options(&listener.handle());
             self.ports.serve(listener);
         }
     }
