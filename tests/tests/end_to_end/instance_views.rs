@@ -124,7 +124,13 @@ fn contract_a1_awaited_and_resumed_instances_are_shown_and_can_be_ended() -> Res
         let _prefix = Component::connect_subdomain(cluster[0].config().spare, PREFIX)?;
         let mut copies = Vec::new();
         for domain in [DRAINED, DISCONNECTED, RESUMED] {
-            copies.extend([connect(&cluster[0], domain)?, connect(&cluster[1], domain)?]);
+            copies.push(connect(&cluster[0], domain)?);
+            // From the same address, it would become the first copy's heir if node1 responded slowly (contract C2).
+            copies.push(Component::connect_from(
+                2,
+                cluster[1].config().spare,
+                domain,
+            )?);
         }
         let before = wait_for(
             &cluster[2],

@@ -36,6 +36,8 @@ impl Switch {
                 Succession::Any
             } else if self.refuses_connections(&it.registration).await {
                 Succession::Replaces(it.key())
+            } else if self.link_opens(&it.registration).await {
+                Succession::Any
             } else {
                 Succession::HeirTo(it.key())
             }
@@ -82,6 +84,23 @@ impl Switch {
     /// A restarted node responds, but has no link to its old incarnation.
     async fn is_alive(&self, row: &Registration) -> bool {
         self.domains().is_connected(row) && self.registry().responds(row.node, PROBE_TIMEOUT).await
+    }
+
+    /// Whether a link that is still connecting opens in time. Its node has just joined, and is not silent.
+    async fn link_opens(&self, row: &Registration) -> bool {
+        let topology = &self.domains().topology;
+        let Some(link) = topology.link(row).filter(|it| !it.is_down()) else {
+            return false;
+        };
+        let (phases, was_open) = (&topology.link_events().phases, link.is_open());
+        let opened = async {
+            while let seen = phases.count()
+                && !link.is_open()
+            {
+                phases.changed(seen).await;
+            }
+        };
+        !was_open && timeout(PROBE_TIMEOUT, opened).await.is_ok()
     }
 
     async fn refuses_connections(&self, row: &Registration) -> bool {
