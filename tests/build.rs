@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 const PROTO_ROOT: &str = "../proto";
-const PEER: [&str; 4] = [
+const PEER: [&str; 5] = [
     "switchyard/peer/v1/raft.proto",
     "switchyard/peer/v1/link.proto",
     "switchyard/peer/v1/history.proto",
+    "switchyard/peer/v1/rooms.proto",
     "switchyard/traffic/v1/traffic.proto",
 ];
 

@@ -10,15 +10,16 @@ use prost::Message as _;
 const PROTO_ROOT: &str = "../../proto";
 const HISTORY: &str = "switchyard/peer/v1/history.proto";
 const LINK: &str = "switchyard/peer/v1/link.proto";
+const ROOMS: &str = "switchyard/peer/v1/rooms.proto";
 const TRAFFIC: &str = "switchyard/traffic/v1/traffic.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let commit = commit().unwrap_or_else(|| "unknown".to_owned());
     println!("cargo:rustc-env=SWITCHYARD_BUILT_FROM={commit}");
-    for proto in [HISTORY, LINK, TRAFFIC] {
+    for proto in [HISTORY, LINK, ROOMS, TRAFFIC] {
         println!("cargo:rerun-if-changed={PROTO_ROOT}/{proto}");
     }
-    let link = protox::compile([HISTORY, LINK], [PROTO_ROOT])?;
+    let link = protox::compile([HISTORY, LINK, ROOMS], [PROTO_ROOT])?;
     tonic_prost_build::configure()
         // Stanzas are slices of the frame they arrived in.
         .bytes(".switchyard.peer.v1.Parcel.stanzas")

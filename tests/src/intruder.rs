@@ -18,6 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
 use self::api::history_client::HistoryClient;
+use self::api::joins_client::JoinsClient;
 use self::api::link_client::LinkClient;
 use self::api::membership_client::MembershipClient;
 use self::api::raft_client::RaftClient;
@@ -35,11 +36,12 @@ use crate::Node;
 pub(crate) mod api {
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.history.rs"));
+    include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rooms.rs"));
     include!(concat!(env!("OUT_DIR"), "/switchyard.traffic.v1.rs"));
 }
 
 /// Every call on the port of peers but `Hello`, which anybody with a certificate may say.
-pub const CALLS: [&str; 26] = [
+pub const CALLS: [&str; 27] = [
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -66,6 +68,7 @@ pub const CALLS: [&str; 26] = [
     "Remotes",
     "Test",
     "Read",
+    "Merge",
 ];
 
 /// Somebody with a certificate who says to a node what only other nodes may say.
@@ -519,6 +522,13 @@ impl Speaks {
                     samples: true,
                 };
                 HistoryClient::new(channel).read(request).await.map(drop)
+            }
+            "Merge" => {
+                let request = api::MergeRequest {
+                    node: self.id,
+                    changes: Vec::new(),
+                };
+                JoinsClient::new(channel).merge(request).await.map(drop)
             }
             "Waiting" => {
                 let request = api::WaitingRequest {

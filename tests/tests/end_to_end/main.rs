@@ -33,6 +33,7 @@ mod order;
 mod partitions;
 mod query;
 mod reconnect;
+mod rejoin;
 mod reload;
 mod renewal;
 mod replicas;

@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::instance_options::InstanceOptions;
@@ -15,7 +14,7 @@ use super::listener_config::ListenerConfig;
 #[derive(Debug)]
 pub struct LiveConfig {
     current: ArcSwap<ListenerConfig>,
-    instances: Mutex<InstanceOptions>,
+    instances: ArcSwap<InstanceOptions>,
     /// Says that there is another.
     changes: watch::Sender<()>,
 }
@@ -24,7 +23,7 @@ impl LiveConfig {
     pub(crate) fn new(config: ListenerConfig) -> Self {
         Self {
             current: ArcSwap::from_pointee(config),
-            instances: Mutex::default(),
+            instances: ArcSwap::default(),
             changes: watch::Sender::default(),
         }
     }
@@ -45,11 +44,11 @@ impl LiveConfig {
     /// The current options for instances.
     #[must_use]
     pub fn instance_options(&self) -> InstanceOptions {
-        *self.instances.lock()
+        **self.instances.load()
     }
 
     pub(crate) fn set_instance_options(&self, options: InstanceOptions) {
-        *self.instances.lock() = options;
+        self.instances.store(Arc::new(options));
         self.changes.send_replace(());
     }
 

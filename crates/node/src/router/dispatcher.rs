@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use memchr::memmem;
+use parking_lot::Mutex;
 use switchyard_listener::xml::{Framer, Limits};
-use switchyard_listener::{Delivery, Domain, Origin, Outbox, Receipt, Sender, jid};
+use switchyard_listener::{Delivery, Domain, LogLimit, Origin, Outbox, Receipt, Sender, jid};
 use switchyard_registry::Policy;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
@@ -18,10 +19,12 @@ use super::egress::{Blocked, Egress, Rejections, rewrite_addresses};
 use super::fenced::Fenced;
 use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{self, Request, Resolver};
+use super::rooms::Rooms;
 use super::route::{Route, Sink, Target, Targets, Wait};
 use super::undeliverable::Undeliverable;
 use crate::federation::{Answering, FailureKind};
 use crate::peer::{ConnectionRef, ReturnReason};
+use crate::signal::Signal;
 use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{Event, Step};
@@ -36,9 +39,25 @@ pub(crate) struct Dispatcher {
     /// The node is about to exit, so queued stanzas are bounced.
     pub(super) is_closing: AtomicBool,
     pub(super) fenced: Fenced,
+    pub(super) rooms: SharedRooms,
     /// Stands in as the sender of stanzas from nodes that have left.
     departed: Arc<Sender>,
     departed_batches: AtomicU64,
+}
+
+/// The room joins that this node knows (contract J). `rejoin` has the methods that use them.
+pub(super) struct SharedRooms {
+    pub(super) state: Mutex<Joins>,
+    /// The number of joins, readable without the lock.
+    pub(super) len: AtomicUsize,
+    pub(super) changes: Signal,
+    pub(super) log: LogLimit,
+}
+
+pub(super) struct Joins {
+    pub(super) rooms: Rooms,
+    /// The routes that all joins were last checked against.
+    pub(super) checked: Option<resolver::Generation>,
 }
 
 /// A route of [`Dispatcher::route`] stays valid while this value is unchanged.
@@ -62,7 +81,17 @@ pub(super) enum Refusal {
 
 impl Dispatcher {
     pub(super) fn new(resolver: Resolver, pending: PendingQueues, meters: Arc<Meters>) -> Self {
+        let rooms = Rooms::new(resolver.domains.topology.own_node());
         Self {
+            rooms: SharedRooms {
+                state: Mutex::new(Joins {
+                    rooms,
+                    checked: None,
+                }),
+                len: AtomicUsize::new(0),
+                changes: Signal::default(),
+                log: LogLimit::default(),
+            },
             resolver,
             egress: Egress::new(Arc::clone(meters.tracer())),
             pending,
@@ -209,10 +238,12 @@ impl Dispatcher {
             return Err((delivery, Blocked::Gone));
         }
         let is_held = target.component().is_some_and(|it| it.held.is_some());
-        match self
-            .egress
-            .try_send((targets, target), envelope, delivery, self, rejected)
-        {
+        let instance = target.component().and_then(|it| it.holder.as_deref());
+        let send = |it| {
+            self.egress
+                .try_send((targets, target), envelope, it, self, rejected)
+        };
+        match self.behind_joins(instance, delivery, send, Result::is_ok) {
             // Waiting for this instance would block the traffic of the others.
             Err((responses, Blocked::Gone)) if !is_active && !is_held => {
                 self.egress.discard(
@@ -342,6 +373,7 @@ impl Dispatcher {
             framer = framer.lenient();
         }
         framer.read_elements(&delivery.bytes, usize::MAX, &mut stanzas);
+        self.watch_bounces(&delivery.bytes, &stanzas);
         let to = stanzas
             .first()
             .and_then(|first| jid::prepared_domain(first.recipient_in(&delivery.bytes)).ok());

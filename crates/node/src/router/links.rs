@@ -30,9 +30,10 @@ impl LocalDelivery for Switch {
         if to.is_from_version_1() {
             return accept_from_version_1(&self.dispatcher, &holder.outbox, delivery);
         }
+        let accept = |it| self.dispatcher.egress.accept_from_peer(&holder.outbox, it);
+        let is_taken = |it: &Outcome| matches!(it, Outcome::Accepted | Outcome::Congested);
         self.dispatcher
-            .egress
-            .accept_from_peer(&holder.outbox, delivery)
+            .behind_joins(Some(&holder), delivery, accept, is_taken)
     }
 
     fn is_alive(&self, incarnation: Incarnation) -> bool {

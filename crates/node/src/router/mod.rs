@@ -5,6 +5,7 @@
 //! - `egress` filters a batch and hands it to an outbox or a link.
 //! - `pending` holds batches that cannot be sent yet, and a `worker` drains each queue.
 //! - `dispatcher` joins these parts and bounces what they reject.
+//! - `rooms` records room joins, and `rejoin` replays them to new instances.
 //! - `switch`, `registrar`, `links` and `servers` connect the router to the rest of the node.
 
 mod balance;
@@ -24,8 +25,10 @@ mod metrics;
 mod model_test;
 mod pending;
 mod registrar;
+mod rejoin;
 mod resolver;
 mod resumption;
+mod rooms;
 mod route;
 mod servers;
 mod session;
@@ -45,6 +48,7 @@ pub(crate) use egress::{Blocked, canonical_sender, rewrite_addresses};
 pub(crate) use losses::follow as follow_losses;
 pub(crate) use metrics::RouterMetrics;
 pub(crate) use pending::{Waiting, WaitingTotal};
+pub(crate) use rejoin::Replication;
 pub(crate) use resolver::Chain;
 pub(crate) use route::Sink;
 pub(crate) use session::Session;

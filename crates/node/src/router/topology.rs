@@ -27,6 +27,12 @@ pub(crate) trait Topology: Send + Sync {
     /// Increases with each change of the table.
     fn generation(&self) -> u64;
 
+    /// The position in the log that the table reflects. Unlike the generation, it means the same on every node.
+    fn revision(&self) -> u64;
+
+    /// How many live nodes have a lower id than this one.
+    fn node_rank(&self) -> u32;
+
     /// Waits until the generation differs from `seen`.
     fn changed(&self, seen: u64) -> BoxFuture<'_, ()>;
 
@@ -89,6 +95,16 @@ impl Topology for LiveTopology {
 
     fn generation(&self) -> u64 {
         self.registry.routes().generation()
+    }
+
+    fn revision(&self) -> u64 {
+        self.registry.revision()
+    }
+
+    fn node_rank(&self) -> u32 {
+        let nodes = self.registry.routes().nodes();
+        let lower = nodes.iter().filter(|(id, _)| *id < self.own_node());
+        u32::try_from(lower.count()).unwrap_or(u32::MAX)
     }
 
     fn changed(&self, seen: u64) -> BoxFuture<'_, ()> {

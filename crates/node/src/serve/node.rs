@@ -31,7 +31,7 @@ use crate::entity::Entity;
 use crate::federation::{Federation, Keys};
 use crate::logging::Logging;
 use crate::peer::Peers;
-use crate::router::{Switch, follow_losses};
+use crate::router::{Replication, Switch, follow_losses};
 use crate::uplink::Connections;
 
 /// How long the components of a stopping node may take to be flushed and closed (contract S12).
@@ -51,6 +51,7 @@ pub(super) struct Node {
     switch: Switch,
     federation: Arc<Federation>,
     peers: Arc<Peers>,
+    joins: Replication,
     components: Arc<ComponentPorts>,
     uplinks: Arc<Connections>,
     domains: Arc<DomainMonitor>,
@@ -131,6 +132,7 @@ impl Node {
         };
         let mut node = Self {
             state: ServiceState::new(registry.clone()),
+            joins: Replication::new(&switch),
             registry,
             switch,
             federation,
@@ -184,6 +186,7 @@ impl Node {
             services.add_service(self.peers.service());
             services.add_service(for_peers);
             services.add_service(history);
+            services.add_service(self.joins.service());
             servers.spawn(peer_server::serve(
                 listener,
                 security.peer_server(),
@@ -211,6 +214,10 @@ impl Node {
         servers.spawn(apart("API", || api));
         let reminding = security.certificates().clone().remind();
         servers.spawn(async { match reminding.await {} });
+        let replaying = Arc::clone(&self.switch.dispatcher).follow_rooms();
+        servers.spawn(async { match replaying.await {} });
+        let replicating = self.joins.clone().run();
+        servers.spawn(async { match replicating.await {} });
         let follow = links::follow(self.registry.clone(), self.peers.clone());
         let follow_losses = follow_losses(self.registry.losses(), self.switch.clone());
         let sample = Arc::clone(self.switch.meters()).run();
@@ -336,7 +343,8 @@ impl Node {
         }
         self.switch.empty(Instant::now() + WAITING_DRAIN).await;
         self.federation.shutdown(Instant::now() + LINK_DRAIN).await;
-        self.peers.shutdown(Instant::now() + LINK_DRAIN).await;
+        let links = self.peers.shutdown(Instant::now() + LINK_DRAIN);
+        let _ = tokio::join!(links, timeout(LINK_DRAIN, self.joins.flush()));
         // It may have been elected meanwhile.
         self.registry.transfer_leadership().await;
         self.registry.leave().await;

@@ -193,6 +193,27 @@ fn stanzas(metrics: &mut Metrics, switch: &Switch) {
         "Stanzas that strict listeners withheld from components",
         |m| &m.filtered,
     );
+    count(
+        "room_joins_replayed",
+        "Room joins replayed to instances of this node",
+        |m| &m.joins_replayed,
+    );
+    count(
+        "room_joins_lost",
+        "Room joins that no instance took; their users were told",
+        |m| &m.joins_lost,
+    );
+    count(
+        "room_joins_unrecorded",
+        "Room joins that did not fit into the record",
+        |m| &m.joins_unrecorded,
+    );
+    let dispatcher = Arc::clone(&switch.dispatcher);
+    metrics.gauge(
+        "room_joins",
+        "Room joins of the whole cluster in this node's record",
+        move || dispatcher.recorded_joins() as u64,
+    );
     let mut waits = |name, help, read: fn(WaitingTotal) -> u64| {
         let switch = switch.clone();
         metrics.gauge(name, help, move || read(switch.waiting()));

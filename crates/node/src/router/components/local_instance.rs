@@ -3,10 +3,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::{ConnectionId, Delivery, Outbox};
-use switchyard_registry::{Name, Placement, RegistrationId, TokenDigest};
+use switchyard_registry::{Incarnation, Name, Placement, RegistrationId, TokenDigest};
 use tokio::time::Instant;
 
 use super::instance::Instance;
+use crate::router::uplinks::StreamKey;
 
 /// An instance's connection to this node.
 #[derive(Debug)]
@@ -43,6 +44,18 @@ impl LocalInstance {
             token: None,
             state: Mutex::default(),
         }
+    }
+
+    pub(crate) fn stream(&self) -> StreamKey {
+        // A local connection outlives this node's incarnations.
+        let plain = StreamKey::Plain((Incarnation(0), self.registration));
+        let token = self.token.as_deref();
+        token.map_or(plain, |it| StreamKey::Resumable(*it))
+    }
+
+    /// Whether its listener has `rejoin`.
+    pub(crate) fn rejoins(&self) -> bool {
+        self.outbox.instance_options().rejoin
     }
 
     /// Gives the responses in `delivery` their original ids (contract B2). Returns its former bytes if they changed.

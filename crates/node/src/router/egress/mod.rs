@@ -125,6 +125,28 @@ impl Egress {
         })
     }
 
+    /// Queues `stanzas` for an instance of this node, behind its announcements. The outbox takes them even if it is
+    /// full, because nothing may overtake them. The caller bounds their size.
+    pub(super) fn announce_now(
+        &self,
+        targets: &Targets,
+        component: &ComponentTarget,
+        stanzas: Bytes,
+        count: u32,
+    ) {
+        let Some(Sink::Outbox(outbox)) = &component.sink else {
+            return;
+        };
+        // The replay task retries those that do not fit.
+        let _blocked = self.announce(targets, component);
+        let (mut delivery, mut rejected) = (self.announcement(stanzas, count), Vec::new());
+        self.screen(outbox, &mut delivery, &mut rejected);
+        if delivery.count > 0 {
+            // If the stream has ended, its successor gets them.
+            let _closed = outbox.push_reply(delivery);
+        }
+    }
+
     /// A delivery that is never rerouted or bounced.
     pub(crate) fn announcement(&self, stanzas: Bytes, count: u32) -> Delivery {
         let sender = Arc::clone(&self.replayer);

@@ -93,6 +93,14 @@ impl Topology for Cluster {
         OWN
     }
 
+    fn revision(&self) -> u64 {
+        self.generation()
+    }
+
+    fn node_rank(&self) -> u32 {
+        0
+    }
+
     fn is_last_node(&self) -> bool {
         false
     }

@@ -56,10 +56,7 @@ pub(super) fn targets(
             node: own,
             id,
             connection,
-            stream: holder
-                .token
-                .as_deref()
-                .map_or(StreamKey::Plain(connection), |it| StreamKey::Resumable(*it)),
+            stream: holder.stream(),
             held: None,
             is_active: false,
             is_internal: !holder.outbox.is_federated(),

@@ -188,6 +188,15 @@ impl Resolver {
     /// Every instance of `domain`, including those that take no new traffic.
     pub(crate) fn instances(&self, domain: &Domain) -> Targets {
         let prefers_local = matches!(self.domains.find(domain, &[]), Some(Found::Local(_)));
+        self.targets(domain, prefers_local)
+    }
+
+    /// The same without the preference for this node's instances, so that all nodes make the same choice.
+    pub(super) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
+        self.targets(domain, false)
+    }
+
+    fn targets(&self, domain: &Domain, prefers_local: bool) -> Targets {
         let listing = self.domains.topology.listing(domain.as_str());
         instances::targets(
             &self.domains,

@@ -283,6 +283,15 @@ impl RouteSession for Session {
     async fn feed(&mut self, StanzaBatch { bytes, stanzas }: StanzaBatch<'_>) {
         let resolver = &self.context.dispatcher.resolver;
         let outbox = &self.sender.outbox;
+        let component = self.is_component.then_some(&**outbox);
+        let kept = self
+            .context
+            .dispatcher
+            .watch_presence(component, bytes, stanzas);
+        let kept = kept.map(|bytes| (stanzas_in(&bytes), bytes));
+        let (stanzas, bytes) = kept
+            .as_ref()
+            .map_or((stanzas, bytes), |(stanzas, bytes)| (stanzas, bytes));
         let send = || Source::send(&mut self.source, resolver, outbox, bytes, stanzas);
         let tagged = self.is_component.then(send).flatten();
         let tagged = tagged.map(|bytes| (stanzas_in(&bytes), bytes));

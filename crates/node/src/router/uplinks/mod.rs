@@ -9,6 +9,6 @@ mod table;
 pub(crate) use announcement::Announcement;
 pub(crate) use announcements::Announcements;
 pub(crate) use outage::Outage;
-pub(crate) use stream_key::StreamKey;
+pub(crate) use stream_key::{StreamId, StreamKey};
 pub(super) use table::PROBES;
 pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

@@ -1,0 +1,358 @@
+//! Reads and builds the presence that users and rooms exchange (XEP-0045).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use memchr::memmem;
+use quick_xml::escape::escape;
+use quick_xml::events::Event;
+use quick_xml::name::ResolveResult;
+use quick_xml::reader::NsReader;
+use switchyard_listener::{Domain, Stanza, StanzaKind, Tree, jid};
+
+use crate::router::balance::is_response;
+use crate::stanzas::stanzas_in;
+
+const MUC: &str = "http://jabber.org/protocol/muc";
+const MUC_USER: &str = "http://jabber.org/protocol/muc#user";
+/// Of a longer presence, only the addresses and the password are kept.
+const MAX_STANZA: usize = 8 * 1024;
+
+/// One client in one room. The addresses are prepared.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Occupant {
+    pub(crate) domain: Domain,
+    /// A bare JID.
+    pub(crate) room: Box<str>,
+    /// Usually a full JID.
+    pub(crate) user: Box<str>,
+}
+
+/// A presence for an occupant address. It can hold a password, so it has no `Debug`.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Presence(Bytes);
+
+/// What a user sends to a room.
+pub(crate) enum Request {
+    Join(Presence),
+    /// A new status or nickname, without the join element.
+    Update(Presence),
+    Leave,
+    /// A message or an iq request.
+    Other,
+}
+
+/// A presence that a room sends to a user.
+pub(crate) struct Notice {
+    /// The nickname that it is about.
+    pub(super) nick: Option<String>,
+    /// It has status 110.
+    pub(super) is_self: bool,
+    pub(super) kind: NoticeKind,
+    pub(super) stanza: Bytes,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NoticeKind {
+    Present,
+    Renamed(String),
+    /// Kicked, banned, no longer a member, or the room was destroyed.
+    Removed,
+    /// The service is shutting down.
+    Shutdown,
+    /// Unavailable for any other reason.
+    Absent,
+    /// The nickname is taken.
+    Conflict,
+    /// An error that may pass.
+    Deferred,
+    Refused,
+}
+
+impl Occupant {
+    fn new(user: &[u8], room: &[u8]) -> Option<Arc<Self>> {
+        if !jid::has_local(room) {
+            return None;
+        }
+        let bare = jid::bare_prepared(user).ok()?;
+        Some(Arc::new(Self {
+            domain: jid::prepared_domain(room).ok()?,
+            room: jid::bare_prepared(room).ok()?.into(),
+            user: match resource_of(user) {
+                Some(resource) => format!("{bare}/{resource}").into(),
+                None => bare.into(),
+            },
+        }))
+    }
+
+    pub(crate) fn bare_user(&self) -> &str {
+        self.user.split('/').next().unwrap_or_default()
+    }
+}
+
+impl Request {
+    /// `None` if `stanza` cannot concern an occupant.
+    pub(crate) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<(Arc<Occupant>, Self)> {
+        let to = stanza.recipient_in(buffer);
+        let request = match (stanza.kind, &*stanza.type_in(buffer)) {
+            _ if !jid::has_local(to) || is_response(buffer, stanza) => return None,
+            (StanzaKind::Presence, "") if resource_of(to).is_some() => {
+                Self::available(stanza.span.of(buffer))?
+            }
+            (StanzaKind::Presence, "unavailable" | "error") => Self::Leave,
+            (StanzaKind::Presence, _) | (_, "error") => return None,
+            _ => Self::Other,
+        };
+        Some((Occupant::new(stanza.sender_in(buffer), to)?, request))
+    }
+
+    /// The occupant that `stanza` takes out of a room, if any. This is cheap for other stanzas.
+    pub(crate) fn leaver(buffer: &[u8], stanza: &Stanza) -> Option<Arc<Occupant>> {
+        (stanza.kind == StanzaKind::Presence && stanza.type_in(buffer) == "unavailable")
+            .then(|| Occupant::new(stanza.sender_in(buffer), stanza.recipient_in(buffer)))?
+    }
+
+    fn available(xml: &[u8]) -> Option<Self> {
+        let tree = Tree::read(xml)?;
+        let kept = match xml.len() {
+            ..=MAX_STANZA => without_join_element(xml)?,
+            _ => format!("<presence {}/>", addresses(&tree, ["from", "to"])).into_bytes(),
+        };
+        let presence = Presence(kept.into());
+        Some(match tree.child("x", MUC) {
+            Some(_) => Self::Join(presence.with_join_element(password(&tree))?),
+            None => Self::Update(presence),
+        })
+    }
+}
+
+impl Notice {
+    /// `None` if `stanza` cannot be a room's presence.
+    pub(crate) fn parse(buffer: &[u8], stanza: &Stanza) -> Option<(Arc<Occupant>, Self)> {
+        if stanza.kind != StanzaKind::Presence {
+            return None;
+        }
+        let (from, xml) = (stanza.sender_in(buffer), stanza.span.of(buffer));
+        let occupant = Occupant::new(stanza.recipient_in(buffer), from)?;
+        let tree = Tree::read(xml)?;
+        let details = tree.children.iter().filter(|it| it.is("x", MUC_USER));
+        let details = || details.clone().flat_map(|it| &it.children);
+        let has = |code: &str| {
+            details().any(|it| it.name() == "status" && it.attribute("code") == Some(code))
+        };
+        let kind = match &*stanza.type_in(buffer) {
+            "" => NoticeKind::Present,
+            "unavailable" if has("303") => {
+                NoticeKind::Renamed(details().find_map(|it| it.attribute("nick"))?.to_owned())
+            }
+            "unavailable" if has("332") && !has("301") && !has("307") => NoticeKind::Shutdown,
+            // With 333, the room may only mean that the user was not in it.
+            "unavailable" if has("333") => NoticeKind::Absent,
+            "unavailable"
+                if ["301", "307", "321", "322"].into_iter().any(has)
+                    || details().any(|it| it.name() == "destroy") =>
+            {
+                NoticeKind::Removed
+            }
+            "unavailable" => NoticeKind::Absent,
+            "error" => error_kind(&tree),
+            _ => return None,
+        };
+        let notice = Self {
+            nick: resource_of(from),
+            is_self: has("110"),
+            kind,
+            stanza: Bytes::copy_from_slice(xml),
+        };
+        Some((occupant, notice))
+    }
+}
+
+impl Presence {
+    /// A join from another node's record.
+    pub(crate) const fn stored(stanza: Bytes) -> Self {
+        Self(stanza)
+    }
+
+    pub(crate) const fn bytes(&self) -> &Bytes {
+        &self.0
+    }
+
+    /// The prepared nickname.
+    pub(super) fn nick(&self) -> Option<String> {
+        resource_of(stanzas_in(&self.0).first()?.recipient_in(&self.0))
+    }
+
+    /// The same presence for another nickname.
+    pub(super) fn renamed(&self, nick: &str) -> Option<Self> {
+        let (xml, nick) = (&self.0[..], jid::prepared_resource(nick).ok()?);
+        let to = stanzas_in(xml).first()?.to?;
+        let room = jid::bare_prepared(to.of(xml)).ok()?;
+        let address = format!("{room}/{nick}");
+        let (before, after) = (&xml[..to.start as usize], &xml[to.end as usize..]);
+        let renamed = [before, escape(&*address).as_bytes(), after].concat();
+        Some(Self(renamed.into()))
+    }
+
+    /// Makes a join of this update, with the password of `join`.
+    pub(super) fn rejoining(&self, join: &Self) -> Option<Self> {
+        self.with_join_element(password(&Tree::read(&join.0)?))
+    }
+
+    /// The presence with which the user leaves.
+    pub(super) fn leave(&self) -> Bytes {
+        let addresses = addresses(&Tree::read(&self.0).unwrap_or_default(), ["from", "to"]);
+        format!("<presence type='unavailable' {addresses}/>").into()
+    }
+
+    /// The presence that tells the user that a technical fault has ended the occupancy.
+    pub(super) fn removal(&self) -> Bytes {
+        let addresses = addresses(&Tree::read(&self.0).unwrap_or_default(), ["to", "from"]);
+        format!(
+            "<presence type='unavailable' {addresses}><x xmlns='{MUC_USER}'>\
+             <item affiliation='none' role='none'/><status code='110'/><status code='333'/></x></presence>"
+        )
+        .into()
+    }
+
+    /// Without `<history/>`, a room would send its default history again.
+    fn with_join_element(&self, password: Option<&str>) -> Option<Self> {
+        let password = password.map(|it| format!("<password>{}</password>", escape(it)));
+        let element = format!(
+            "<x xmlns='{MUC}'><history maxchars='0' maxstanzas='0'/>{}</x>",
+            password.unwrap_or_default()
+        );
+        let xml = &self.0[..];
+        let stanza = *stanzas_in(xml).first()?;
+        let join = match xml.strip_suffix(b"/>") {
+            Some(tag) => {
+                let name = stanza.name.of(xml);
+                [tag, b">", element.as_bytes(), b"</", name, b">"].concat()
+            }
+            None => {
+                let (content, end_tag) = xml.split_at(memmem::rfind(xml, b"</")?);
+                [content, element.as_bytes(), end_tag].concat()
+            }
+        };
+        (join.len() <= 2 * MAX_STANZA).then(|| Self(join.into()))
+    }
+}
+
+fn resource_of(address: &[u8]) -> Option<String> {
+    let parts = jid::split(address);
+    Some(jid::prepared_resource(parts.resource()?).ok()?.into_owned())
+}
+
+fn password(presence: &Tree) -> Option<&str> {
+    Some(&presence.child("x", MUC)?.child("password", MUC)?.text)
+}
+
+/// The attributes `from` and `to`, with the values of the two named attributes of `stanza`.
+fn addresses(stanza: &Tree, names: [&str; 2]) -> String {
+    let [from, to] = names.map(|it| escape(stanza.attribute(it).unwrap_or_default()));
+    format!("from='{from}' to='{to}'")
+}
+
+fn error_kind(presence: &Tree) -> NoticeKind {
+    let error = presence.children.iter().find(|it| it.name() == "error");
+    let has = |name: &str| error.is_some_and(|it| it.children.iter().any(|it| it.name() == name));
+    if has("conflict") {
+        NoticeKind::Conflict
+    } else if has("internal-server-error") || has("remote-server-timeout") {
+        NoticeKind::Deferred
+    } else {
+        NoticeKind::Refused
+    }
+}
+
+fn without_join_element(presence: &[u8]) -> Option<Vec<u8>> {
+    let mut reader = NsReader::from_str(std::str::from_utf8(presence).ok()?);
+    let (mut kept, mut depth, mut is_skipping) = (Vec::with_capacity(presence.len()), 0_u32, false);
+    loop {
+        let start = usize::try_from(reader.buffer_position()).ok()?;
+        let (namespace, event) = reader.read_resolved_event().ok()?;
+        if let (1, Event::Start(tag) | Event::Empty(tag)) = (depth, &event) {
+            is_skipping = tag.local_name().as_ref() == "x"
+                && matches!(namespace, ResolveResult::Bound(it) if it.0 == MUC);
+        }
+        match event {
+            Event::Start(_) => depth += 1,
+            Event::End(_) => depth = depth.checked_sub(1)?,
+            Event::Eof => return Some(kept),
+            _ => {}
+        }
+        if !is_skipping {
+            let end = usize::try_from(reader.buffer_position()).ok()?;
+            kept.extend_from_slice(presence.get(start..end)?);
+        }
+        is_skipping &= depth > 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(xml: &str) -> Option<(Arc<Occupant>, Request)> {
+        Request::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0])
+    }
+
+    fn join(xml: &str) -> Presence {
+        match request(xml) {
+            Some((_, Request::Join(it))) => it,
+            _ => panic!("not a join: {xml}"),
+        }
+    }
+
+    #[test]
+    fn contract_j2_a_replayed_join_keeps_everything_but_the_history() {
+        let join = join(&format!(
+            "<presence from='U@a.test/r' to=\"R@b.test/o'n\" id='1' xmlns:m='{MUC}'><show>dnd</show>\
+             <m:x><m:history seconds='9'/><m:password>a&amp;<![CDATA[<]]></m:password></m:x>\
+             <e xmlns='urn:e'><x xmlns='{MUC}'/></e></presence>"
+        ));
+        assert_eq!(
+            join.renamed("n'\"&").unwrap().0,
+            format!(
+                "<presence from='U@a.test/r' to=\"r@b.test/n&apos;&quot;&amp;\" id='1' xmlns:m='{MUC}'>\
+                 <show>dnd</show><e xmlns='urn:e'><x xmlns='{MUC}'/></e><x xmlns='{MUC}'>\
+                 <history maxchars='0' maxstanzas='0'/><password>a&amp;&lt;</password></x></presence>"
+            )
+        );
+        assert_eq!(
+            join.leave(),
+            "<presence type='unavailable' from='U@a.test/r' to='R@b.test/o&apos;n'/>"
+        );
+    }
+
+    #[test]
+    fn contract_j4_a_long_join_is_reduced_to_its_addresses_and_password() {
+        let status = "x".repeat(MAX_STANZA);
+        let join = join(&format!(
+            "<presence from='u@a.test/r' to='r@b.test/n'><status>{status}</status>\
+             <x xmlns='{MUC}'><password>p</password></x></presence>"
+        ));
+        assert_eq!(
+            join.0,
+            format!(
+                "<presence from='u@a.test/r' to='r@b.test/n'><x xmlns='{MUC}'>\
+                 <history maxchars='0' maxstanzas='0'/><password>p</password></x></presence>"
+            )
+        );
+    }
+
+    #[test]
+    fn contract_j1_spellings_of_one_address_are_one_occupant() {
+        let [one, same, other] = [
+            "from='u@a.test/r' to='r@b.test/n'",
+            "from='U@A.test/&#114;' to='R@B.test'",
+            "from='u@a.test/R' to='r@b.test/n'",
+        ]
+        .map(|it| {
+            request(&format!("<presence type='unavailable' {it}/>"))
+                .unwrap()
+                .0
+        });
+        assert!(one == same && one != other);
+    }
+}

@@ -1,0 +1,291 @@
+//! Users stay in their rooms when the instance changes (contract J).
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use switchyard_tests::{Cluster, Component, Element, Host, PATIENCE, SECRET, eventually, http};
+
+const ROOMS: &str = "muc.host.test";
+const MUC: &str = "http://jabber.org/protocol/muc";
+const PASSWORD: &str = "open-sesame";
+
+/// Three nodes with an uplink to `host`, and a listener with `rejoin` on their spare ports.
+fn start(host: &Host, policy: &str, hold: u32) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(3)?;
+    for node in &mut cluster[..] {
+        node.configure(|config| {
+            config.more = format!(
+                "[[listen.component]]\nip_address = '{}'\nport = {}\npassword = '{SECRET}'\nhold = {hold}\n\
+                 conflict_behaviour = 'share'\nbalance = '{policy}'\nrejoin = true\n{}",
+                config.spare.ip(),
+                config.spare.port(),
+                host.uplink(ROOMS)
+            );
+        })?;
+    }
+    cluster.start_all()?;
+    host.wait_for(ROOMS, 1)?;
+    Ok(cluster)
+}
+
+fn connect(cluster: &Cluster, node: usize) -> Result<Component> {
+    Component::connect(cluster[node].config().spare, ROOMS)
+}
+
+fn presence(user: &str, occupant: &str, rest: &str) -> String {
+    let to = occupant.replace('/', &format!("@{ROOMS}/"));
+    format!("<presence from='{user}@host.test/r' to='{to}' {rest}")
+}
+
+/// A room's presence for the occupant that `request` is about.
+fn notice(request: &Element, kind: &str, details: &str) -> String {
+    let [user, occupant] = ["from", "to"].map(|it| request.attribute(it));
+    format!(
+        "<presence from='{occupant}' to='{user}' {kind}><x xmlns='{MUC}#user'>{details}\
+         <status code='110'/></x></presence>"
+    )
+}
+
+fn absent(request: &Element, code: u32) -> String {
+    notice(
+        request,
+        "type='unavailable'",
+        &format!("<status code='{code}'/>"),
+    )
+}
+
+fn request_join(
+    host: &Host,
+    service: &mut Component,
+    user: &str,
+    occupant: &str,
+) -> Result<Element> {
+    let join = format!(
+        "><x xmlns='{MUC}'><history maxstanzas='20'/><password>{PASSWORD}</password></x></presence>"
+    );
+    host.send(ROOMS, &presence(user, occupant, &join))?;
+    service.receive()
+}
+
+fn join(host: &Host, service: &mut Component, user: &str, occupant: &str) -> Result<Element> {
+    let request = request_join(host, service, user, occupant)?;
+    service.send(&notice(&request, "", ""))?;
+    ensure!(host.receive()?.attribute("from") == request.attribute("to"));
+    Ok(request)
+}
+
+/// Waits until every running node has `count` joins in its record.
+fn wait_for_record(cluster: &Cluster, count: usize) -> Result<()> {
+    for node in cluster.iter().filter(|it| it.is_running()) {
+        eventually("the record", PATIENCE, || {
+            let metrics = http::get(node.config().http, "/metrics")?.1;
+            let value = metrics
+                .lines()
+                .find_map(|it| it.strip_prefix("switchyard_room_joins "));
+            ensure!(
+                value == Some(&*count.to_string()),
+                "{}: {value:?}",
+                node.name()
+            );
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Expects exactly these joins, each as `USER ROOM/NICK`, and accepts them.
+fn expect_replay(host: &Host, service: &mut Component, joins: &[&str]) -> Result<()> {
+    host.send_message("marker@host.test", &format!("marker@{ROOMS}"), "end")?;
+    let mut replayed = Vec::new();
+    loop {
+        let stanza = service.receive()?;
+        if stanza.body() == "end" {
+            break;
+        }
+        let details = stanza.child("x").with_context(|| format!("{stanza:?}"))?;
+        ensure!(details.child("password").context("no password")?.text == PASSWORD);
+        ensure!(
+            details
+                .child("history")
+                .context("no limit")?
+                .attribute("maxstanzas")
+                == "0"
+        );
+        let user = stanza.attribute("from").replace("@host.test/r", "");
+        let occupant = stanza.attribute("to").replace(&format!("@{ROOMS}"), "");
+        replayed.push(format!("{user} {occupant}"));
+        service.send(&notice(&stanza, "", ""))?;
+        let confirmation = host.receive()?;
+        ensure!(
+            confirmation.attribute("type").is_empty(),
+            "{confirmation:?}"
+        );
+    }
+    ensure!(replayed == joins, "{replayed:?}");
+    Ok(())
+}
+
+fn is_removal(stanza: &Element, user: &str) -> bool {
+    let details = stanza.children.iter().flat_map(|it| &it.children);
+    let codes: BTreeSet<_> = details.map(|it| it.attribute("code")).collect();
+    stanza.attribute("type") == "unavailable"
+        && stanza.attribute("to") == format!("{user}@host.test/r")
+        && codes.is_superset(&["110", "333"].into())
+}
+
+#[test]
+fn contract_j1_j2_a_new_copy_gets_the_joins_that_are_in_force_in_order() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let mut old = connect(cluster, 0)?;
+        let mut joins = Vec::new();
+        for user in ["zoe", "left", "kicked", "bob", "late", "amy"] {
+            joins.push(join(&host, &mut old, user, &format!("room/{user}"))?);
+        }
+        host.send(ROOMS, &presence("left", "room/left", "type='unavailable'/>"))?;
+        old.receive()?;
+        host.send(ROOMS, &presence("bob", "room/robert", "/>"))?;
+        let renaming = old.receive()?;
+        let refused = request_join(&host, &mut old, "banned", "room/banned")?;
+        for stanza in [
+            absent(&joins[2], 307),
+            notice(&joins[3], "type='unavailable'", "<item nick='robert'/><status code='303'/>"),
+            notice(&renaming, "", ""),
+            notice(&refused, "type='error'", ""),
+        ] {
+            old.send(&stanza)?;
+            host.receive()?;
+        }
+        // No user gets these: the server's next stanzas are for the refused replay.
+        let occupants = [&joins[0], &renaming, &joins[5]];
+        old.send(&occupants.map(|it| absent(it, 332)).concat())?;
+        old.close()?;
+        cluster[1].wait_until_forgotten(ROOMS, PATIENCE)?;
+        host.send(ROOMS, &presence("late", "room/late", "type='unavailable'/>"))?;
+        // The refused join is still recorded, in case the room accepts it after all.
+        wait_for_record(cluster, 4)?;
+
+        let mut new = connect(cluster, 1)?;
+        let mut received = Vec::new();
+        for _ in 0..4 {
+            received.push(new.receive()?);
+        }
+        let nicks = received.iter().filter_map(|it| it.attribute("to").split('/').nth(1));
+        ensure!(nicks.eq(["zoe", "robert", "amy", "late"]), "{received:?}");
+        ensure!(received[3].attribute("type") == "unavailable");
+
+        // A refused replay ends the join, and its user is told.
+        let refusal = "<error type='auth'><forbidden xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>";
+        new.send(&format!(
+            "<presence type='error' from='room@{ROOMS}/zoe' to='zoe@host.test/r'>{refusal}</presence>"
+        ))?;
+        let told = [host.receive()?, host.receive()?];
+        ensure!(told.iter().any(|it| is_removal(it, "zoe")), "{told:?}");
+        let mut standby = connect(cluster, 1)?;
+        drop(new);
+        let first = standby.receive()?;
+        ensure!(first.attribute("from") == "bob@host.test/r", "{first:?}");
+        expect_replay(&host, &mut standby, &["amy room/amy"])?;
+        ensure!(cluster.iter().all(|it| !it.log().contains(PASSWORD)));
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_j2_a_room_whose_share_moves_is_left_at_the_old_copy() -> Result<()> {
+    const COUNT: usize = 24;
+    let host = Host::start("")?;
+    start(&host, "recipient", 600_000)?.run(|cluster| {
+        let mut old = connect(cluster, 0)?;
+        for room in 0..COUNT {
+            join(&host, &mut old, "amy", &format!("r{room}/amy"))?;
+        }
+        wait_for_record(cluster, COUNT)?;
+        let mut new = connect(cluster, 1)?;
+        let mut moved = vec![new.receive()?];
+        // Each room's message must find its occupant, so it comes after the join.
+        for room in 0..COUNT {
+            host.send_message("amy@host.test/r", &format!("r{room}@{ROOMS}"), "hello")?;
+        }
+        let (mut left, mut messages) = (Vec::new(), 0);
+        let room = |it: &Element| it.attribute("to").split('/').next().map(str::to_owned);
+        eventually("the messages and the leaves", PATIENCE, || {
+            let pause = std::time::Duration::from_millis(10);
+            while let Some(stanza) = new.receive_within(pause)? {
+                match &*stanza.name {
+                    "presence" => moved.push(stanza),
+                    _ => messages += usize::from(moved.iter().any(|it| room(it) == room(&stanza))),
+                }
+            }
+            while let Some(stanza) = old.receive_within(pause)? {
+                match stanza.attribute("type") {
+                    "unavailable" => left.push(stanza),
+                    _ => messages += 1,
+                }
+            }
+            ensure!(messages == COUNT && left.len() == moved.len(), "{messages}");
+            Ok(())
+        })?;
+        let rooms = |all: &[Element]| all.iter().map(room).collect::<BTreeSet<_>>();
+        ensure!(moved.len() < COUNT && rooms(&left) == rooms(&moved));
+        for request in &left {
+            old.send(&notice(request, "type='unavailable'", ""))?;
+        }
+        old.send_message("amy@host.test/r", "nothing before this")?;
+        ensure!(host.receive()?.body() == "nothing before this");
+        wait_for_record(cluster, COUNT)
+    })
+}
+
+#[test]
+fn contract_j3_occupants_are_told_when_no_instance_returns_or_a_running_one_drops_them()
+-> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "local", 500)?.run(|cluster| {
+        let mut service = connect(cluster, 0)?;
+        let dropped = join(&host, &mut service, "bob", "room/bob")?;
+        join(&host, &mut service, "amy", "room/amy")?;
+        service.send(&absent(&dropped, 332))?;
+        let told = host.receive()?;
+        ensure!(told.attribute("to") == "bob@host.test/r" && !is_removal(&told, "bob"));
+        drop(service);
+        let told = host.receive()?;
+        ensure!(is_removal(&told, "amy"), "{told:?}");
+        ensure!(told.attribute("from") == format!("room@{ROOMS}/amy"));
+        wait_for_record(cluster, 0)?;
+        expect_replay(&host, &mut connect(cluster, 1)?, &[])
+    })
+}
+
+#[test]
+fn contract_j4_the_record_survives_a_rolling_restart_and_the_loss_of_a_node() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let mut service = connect(cluster, 0)?;
+        join(&host, &mut service, "bob", "one/bob")?;
+        join(&host, &mut service, "amy", "two/amy")?;
+        service.close()?;
+        for node in 0..3 {
+            ensure!(cluster[node].terminate()?.success());
+            cluster.start_all()?;
+        }
+        wait_for_record(cluster, 2)?;
+        // This leaves the uplink to the other two.
+        cluster[0].terminate()?;
+        cluster.start_all()?;
+        let joins = ["bob one/bob", "amy two/amy"];
+        let mut service = connect(cluster, 0)?;
+        let first = service.receive()?;
+        ensure!(first.attribute("from") == "bob@host.test/r", "{first:?}");
+        expect_replay(&host, &mut service, &joins[1..])?;
+        cluster[0].kill();
+        let mut service = eventually("a quorum", PATIENCE, || connect(cluster, 1))?;
+        let replayed = [service.receive()?, service.receive()?];
+        let users = replayed.each_ref().map(|it| it.attribute("from"));
+        ensure!(
+            users == ["bob@host.test/r", "amy@host.test/r"],
+            "{replayed:?}"
+        );
+        Ok(())
+    })
+}
