@@ -1,6 +1,6 @@
 //! What waits to be written to a component.
 //!
-//! - `queue`: the [`Outbox`] and its entries; `delivery`: splits entries
+//! - `queue`: the [`Outbox`] and its entries; `delivery`, `split`: split entries
 //! - `receipt`: tells who sent a delivery from afar what became of it
 //! - `ledger`: what its writer has taken, until the peer acknowledges it
 //! - `account`: what all outboxes of a node may hold together
@@ -12,6 +12,7 @@ mod delivery;
 mod ledger;
 mod queue;
 mod receipt;
+mod split;
 
 pub use account::OutboxAccount;
 pub(crate) use account::Share;

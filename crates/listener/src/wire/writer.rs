@@ -11,7 +11,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::acks::{AckTracker, Outstanding, Unresponsive};
+use super::acks::{AckTracker, Outstanding, Probed, Unresponsive};
 use super::transport::{WriteHalf, bytes_taken, is_hung_up};
 use crate::guard::is_turn_over;
 use crate::outbox::{CloseReason, Delivery, Ledger, MAX_SLICES, Outbox, Revoked, Sink};
@@ -85,8 +85,7 @@ impl Writer {
     /// Runs until the outbox is closed and written out, the connection breaks, or `abandon` is
     /// cancelled. A broken connection closes the outbox. Boxed, because the future would hold `self` twice.
     pub(crate) async fn run(mut self: Box<Self>, abandon: CancellationToken) -> Finished {
-        let mut ledger = Ledger::new(Arc::clone(self.outbox.account()));
-        ledger.confirm_by(self.acks.prober.as_ref().map(|it| it.unconfirmed()));
+        let mut ledger = self.acks.ledger(&self.outbox);
         let outcome = self.write_all(&mut ledger, &abandon).await;
         let mut is_intact = ledger.is_at_boundary();
         let is_stuck = match &outcome {
@@ -217,7 +216,12 @@ impl Writer {
                 Poll::Pending
             }
             Some(longest) => longest.poll_take(cx, outbox, ledger),
-            None => outbox.poll_take_into(cx.waker(), ledger),
+            None => match &mut acks.prober {
+                Some(prober) => {
+                    outbox.poll_take_into(cx.waker(), &mut Probed(&mut **prober, ledger))
+                }
+                None => outbox.poll_take_into(cx.waker(), ledger),
+            },
         };
         if let Some(prober) = &mut acks.prober {
             prober.poll_probe(cx, ledger);

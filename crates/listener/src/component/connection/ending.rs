@@ -44,6 +44,8 @@ pub(super) enum Cause {
     Stopping(CloseReason),
     /// The component must register again.
     Reconfigured,
+    /// The component has stopped replying to pings.
+    Hung,
     /// None: the reader ended, or the outbox was closed.
     Connection,
 }
@@ -64,7 +66,7 @@ impl Ending<'_> {
             // To a resumable client, `reset` would mean that the instance has ended.
             Cause::Stopping(_) if self.acks.is_some() => CloseReason::SystemShutdown,
             Cause::Stopping(reason) => reason,
-            Cause::Connection => CloseReason::Ended,
+            Cause::Hung | Cause::Connection => CloseReason::Ended,
         }
     }
 
@@ -76,7 +78,7 @@ impl Ending<'_> {
             (!is_stuck || outbox.is_silent()).then_some(Suspension::Broken)
         });
         match (self.cause, ended) {
-            (Cause::Revoked, _) => return None,
+            (Cause::Revoked | Cause::Hung, _) => return None,
             (_, None | Some((_, ReadEnd::Stopped))) => {}
             (_, Some((reader, end))) if reader.is_cut_off() || matches!(end, ReadEnd::Lost(_)) => {
                 return broken
@@ -102,6 +104,14 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         reading: impl Future<Output = Ended<Q::Session>>,
         ended: Option<Ended<Q::Session>>,
     ) {
+        if let Some(pings) = &ending.open.pings {
+            let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
+            let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
+            pings.close(has_write_failed || has_input_ended);
+        }
+        if ending.cause == Cause::Hung {
+            return self.drop_hung(ending, reading).await;
+        }
         if let Some((_, ReadEnd::Lost(_))) = ended {
             ending.writer.abandon();
         }
@@ -135,7 +145,27 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             }
         };
         let farewell = self.farewell(open, end, &finished);
-        self.part(&open.outbox, finished, reader, &farewell, late)
+        self.part(open, finished, reader, &farewell, late).await;
+    }
+
+    /// Ends a hung instance for good, and writes no more stanzas to it (contract B6).
+    async fn drop_hung(
+        &mut self,
+        ending: Ending<'_>,
+        reading: impl Future<Output = Ended<Q::Session>>,
+    ) {
+        let (open, reason) = (ending.open, ending.reason());
+        ending.writer.abandon();
+        let releasing = self.release(&open.authenticated.component, None);
+        let ((reader, _), ()) = tokio::join!(reading, releasing);
+        let mut finished = self.leave(&open.outbox, reason, ending.writer).await;
+        let error = StreamError::new(
+            StreamCondition::ConnectionTimeout,
+            "The component did not reply to pings within ping_timeout",
+        );
+        let farewell = self.farewell(open, ReadEnd::Refused(error), &finished);
+        finished.is_stuck = true;
+        self.part(open, finished, reader, &farewell, LateInput::Discard)
             .await;
     }
 
@@ -217,6 +247,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 session: NoSession,
                 outbox: speaker.outbox,
                 resumable: speaker.resumable,
+                pings: speaker.pings,
             };
             (paused, speaker.session)
         });
@@ -237,26 +268,20 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             farewell.bytes = resumable.hand_over(&unsent, &farewell.bytes);
         }
         drop(unsent);
-        self.part(
-            &open.outbox,
-            finished,
-            reader,
-            &farewell,
-            LateInput::Discard,
-        )
-        .await;
+        self.part(open, finished, reader, &farewell, LateInput::Discard)
+            .await;
     }
 
-    /// Closes the connection and bounces the unacknowledged stanzas.
+    /// Closes the connection and bounces the unacknowledged and unhandled stanzas.
     async fn part(
         &self,
-        outbox: &Outbox,
+        open: &Open,
         finished: Finished,
         input: impl Input,
         farewell: &Farewell,
         late: LateInput,
     ) {
-        let reason = outbox.close_reason();
+        let reason = open.outbox.close_reason();
         let (usual, longest) = (sleep(LAST_ACK), sleep(self.config.write_timeout));
         let close = Close {
             farewell,
@@ -275,7 +300,14 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 }
             },
         };
-        let bounce = |stanzas| bounce_unacknowledged(stanzas, &*self.shared.router);
+        let bounce = |unacknowledged| {
+            let pings = open.pings.as_ref();
+            let mut stanzas = pings.map(|it| it.take_unhandled()).unwrap_or_default();
+            stanzas.extend(unacknowledged);
+            bounce_unacknowledged(stanzas, &*self.shared.router)
+        };
+        // Closing takes seconds if the component does not respond.
+        bounce(Vec::new()).await;
         close_stream(finished, input, close, bounce).await;
     }
 

@@ -3,6 +3,7 @@
 mod ending;
 mod negotiation;
 mod open_stream;
+mod pings;
 mod resumable;
 mod speaker;
 
@@ -16,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::negotiation::{Failure, Negotiation, Step};
+use self::pings::Pings;
 use super::authenticated::Authenticated;
 use super::connection_id::ConnectionId;
 use super::give_back::give_back;
@@ -64,6 +66,8 @@ struct Open {
     authenticated: Authenticated,
     outbox: Arc<Outbox>,
     admission: Admission,
+    /// Present if the listener had a `ping_timeout` when the stream opened.
+    pings: Option<Arc<Pings>>,
 }
 
 /// A component that has proved who it is.
@@ -348,7 +352,12 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             // One that was refused may have had the name for a while, and stanzas for it.
             self.give_back(&outbox, outbox.finish()).await;
         }
+        let pings = outbox.instance_options().ping_timeout.map(|timeout| {
+            let account = Arc::clone(outbox.account());
+            Pings::new(component, &self.config.hosts, timeout, account)
+        });
         outcome.map(|admission| Open {
+            pings,
             authenticated,
             outbox,
             admission,

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::ending::{Cause, Ending, HEARING_OUT};
+use super::pings::Pings;
 use super::resumable::{MOVE, RECEIVE_BUFFER, Resumable, stanza_acks};
 use super::speaker::Speaker;
 use super::{Connection, Open, new_framer};
@@ -37,21 +38,31 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             transport.limit_receive_buffer(RECEIVE_BUFFER);
             stanza_acks(Arc::clone(&shared.registrar), self.config.write_timeout)
         });
-        // A resumable stream is read until its client has paused.
-        let stop = match acks {
-            Some(_) => CancellationToken::new(),
-            None => shared.port.stop.token.child_token(),
+        // A stream is read until its client has paused, or has replied to a last ping.
+        let stop = match acks.is_some() || open.pings.is_some() {
+            true => CancellationToken::new(),
+            false => shared.port.stop.token.child_token(),
         };
         let (writer, mut reading) = {
             let Transport { reading, writing } = *transport;
-            let writer = self.writer(writing, component, &open.outbox, acks.clone());
+            let writer = self.writer(writing, open, acks.clone());
             let writer = WriterTask::spawn(writer, CancellationToken::new());
             let mut reader = self.reader(reading, component, &open.outbox);
             reader.party.resumable = acks.clone().map(|it| Resumable::new(it, stop.clone()));
+            reader.party.pings.clone_from(&open.pings);
             (writer, FairShare::new(Box::pin(reader.run(stop.clone()))))
+        };
+        let mut is_hung = false;
+        let hung = async {
+            Box::pin(open.pings.as_ref()?.until_hung(&open.outbox, acks.as_ref())).await;
+            Some(())
         };
         let ended = tokio::select! {
             ended = &mut reading => Some(ended),
+            Some(()) = hung => {
+                is_hung = true;
+                None
+            }
             _ = open.outbox.closed() => None,
             () = self.until_stopping(open, acks.as_ref()) => None,
             () = self.until_invalid(&open.authenticated) => None,
@@ -59,7 +70,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         stop.cancel();
         let ending = Ending {
             open,
-            cause: self.cause(&open.authenticated),
+            cause: match is_hung {
+                true => Cause::Hung,
+                false => self.cause(&open.authenticated),
+            },
             writer,
             acks,
         };
@@ -70,9 +84,13 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// Ready when the listener stops. A resumable stream gets time to pause, which ends its reader.
     async fn until_stopping(&self, open: &Open, acks: Option<&StanzaAcks>) {
         self.shared.port.stop.token.cancelled().await;
-        if let Some(acks) = acks
-            && self.cause(&open.authenticated) != Cause::Revoked
-        {
+        if self.cause(&open.authenticated) == Cause::Revoked {
+            return;
+        }
+        if let Some(pings) = &open.pings {
+            Box::pin(pings.check_once_more()).await;
+        }
+        if let Some(acks) = acks {
             Box::pin(request_pause(acks, &open.outbox)).await;
         }
     }
@@ -104,19 +122,16 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    fn writer(
-        &self,
-        socket: WriteHalf,
-        component: &Component,
-        outbox: &Arc<Outbox>,
-        acks: Option<StanzaAcks>,
-    ) -> Writer {
-        let (registrar, component) = (Arc::clone(&self.shared.registrar), component.clone());
+    fn writer(&self, socket: WriteHalf, open: &Open, acks: Option<StanzaAcks>) -> Writer {
+        let registrar = Arc::clone(&self.shared.registrar);
+        let component = open.authenticated.component.clone();
         let is_replaceable = move || registrar.has_other_instance(&component);
+        let mut acks = AckTracker::accepted(&socket, is_replaceable).counting(acks);
+        acks.prober = open.pings.as_ref().map(Pings::prober);
         Writer {
-            acks: AckTracker::accepted(&socket, is_replaceable).counting(acks),
+            acks,
             socket,
-            outbox: Arc::clone(outbox),
+            outbox: Arc::clone(&open.outbox),
             metrics: Arc::clone(&self.shared.port.metrics),
             keepalive: self.config.keepalive,
             write_timeout: self.config.write_timeout,
@@ -141,6 +156,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             session: self.shared.router.session(Arc::clone(outbox)),
             outbox: Arc::clone(outbox),
             resumable: None,
+            pings: None,
         };
         let framer = self
             .framer

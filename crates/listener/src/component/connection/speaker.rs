@@ -1,6 +1,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::pings::{Pings, Reply, is_responsive};
 use super::resumable::Resumable;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -15,12 +16,15 @@ pub(super) struct Speaker<S> {
     pub(super) outbox: Arc<Outbox>,
     /// `None` on a plain XEP-0114 stream.
     pub(super) resumable: Option<Box<Resumable>>,
+    pub(super) pings: Option<Arc<Pings>>,
 }
 
 impl<S: RouteSession> Party for Speaker<S> {
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
         let resumable = self.resumable.as_ref();
-        element.is_stream_error() || resumable.is_some_and(|it| it.claims(buffer, element))
+        element.is_stream_error()
+            || Reply::of(buffer, element).is_some()
+            || resumable.is_some_and(|it| it.claims(buffer, element))
     }
 
     fn note_stanza(&mut self) {
@@ -30,12 +34,18 @@ impl<S: RouteSession> Party for Speaker<S> {
     }
 
     fn note_input(&mut self) -> bool {
+        if let Some(pings) = &self.pings {
+            pings.set_reader_idle(false);
+        }
         self.resumable
             .as_ref()
             .is_some_and(|it| it.acks.note_input())
     }
 
     fn note_idle(&mut self) {
+        if let Some(pings) = &self.pings {
+            pings.set_reader_idle(true);
+        }
         if let Some(resumable) = &self.resumable {
             resumable.acks.note_idle();
         }
@@ -52,6 +62,24 @@ impl<S: RouteSession> Party for Speaker<S> {
     }
 
     fn hear(&mut self, _: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd> {
+        if self.resumable.is_some() && is_responsive(buffer, element) {
+            if let Some(pings) = &self.pings {
+                pings.note_responsive();
+            }
+            return ControlFlow::Continue(());
+        }
+        if let Some(reply) = Reply::of(buffer, element)
+            && !self
+                .resumable
+                .as_ref()
+                .is_some_and(|it| it.claims(buffer, element))
+        {
+            self.note_stanza();
+            if let Some(pings) = &self.pings {
+                pings.receive(reply);
+            }
+            return ControlFlow::Continue(());
+        }
         match &mut self.resumable {
             Some(resumable) if !element.is_stream_error() => {
                 match resumable.hear(buffer, element, &mut self.session) {

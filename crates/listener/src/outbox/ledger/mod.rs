@@ -8,6 +8,7 @@
 //! The writer advances *queued* and *written*. TCP advances *acknowledged* in bytes, and XEP-0198 in stanzas. A
 //! delivery is released, and its receipt confirmed, when either count has passed its end.
 
+mod counted_pings;
 mod judge;
 mod parts;
 mod retained;
@@ -19,6 +20,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use self::counted_pings::CountedPings;
 use self::judge::Judge;
 use self::parts::{acknowledged_part, scan};
 use self::retained::{Position, Retained};
@@ -59,6 +61,8 @@ pub(crate) struct Ledger {
     account: Arc<OutboxAccount>,
     /// Takes the acknowledged deliveries, if the peer confirms them by probes.
     unconfirmed: Option<Arc<Unconfirmed>>,
+    /// Present if the peer counts pings as stanzas.
+    pings: Option<Box<CountedPings>>,
 }
 
 /// The stream cannot continue, because part of a stanza is out that may no longer be written.
@@ -83,12 +87,31 @@ impl Ledger {
             front: Progress::default(),
             account,
             unconfirmed: None,
+            pings: None,
         }
     }
 
     /// Must precede the first write.
     pub(crate) fn confirm_by(&mut self, unconfirmed: Option<Arc<Unconfirmed>>) {
         self.unconfirmed = unconfirmed;
+    }
+
+    /// Makes [`Self::acknowledge_stanzas`] expect counts that include pings. Must precede the first write.
+    pub(crate) fn count_pings(&mut self) {
+        self.pings = Some(Box::default());
+    }
+
+    /// The peer's stanza count once the queue is written.
+    pub(crate) fn queued_count(&self) -> u64 {
+        let queued = || self.queue.iter().filter(|it| CountedPings::is_ping(it));
+        let pings = self.pings.as_ref();
+        self.queued_stanzas() + pings.map_or(0, |it| it.written() + queued().count() as u64)
+    }
+
+    /// The peer's stanza count that acknowledges all written stanzas. Pings alone need no acknowledgement.
+    pub(crate) fn awaited_count(&self) -> u64 {
+        let stanzas = self.written.stanzas;
+        stanzas + self.pings.as_ref().map_or(0, |it| it.within(stanzas))
     }
 
     /// Bytes that are queued and not written.
@@ -200,6 +223,11 @@ impl Ledger {
     /// Takes a delivery that ends `offset` bytes before the written position.
     fn retain(&mut self, mut delivery: Delivery) {
         if delivery.count == 0 {
+            if let Some(pings) = &mut self.pings
+                && CountedPings::is_ping(&delivery)
+            {
+                pings.wrote(self.written.stanzas);
+            }
             return;
         }
         self.written.stanzas += u64::from(delivery.count);
@@ -312,6 +340,8 @@ impl Ledger {
 
     /// The peer has the first `stanzas` of the stream.
     pub(crate) fn acknowledge_stanzas(&mut self, stanzas: u64) {
+        let pings = self.pings.as_mut();
+        let stanzas = pings.map_or(stanzas, |it| it.acknowledge(stanzas));
         self.acknowledged.stanzas = self.acknowledged.stanzas.max(stanzas);
         self.release();
     }

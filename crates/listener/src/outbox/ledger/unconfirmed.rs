@@ -1,4 +1,4 @@
-//! The stage after TCP's acknowledgement, for a peer whose application confirms stanzas only about once a second.
+//! The stage after TCP's acknowledgement, for a peer whose application confirms stanzas by probes or pings.
 //!
 //! Receipts and flow control follow TCP, so they do not wait for that. This node bounces what is left here at the end.
 
@@ -93,6 +93,11 @@ impl Unconfirmed {
     pub(crate) fn is_full(&self) -> bool {
         let state = self.0.lock();
         state.size > state.limit() / 4 * 3
+    }
+
+    /// Whether it could keep so many stanzas of so many bytes, and another batch.
+    pub(crate) fn has_room(&self, stanzas: u64, bytes: u64) -> bool {
+        bytes + stanzas * size_of::<(Delivery, u64)>() as u64 <= self.0.lock().limit() as u64 / 2
     }
 
     pub(crate) fn take(&self) -> Vec<Delivery> {

@@ -22,7 +22,7 @@ mod tracker;
 mod window;
 
 pub(crate) use outstanding::Outstanding;
-pub(crate) use prober::Prober;
+pub(crate) use prober::{Probed, Prober};
 pub(crate) use requests::AckPolicy;
 pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, request_element};
 pub(crate) use tracker::{AckTracker, Unresponsive};

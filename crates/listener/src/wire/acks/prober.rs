@@ -1,9 +1,9 @@
-//! Acknowledgements by probes, for a peer that cannot count stanzas. They follow TCP's, and do not replace them.
+//! Acknowledgements by probes, which show that the peer has handled stanzas. They follow those of TCP or XEP-0198.
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use crate::outbox::{Ledger, Unconfirmed};
+use crate::outbox::{Delivery, Ledger, Sink, Unconfirmed};
 
 /// Adds probes to a writer's output.
 pub(crate) trait Prober: Send + Sync {
@@ -13,6 +13,24 @@ pub(crate) trait Prober: Send + Sync {
     /// Whether the writer must take nothing from its outbox until `waker` is woken.
     fn is_paused(&self, waker: &Waker) -> bool;
 
+    /// Queues `delivery`, and may put probes between its stanzas.
+    fn queue(&mut self, delivery: Delivery, ledger: &mut Ledger) {
+        ledger.push(delivery);
+    }
+
     /// Queues a probe if one is due. No part of the queue in `ledger` may be written yet.
     fn poll_probe(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger);
+}
+
+/// Passes deliveries to a ledger through a prober.
+pub(crate) struct Probed<'a>(pub(crate) &'a mut dyn Prober, pub(crate) &'a mut Ledger);
+
+impl Sink for Probed<'_> {
+    fn has_room(&self) -> bool {
+        self.1.has_room()
+    }
+
+    fn push(&mut self, delivery: Delivery) {
+        self.0.queue(delivery, self.1);
+    }
 }

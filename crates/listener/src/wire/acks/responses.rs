@@ -34,6 +34,13 @@ impl Responses {
         self.acknowledged
     }
 
+    /// The count of the latest request.
+    pub(super) fn requested(&self) -> u32 {
+        let open = self.checkpoints.back().map(|it| it.0);
+        open.or_else(|| self.waiting.map(|it| it.0))
+            .unwrap_or(self.acknowledged)
+    }
+
     /// Adds a request. The list stays within twice the number of unsettled markers, whose stanzas the outbox budgets
     /// bound.
     pub(super) fn request(&mut self, count: u32, marker: Weak<Sender>, now: Instant) {

@@ -131,6 +131,13 @@ impl StanzaAcks {
         self.change_client(|it| it.responses.request(count, marker, Instant::now()));
     }
 
+    /// The client's stanza count at its latest request, and the count that the node has acknowledged.
+    pub(crate) fn input_counts(&self) -> (u32, u32) {
+        let state = self.0.lock();
+        let responses = state.client.as_ref().map(|it| &it.responses);
+        responses.map_or((0, 0), |it| (it.requested(), it.acknowledged()))
+    }
+
     /// Responds to no open request.
     pub(crate) fn cancel_responses(&self) {
         self.change_client(|client| client.responses.clear());
@@ -208,7 +215,7 @@ impl StanzaAcks {
 
     /// Must precede the write of the queued stanzas.
     pub(super) fn note_queued(&self, ledger: &Ledger) {
-        self.0.lock().queued = ledger.queued_stanzas();
+        self.0.lock().queued = ledger.queued_count();
     }
 
     pub(super) fn request(&self, ledger: &Ledger) -> Bytes {
@@ -240,7 +247,7 @@ impl StanzaAcks {
             }
         }
         if ledger.is_written() {
-            let written = (ledger.written_stanzas(), ledger.written_bytes());
+            let written = (ledger.awaited_count(), ledger.written_bytes());
             if let Some(due) = state.requests.due(&state.policy, written, now)
                 && due <= now
             {

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -106,6 +106,16 @@ impl AckTracker {
             })
         });
         self
+    }
+
+    /// An empty ledger that suits the sources of acknowledgements.
+    pub(crate) fn ledger(&self, outbox: &Outbox) -> Ledger {
+        let mut ledger = Ledger::new(Arc::clone(outbox.account()));
+        ledger.confirm_by(self.prober.as_ref().map(|it| it.unconfirmed()));
+        if self.prober.is_some() && self.counted.is_some() {
+            ledger.count_pings();
+        }
+        ledger
     }
 
     /// Must be called between taking deliveries from the outbox and writing them.

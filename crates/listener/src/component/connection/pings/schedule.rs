@@ -1,0 +1,325 @@
+//! Decides when to ping an instance, and what its replies prove. It has no I/O and no clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The time per stanza that an instance may take without having shown that it is slow.
+const STANZA_TIME: Duration = Duration::from_millis(500);
+/// The most stanzas and bytes between two pings.
+const MAX_GAP: Position = Position {
+    stanzas: 16,
+    bytes: 32 * 1024,
+};
+/// Shorter gaps are limited to one per `DENSE_INTERVAL`, after a burst of `DENSE_BURST`.
+const DENSE_INTERVAL: Duration = Duration::from_millis(50);
+const DENSE_BURST: u32 = 8;
+const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(2);
+/// An instance may take this many times longer for a gap than its recent pace suggests.
+const MARGIN: u32 = 3;
+/// Bytes per second that an instance is assumed to read at least.
+const SLOWEST_RATE: f64 = 64.0 * 1024.0;
+/// A ping is overdue after this time.
+const GRACE: Duration = Duration::from_secs(1);
+/// An idle instance that has never replied gets this many pings, at doubling intervals.
+const IDLE_TRIES: u64 = 8;
+/// An instance that has ignored so many pings, and replied to none, gets them only rarely.
+const TRIES: usize = 1024;
+const RARE_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_PENDING: usize = 64 * 1024;
+
+/// How much a connection has queued for writing, without its pings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) stanzas: u64,
+    pub(super) bytes: u64,
+}
+
+impl Position {
+    pub(super) const fn since(self, earlier: Self) -> Self {
+        Self {
+            stanzas: self.stanzas.saturating_sub(earlier.stanzas),
+            bytes: self.bytes.saturating_sub(earlier.bytes),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Ping {
+    position: Position,
+    at: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Schedule {
+    pub(super) timeout: Duration,
+    /// The next ping is due at once.
+    pub(super) is_urgent: bool,
+    /// The number of the next ping.
+    sent: u64,
+    last: Option<Ping>,
+    /// The newest pings, which no reply covers yet.
+    pending: VecDeque<Ping>,
+    /// What the replies cover.
+    confirmed: Position,
+    /// When the instance last showed that it replies to pings.
+    replied_at: Option<Instant>,
+    /// The earliest time for a ping after a short gap.
+    dense_at: Option<Instant>,
+    /// The recent time per stanza.
+    pace: Duration,
+    /// For how long a reply has been missing while the node was listening.
+    silence: Duration,
+}
+
+impl Schedule {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
+            is_urgent: false,
+            sent: 0,
+            last: None,
+            pending: VecDeque::new(),
+            confirmed: Position::default(),
+            replied_at: None,
+            dense_at: None,
+            pace: Duration::ZERO,
+            silence: Duration::ZERO,
+        }
+    }
+
+    pub(super) const fn replied_at(&self) -> Option<Instant> {
+        self.replied_at
+    }
+
+    pub(super) const fn confirmed(&self) -> Position {
+        self.confirmed
+    }
+
+    /// Whether the instance has had its chance to reply for the first time.
+    pub(super) fn is_ignored(&self) -> bool {
+        self.replied_at.is_none() && self.pending.len() >= TRIES
+    }
+
+    /// When a ping is due at `position`. `None`: not before more stanzas or a reply.
+    pub(super) fn due_at(&self, position: Position, now: Instant) -> Option<Instant> {
+        if self.pending.len() >= MAX_PENDING {
+            return None;
+        }
+        let Some(last) = self.last.filter(|_| !self.is_urgent) else {
+            return Some(now);
+        };
+        let gap = position.since(last.position);
+        let interval = (self.timeout / 4).min(MAX_IDLE_INTERVAL);
+        match gap.stanzas {
+            0 if self.replied_at.is_some() => Some(last.at + interval),
+            0 => (self.sent < IDLE_TRIES).then(|| last.at + interval * (1 << self.sent)),
+            _ if self.is_ignored() => Some(last.at + RARE_INTERVAL),
+            _ if self.is_long(gap) => Some(now),
+            _ => self.dense_at.or(Some(now)),
+        }
+    }
+
+    fn is_long(&self, gap: Position) -> bool {
+        let within_timeout = self.timeout.as_millis() / STANZA_TIME.as_millis();
+        u128::from(gap.stanzas) >= within_timeout.clamp(1, MAX_GAP.stanzas.into())
+            || gap.bytes >= MAX_GAP.bytes
+    }
+
+    /// Notes a ping at `position`, and returns its number.
+    pub(super) fn send(&mut self, position: Position, now: Instant) -> u64 {
+        let gap = position.since(self.last.map_or(position, |it| it.position));
+        if gap.stanzas > 0 && !self.is_long(gap) {
+            let earliest = now.checked_sub(DENSE_INTERVAL * (DENSE_BURST - 1));
+            self.dense_at = Some(self.dense_at.max(earliest).unwrap_or(now) + DENSE_INTERVAL);
+        }
+        let ping = Ping { position, at: now };
+        self.pending.push_back(ping);
+        (self.last, self.is_urgent) = (Some(ping), false);
+        self.sent += 1;
+        self.sent - 1
+    }
+
+    /// Notes a reply. `number` is `None` for a ping of an earlier connection.
+    pub(super) fn receive(&mut self, number: Option<u64>, now: Instant) {
+        let previous = self.replied_at.replace(now);
+        self.silence = Duration::ZERO;
+        let oldest = self.sent - self.pending.len() as u64;
+        let Some(index) = number.filter(|it| (oldest..self.sent).contains(it)) else {
+            return;
+        };
+        let began = previous.zip(self.pending.front());
+        let began = began.map(|(previous, ping)| previous.max(ping.at));
+        let Some(ping) = self.pending.drain(..=(index - oldest) as usize).next_back() else {
+            return;
+        };
+        let handled = ping.position.since(self.confirmed).stanzas;
+        self.confirmed = ping.position;
+        // The first reply also waited for the component to start.
+        if let Some(began) = began.filter(|_| handled > 0) {
+            let pace = (now - began).div_f64(handled as f64).min(self.timeout);
+            self.pace = (self.pace * 3 + pace) / 4;
+        }
+        if self.pending.is_empty() {
+            self.pending.shrink_to(DENSE_BURST as usize);
+        }
+    }
+
+    /// The node has listened for `time` without a reply. Counting these calls leaves out the time for which it did not
+    /// read, or was suspended.
+    pub(super) fn listened(&mut self, time: Duration, now: Instant) {
+        if let Some((replied_at, oldest)) = self.replied_at.zip(self.pending.front()) {
+            self.silence += time.min(now - replied_at.max(oldest.at));
+        }
+    }
+
+    /// Whether the instance must be disconnected.
+    pub(super) fn is_hung(&self) -> bool {
+        self.is_silent_for(self.timeout)
+    }
+
+    /// Whether the instance seems to have stopped, although it may not be hung yet.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_silent_for(self.timeout.min(GRACE))
+    }
+
+    /// Whether an instance that replies has a backlog, or has stopped.
+    pub(super) fn is_behind(&self, now: Instant) -> bool {
+        let oldest = self.replied_at.and_then(|_| self.pending.front());
+        oldest.is_some_and(|it| now - it.at >= GRACE) || self.is_stalled()
+    }
+
+    /// A slow instance must first handle the stanzas in front of the oldest ping.
+    fn is_silent_for(&self, limit: Duration) -> bool {
+        let Some(oldest) = self.replied_at.and_then(|_| self.pending.front()) else {
+            return false;
+        };
+        let work = oldest.position.since(self.confirmed);
+        let stanzas = u32::try_from(work.stanzas).unwrap_or(u32::MAX);
+        let handling = self.pace.saturating_mul(stanzas).saturating_mul(MARGIN);
+        let reading = Duration::from_secs_f64(work.bytes as f64 / SLOWEST_RATE);
+        self.silence >= limit.max(handling).max(reading)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICK: Duration = Duration::from_millis(10);
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const NEVER: u32 = u32::MAX;
+
+    /// An instance behind unlimited buffers, with its times in ticks.
+    struct Model {
+        starts_at: u32,
+        hangs_at: u32,
+        /// The range of the time per stanza.
+        pace: (u32, u32),
+        burst: u64,
+    }
+
+    /// Returns the tick at which the instance is declared hung, and the schedule.
+    fn run(seed: u64, model: &Model) -> (Option<u32>, Schedule) {
+        let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
+        let (mut schedule, mut position) = (Schedule::new(TIMEOUT), Position::default());
+        // A ping's number, or `None` for a stanza.
+        let mut stream = VecDeque::new();
+        let (mut handled, mut busy_until) = (0, model.starts_at);
+        for tick in 0..6000 {
+            let now = start + TICK * tick;
+            let burst = match random.u16(..300) {
+                0 => random.u64(..=model.burst),
+                _ => 0,
+            };
+            for is_stanza in (0..=burst).map(|it| it > 0) {
+                if is_stanza {
+                    stream.push_back(None);
+                    position.stanzas += 1;
+                    position.bytes += 200;
+                }
+                if schedule.due_at(position, now).is_some_and(|at| at <= now) {
+                    stream.push_back(Some(schedule.send(position, now)));
+                }
+            }
+            while (busy_until..model.hangs_at).contains(&tick) {
+                match stream.pop_front() {
+                    Some(Some(number)) => {
+                        for _ in 0..random.u8(1..=2) {
+                            schedule.receive(Some(number), now);
+                        }
+                        assert_eq!(schedule.confirmed().stanzas, handled, "seed {seed}");
+                    }
+                    Some(None) => {
+                        handled += 1;
+                        busy_until = tick + random.u32(model.pace.0..=model.pace.1);
+                    }
+                    None => break,
+                }
+            }
+            schedule.listened(TICK, now);
+            if schedule.is_hung() {
+                return (Some(tick), schedule);
+            }
+        }
+        (None, schedule)
+    }
+
+    #[test]
+    fn contract_b6_a_hung_instance_is_noticed_after_the_timeout() {
+        for seed in 0..100 {
+            let hangs_at = 100 + 37 * seed as u32;
+            let model = Model {
+                starts_at: 0,
+                hangs_at,
+                pace: (0, 1),
+                burst: 200,
+            };
+            let noticed = run(seed, &model).0.expect("never noticed") - hangs_at;
+            assert!((195..=251).contains(&noticed), "seed {seed}: {noticed}");
+        }
+    }
+
+    #[test]
+    fn contract_b6_a_slow_or_late_instance_is_never_hung() {
+        for seed in 0..100 {
+            for (starts_at, pace) in [(0, (0, 49)), (2000, (0, 49)), (0, (120, 150))] {
+                let model = Model {
+                    starts_at,
+                    hangs_at: NEVER,
+                    pace,
+                    burst: 300,
+                };
+                assert_eq!(run(seed, &model).0, None, "seed {seed}, pace {pace:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn contract_b6_an_instance_that_never_replies_is_not_judged_and_gets_few_pings() {
+        for (burst, most) in [(0, IDLE_TRIES), (5000, TRIES as u64 + 2)] {
+            let model = Model {
+                starts_at: NEVER,
+                hangs_at: NEVER,
+                pace: (0, 0),
+                burst,
+            };
+            let (noticed, schedule) = run(1, &model);
+            assert_eq!(noticed, None);
+            assert!((2..=most).contains(&schedule.sent), "{}", schedule.sent);
+        }
+    }
+
+    #[test]
+    fn a_reply_with_an_unknown_number_confirms_nothing() {
+        let (mut schedule, now) = (Schedule::new(TIMEOUT), Instant::now());
+        let (stanzas, bytes) = (3, 30);
+        schedule.send(Position { stanzas, bytes }, now);
+        for number in [None, Some(1), Some(u64::MAX)] {
+            schedule.receive(number, now);
+        }
+        assert_eq!(schedule.confirmed(), Position::default());
+        assert!(!schedule.is_behind(now) && schedule.is_behind(now + GRACE));
+    }
+}

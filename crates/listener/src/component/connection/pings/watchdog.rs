@@ -1,0 +1,107 @@
+//! Measures for how long an instance has not replied while the node was listening.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Pings;
+use crate::outbox::Outbox;
+use crate::wire::StanzaAcks;
+
+/// The range of the time between two samples.
+const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
+/// A resumable client may stop reading its component when so many bytes await the node's acknowledgement.
+const CLIENT_WINDOW: u64 = 1024 * 1024;
+/// How long a stopping node waits for a last reply.
+const LAST_REPLY: Duration = Duration::from_secs(3);
+
+impl Pings {
+    /// Returns when the instance is hung. Must run in the reader's task, so that it sees the reader only while that waits.
+    pub(in crate::component::connection) async fn until_hung(
+        &self,
+        outbox: &Outbox,
+        acks: Option<&StanzaAcks>,
+    ) {
+        let mut input = UnacknowledgedInput::default();
+        loop {
+            let tick = (self.state.lock().schedule.timeout / 10).clamp(TICK.0, TICK.1);
+            sleep(tick).await;
+            let bytes_in = outbox.meter().counts().bytes_in;
+            let is_blocked = !self.is_reader_idle.load(Ordering::Relaxed)
+                || acks.is_some_and(|it| input.note(it.input_counts(), bytes_in) >= CLIENT_WINDOW);
+            let timeout = outbox.instance_options().ping_timeout;
+            let is_hung = self.change(|state| {
+                (state.is_off, state.is_blocked) = (timeout.is_none(), is_blocked);
+                let Some(timeout) = timeout else {
+                    self.unconfirmed.set_enabled(false);
+                    return false;
+                };
+                state.schedule.timeout = timeout;
+                if !is_blocked {
+                    state.schedule.listened(tick, Instant::now());
+                }
+                state.schedule.is_hung()
+            });
+            if is_hung {
+                return;
+            }
+        }
+    }
+
+    /// Waits briefly for one more reply. The next node cannot bounce what this one has written to a hung instance.
+    pub(in crate::component::connection) async fn check_once_more(&self) {
+        let began = Instant::now();
+        self.change(|state| state.schedule.is_urgent = true);
+        let is_waiting = || {
+            let state = self.state.lock();
+            let has_no_news = state.schedule.replied_at().is_some_and(|at| at < began);
+            has_no_news && !state.is_off && !state.is_blocked
+        };
+        let replied = async {
+            while is_waiting() {
+                sleep(TICK.0).await;
+            }
+        };
+        let _stalled = timeout(LAST_REPLY, replied).await;
+    }
+}
+
+/// Estimates how many bytes of a resumable client the node has not acknowledged.
+#[derive(Default)]
+struct UnacknowledgedInput {
+    /// Stanza counts that are not acknowledged, each with the bytes that had been read by then.
+    samples: VecDeque<(u32, u64)>,
+    acknowledged_bytes: u64,
+}
+
+impl UnacknowledgedInput {
+    /// Takes the result of [`StanzaAcks::input_counts`] after `bytes` of input.
+    fn note(&mut self, (requested, acknowledged): (u32, u32), bytes: u64) -> u64 {
+        if self.samples.back().is_none_or(|it| it.0 != requested) {
+            self.samples.push_back((requested, bytes));
+        }
+        let is_acknowledged = |it: &mut (u32, u64)| acknowledged.wrapping_sub(it.0) <= u32::MAX / 2;
+        while let Some((_, bytes)) = self.samples.pop_front_if(is_acknowledged) {
+            self.acknowledged_bytes = bytes;
+        }
+        let newest = self.samples.back();
+        newest.map_or(0, |(_, bytes)| bytes - self.acknowledged_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unacknowledged_input_is_counted_across_the_wrap() {
+        let mut input = UnacknowledgedInput::default();
+        assert_eq!(input.note((u32::MAX, u32::MAX), 100), 0);
+        assert_eq!(input.note((4, u32::MAX), 500), 400);
+        assert_eq!(input.note((9, 3), 800), 700);
+        assert_eq!(input.note((9, 4), 820), 300);
+        assert_eq!(input.note((9, 9), 840), 0);
+    }
+}
