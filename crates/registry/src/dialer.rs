@@ -50,6 +50,11 @@ pub trait Dialer: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether peers authenticate by a secret that all nodes share, and that a removed node therefore still knows.
+    fn uses_cluster_secret(&self) -> bool {
+        false
+    }
+
     /// The names in the certificate with which this node proves who it is.
     fn own_names(&self) -> Arc<[String]> {
         Arc::default()

@@ -354,23 +354,32 @@ fn contract_g1_a_removed_node_with_a_certificate_comes_back_when_an_operator_add
     })
 }
 
-/// The commands of `docs/operations/tls.md` that revoke the certificate of `node3`.
-fn commands_to_revoke() -> Result<&'static str> {
-    let document = include_str!("../../../docs/operations/tls.md");
-    let mut blocks = document.split("```sh\n").skip(1);
-    let block = blocks.find(|block| block.contains("openssl ca"));
-    let (commands, _) = block
-        .and_then(|block| block.split_once("```"))
-        .context("no commands")?;
-    Ok(commands)
-}
+/// Writes a CRL with the certificate of `node3`.
+const REVOKE: &str = "set -e
+cat > revoke.cnf <<END
+[ca]
+default_ca = cluster
+[cluster]
+certificate = ca.pem
+private_key = ca.key
+database = revoked.txt
+crlnumber = revoked.number
+crl_extensions = extensions
+default_md = sha256
+[extensions]
+authorityKeyIdentifier = keyid:always
+END
+touch revoked.txt
+test -e revoked.number || echo 01 > revoked.number
+openssl ca -config revoke.cnf -revoke node3.pem
+openssl ca -config revoke.cnf -gencrl -crldays 3650 -out revoked.pem
+";
 
 /// Revokes the certificate of `node3`, and has every node know.
 fn revoke(cluster: &Cluster) -> Result<()> {
     let dir = certificates_of(cluster);
-    let script = format!("set -e\n{}", commands_to_revoke()?);
     let output = Command::new("sh")
-        .args(["-c", &script])
+        .args(["-c", REVOKE])
         .current_dir(&dir)
         .output();
     let output = output.context("there is no shell")?;

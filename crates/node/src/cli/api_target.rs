@@ -48,6 +48,16 @@ pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, Failure> {
     Ok(ApiTarget { nodes, token })
 }
 
+/// The node with this configuration, with the credentials that the file holds.
+pub(super) fn local(api: &Api) -> anyhow::Result<ApiTarget> {
+    let address = address_of(api);
+    let dialer = dialer(&ApiArgs::default(), &address, Some(api))?;
+    Ok(ApiTarget {
+        nodes: vec![ApiNode { address, dialer }],
+        token: token_of(api),
+    })
+}
+
 fn dialer(
     args: &ApiArgs,
     address: &ApiAddress,
@@ -60,14 +70,14 @@ fn dialer(
         }
         return Ok(Arc::new(TcpDialer));
     }
-    let own = local.and_then(|api| api.tls.as_ref()?.value.certificate.clone());
+    let own = local.and_then(|api| Some(api.tls.as_ref()?.value.trust.clone()));
     let trust = match (&args.cacert, own) {
         (Some(file), _) => {
             let anchors = TrustAnchors::from_pem(&read(file)?);
             let anchors = anchors.map_err(|error| anyhow!("{}: {error}", file.display()))?;
             ServerTrust::Authorities(anchors)
         }
-        (None, Some(own)) => ServerTrust::Certificate(own),
+        (None, Some(own)) => own,
         (None, None) => bail!(
             "{address} needs --cacert FILE, the CA that issued the node's certificate, or, on the \
              node's machine, --config FILE"

@@ -72,7 +72,9 @@ pub(crate) struct CheckConfigArgs {
 pub(crate) enum ClusterCommand {
     /// Add a waiting node to the cluster as a learner (non-voting member)
     Add(AddArgs),
-    /// Create a CA and certificates for TLS between nodes
+    /// Print the CA of the cluster secret, for "connect --ca" and other clients
+    Ca(CaArgs),
+    /// Create a CA and certificate files for cluster.tls, as an alternative to a cluster secret
     Certs(CertsArgs),
     /// Take a node out of service until it is undrained or restarted; it remains a member
     Drain(NodeArgs),
@@ -85,6 +87,8 @@ pub(crate) enum ClusterCommand {
     Recover(RecoverArgs),
     /// Remove a node permanently; it can rejoin only with an empty data directory
     Remove(NodeArgs),
+    /// Print a new cluster secret, for cluster.secret_file
+    Secret,
     /// Show nodes, versions and problems; exits 1 if there is a problem
     Status(ApiArgs),
     /// Put a drained node back into service
@@ -127,6 +131,18 @@ pub(crate) struct RecoverArgs {
     pub(crate) yes: bool,
 }
 
+/// Arguments of `cluster ca`.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct CaArgs {
+    /// File with the cluster secret; repeat it for the new and the old one
+    #[arg(long = "secret-file", value_name = "FILE")]
+    pub(crate) secret_files: Vec<PathBuf>,
+    /// Use the secrets that this configuration file names
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+}
+
 /// Arguments of `cluster certs`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertsArgs {
@@ -153,7 +169,7 @@ fn parse_node_name(text: &str) -> Result<String, String> {
 }
 
 /// Arguments of commands that ask a node.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct ApiArgs {
     /// API address of any node: HOST, HOST:PORT or https://HOST:PORT. A list (A,B,C) is tried in order
     /// [default: 127.0.0.1:7381]

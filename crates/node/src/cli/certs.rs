@@ -1,7 +1,7 @@
 use std::fmt::Write as _;
 
 use super::args::CertsArgs;
-use super::certificates::{CertificateDirectory, Outcome};
+use super::certificate_directory::{CertificateDirectory, Outcome};
 use super::output::print;
 
 /// Makes the certificates of a cluster, and says what to write into the configuration.

@@ -202,6 +202,19 @@ impl Summary<'_> {
                 }
             ),
         )?;
+        if let Some(own) = cluster
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.from_secret.as_ref())
+        {
+            let ids = joined(own.ca().ids(), " and ");
+            let names = joined(&Vec::from_iter(own.names()), ", ");
+            line(
+                f,
+                "secret",
+                format_args!("CA {ids}, certificate for {names}"),
+            )?;
+        }
         match &cluster.entry {
             Entry::Members(members) => line(f, "members", joined(members, ", "))?,
             Entry::Seeds(seeds) if seeds.is_empty() => {

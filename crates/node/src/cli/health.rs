@@ -2,8 +2,8 @@ use anyhow::{Context, bail};
 use switchyard_listener::Domain;
 use switchyard_registry::registry_api::ListRequest;
 
-use super::api_client::{ApiAddress, ApiClient, ApiTarget};
-use super::api_target::reachable;
+use super::api_client::{ApiAddress, ApiClient};
+use super::api_target::{self, reachable};
 use super::args::HealthArgs;
 use super::exit::Failure;
 use super::output::print;
@@ -29,14 +29,13 @@ pub(crate) fn run(args: &HealthArgs) -> Result<(), Failure> {
 /// Asks a node without `[http]`, whose API says the same.
 async fn ask_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()> {
     let api = &config.api;
-    if api.tls.is_some() || !api.access.is_open() {
+    if !api.access.is_open() && api.access.tokens.is_empty() {
         bail!(
-            "the configuration has no [http] section, and the API needs TLS or authentication: \
+            "the configuration has no [http] section, and the API needs a client certificate: \
              add [http], which listens on loopback by default"
         );
     }
-    let target = ApiTarget::plain(reachable(api.listen).into());
-    let client = ApiClient::connect(target).await?;
+    let client = ApiClient::connect(api_target::local(api)?).await?;
     if let Some(domain) = domain {
         return ask_api_for_domain(&client, config, domain).await;
     }

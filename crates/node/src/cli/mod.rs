@@ -3,7 +3,7 @@
 mod api_client;
 mod api_target;
 mod args;
-mod certificates;
+mod certificate_directory;
 mod certs;
 mod check_config;
 mod cluster;

@@ -1,19 +1,17 @@
 use std::hash::{DefaultHasher, Hash};
 
-use switchyard_listener::tls::rustls::pki_types::CertificateDer;
-
 use super::reading::{FromFiles, Section, one_of, text};
-use super::tls::{AcceptVersion1, read_authorities, read_identity};
+use super::tls::{AcceptVersion1, PortCertificate, read_authorities};
 use crate::api_access::CertificateRoles;
-use crate::tls::{PortTls, api_server};
+use crate::tls::{PortTls, ServerTrust, api_server};
 
 /// `[api.tls]`.
 #[derive(Clone)]
 pub(crate) struct ApiTls {
     /// What the port needs.
     pub(crate) port: PortTls,
-    /// What it shows, for clients that can read this configuration.
-    pub(crate) certificate: Option<CertificateDer<'static>>,
+    /// How clients that can read this configuration recognise the port.
+    pub(crate) trust: ServerTrust,
     /// What client certificates are good for; `None`: clients are not asked for one.
     pub(crate) roles: Option<CertificateRoles>,
 }
@@ -25,7 +23,7 @@ impl ApiTls {
     }
 
     fn read_keys(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Self> {
-        let identity = read_identity(section, AcceptVersion1::Never, inputs);
+        let certificate = PortCertificate::read(section, AcceptVersion1::Never, inputs);
         let has_clients = section.value("cacertfile").is_some();
         let authorities = read_authorities(section, inputs);
         let all = section.optional("client_role", one_of);
@@ -47,14 +45,16 @@ impl ApiTls {
             true => Some(authorities?),
             false => None,
         };
-        let identity = identity?;
-        let certificate = identity.certified_key().cert.first().cloned();
-        let port = api_server(identity, clients);
-        let port = port.map_err(|error| section.error_at_key("certfile", &error.to_string()));
-        Some(Self {
-            port: port.ok()?,
-            certificate,
-            roles,
-        })
+        let certificate = certificate?;
+        let trust = match &certificate {
+            PortCertificate::Files(identity) => {
+                ServerTrust::Certificate(identity.certified_key().cert.first()?.clone())
+            }
+            PortCertificate::Cluster(own) => ServerTrust::Cluster(own.ca().anchors().clone()),
+        };
+        let port = api_server(certificate.identity(), clients);
+        let mut port = section.accept_at_key("certfile", port)?;
+        port.server = certificate.serve(port.server);
+        Some(Self { port, trust, roles })
     }
 }

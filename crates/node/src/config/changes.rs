@@ -5,7 +5,6 @@ use super::{
     Api, COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, General, Keys, Node,
     OUTGOING_KEYS, SERVER_KEYS, ServerListener, Uplink,
 };
-use crate::tls::PeerTls;
 
 /// What differs between the configuration that a node runs with and a new one: names of keys,
 /// never values.
@@ -58,10 +57,15 @@ impl Changes {
                 changes.pending.push(key.to_owned());
             }
         }
-        if let (Some(old), Some(new)) = (tls(&old.cluster), tls(cluster))
-            && old != new
-        {
-            changes.live.push("cluster.tls".to_owned());
+        if let (Some(old), Some(new)) = (old.cluster_tls(), new.cluster_tls()) {
+            if old.files != new.files {
+                changes.live.push("cluster.tls".to_owned());
+            }
+            if old.from_secret != new.from_secret {
+                changes
+                    .live
+                    .push("cluster secret or certificate names".to_owned());
+            }
         }
         changes.add_api(&old.api, api);
         changes.add_listeners(
@@ -169,10 +173,6 @@ impl Changes {
             }
         }
     }
-}
-
-fn tls(cluster: &Option<Cluster>) -> Option<&FromFiles<PeerTls>> {
-    cluster.as_ref()?.tls.as_ref()
 }
 
 /// Whether all is the same but the certificates, if there are any in both.

@@ -7,10 +7,11 @@ use switchyard_registry::{DomainKey, Name};
 use super::reading::{FromFiles, Snapshot};
 use super::waiting::WaitingLimits;
 use super::{
-    Api, COMPONENT_KEYS, Cluster, ComponentListener, Disco, GENERAL_KEYS, General, Http, Log, Node,
-    Registry, ServerListener, Uplink,
+    Api, COMPONENT_KEYS, Cluster, ClusterTls, ComponentListener, Disco, GENERAL_KEYS, General,
+    Http, Log, Node, Registry, ServerListener, Uplink,
 };
 use crate::federation::{Reach, Settings};
+use crate::tls::ClusterCa;
 use crate::tls::expiry::CertificateFile;
 
 /// A whole configuration, validated.
@@ -49,6 +50,16 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    /// TLS between nodes, if they use it.
+    pub(crate) fn cluster_tls(&self) -> Option<&ClusterTls> {
+        self.cluster.as_ref()?.tls.as_ref()
+    }
+
+    /// The CA of the cluster secret, if there is one.
+    pub(crate) fn cluster_ca(&self) -> Option<&ClusterCa> {
+        self.cluster_tls()?.ca()
+    }
+
     /// What the listener crate needs to serve each of the listeners.
     pub(crate) fn listener_configs(&self) -> impl Iterator<Item = ListenerConfig> {
         let hosts: Arc<[_]> = self.general.hosts.clone().into();

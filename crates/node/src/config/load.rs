@@ -1,6 +1,5 @@
 use std::path::{Path, PathBuf};
 
-use switchyard_listener::Domain;
 use toml::de::DeTable;
 
 use super::listen::{AccessRules, Acl, Shapers, read_address};
@@ -55,7 +54,7 @@ pub(crate) fn load(file: &Path) -> Result<Loaded, LoadError> {
 
 /// As [`load`], for a node that runs: what needs a restart is as in `running`. Says what differs.
 pub(crate) fn reload(file: &Path, running: &Config) -> Result<(Loaded, Changes), LoadError> {
-    let mut loaded = load_for(file, Some(&running.general.hosts))?;
+    let mut loaded = load_for(file, Some(running))?;
     let changes = Changes::between(running, &loaded.config);
     loaded.config.keep_what_needs_a_restart(running);
     Ok((loaded, changes))
@@ -67,20 +66,22 @@ pub(crate) fn renew(
     running: &Config,
     changes: &[FileChange],
 ) -> Result<Config, ConfigError> {
-    let (snapshot, hosts) = (running.snapshot.with(changes), &running.general.hosts);
-    let mut loaded = parse_snapshot(file, snapshot, Some(hosts), &|name| std::env::var_os(name))?;
+    let snapshot = running.snapshot.with(changes);
+    let mut loaded = parse_snapshot(file, snapshot, Some(running), &|name| {
+        std::env::var_os(name)
+    })?;
     loaded.config.keep_what_needs_a_restart(running);
     Ok(loaded.config)
 }
 
-/// Rules about hosted domains are about those that are `served`, whatever the file says by now.
-fn load_for(file: &Path, served: Option<&[Domain]>) -> Result<Loaded, LoadError> {
+/// Rules about hosted domains, and the name in the certificate, follow the `running` node, whatever the file says by now.
+fn load_for(file: &Path, running: Option<&Config>) -> Result<Loaded, LoadError> {
     let unreadable = |error| LoadError::Unreadable {
         file: file.to_owned(),
         error,
     };
     let text = std::fs::read(file).and_then(decode).map_err(unreadable)?;
-    Ok(parse_with(file, &text, served, &|name| {
+    Ok(parse_with(file, &text, running, &|name| {
         std::env::var_os(name)
     })?)
 }
@@ -94,16 +95,16 @@ pub(crate) fn parse(file: &Path, text: &str) -> Result<Loaded, ConfigError> {
 pub(super) fn parse_with(
     file: &Path,
     text: &str,
-    served: Option<&[Domain]>,
+    running: Option<&Config>,
     environment: Environment<'_>,
 ) -> Result<Loaded, ConfigError> {
-    parse_snapshot(file, Snapshot::new(text), served, environment)
+    parse_snapshot(file, Snapshot::new(text), running, environment)
 }
 
 fn parse_snapshot(
     file: &Path,
     snapshot: Snapshot,
-    served: Option<&[Domain]>,
+    running: Option<&Config>,
     environment: Environment<'_>,
 ) -> Result<Loaded, ConfigError> {
     let text = &*snapshot.text();
@@ -114,7 +115,7 @@ fn parse_snapshot(
         read(
             Section::root(table.get_ref(), &variables, &problems),
             &problems,
-            served,
+            running,
         )
     });
     let notes = problems.notes();
@@ -128,13 +129,13 @@ fn parse_snapshot(
     })
 }
 
-fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -> Option<Config> {
+fn read(mut root: Section<'_>, problems: &Problems, running: Option<&Config>) -> Option<Config> {
     let mut sockets = Sockets::default();
     let general = root.section("general").map(General::read);
     // A file that is empty, as one that is being written may be for a moment, is no configuration:
     // a reload would close every port.
     let is_complete =
-        root.has("listen") || (served.is_none() && mongooseim::is_mongooseim_file(&mut root));
+        root.has("listen") || (running.is_none() && mongooseim::is_mongooseim_file(&mut root));
     let may_lack_name = is_complete && !root.has("cluster");
     let node = Node::read(&mut root, may_lack_name);
     let name = root.section("node").and_then(|mut node| node.value("name"));
@@ -153,6 +154,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
             section,
             node.as_ref().map(|node| node.name.as_str()),
             is_shared,
+            running.map(|running| running.node.name.as_str()),
         )
     });
     let registry = root.section("registry").map(Registry::read);
@@ -167,7 +169,7 @@ fn read(mut root: Section<'_>, problems: &Problems, served: Option<&[Domain]>) -
     let log = root.section("log").map(Log::read);
     let waiting = root.section("waiting").map(waiting::read);
     let hosts = general.as_ref().map_or(&[][..], |general| &general.hosts);
-    let hosts = served.unwrap_or(hosts);
+    let hosts = running.map_or(hosts, |running| &running.general.hosts);
     let acl = Acl::read(root.section("acl"), hosts);
     let rules = AccessRules::read(root.section("access"), &acl, problems);
     let shapers = Shapers::read(root.section("shaper"), &rules);

@@ -33,7 +33,7 @@ mod tests;
 
 pub(crate) use api::{Api, DEFAULT_API_LISTEN};
 pub(crate) use changes::Changes;
-pub(crate) use cluster::{Cluster, Entry};
+pub(crate) use cluster::{Cluster, ClusterTls, Entry};
 pub(crate) use configuration::Config;
 pub(crate) use disco::{Disco, ServerInfo};
 pub(crate) use general::{GENERAL_KEYS, General};

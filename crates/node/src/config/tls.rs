@@ -1,8 +1,10 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
+use std::sync::Arc;
 
 use strum::{EnumString, VariantNames};
 use switchyard_listener::Secret;
+use switchyard_listener::tls::rustls::ServerConfig;
 use switchyard_listener::tls::{
     CertificateChain, CertificateError, ClientVerification, Identity, ListenerTls, PrivateKey,
     RevocationLists, ServerTls, TlsMode, TlsVersion, TrustAnchors,
@@ -12,6 +14,7 @@ use super::reading::{FileOfKey, FromFiles, Section, boolean, check_secret, one_o
 use super::tls_options::{
     VerifyMode, read_ciphers, read_verify_mode, read_versions, warn_of_server_options,
 };
+use crate::tls::NodeCertificate;
 
 /// `[listen.component.tls]` (contract L).
 #[derive(Clone)]
@@ -20,6 +23,14 @@ pub(crate) struct ComponentTls {
     pub(crate) tls: ListenerTls,
     versions: Vec<TlsVersion>,
     verify: VerifyMode,
+    uses_cluster_certificate: bool,
+}
+
+/// The certificate that a component or API port presents.
+pub(super) enum PortCertificate {
+    Files(Identity),
+    /// `cluster_certificate = true`
+    Cluster(Arc<NodeCertificate>),
 }
 
 /// Whether an own certificate of X.509 version 1 will do, which OpenSSL takes and rustls does not.
@@ -53,7 +64,7 @@ impl ComponentTls {
     fn read_keys(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Self> {
         let mode = section.optional("mode", one_of);
         let mode = mode.unwrap_or_default();
-        let identity = read_identity(section, AcceptVersion1::WithWarning, inputs);
+        let certificate = PortCertificate::read(section, AcceptVersion1::WithWarning, inputs);
         let verify = read_verify_mode(section).unwrap_or_default();
         let clients = read_clients(section, verify, inputs);
         let ciphers = read_ciphers(section);
@@ -61,8 +72,9 @@ impl ComponentTls {
         let tickets = section.optional("session_tickets", one_of::<SessionTickets>);
         let keep_secrets = section.optional("keep_secrets", boolean).unwrap_or(false);
         warn_of_server_options(section, keep_secrets);
+        let certificate = certificate?;
         let server = ServerTls {
-            identity: identity?,
+            identity: certificate.identity(),
             clients: clients?,
             versions: versions.clone()?,
             ciphers: ciphers.unwrap_or_default(),
@@ -76,10 +88,11 @@ impl ComponentTls {
         Some(Self {
             tls: ListenerTls {
                 mode,
-                server: built.ok()?,
+                server: certificate.serve(built.ok()?),
             },
             versions: versions?,
             verify,
+            uses_cluster_certificate: matches!(certificate, PortCertificate::Cluster(_)),
         })
     }
 }
@@ -95,11 +108,62 @@ impl fmt::Display for ComponentTls {
         for version in &self.versions {
             write!(f, " {version}")?;
         }
+        if self.uses_cluster_certificate {
+            f.write_str(", cluster certificate")?;
+        }
         f.write_str(match self.verify {
             VerifyMode::Peer => ", client certificates verified",
             VerifyMode::SelfsignedPeer => ", client certificates verified or self-signed",
             VerifyMode::None => "",
         })
+    }
+}
+
+// === impl PortCertificate ===
+
+impl PortCertificate {
+    /// Reads `cluster_certificate`, or else the keys of [`read_identity`].
+    pub(super) fn read(
+        section: &mut Section<'_>,
+        accept_version_1: AcceptVersion1,
+        inputs: &mut DefaultHasher,
+    ) -> Option<Self> {
+        const KEY: &str = "cluster_certificate";
+        let shared = section.problems().cluster_certificate().get();
+        if section.optional(KEY, boolean) != Some(true) {
+            if shared.is_some() && !section.has("certfile") {
+                let hint = "the cluster secret can provide the certificate: set cluster_certificate = true";
+                section.warn_at_key("certfile", hint);
+            }
+            return read_identity(section, accept_version_1, inputs).map(Self::Files);
+        }
+        for key in ["certfile", "keyfile", "password"] {
+            section.refuse_with(
+                key,
+                "cluster_certificate is also set: keep only one of them",
+            );
+        }
+        if shared.is_none() {
+            section.error_at_key(KEY, "needs cluster.secret_file or cluster.secret_env");
+        }
+        let certificate = shared?.clone()?;
+        certificate.hash(inputs);
+        Some(Self::Cluster(certificate))
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        match self {
+            Self::Files(identity) => identity.clone(),
+            Self::Cluster(certificate) => certificate.identity(),
+        }
+    }
+
+    /// `server`, which was built with [`Self::identity`], made to follow renewals.
+    pub(super) fn serve(&self, server: Arc<ServerConfig>) -> Arc<ServerConfig> {
+        match self {
+            Self::Files(_) => server,
+            Self::Cluster(certificate) => certificate.serve(server),
+        }
     }
 }
 

@@ -87,5 +87,5 @@ impl Security {
 }
 
 fn peer_tls(config: &Config) -> Option<&PeerTls> {
-    Some(&config.cluster.as_ref()?.tls.as_ref()?.value)
+    Some(&config.cluster_tls()?.peers)
 }

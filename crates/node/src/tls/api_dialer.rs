@@ -14,14 +14,17 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 use super::pinned_verifier::PinnedVerifier;
-use super::{ALPN, explain};
+use super::{ALPN, explain_with};
 
 /// How a client of the API knows that it talks to the right server.
+#[derive(Clone)]
 pub(crate) enum ServerTrust {
     /// One of these has issued its certificate, for the host that was asked for.
     Authorities(TrustAnchors),
     /// It has this very certificate: the client has read it from the server's own file.
     Certificate(CertificateDer<'static>),
+    /// It has the cluster secret of these CAs. Any node will do, at any host.
+    Cluster(TrustAnchors),
 }
 
 /// Connects a client of the API in TLS.
@@ -29,6 +32,7 @@ pub(crate) enum ServerTrust {
 pub(crate) struct ApiDialer {
     client: Arc<ClientConfig>,
     host: ServerName<'static>,
+    trusts_secret: bool,
 }
 
 impl ApiDialer {
@@ -43,12 +47,17 @@ impl ApiDialer {
         identity: Option<&Identity>,
     ) -> anyhow::Result<Self> {
         let provider = Arc::clone(provider());
+        let trusts_secret = matches!(trust, ServerTrust::Cluster(_));
+        // Every certificate from the secret has this name.
+        let host = if trusts_secret { "localhost" } else { host };
         let verifier: Arc<dyn ServerCertVerifier> = match trust {
-            ServerTrust::Authorities(anchors) => WebPkiServerVerifier::builder_with_provider(
-                Arc::clone(anchors.roots()),
-                Arc::clone(&provider),
-            )
-            .build()?,
+            ServerTrust::Authorities(anchors) | ServerTrust::Cluster(anchors) => {
+                WebPkiServerVerifier::builder_with_provider(
+                    Arc::clone(anchors.roots()),
+                    Arc::clone(&provider),
+                )
+                .build()?
+            }
             ServerTrust::Certificate(certificate) => Arc::new(PinnedVerifier {
                 certificate,
                 algorithms: provider.signature_verification_algorithms,
@@ -69,6 +78,7 @@ impl ApiDialer {
         Ok(Self {
             client: Arc::new(client),
             host: ServerName::try_from(host.to_owned())?,
+            trusts_secret,
         })
     }
 }
@@ -88,7 +98,10 @@ impl Dialer for ApiDialer {
             let connecting = TlsConnector::from(dialer.client).connect(dialer.host, stream);
             match connecting.await {
                 Ok(stream) => Ok(Box::new(stream) as Box<dyn PeerStream>),
-                Err(error) => Err(io::Error::new(error.kind(), explain(&error))),
+                Err(error) => Err(io::Error::new(
+                    error.kind(),
+                    explain_with(dialer.trusts_secret, &error),
+                )),
             }
         })
     }

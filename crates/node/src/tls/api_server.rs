@@ -38,5 +38,6 @@ pub(crate) fn api_server(
     Ok(PortTls {
         server: Arc::new(server),
         clients: verifier.transpose()?,
+        trusts_secret: false,
     })
 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::{LiveServer, PeerTls, Revocable, explain};
+use super::{LiveServer, PeerTls, Revocable, explain_with};
 
 /// Connects to peers in TLS, and sees that each is the node that it should be.
 #[derive(Clone)]
@@ -84,7 +84,7 @@ impl Dialer for TlsDialer {
                     Ok(Box::new(stream) as Box<dyn PeerStream>)
                 }
                 Err(error) => {
-                    let reason = explain(&error);
+                    let reason = explain_with(port.borrow().trusts_secret, &error);
                     dialer.warn(&peer, &reason);
                     Err(io::Error::new(error.kind(), reason))
                 }
@@ -94,6 +94,10 @@ impl Dialer for TlsDialer {
 
     fn proves_names(&self) -> bool {
         true
+    }
+
+    fn uses_cluster_secret(&self) -> bool {
+        self.port.borrow().trusts_secret
     }
 
     fn own_names(&self) -> Arc<[String]> {

@@ -3,6 +3,21 @@ use std::io;
 use switchyard_listener::tls::explain as explain_generally;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
+/// As [`explain`], but names the cluster secret if this side `trusts_secret`.
+pub(super) fn explain_with(trusts_secret: bool, error: &io::Error) -> String {
+    let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+    let cause = match tls.filter(|_| trusts_secret) {
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            "the peer's certificate does not come from this node's cluster secret"
+        }
+        Some(Error::AlertReceived(AlertDescription::UnknownCA)) => {
+            "the peer does not accept this node's cluster secret"
+        }
+        _ => return explain(error),
+    };
+    format!("{cause}: give all nodes the same cluster.secret_file or cluster.secret_env")
+}
+
 /// Why a TLS handshake failed, in words, with what to do; "it" is the other side.
 pub(crate) fn explain(error: &io::Error) -> String {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -37,7 +52,7 @@ fn explain_certificate(error: &CertificateError) -> String {
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "the peer's certificate is not valid for the requested host: see --api, and \
-             the names in the certificate (switchyard cluster certs --host)"
+             the names in the certificate (cluster.certificate_names, or switchyard cluster certs --host)"
         }
         CertificateError::ApplicationVerificationFailure => {
             "the peer's certificate differs from the one in the configuration file"

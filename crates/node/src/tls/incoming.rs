@@ -10,11 +10,10 @@ use switchyard_registry::{Caller, PeerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Connection, LiveServer, Revocable, explain};
+use super::{Connection, LiveServer, PortTls, Revocable, explain_with};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -103,13 +102,13 @@ impl Port {
         };
         // What changes from here on, the connection hears of.
         let mut tls = tls.clone();
-        let server = Arc::clone(&tls.borrow_and_update().server);
+        let current = tls.borrow_and_update().clone();
         let port = self.clone();
         tokio::spawn(async move {
             let secured = tokio::select! {
                 () = port.ready.closed() => return,
                 () = guest.sent_away() => return,
-                secured = port.shake_hands(&server, stream, address) => secured,
+                secured = port.shake_hands(&current, stream, address) => secured,
             };
             if let Some((stream, caller)) = secured {
                 let (_, session) = stream.get_ref();
@@ -122,11 +121,11 @@ impl Port {
 
     async fn shake_hands(
         &self,
-        tls: &Arc<ServerConfig>,
+        tls: &PortTls,
         stream: TcpStream,
         address: SocketAddr,
     ) -> Option<(TlsStream<TcpStream>, Caller)> {
-        match timeout(HANDSHAKE, tls::accept(tls, address.ip(), stream)).await {
+        match timeout(HANDSHAKE, tls::accept(&tls.server, address.ip(), stream)).await {
             Ok(Ok(stream)) => {
                 let names = names(&stream);
                 let caller = Caller {
@@ -136,7 +135,7 @@ impl Port {
                 Some((stream, caller))
             }
             Ok(Err((error, _))) => {
-                self.refuse(address, &error);
+                self.refuse(tls, address, &error);
                 None
             }
             Err(_) => {
@@ -153,13 +152,13 @@ impl Port {
         let _ = self.ready.send(Ok(connection)).await;
     }
 
-    fn refuse(&self, address: SocketAddr, error: &io::Error) {
+    fn refuse(&self, tls: &PortTls, address: SocketAddr, error: &io::Error) {
         match error.kind() {
             // Whoever only sees whether the port is open is no misdeed.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 tracing::debug!(%address, %error, "Connection closed during the TLS handshake");
             }
-            _ => self.warn(Some(address), &explain(error)),
+            _ => self.warn(Some(address), &explain_with(tls.trusts_secret, error)),
         }
     }
 

@@ -6,27 +6,31 @@
 
 mod api_dialer;
 mod api_server;
+pub(crate) mod authority;
 mod connection;
 mod dialer;
 pub(crate) mod expiry;
 mod explain;
 mod incoming;
 mod node_verifier;
+mod peer_identity;
 mod peer_tls;
 mod pinned_verifier;
 mod port_tls;
 mod revocable;
+mod secret;
 mod visitor;
 
 pub(crate) use api_dialer::{ApiDialer, ServerTrust};
 pub(crate) use api_server::api_server;
 use connection::Connection;
 pub(crate) use dialer::TlsDialer;
-use explain::explain;
+use explain::{explain, explain_with};
 pub(crate) use incoming::{MostConnections, incoming};
-pub(crate) use peer_tls::PeerTls;
+pub(crate) use peer_tls::{PeerFiles, PeerTls};
 use port_tls::ALPN;
 pub(crate) use port_tls::{LiveServer, PortTls};
 use revocable::Revocable;
+pub(crate) use secret::{ClusterCa, ClusterSecret, NodeCertificate};
 use visitor::Visitor;
 pub(crate) use visitor::{Stranger, let_in, welcome};

@@ -1,26 +1,44 @@
 use std::sync::Arc;
 
-use switchyard_listener::tls::{check_chain_length, dns_names};
+use switchyard_listener::tls::{
+    RevocationLists, TrustAnchors, check_chain_length, dns_names, provider,
+};
 use switchyard_registry::carries;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
+use tokio_rustls::rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
+
+use super::ClusterCa;
 
 /// Verifies that the other side is a node of the cluster: by its name, not by the host it runs on.
 /// Its certificate must be good for both sides of a connection, which tells nodes from clients of
 /// the API that have a certificate of the same authority.
 #[derive(Debug, Clone)]
 pub(super) struct NodeVerifier {
-    pub(super) servers: Arc<WebPkiServerVerifier>,
-    pub(super) clients: Arc<dyn ClientCertVerifier>,
+    /// Those of the secret and those of `[cluster.tls]`, whose CRLs must not apply to the former.
+    issuers: Arc<[Issuers]>,
+    /// The names of all trusted CAs.
+    subjects: Arc<[DistinguishedName]>,
+    has_secret: bool,
     /// Its `node.name`; `None`: any node will do.
-    pub(super) expected: Option<String>,
+    expected: Option<String>,
+}
+
+/// Verifies chains against one set of CAs and their CRLs.
+#[derive(Debug, Clone)]
+pub(super) struct Issuers {
+    servers: Arc<WebPkiServerVerifier>,
+    pub(super) clients: Arc<dyn ClientCertVerifier>,
 }
 
 /// A certificate that is fine, but another node's.
@@ -39,7 +57,59 @@ pub(super) struct WrongName {
 #[error("the peer's certificate has no DNS name, which must be its node.name")]
 struct NoName;
 
+impl Issuers {
+    pub(super) fn new(
+        anchors: &TrustAnchors,
+        revoked: &RevocationLists,
+    ) -> Result<Self, VerifierBuilderError> {
+        let roots = || Arc::clone(anchors.roots());
+        let servers = WebPkiServerVerifier::builder_with_provider(roots(), Arc::clone(provider()))
+            .with_crls(revoked.lists().iter().cloned())
+            .enforce_revocation_expiration()
+            .build()?;
+        let clients = WebPkiClientVerifier::builder_with_provider(roots(), Arc::clone(provider()))
+            .with_crls(revoked.lists().iter().cloned())
+            .enforce_revocation_expiration()
+            .build()?;
+        Ok(Self { servers, clients })
+    }
+}
+
 impl NodeVerifier {
+    /// Accepts any node with a certificate from `files` or from `secret`.
+    pub(super) fn new(
+        files: Option<Issuers>,
+        secret: Option<&ClusterCa>,
+    ) -> Result<Self, VerifierBuilderError> {
+        let derived = secret.map(|ca| Issuers::new(ca.anchors(), &RevocationLists::default()));
+        let issuers: Arc<[_]> = derived.transpose()?.into_iter().chain(files).collect();
+        let subjects = issuers
+            .iter()
+            .flat_map(|it| it.clients.root_hint_subjects());
+        Ok(Self {
+            subjects: subjects.cloned().collect(),
+            issuers,
+            has_secret: secret.is_some(),
+            expected: None,
+        })
+    }
+
+    /// Accepts only the node called `name`, if one is given.
+    pub(super) fn expecting(&self, name: Option<&str>) -> Self {
+        Self {
+            expected: name.map(str::to_owned),
+            ..self.clone()
+        }
+    }
+
+    /// The verdict of the first set of CAs that knows the chain's issuer.
+    fn ask_issuers<T>(&self, verify: impl Fn(&Issuers) -> Result<T, Error>) -> Result<T, Error> {
+        let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
+        let mut verdicts = self.issuers.iter().map(verify);
+        let known = verdicts.find(|verdict| verdict.as_ref().err() != Some(&unknown));
+        known.unwrap_or(Err(unknown))
+    }
+
     fn verify(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -53,9 +123,10 @@ impl NodeVerifier {
             .iter()
             .find_map(|name| ServerName::try_from(&**name).ok());
         let own = own.ok_or_else(|| refused(NoName))?;
-        let verified =
-            self.servers
-                .verify_server_cert(end_entity, intermediates, &own, &[], now)?;
+        let verified = self.ask_issuers(|it| {
+            it.servers
+                .verify_server_cert(end_entity, intermediates, &own, &[], now)
+        })?;
         match &self.expected {
             Some(expected) if !carries(&names, expected) => Err(refused(WrongName {
                 expected: expected.clone(),
@@ -84,8 +155,7 @@ impl ServerCertVerifier for NodeVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.servers
-            .verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, certificate, signature, &algorithms())
     }
 
     fn verify_tls13_signature(
@@ -94,18 +164,22 @@ impl ServerCertVerifier for NodeVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.servers
-            .verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, certificate, signature, &algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.servers.supported_verify_schemes()
+        algorithms().supported_schemes()
+    }
+
+    /// Tells a peer with two certificates that this node has the secret.
+    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
+        self.has_secret.then_some(&self.subjects)
     }
 }
 
 impl ClientCertVerifier for NodeVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.clients.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -115,8 +189,10 @@ impl ClientCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.verify(end_entity, intermediates, now)?;
-        self.clients
-            .verify_client_cert(end_entity, intermediates, now)
+        self.ask_issuers(|it| {
+            it.clients
+                .verify_client_cert(end_entity, intermediates, now)
+        })
     }
 
     fn verify_tls12_signature(
@@ -125,8 +201,7 @@ impl ClientCertVerifier for NodeVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients
-            .verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, certificate, signature, &algorithms())
     }
 
     fn verify_tls13_signature(
@@ -135,13 +210,16 @@ impl ClientCertVerifier for NodeVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients
-            .verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, certificate, signature, &algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.clients.supported_verify_schemes()
+        algorithms().supported_schemes()
     }
+}
+
+fn algorithms() -> WebPkiSupportedAlgorithms {
+    provider().signature_verification_algorithms
 }
 
 fn refused(error: impl std::error::Error + Send + Sync + 'static) -> Error {

@@ -2,30 +2,32 @@ use std::fmt;
 use std::sync::Arc;
 
 use switchyard_listener::tls::{Identity, RevocationLists, TrustAnchors, provider};
-use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
-use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::UnixTime;
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{
-    NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier,
-};
-use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig};
 
-use super::node_verifier::NodeVerifier;
-use super::{ALPN, PortTls};
+use super::node_verifier::{Issuers, NodeVerifier};
+use super::peer_identity::PeerIdentity;
+use super::{ALPN, NodeCertificate, PortTls};
 
 /// Mutual TLS between the nodes of a cluster: TLS 1.3 alone, since all of them are of one kind.
 #[derive(Clone)]
 pub(crate) struct PeerTls {
     port: PortTls,
-    identity: Identity,
+    identity: Arc<PeerIdentity>,
     /// The DNS names of the certificate.
     names: Arc<[String]>,
     /// Of any node of the cluster.
     verifier: NodeVerifier,
-    provider: Arc<CryptoProvider>,
+}
+
+/// The contents of the files in `[cluster.tls]`.
+#[derive(Clone)]
+pub(crate) struct PeerFiles {
+    identity: Identity,
+    issuers: Issuers,
 }
 
 /// Why there is no TLS between nodes.
@@ -33,7 +35,13 @@ pub(crate) struct PeerTls {
 #[error("cannot set up TLS with these certificates: {0}")]
 pub(crate) struct PeerTlsError(String);
 
-impl PeerTls {
+impl PeerTlsError {
+    fn of(cause: impl fmt::Display) -> Self {
+        Self(cause.to_string())
+    }
+}
+
+impl PeerFiles {
     /// For the node that `identity` is, among those whose certificates `anchors` have issued.
     ///
     /// # Errors
@@ -41,47 +49,11 @@ impl PeerTls {
     /// When the parts do not fit together.
     pub(crate) fn new(
         identity: Identity,
-        anchors: TrustAnchors,
-        revoked: RevocationLists,
+        anchors: &TrustAnchors,
+        revoked: &RevocationLists,
     ) -> Result<Self, PeerTlsError> {
-        let provider = Arc::clone(provider());
-        let roots = anchors.roots();
-        let revoked = revoked.lists();
-        let unusable = |error: VerifierBuilderError| PeerTlsError(error.to_string());
-        let servers =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&provider))
-                .with_crls(revoked.iter().cloned())
-                .enforce_revocation_expiration()
-                .build()
-                .map_err(unusable)?;
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&provider))
-                .with_crls(revoked.iter().cloned())
-                .enforce_revocation_expiration()
-                .build()
-                .map_err(unusable)?;
-        let verifier = NodeVerifier {
-            servers,
-            clients,
-            expected: None,
-        };
-        let server = server(&identity, &verifier, &provider);
-        let names = identity.dns_names().into();
-        Ok(Self {
-            names,
-            port: PortTls {
-                server: server.map_err(|error| PeerTlsError(error.to_string()))?,
-                clients: Some(Arc::new(verifier.clone())),
-            },
-            identity,
-            verifier,
-            provider,
-        })
-    }
-
-    /// The DNS names of this node's certificate.
-    pub(super) fn names(&self) -> &Arc<[String]> {
-        &self.names
+        let issuers = Issuers::new(anchors, revoked).map_err(PeerTlsError::of)?;
+        Ok(Self { identity, issuers })
     }
 
     /// Sees that the revocation lists say something of this node's own certificate: with those of another
@@ -95,17 +67,50 @@ impl PeerTls {
         let Some((end_entity, intermediates)) = chain.split_first() else {
             return Ok(());
         };
-        let verified = self
-            .verifier
-            .verify_client_cert(end_entity, intermediates, UnixTime::now());
-        match verified {
+        let clients = &self.issuers.clients;
+        match clients.verify_client_cert(end_entity, intermediates, UnixTime::now()) {
             Err(Error::InvalidCertificate(
                 error @ (CertificateError::UnknownRevocationStatus
                 | CertificateError::ExpiredRevocationList
                 | CertificateError::ExpiredRevocationListContext { .. }),
-            )) => Err(PeerTlsError(error.to_string())),
+            )) => Err(PeerTlsError::of(error)),
             _ => Ok(()),
         }
+    }
+}
+
+impl PeerTls {
+    /// For a node with certificate files, a cluster secret, or both.
+    ///
+    /// # Errors
+    ///
+    /// When the parts do not fit together.
+    pub(crate) fn new(
+        files: Option<&PeerFiles>,
+        from_secret: Option<&Arc<NodeCertificate>>,
+    ) -> Result<Self, PeerTlsError> {
+        let ca = from_secret.map(|certificate| certificate.ca());
+        let verifier = NodeVerifier::new(files.map(|files| files.issuers.clone()), ca);
+        let verifier = verifier.map_err(PeerTlsError::of)?;
+        let identity = Arc::new(PeerIdentity {
+            from_files: files.map(|files| files.identity.clone()),
+            from_secret: from_secret.cloned(),
+        });
+        Ok(Self {
+            names: identity.dns_names(),
+            port: PortTls {
+                server: server(&identity, &verifier).map_err(PeerTlsError::of)?,
+                clients: Some(Arc::new(verifier.clone())),
+                trusts_secret: from_secret.is_some(),
+            },
+            identity,
+            verifier,
+        })
+    }
+
+    /// The DNS names of this node's certificate.
+    pub(super) fn names(&self) -> &Arc<[String]> {
+        &self.names
     }
 
     /// For the port that peers connect to.
@@ -115,16 +120,11 @@ impl PeerTls {
 
     /// For a connection to the node called `name`; `None`: to any node of the cluster.
     pub(super) fn client(&self, name: Option<&str>) -> Result<ClientConfig, Error> {
-        let verifier = NodeVerifier {
-            expected: name.map(str::to_owned),
-            ..self.verifier.clone()
-        };
-        let key = Arc::clone(self.identity.certified_key());
-        let mut client = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
+        let mut client = ClientConfig::builder_with_provider(Arc::clone(provider()))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+            .with_custom_certificate_verifier(Arc::new(self.verifier.expecting(name)))
+            .with_client_cert_resolver(Arc::<PeerIdentity>::clone(&self.identity));
         client.alpn_protocols = vec![ALPN.to_vec()];
         // Nodes are told apart by their certificates, not by the name that is asked for.
         client.enable_sni = false;
@@ -134,15 +134,13 @@ impl PeerTls {
 }
 
 fn server(
-    identity: &Identity,
+    identity: &Arc<PeerIdentity>,
     verifier: &NodeVerifier,
-    provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<ServerConfig>, Error> {
-    let key = Arc::clone(identity.certified_key());
-    let mut server = ServerConfig::builder_with_provider(Arc::clone(provider))
+    let mut server = ServerConfig::builder_with_provider(Arc::clone(provider()))
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(verifier.clone()))
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        .with_cert_resolver(Arc::<PeerIdentity>::clone(identity));
     server.alpn_protocols = vec![ALPN.to_vec()];
     // Whoever comes back proves again who it is.
     server.session_storage = Arc::new(NoServerSessionStorage {});

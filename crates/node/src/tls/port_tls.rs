@@ -13,6 +13,8 @@ pub(crate) struct PortTls {
     pub(crate) server: Arc<ServerConfig>,
     /// What verifies certificates of the other side; `None`: nobody is asked for one.
     pub(crate) clients: Option<Arc<dyn ClientCertVerifier>>,
+    /// Whether the other side is verified by the cluster secret.
+    pub(super) trusts_secret: bool,
 }
 
 /// HTTP/2, as gRPC uses it (RFC 9113 §3.2).

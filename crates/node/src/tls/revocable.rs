@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::{CertificateError, Error};
 
 use super::{PortTls, explain};
 
@@ -42,10 +43,16 @@ async fn until_refused(
     let now = UnixTime::now();
     if let Some((own, issuers)) = chain.split_first() {
         while tls.changed().await.is_ok() {
-            let clients = tls.borrow_and_update().clients.clone();
+            let port = tls.borrow_and_update().clone();
+            let clients = port.clients.as_ref();
             let verified = clients.map(|clients| clients.verify_client_cert(own, issuers, now));
             if let Some(Err(error)) = verified {
-                let reason = explain(&io::Error::other(error));
+                let reason = match error {
+                    Error::InvalidCertificate(CertificateError::UnknownIssuer) if port.trusts_secret => {
+                        "its cluster secret or CA has been removed here; a peer with the current secret reconnects".to_owned()
+                    }
+                    error => explain(&io::Error::other(error)),
+                };
                 tracing::warn!(
                     event = "certificate_distrusted",
                     reason,

@@ -112,8 +112,7 @@ async fn ask_by(core: &Core, client: Result<MembershipClient<Channel>, Status>) 
     }
 }
 
-const NOT_UNDERSTOOD: &str =
-    "protocol mismatch with the peer: if it speaks TLS, [cluster.tls] is missing here";
+const NOT_UNDERSTOOD: &str = "protocol mismatch with the peer: if it speaks TLS, the cluster secret or [cluster.tls] is missing here";
 
 /// Whether a call failed over what came back, and not for want of a connection or by what a node has to say.
 fn is_not_understood(status: &Status) -> bool {

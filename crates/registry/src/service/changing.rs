@@ -22,6 +22,10 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const STEP: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// Follows the report of a removal (contract G1).
+const ROTATE: &str =
+    "; it still knows the cluster secret and could join under another name: rotate the secret";
+
 /// Carries operators' changes out.
 #[derive(Clone)]
 pub(crate) struct Changing {
@@ -46,7 +50,12 @@ impl Changing {
         let mut said = String::new();
         while !watcher.is_closed() {
             let reason = match step(&self.core, &self.operations, change.clone()).await {
-                Ok(answer) if answer.done => {
+                Ok(mut answer) if answer.done => {
+                    if matches!(change, Change::Remove(_))
+                        && self.core.config.dialer.uses_cluster_secret()
+                    {
+                        answer.message += ROTATE;
+                    }
                     return say(watcher, answer.message, true, 0).await;
                 }
                 Ok(answer) => answer.message,

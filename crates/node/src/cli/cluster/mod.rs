@@ -1,6 +1,7 @@
 //! The commands below `cluster`.
 
 mod recover;
+mod secret;
 mod status;
 
 use switchyard_registry::cluster_api::{
@@ -22,6 +23,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
             let address = args.address.to_string();
             change(&args.api, Change::Add(AddRequest { node, address }))
         }
+        ClusterCommand::Ca(args) => secret::print_ca(args),
         ClusterCommand::Certs(args) => Ok(super::certs::run(args)?),
         ClusterCommand::Drain(NodeArgs { node, api }) => {
             let node = node.clone();
@@ -36,6 +38,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
             let node = node.clone();
             change(api, Change::Remove(RemoveRequest { node }))
         }
+        ClusterCommand::Secret => Ok(secret::print_secret()?),
         ClusterCommand::Status(args) => status::run(args),
         ClusterCommand::Undrain(NodeArgs { node, api }) => {
             let node = node.clone();

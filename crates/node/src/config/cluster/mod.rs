@@ -1,6 +1,7 @@
 //! `[cluster]`: who this node's peers are.
 
 mod member;
+mod secret;
 mod timings;
 mod tls;
 
@@ -9,15 +10,13 @@ use std::net::SocketAddr;
 use switchyard_registry::{DEFAULT_VOTERS, Timings};
 
 use member::{Member, member};
-use tls::read_tls;
+pub(crate) use tls::ClusterTls;
 
 use crate::config::HostPort;
 use crate::config::node::name;
 use crate::config::reading::{
-    FromFiles, Parsed, Section, Value, boolean, host_port, integer, refuse_plaintext,
-    socket_address,
+    Parsed, Section, Value, boolean, host_port, integer, refuse_plaintext, socket_address,
 };
-use crate::tls::PeerTls;
 
 /// `[cluster]`: the other nodes. Left out: a cluster of one, which needs no port for peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +34,7 @@ pub(crate) struct Cluster {
     /// Leases and elections.
     pub(crate) timings: Timings,
     /// TLS between nodes; `None`: they talk in plain text.
-    pub(crate) tls: Option<FromFiles<PeerTls>>,
+    pub(crate) tls: Option<ClusterTls>,
 }
 
 /// How a node without data comes to its cluster.
@@ -53,11 +52,12 @@ const MOST_VOTERS: u64 = 9;
 
 impl Cluster {
     /// Reads the section of the node called `node_name`, if that is known. The file `is_shared` by several nodes
-    /// if that name comes from a variable.
+    /// if that name comes from a variable. After a reload, the certificate stays that of the `running` node's name.
     pub(crate) fn read(
         mut section: Section<'_>,
         node_name: Option<&str>,
         is_shared: bool,
+        running: Option<&str>,
     ) -> Option<Self> {
         let name = section.required("name", name);
         let listen = section.required("listen", socket_address);
@@ -67,10 +67,11 @@ impl Cluster {
         let voters = section.optional("voters", voters);
         let timings = timings::read(&mut section);
         let insecure = section.optional("insecure", boolean).unwrap_or(false);
-        let tls = section.section("tls");
-        let is_plain = tls.is_none();
-        let tls = tls.map(|tls| read_tls(tls, node_name));
         let advertise = advertise.or_else(|| listen.map(HostPort::from));
+        let is_plain = !ClusterTls::is_wanted(&section);
+        let hosts = advertise.iter().cloned().chain(listen.map(HostPort::from));
+        let hosts = hosts.filter(|it| !it.is_unspecified()).map(|it| it.host());
+        let tls = ClusterTls::read(&mut section, running.or(node_name), hosts.collect());
         if let (Some(listen), Some(advertise)) = (listen, &advertise) {
             check_addresses(&section, listen, advertise, insecure || !is_plain);
         }
@@ -108,10 +109,7 @@ impl Cluster {
             entry: entry?,
             voters: voters?,
             timings,
-            tls: match tls {
-                Some(tls) => Some(tls?),
-                None => None,
-            },
+            tls: if is_plain { None } else { Some(tls?) },
         })
     }
 }

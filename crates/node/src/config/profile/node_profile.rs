@@ -13,6 +13,8 @@ pub(crate) struct NodeProfile {
     certificates: Vec<CertificateFile>,
     /// Why that configuration is not the one in the file.
     stale: Option<String>,
+    /// A change of credentials that is half done.
+    transition: Option<&'static str>,
 }
 
 impl NodeProfile {
@@ -24,6 +26,7 @@ impl NodeProfile {
             certificates: running.certificates.clone(),
             stale: (!pending.is_empty())
                 .then(|| format!("its configuration changed in {keys}, which needs a restart")),
+            transition: transition(running),
         }
     }
 
@@ -35,6 +38,19 @@ impl NodeProfile {
             stale: Some(stale.to_owned()),
             ..Self::new(running, &[])
         }
+    }
+}
+
+fn transition(config: &Config) -> Option<&'static str> {
+    let tls = config.cluster_tls()?;
+    if tls.ca()?.ids().len() > 1 {
+        Some("it accepts two cluster secrets: once all nodes do, remove the old one")
+    } else if tls.files.is_some() {
+        Some(
+            "it accepts both the cluster secret and [cluster.tls]: once all nodes do, remove one of them",
+        )
+    } else {
+        None
     }
 }
 
@@ -50,6 +66,7 @@ impl Profile for NodeProfile {
     fn findings(&self) -> Findings {
         let mut findings = expiry::findings(&self.certificates, UnixTime::now().as_secs());
         findings.warnings.extend(self.stale.clone());
+        findings.warnings.extend(self.transition.map(str::to_owned));
         findings
     }
 }

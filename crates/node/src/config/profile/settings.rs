@@ -57,6 +57,17 @@ fn cluster(cluster: &Cluster) -> Vec<Setting> {
         Setting::shown("cluster.election_timeout_min", shortest.as_millis()),
         Setting::shown("cluster.election_timeout_max", longest.as_millis()),
     ];
+    // With a second credential, nodes whose new secrets differ still connect until that one is removed.
+    if let Some(tls) = &cluster.tls
+        && let Some(ca) = tls.ca()
+    {
+        let ids = set(ca.ids().iter().map(|id| format!("CA {id}")));
+        if ca.ids().len() > 1 {
+            settings.push(Setting::shown("the pair of cluster secrets", ids));
+        } else if tls.files.is_some() {
+            settings.push(Setting::shown("the cluster secret", ids));
+        }
+    }
     if let Entry::Members(members) = &cluster.entry {
         let members = members
             .iter()

@@ -22,7 +22,7 @@ pub(crate) use key::{Key, Keys, list, set};
 pub(super) use problem::Problems;
 pub(crate) use problem::{ConfigError, UnusedKeys};
 pub(crate) use secret_file::read_secret_file;
-pub(super) use secret_file::{check_secret, secret_file};
+pub(super) use secret_file::{check_secret, secret_env, secret_file};
 pub(crate) use section::{Section, refuse_plaintext};
 pub(crate) use snapshot::{FileChange, Snapshot};
 pub(super) use suggestion::{misspelling_of, nearest, suggestion};

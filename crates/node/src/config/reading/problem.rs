@@ -1,9 +1,11 @@
-use std::cell::{RefCell, RefMut};
+use std::cell::{OnceCell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::snapshot::Snapshot;
+use crate::tls::NodeCertificate;
 use crate::tls::expiry::CertificateFile;
 
 /// Something to say about one place of a configuration file.
@@ -34,6 +36,8 @@ pub(crate) struct Problems {
     /// Each of them will be wrong one day.
     certificates: RefCell<BTreeSet<CertificateFile>>,
     snapshot: RefCell<Snapshot>,
+    /// Set if `[cluster]` names a secret, to `None` if that has an error.
+    cluster_certificate: OnceCell<Option<Arc<NodeCertificate>>>,
 }
 
 /// A configuration that cannot be used, with every reason.
@@ -64,6 +68,7 @@ impl Problems {
             notes: RefCell::default(),
             unreadable_keys: RefCell::default(),
             certificates: RefCell::default(),
+            cluster_certificate: OnceCell::new(),
         }
     }
 
@@ -137,6 +142,11 @@ impl Problems {
     /// Every file that the configuration names is read through this.
     pub(crate) fn snapshot(&self) -> RefMut<'_, Snapshot> {
         self.snapshot.borrow_mut()
+    }
+
+    /// The certificate from the cluster secret, for the TLS sections that are read after `[cluster]`.
+    pub(crate) const fn cluster_certificate(&self) -> &OnceCell<Option<Arc<NodeCertificate>>> {
+        &self.cluster_certificate
     }
 
     /// Notes when a certificate expires.

@@ -1,3 +1,4 @@
+use std::env::VarError;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -44,6 +45,19 @@ pub(crate) fn secret_file(key: &str, section: &Section<'_>, value: Value<'_>) ->
         .snapshot()
         .keep_secret(value.at(), &secret);
     Ok(secret)
+}
+
+/// The secret in the environment variable that `value` names.
+pub(crate) fn secret_env(value: Value<'_>) -> Parsed<Secret> {
+    let fault = match std::env::var(string(value)?) {
+        Ok(secret) if !secret.is_empty() => return Ok(Secret::new(&secret)),
+        Ok(_) => "empty",
+        Err(VarError::NotPresent) => "not set",
+        Err(VarError::NotUnicode(_)) => "not UTF-8",
+    };
+    value.complain(format_args!(
+        "the environment variable that it names is {fault}"
+    ))
 }
 
 /// The secret that the file at `path` holds, and the file's mode. The end of its line does not belong to it.

@@ -387,8 +387,12 @@ impl<'a> Section<'a> {
 /// Refuses an address off loopback where neither TLS nor the operator's word protects it
 /// (contract A2).
 pub(crate) fn refuse_plaintext(section: &Section<'_>, key: &'static str, name: &str) {
+    let secret = match name {
+        "cluster" => "cluster.secret_file or ",
+        _ => "",
+    };
     let message = format!(
-        "the port is open to other machines without TLS. Configure [{name}.tls], or set insecure \
+        "the port is open to other machines without TLS. Configure {secret}[{name}.tls], or set insecure \
          = true in [{name}] on a trusted network"
     );
     section.error_at_key(key, &message);

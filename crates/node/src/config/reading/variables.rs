@@ -162,7 +162,8 @@ fn expand(
             name.to_owned()
         };
         let value = environment(name).filter(|value| !value.is_empty() || default.is_none());
-        let Some(value) = value.or_else(|| default.map(OsString::from)) else {
+        let value = value.or_else(|| default.map(OsString::from));
+        let Some(value) = value.or_else(|| (name == "HOSTNAME").then(host_name)?) else {
             return Err(VariableError::Unset(shown));
         };
         let Some(value) = value.to_str() else {
@@ -174,6 +175,13 @@ fn expand(
     }
     expanded.text.push_str(rest);
     Ok(expanded)
+}
+
+/// The short host name, to which the systemd unit sets `HOSTNAME`. Shells do not export that variable, and an
+/// operator's commands must read the file as the service does.
+fn host_name() -> Option<OsString> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    name.trim().split('.').next().map(OsString::from)
 }
 
 /// The parts of `NAME` or `NAME:-default`.

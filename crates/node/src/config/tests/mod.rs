@@ -1,4 +1,5 @@
 mod access;
+mod cluster_secret;
 mod files;
 mod mistakes;
 mod mongooseim;

@@ -56,6 +56,7 @@ fn make_files(directory: &Path) {
         std::fs::copy(keys.join(key), directory.join("tls").join(name)).unwrap();
     }
     std::fs::write(directory.join("components.secret"), "secret").unwrap();
+    std::fs::write(directory.join("cluster.secret"), "s".repeat(32)).unwrap();
     let pem = |name: &str| std::fs::read_to_string(keys.join(name)).unwrap();
     let certificate = pem("gateway.pem");
     std::fs::write(directory.join("ca.pem"), &certificate).unwrap();

@@ -1,11 +1,14 @@
 //! TLS between nodes (contract A2).
 
+mod cluster_guide;
+mod cluster_secret;
+mod machine;
+
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http, switchyard, tls};
+use anyhow::{Result, ensure};
+use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http};
 
 /// Has `switchyard cluster certs` make certificates of these nodes in `dir`.
 pub(crate) fn make_certificates(dir: &Path, nodes: &[&str]) -> Result<String> {
@@ -108,7 +111,7 @@ fn contract_a2_other_certificates_and_plain_text_are_refused_on_both_sides() -> 
         (
             "plain text",
             "the peer does not speak TLS",
-            "if it speaks TLS, [cluster.tls] is missing here",
+            "if it speaks TLS, the cluster secret or [cluster.tls] is missing here",
         ),
     ];
     for (case, said_by_node1, said_by_the_other) in refusals {
@@ -156,101 +159,4 @@ fn contract_a2_a_node_does_not_start_with_the_certificate_of_another() -> Result
         "{output:?}"
     );
     Ok(())
-}
-
-#[test]
-fn the_manual_starts_three_nodes_with_tls() -> Result<()> {
-    let page = include_str!("../../../docs/guides/cluster.md");
-    let block = |start: &str| blocks(page, start);
-    let commands = block("```sh\n")[0]
-        .lines()
-        .filter(|line| !line.starts_with("cargo "));
-    let commands = commands.collect::<Vec<_>>().join("\n");
-    Cluster::prepare(3)?.run(|cluster| {
-        shell(cluster.dir(), &format!("{commands}\ncp tls/* ."))?;
-        for node in cluster.iter() {
-            let config = node.config();
-            let listener = format!(
-                "port = {}\nip_address = \"127.0.0.1\"",
-                config.components[0].port()
-            );
-            let mut text = block("```text\n")
-                .concat()
-                .replace("${NODE}", node.name())
-                .replace(
-                    "[node]",
-                    &format!("[node]\ndata_dir = {:?}", config.data_dir),
-                )
-                .replace("0.0.0.0:7371", &config.peers.to_string())
-                .replace("127.0.0.1:7391", &config.http.to_string())
-                .replace("port = 8888", &listener);
-            for peer in &config.founders {
-                text = text.replace(
-                    &format!("{}.internal:7371", peer.name),
-                    &peer.address.to_string(),
-                );
-            }
-            edit(node, |_| {
-                format!("{text}[api]\nlisten = \"{}\"\n", config.api)
-            })?;
-        }
-        cluster.start_all()?;
-        let expected = tls::certificate(&certificates_of(cluster).join("node2.pem"))?;
-        tls::presents(cluster[1].config().components[0], "node2", &expected)?;
-        tls::presents(cluster[1].config().peers, "node2", &expected)?;
-        use_the_api_as_the_manual_says(cluster)
-    })
-}
-
-/// Opens the API of the first node, then drains the second with the commands for an upgrade.
-fn use_the_api_as_the_manual_says(cluster: &mut Cluster) -> Result<()> {
-    let page = include_str!("../../../docs/operations/tls.md");
-    let (_, page) = page
-        .split_once("## Use the API remotely")
-        .context("no section")?;
-    let address = cluster[0].config().api.to_string();
-    let sections = blocks(page, "```text\n")[0]
-        .replace("${NODE}", "node1")
-        .replace("0.0.0.0:7381", &address);
-    cluster[0].terminate()?;
-    let plain = format!("[api]\nlisten = \"{address}\"\n");
-    edit(&cluster[0], |text| text.replace(&plain, &sections))?;
-    cluster.start_all()?;
-
-    // The manual's host names do not resolve here, so OpenSSL checks that the certificates cover them.
-    let dir = certificates_of(cluster);
-    let mut commands = blocks(page, "```sh\n")[0].to_owned();
-    for node in cluster.iter().map(Node::name) {
-        let verify =
-            format!("openssl verify -CAfile ca.pem -verify_hostname {node}.internal {node}.pem");
-        shell(&dir, &verify)?;
-        commands = commands.replace(&format!("{node}.internal:7381"), &address);
-    }
-    let upgrade = include_str!("../../../docs/operations/upgrades.md");
-    let upgrade = blocks(upgrade, "```sh\n")[0].lines();
-    let upgrade: Vec<&str> = upgrade.filter(|it| it.starts_with("switchyard ")).collect();
-    commands += &upgrade.join("\n");
-    eventually("the manual's commands to succeed", PATIENCE, || {
-        let output = shell(&dir, &commands)?;
-        ensure!(output.contains("drained"), "{output}");
-        Ok(())
-    })
-}
-
-/// The code blocks of `page` that begin with `start`.
-fn blocks<'a>(page: &'a str, start: &str) -> Vec<&'a str> {
-    let blocks = page.split(start).skip(1);
-    blocks.filter_map(|it| it.split("```").next()).collect()
-}
-
-/// Runs `commands` in `dir`, with `switchyard` as the program under test. Returns their output.
-fn shell(dir: &Path, commands: &str) -> Result<String> {
-    let script = format!("set -e\nswitchyard() {{ \"$0\" \"$@\"; }}\n{commands}");
-    let output = Command::new("sh")
-        .args(["-c", &script])
-        .arg(switchyard()?)
-        .current_dir(dir)
-        .output()?;
-    ensure!(output.status.success(), "{output:?}");
-    Ok(String::from_utf8(output.stdout)?)
 }

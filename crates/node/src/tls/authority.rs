@@ -1,12 +1,17 @@
-use std::fmt::Write as _;
+//! Issues X.509 certificates, for `cluster certs` and for the cluster secret.
+
 use std::net::IpAddr;
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
 };
 use sha1::{Digest, Sha1};
+
+/// Where clients on the same machine find every node.
+pub(crate) const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Clocks of other machines may be behind.
@@ -15,10 +20,10 @@ const BACKDATED: Duration = Duration::from_secs(3600);
 const AUTHORITY_DAYS: u32 = 3650;
 
 /// Issues certificates. It is made of its key alone: what else is in its certificate follows.
-pub(super) struct Authority(Issuer<'static, KeyPair>);
+pub(crate) struct Authority(Issuer<'static, KeyPair>);
 
 /// Whose certificate it is.
-pub(super) enum Subject<'a> {
+pub(crate) enum Subject<'a> {
     /// A node, reached at these hosts by clients of its API.
     Node(&'a str, &'a [String]),
     /// A client of the API.
@@ -27,23 +32,39 @@ pub(super) enum Subject<'a> {
 
 impl Authority {
     /// The authority with this key.
-    pub(super) fn new(key: KeyPair) -> Self {
+    pub(crate) fn new(key: KeyPair) -> Self {
         Self(Issuer::new(authority(&key), key))
     }
 
     /// The certificate of the authority with this key, PEM.
-    pub(super) fn certificate(key: &KeyPair) -> Result<String, Error> {
+    pub(crate) fn certificate(key: &KeyPair) -> Result<String, Error> {
         let mut params = authority(key);
-        set_validity(&mut params, AUTHORITY_DAYS);
+        set_validity(&mut params, days_from_now(AUTHORITY_DAYS));
         Ok(params.self_signed(key)?.pem())
     }
 
+    /// A short fingerprint of its key, which is also part of its name.
+    pub(super) fn id(&self) -> String {
+        id(self.0.key())
+    }
+
+    /// A certificate for the CA `other`, which may be this one, as PEM. It never expires, and leaves room for a
+    /// cross-signed CA below it.
+    pub(super) fn certify(&self, other: &Self) -> Result<String, Error> {
+        let mut params = authority(other.0.key());
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+        params.use_authority_key_identifier_extension = true;
+        params.not_before = date_time_ymd(1970, 1, 2);
+        params.not_after = date_time_ymd(9999, 1, 1);
+        Ok(params.signed_by(other.0.key(), &self.0)?.pem())
+    }
+
     /// A certificate for the holder of `key`, PEM.
-    pub(super) fn issue(
+    pub(crate) fn issue(
         &self,
         subject: &Subject<'_>,
         key: &KeyPair,
-        days: u32,
+        validity: Range<SystemTime>,
     ) -> Result<String, Error> {
         let mut params = CertificateParams::default();
         let (Subject::Node(name, _) | Subject::Operator(name)) = *subject;
@@ -64,27 +85,34 @@ impl Authority {
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        set_validity(&mut params, days);
+        set_validity(&mut params, validity);
         Ok(params.signed_by(key, &self.0)?.pem())
     }
 }
 
 fn authority(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
-    // Two authorities never have the same name.
-    let mut name = "Switchyard CA ".to_owned();
-    for byte in Sha1::digest(key.der_bytes()).iter().take(6) {
-        // Into a string that cannot fail.
-        let _ = write!(name, "{byte:02x}");
-    }
+    // Two authorities never have the same name. Nodes of all versions must derive the same one.
+    let name = format!("Switchyard CA {}", id(key));
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn set_validity(params: &mut CertificateParams, days: u32) {
+fn id(key: &KeyPair) -> String {
+    let digest = Sha1::digest(key.der_bytes());
+    let bytes = digest.iter().take(6);
+    bytes.map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A validity period that includes the present.
+pub(crate) fn days_from_now(days: u32) -> Range<SystemTime> {
     let now = SystemTime::now();
-    params.not_before = (now - BACKDATED).into();
-    params.not_after = (now + DAY * days).into();
+    now - BACKDATED..now + DAY * days
+}
+
+fn set_validity(params: &mut CertificateParams, validity: Range<SystemTime>) {
+    params.not_before = validity.start.into();
+    params.not_after = validity.end.into();
 }

@@ -1,3 +1,5 @@
+//! The files of `switchyard cluster certs`: a CA and the certificates that it issues.
+
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -6,14 +8,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
-use super::authority::{Authority, Subject};
+use crate::tls::authority::{Authority, LOCAL_HOSTS, Subject, days_from_now};
 
 /// The name of the operator's certificate, which no node may have.
 const OPERATOR: &str = "operator";
 /// The name of the authority's files, which no node may have.
 const AUTHORITY: &str = "ca";
-/// Where clients on the same machine find the API of every node.
-const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// A directory with the certificates of a cluster.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl CertificateDirectory {
         self.check_names(nodes, hosts)?;
         let (authority, made) = self.authority()?;
         let mut outcomes = vec![(AUTHORITY.to_owned(), made)];
-        let local = LOCAL.map(str::to_owned);
+        let local = LOCAL_HOSTS.map(str::to_owned);
         let hosts = [&local[..], hosts].concat();
         for node in nodes {
             let made = self.issue(&authority, &Subject::Node(node, &hosts), node, days)?;
@@ -80,7 +80,8 @@ impl CertificateDirectory {
     /// A certificate with the name of another node could speak as that node.
     fn check_names(&self, nodes: &[String], hosts: &[String]) -> Result<()> {
         for node in nodes {
-            let is_taken = [AUTHORITY, OPERATOR].contains(&&**node) || LOCAL.contains(&&**node);
+            let is_taken =
+                [AUTHORITY, OPERATOR].contains(&&**node) || LOCAL_HOSTS.contains(&&**node);
             ensure!(!is_taken, "{node} cannot be used as a node name here");
         }
         for host in hosts {
@@ -117,7 +118,7 @@ impl CertificateDirectory {
         if file.exists() {
             return Ok(Outcome::Kept);
         }
-        let certificate = authority.issue(subject, &key, days);
+        let certificate = authority.issue(subject, &key, days_from_now(days));
         let certificate = certificate.with_context(|| format!("no certificate for {name}"))?;
         write(&file, &certificate, 0o644)?;
         Ok(Outcome::Made)
