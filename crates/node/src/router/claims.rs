@@ -70,14 +70,31 @@ impl Switch {
                 "Instance continues on a new connection"
             );
         }
+        // An heir may be the older instance itself.
+        if seat.is_none_or(|it| it.heir_to.is_none()) && self.has_older_instance(instance) {
+            instance.state.lock().overlaps(Instant::now());
+        }
         Ok(())
     }
 
+    /// Whether the table lists a connected or awaited instance that gets the untagged responses before `instance`.
+    fn has_older_instance(&self, instance: &LocalInstance) -> bool {
+        let (topology, own) = (&self.domains().topology, self.registry().node_id());
+        let has_older = |domain: Domain| {
+            let listing = topology.listing(domain.as_str());
+            let awaited = listing.seats.iter().filter(|it| it.is_awaited);
+            let mut all = listing
+                .rows
+                .iter()
+                .chain(awaited.map(|it| &it.registration));
+            let own = (all.clone()).find(|it| (it.node, it.id) == (own, instance.registration));
+            own.is_some_and(|own| all.any(|it| it.rank.order < own.rank.order))
+        };
+        topology.supports_replicas() && self.dispatcher.domains_of(&instance.name).any(has_older)
+    }
+
     fn expect_tags(&self, instance: &LocalInstance, id: InstanceId) {
-        let domains = instance.name.domains(self.hosts());
-        let domains = domains
-            .iter()
-            .filter_map(|it| Domain::prepare(it.as_str()).ok());
+        let domains = self.dispatcher.domains_of(&instance.name);
         let tags = domains.map(|domain| Tag::new(&domain, id));
         instance.state.lock().expect_tags(tags);
     }

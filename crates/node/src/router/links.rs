@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use switchyard_listener::{Delivery, Outbox};
+use switchyard_listener::Delivery;
 use switchyard_registry::Incarnation;
 
 use super::batch::{Batch, Envelope};
+use super::components::LocalInstance;
 use super::dispatcher::Dispatcher;
+use super::session::departure;
 use super::switch::Switch;
 use super::undeliverable::Undeliverable;
 use super::uplinks::{StreamKey, Uplink};
@@ -20,7 +22,9 @@ impl LocalDelivery for Switch {
             let uplinks = &self.dispatcher.resolver.uplinks;
             return uplinks.accept_report(&to.name, delivery);
         };
-        holder.receive(&mut delivery);
+        if departure::accept_report(&holder, &mut delivery) {
+            return Outcome::Accepted;
+        }
         if let Some(domain) = Uplink::domain_in(&to.name) {
             self.dispatcher
                 .resolver
@@ -28,9 +32,9 @@ impl LocalDelivery for Switch {
                 .note_sent(domain, &delivery.bytes);
         }
         if to.is_from_version_1() {
-            return accept_from_version_1(&self.dispatcher, &holder.outbox, delivery);
+            return accept_from_version_1(&self.dispatcher, &holder, delivery);
         }
-        let accept = |it| self.dispatcher.egress.accept_from_peer(&holder.outbox, it);
+        let accept = |it| self.dispatcher.egress.accept_from_peer(&holder, it);
         let is_taken = |it: &Outcome| matches!(it, Outcome::Accepted | Outcome::Congested);
         self.dispatcher
             .behind_joins(Some(&holder), delivery, accept, is_taken)
@@ -54,15 +58,15 @@ impl LocalDelivery for Switch {
 /// A node of cluster version 1 cannot read a partial reject, so this node takes over such a delivery and its bounces.
 fn accept_from_version_1(
     dispatcher: &Arc<Dispatcher>,
-    outbox: &Outbox,
+    instance: &LocalInstance,
     mut delivery: Delivery,
 ) -> Outcome {
     let mut rejected = Vec::new();
     dispatcher
         .egress
-        .screen(outbox, &mut delivery, &mut rejected);
+        .screen(&instance.outbox, &mut delivery, &mut rejected);
     match rejected[..] {
-        [] => return dispatcher.egress.accept_from_peer(outbox, delivery),
+        [] => return dispatcher.egress.accept_from_peer(instance, delivery),
         [(_, Undeliverable::Denied)] if delivery.count == 0 => {
             delivery.refuse();
             return Outcome::Denied;
@@ -74,7 +78,7 @@ fn accept_from_version_1(
     let outcome = if delivery.count == 0 {
         Outcome::Accepted
     } else {
-        dispatcher.egress.accept_from_peer(outbox, delivery)
+        dispatcher.egress.accept_from_peer(instance, delivery)
     };
     match receipt {
         Some(receipt) if matches!(outcome, Outcome::Accepted | Outcome::Congested) => {

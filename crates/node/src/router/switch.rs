@@ -254,12 +254,14 @@ impl Router for Switch {
     }
 
     fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>) {
+        self.withdraw_unwritten(outbox, &deliveries);
         for delivery in deliveries {
             self.dispatcher.take_back_unwritten(delivery, Some(outbox));
         }
     }
 
-    fn unacknowledged(&self, delivery: Delivery) {
+    fn unacknowledged(&self, mut delivery: Delivery) {
+        self.withdraw_unacknowledged(&mut delivery);
         self.dispatcher
             .bounce(&delivery, Undeliverable::Unacknowledged);
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchyard_listener::Domain;
-use switchyard_registry::{DomainKey, Listing, Name, NodeId, Registration, Registry};
+use switchyard_registry::{
+    ClusterVersion, DomainKey, Listing, Name, NodeId, Registration, Registry,
+};
 use tokio::time::Instant;
 
 use crate::federation::Federation;
@@ -23,6 +25,9 @@ pub(crate) trait Topology: Send + Sync {
 
     /// Whether all nodes route responses by their tags (contract B2).
     fn supports_replicas(&self) -> bool;
+
+    /// Whether all nodes have cluster version 4.
+    fn supports_continuity(&self) -> bool;
 
     /// Increases with each change of the table.
     fn generation(&self) -> u64;
@@ -87,6 +92,10 @@ impl Topology for LiveTopology {
 
     fn has_lease(&self) -> bool {
         self.registry.lease_runs()
+    }
+
+    fn supports_continuity(&self) -> bool {
+        self.registry.supports(ClusterVersion::V4)
     }
 
     fn supports_replicas(&self) -> bool {

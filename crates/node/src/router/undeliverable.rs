@@ -14,6 +14,8 @@ pub(crate) enum Undeliverable {
     ComponentLost,
     /// The component's listener does not let the sender in.
     Denied,
+    /// A drained instance did not respond to the iq request (contract B5).
+    Drained,
     /// The component's listener is `strict` (contract G2).
     Filtered,
     /// The component took nothing for longer than the patience of its senders.
@@ -83,6 +85,10 @@ impl Undeliverable {
             Self::Denied => (
                 NotAllowed,
                 "the component does not accept stanzas from this sender",
+            ),
+            Self::Drained => (
+                RemoteServerTimeout,
+                "the component was taken out of service before it responded",
             ),
             Self::Filtered => (BadRequest, "the component's listener is strict"),
             Self::UnparsableSender => (
@@ -201,7 +207,7 @@ mod tests {
     /// Alerts look for them.
     #[test]
     fn metrics_keep_the_names_of_reasons() {
-        let undeliverable = "away component_lost denied filtered overloaded peer_gone peer_unreachable \
+        let undeliverable = "away component_lost denied drained filtered overloaded peer_gone peer_unreachable \
                              registry_unavailable remote_busy remote_denied remote_dns \
                              remote_refused remote_timeout remote_tls remote_too_long \
                              remote_unconfirmed remote_unknown \

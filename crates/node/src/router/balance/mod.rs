@@ -1,5 +1,6 @@
 //! Chooses among the instances of a domain (contract R2, B1, B2). No I/O.
 
+mod delegation;
 mod hash;
 mod tag;
 #[cfg(test)]
@@ -8,6 +9,7 @@ mod tests;
 use switchyard_listener::{Domain, Stanza, jid};
 use switchyard_registry::{InstanceId, NodeId, Placement, Policy, Rank, RegistrationId};
 
+use self::delegation::delegating_user;
 use self::hash::{hash, mix};
 pub(crate) use self::tag::{Tag, is_request, is_response};
 
@@ -153,7 +155,13 @@ impl Selector {
         Some(match &self.active[..] {
             [] => 0,
             [only] => only.index,
-            _ => self.for_pair(domain, stanza.sender_in(bytes), stanza.recipient_in(bytes)),
+            _ => {
+                let user = self.needs_sender().then(|| delegating_user(bytes, stanza));
+                let user = user.flatten();
+                let from = user.as_ref().map(String::as_bytes);
+                let from = from.unwrap_or_else(|| stanza.sender_in(bytes));
+                self.for_pair(domain, from, stanza.recipient_in(bytes))
+            }
         })
     }
 

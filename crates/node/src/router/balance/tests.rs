@@ -99,6 +99,27 @@ fn contract_b2_a_response_follows_the_tag_of_its_own_domain() {
     );
 }
 
+#[test]
+fn contract_b1_only_a_server_delegates_for_a_user() {
+    for policy in [Policy::Local, Policy::Sender] {
+        let all = candidates(policy, &[0, 1, 2, 3]);
+        let of = |from: &str| choice(&all, &format!("<message from='{from}'/>"));
+        for user in 0..40 {
+            let wrapped = |from: &str, version: u8| {
+                let xml = format!(
+                    "<iq type='set' from='{from}'><d:delegation xmlns:d='urn:xmpp:delegation:{version}'>\
+                     <forwarded xmlns='urn:xmpp:forward:0'><iq xmlns='jabber:client' \
+                     from='&#x55;{user}@chat.example/a&amp;b'/></forwarded></d:delegation></iq>"
+                );
+                choice(&all, &xml)
+            };
+            let own = of(&format!("u{user}@chat.example"));
+            assert_eq!([1, 2].map(|it| wrapped("chat.example", it)), [own; 2]);
+            assert_eq!(wrapped("eve@chat.example", 2), of("eve@chat.example"));
+        }
+    }
+}
+
 /// Releases must agree on these values, or traffic moves and responses are lost during an upgrade.
 #[test]
 fn contract_b1_b2_golden_choices_and_tags() {

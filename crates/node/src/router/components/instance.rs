@@ -1,24 +1,24 @@
 //! The state of one instance on its present connection. No I/O: events and time are inputs.
 
 use std::collections::VecDeque;
-use std::hash::Hasher;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fnv::FnvHasher;
-use switchyard_listener::{Domain, Stanza, Timestamp};
+use switchyard_listener::{Delivery, Domain, Stanza, StanzaKind, Timestamp};
 use switchyard_registry::InstanceId;
 use tokio::time::Instant;
 
-use super::response_ids::response_ids;
+use super::iq_ids::{digest, response_ids};
+use super::overlap::{OpenIds, Overlap};
+use super::unanswered::Unanswered;
 use crate::router::balance::{Tag, is_request, is_response};
 use crate::stanzas::stanzas_in;
 
 /// Only a drain needs the list of requests. Responses are routed by their tags, so these bounds lose none.
 const MAX_REQUESTS: usize = 1024;
 const EXPIRY: Duration = Duration::from_secs(120);
-/// How long a request that is not in the list counts as outstanding.
+/// How long the requests of an earlier connection count as outstanding.
 const UNTRACKED: Duration = Duration::from_secs(10);
 /// Time for the other nodes to learn of a drain, and for the instance to respond to its last stanzas.
 const DRAIN_GRACE: Duration = Duration::from_secs(2);
@@ -42,7 +42,12 @@ pub(crate) struct Instance {
     tags: Vec<Tag>,
     /// The hash of the original id of each open request, with its expiry, oldest first.
     open: VecDeque<(u64, Instant)>,
+    /// The number of open requests that did not fit into the list, and the expiry of the newest.
+    unlisted: Option<(usize, Instant)>,
     untracked_until: Option<Instant>,
+    /// Present for a while if it connected beside an older instance.
+    overlap: Option<Box<Overlap>>,
+    unanswered: Unanswered,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -63,8 +68,8 @@ enum Phase {
 pub(crate) enum Requester {
     /// The request comes from a domain that the instance does not hold.
     Foreign,
-    /// No other instance can receive the response.
-    Sole,
+    /// It is the only instance, so it uses its tag only for an id that a departed one has left open.
+    Sole(Tag),
     Tagged(Tag),
 }
 
@@ -94,7 +99,68 @@ impl Instance {
         self.untracked_until = Some(now + UNTRACKED);
     }
 
-    /// Records the requests among `stanzas`. Returns all `stanzas` rewritten, if any needs a tag.
+    /// An older instance may have open requests without a tag.
+    pub(crate) fn overlaps(&mut self, now: Instant) {
+        self.overlap = Some(Box::new(Overlap::new(now)));
+    }
+
+    /// The ids that other instances must not use without a tag once this one has left, if there are any.
+    pub(crate) fn open_ids(&mut self, now: Instant) -> Option<OpenIds> {
+        self.expire(now);
+        match self.unlisted {
+            Some(_) => Some(OpenIds::Any),
+            None if self.open.is_empty() => None,
+            None => Some(OpenIds::Known(self.open.iter().map(|it| it.0).collect())),
+        }
+    }
+
+    /// Takes the [`Self::open_ids`] of another instance.
+    pub(crate) fn avoid_ids(&mut self, ids: &OpenIds) {
+        if let Some(overlap) = &mut self.overlap {
+            overlap.avoid(ids);
+        }
+    }
+
+    /// False if [`Self::is_stray`] holds for none of `stanzas`.
+    pub(crate) fn may_have_strays(&mut self, stanzas: &[u8], now: impl Fn() -> Instant) -> bool {
+        if self.overlap.is_none() || response_ids(stanzas).next().is_none() {
+            return false;
+        }
+        self.expire(now());
+        self.overlap.is_some()
+    }
+
+    /// Whether `stanza` responds to a request of an instance that has left. Must precede [`Self::receive`].
+    pub(crate) fn is_stray(&self, bytes: &[u8], stanza: &Stanza) -> bool {
+        is_response(bytes, stanza)
+            && !self.has_own_tag(bytes, stanza)
+            && (self.overlap.as_ref().zip(stanza.id))
+                .is_some_and(|(overlap, id)| !overlap.owns(digest(id.of(bytes))))
+    }
+
+    /// Records the requests among `stanzas`, which its outbox has taken.
+    pub(crate) fn note_requests(&mut self, stanzas: &[u8], now: Instant) {
+        for stanza in stanzas_in(stanzas) {
+            if is_request(stanzas, &stanza) {
+                self.unanswered.insert(stanzas, &stanza, now);
+            }
+        }
+    }
+
+    /// Forgets `stanza` if it is a request, because it bounces or goes elsewhere. True if it has had its error already.
+    pub(crate) fn withdraw_request(&mut self, bytes: &[u8], stanza: &Stanza) -> bool {
+        is_request(bytes, stanza)
+            && self
+                .unanswered
+                .remove(bytes, stanza, stanza.sender_in(bytes))
+    }
+
+    /// The requests that it has not responded to, for the caller to bounce. Later responses to them are dropped.
+    pub(crate) fn fail_requests(&mut self) -> Delivery {
+        self.unanswered.fail()
+    }
+
+    /// Records the iqs among `stanzas`. Returns all `stanzas` rewritten, if a request needs a tag or a response is too late.
     pub(crate) fn send(
         &mut self,
         bytes: &[u8],
@@ -109,22 +175,35 @@ impl Instance {
                 out.extend_from_slice(stanza.span.of(bytes));
             }
         };
-        let requests = stanzas.iter().enumerate();
-        for (index, stanza) in requests.filter(|(_, it)| is_request(bytes, it)) {
+        let iqs = stanzas.iter().enumerate();
+        for (index, stanza) in iqs.filter(|(_, it)| it.kind == StanzaKind::Iq) {
+            if !is_request(bytes, stanza) {
+                if self
+                    .unanswered
+                    .remove(bytes, stanza, stanza.recipient_in(bytes))
+                {
+                    copy(&stanzas[written..index], &mut out);
+                    written = index + 1;
+                }
+                continue;
+            }
+            let Some(id) = stanza.id.map(|it| digest(it.of(bytes))) else {
+                continue;
+            };
             match requester(stanza) {
                 Requester::Foreign => continue,
-                Requester::Sole => {}
-                Requester::Tagged(tag) => {
+                Requester::Sole(_) if self.overlap.as_mut().is_none_or(|it| it.claim(id)) => {}
+                Requester::Sole(tag) | Requester::Tagged(tag) => {
                     self.expect_tags([tag]);
                     copy(&stanzas[written..index], &mut out);
                     tag.write(bytes, stanza, &mut out);
                     written = index + 1;
                 }
             }
-            match stanza.id {
-                Some(_) if self.open.len() >= MAX_REQUESTS => self.continued(now),
-                Some(id) => self.open.push_back((digest(id.of(bytes)), now + EXPIRY)),
-                None => {}
+            if self.open.len() < MAX_REQUESTS {
+                self.open.push_back((id, now + EXPIRY));
+            } else {
+                self.unlisted = Some((self.unlisted.map_or(0, |it| it.0) + 1, now + EXPIRY));
             }
         }
         (written > 0).then(|| {
@@ -144,14 +223,18 @@ impl Instance {
                 }
             }
         }
-        if !self.open.is_empty() {
+        if self.has_open_requests() {
             let now = now();
             self.expire(now);
             for id in response_ids(restored.as_deref().unwrap_or(stanzas)).map(digest) {
                 if let Some(index) = self.open.iter().position(|(open, _)| *open == id) {
                     self.open.remove(index);
-                    self.stay_open_until(now + QUIET);
+                } else if let Some((count, expiry)) = self.unlisted {
+                    self.unlisted = (count > 1).then_some((count - 1, expiry));
+                } else {
+                    continue;
                 }
+                self.stay_open_until(now + QUIET);
             }
         }
         restored.map(Bytes::from)
@@ -228,7 +311,8 @@ impl Instance {
         now: Instant,
     ) -> DrainStep {
         self.expire(now);
-        if has_backlog || !self.open.is_empty() || self.untracked_until > Some(now) {
+        let is_waiting = self.has_open_requests() || self.untracked_until > Some(now);
+        if has_backlog || is_waiting || !self.unanswered.is_empty(now) {
             self.stay_open_until(now + QUIET);
         }
         let Phase::Draining { deadline, quiet_at } = &mut self.phase else {
@@ -248,6 +332,10 @@ impl Instance {
         step
     }
 
+    fn has_open_requests(&self) -> bool {
+        !self.open.is_empty() || self.unlisted.is_some()
+    }
+
     fn stay_open_until(&mut self, until: Instant) {
         if let Phase::Draining {
             quiet_at: Some(at), ..
@@ -263,11 +351,7 @@ impl Instance {
 
     fn expire(&mut self, now: Instant) {
         while self.open.pop_front_if(|(_, at)| *at <= now).is_some() {}
+        self.unlisted.take_if(|(_, at)| *at <= now);
+        self.overlap.take_if(|it| it.is_over(now));
     }
-}
-
-fn digest(id: &[u8]) -> u64 {
-    let mut hasher = FnvHasher::default();
-    hasher.write(id);
-    hasher.finish()
 }

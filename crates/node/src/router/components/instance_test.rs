@@ -37,7 +37,7 @@ fn contract_b2_b5_a_drain_waits_for_every_response_tagged_or_not() {
         for second in 0.. {
             let now = start + second * SECOND;
             if second < 20 && rng.u8(..4) == 0 {
-                let requester = rng.choice([Requester::Sole, Requester::Tagged(tag())]);
+                let requester = rng.choice([Requester::Sole(tag()), Requester::Tagged(tag())]);
                 open.push((second, ask(&mut instance, second, requester.unwrap(), now)));
             }
             if !open.is_empty() {
@@ -81,4 +81,24 @@ fn contract_b5_unanswered_requests_expire() {
         instance.poll_drain(true, false, start + *second * SECOND) == DrainStep::Close
     };
     assert_eq!((0..600).find(is_closed), Some(120));
+}
+
+#[test]
+fn contract_b5_a_drain_waits_for_more_requests_than_its_list_holds() {
+    let (mut instance, start) = (Instance::default(), Instant::now());
+    let sole = Requester::Sole(tag());
+    let mut responses: Vec<_> = (0..2000)
+        .map(|id| ask(&mut instance, id, sole, start))
+        .collect();
+    let last = responses.pop().unwrap();
+    instance.receive(&responses.concat(), || start);
+    instance.drain(start + 600 * SECOND);
+    let is_closed = |second: &u32| {
+        let now = start + *second * SECOND;
+        if *second == 50 {
+            instance.receive(&last, || now);
+        }
+        instance.poll_drain(true, false, now) == DrainStep::Close
+    };
+    assert_eq!((0..600).find(is_closed), Some(51));
 }

@@ -39,6 +39,8 @@ pub(crate) struct LocalComponents {
     registrations: DashMap<RegistrationId, Arc<LocalInstance>>,
     /// Those who have held a domain, until their outboxes are settled.
     leaving: DashMap<DomainKey, Vec<Arc<LocalInstance>>>,
+    /// The instances that are draining, or were drained a moment ago.
+    draining: Mutex<Vec<Arc<LocalInstance>>>,
     /// Locked for each change, so that who asks for one of several domains at the same instant finds
     /// all of them free or none.
     changing: Mutex<()>,
@@ -62,6 +64,7 @@ impl LocalComponents {
             domains: DashMap::default(),
             registrations: DashMap::default(),
             leaving: DashMap::default(),
+            draining: Mutex::default(),
             changing: Mutex::default(),
             changes: Signal::default(),
             next_registration: AtomicU64::new(first.0),
@@ -236,6 +239,23 @@ impl LocalComponents {
             .iter()
             .find(|it| std::ptr::eq(&*it.outbox, outbox))
             .cloned()
+    }
+
+    pub(crate) fn set_draining(&self, instance: &Arc<LocalInstance>, is_draining: bool) {
+        let mut draining = self.draining.lock();
+        draining.retain(|it| !Arc::ptr_eq(it, instance));
+        draining.extend(is_draining.then(|| Arc::clone(instance)));
+    }
+
+    pub(crate) fn draining(&self) -> Vec<Arc<LocalInstance>> {
+        self.draining.lock().clone()
+    }
+
+    /// The draining instance that has `outbox`, also after its connection has ended.
+    pub(crate) fn draining_with(&self, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
+        let draining = self.draining.lock();
+        let found = draining.iter().find(|it| std::ptr::eq(&*it.outbox, outbox));
+        found.cloned()
     }
 
     /// Whether this node has an instance of `domain` that takes traffic without a lease (contract B1).

@@ -7,6 +7,7 @@ use switchyard_registry::{Incarnation, Name, Placement, RegistrationId, TokenDig
 use tokio::time::Instant;
 
 use super::instance::Instance;
+use super::iq_ids::may_have_request;
 use crate::router::uplinks::StreamKey;
 
 /// An instance's connection to this node.
@@ -56,6 +57,20 @@ impl LocalInstance {
     /// Whether its listener has `rejoin`.
     pub(crate) fn rejoins(&self) -> bool {
         self.outbox.instance_options().rejoin
+    }
+
+    /// Queues `delivery` with `push`, and records its requests if that succeeds (contract B5).
+    pub(crate) fn deliver<E>(
+        &self,
+        delivery: Delivery,
+        push: impl FnOnce(Delivery) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if !may_have_request(&delivery.bytes) {
+            return push(delivery);
+        }
+        // The lock keeps a quick response from preceding the record.
+        let (mut state, stanzas) = (self.state.lock(), delivery.bytes.clone());
+        push(delivery).map(|()| state.note_requests(&stanzas, Instant::now()))
     }
 
     /// Gives the responses in `delivery` their original ids (contract B2). Returns its former bytes if they changed.

@@ -1,7 +1,9 @@
-//! Selects the stanzas of a delivery that a component must not receive (contract L2, G2).
+//! Selects the stanzas of a delivery that a component must not receive (contract L2, G2, B2).
 
 use switchyard_listener::{AccessRule, Decision, Delivery, Portion, Progress, Span, Stanza};
+use tokio::time::Instant;
 
+use crate::router::components::LocalInstance;
 use crate::stanzas::stanzas_in;
 
 /// The stanzas for which `is_rejected` holds.
@@ -25,6 +27,15 @@ pub(super) fn denied(delivery: &Delivery, rule: &AccessRule) -> Vec<Portion> {
         last.take_if(|(sender, _)| *sender != from);
         last.get_or_insert_with(|| (from, rule.decide(from))).1 == Decision::Deny
     })
+}
+
+/// The responses to requests of an instance that has left.
+pub(super) fn strays(delivery: &Delivery, instance: &LocalInstance) -> Vec<Portion> {
+    let mut state = instance.state.lock();
+    if !state.may_have_strays(&delivery.bytes, Instant::now) {
+        return Vec::new();
+    }
+    select(delivery, |it| state.is_stray(&delivery.bytes, it))
 }
 
 /// Neighbours become one.

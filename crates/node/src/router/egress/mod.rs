@@ -13,6 +13,7 @@ use switchyard_registry::Policy;
 
 pub(crate) use self::addresses::{canonical_sender, rewrite_addresses};
 use super::batch::Envelope;
+use super::components::LocalInstance;
 use super::metrics::RouterMetrics;
 use super::route::{ComponentTarget, Sink, Target, Targets};
 use super::undeliverable::Undeliverable;
@@ -197,11 +198,18 @@ impl Egress {
         if let Sink::Outbox(outbox) = sink {
             self.screen(outbox, &mut delivery, rejected);
         }
-        let tagged = component
-            .holder
-            .as_ref()
-            .and_then(|it| it.receive(&mut delivery));
-        self.push(sink, lineup, &envelope.to, delivery, &self.metrics.to_local)
+        let push = |it| self.push(sink, lineup, &envelope.to, it, &self.metrics.to_local);
+        let Some(instance) = &component.holder else {
+            return push(delivery);
+        };
+        let strays = admission::strays(&delivery, instance);
+        if !strays.is_empty() {
+            let why = "the instance that sent the request has disconnected";
+            self.discard(&delivery.take_out(&strays), why);
+        }
+        let tagged = instance.receive(&mut delivery);
+        instance
+            .deliver(delivery, push)
             .map_err(|(mut delivery, blocked)| {
                 // The next attempt routes by the tags again.
                 delivery.bytes = tagged.unwrap_or(delivery.bytes);
@@ -351,14 +359,20 @@ impl Egress {
         }
     }
 
-    /// Queues a delivery from another node. That node bounces the stanzas which the listener's rules reject.
-    pub(super) fn accept_from_peer(&self, outbox: &Outbox, mut delivery: Delivery) -> Outcome {
+    /// Queues a delivery from another node. That node bounces the stanzas which the listener's rules reject, and
+    /// drops the stray responses.
+    pub(super) fn accept_from_peer(
+        &self,
+        instance: &LocalInstance,
+        mut delivery: Delivery,
+    ) -> Outcome {
+        let outbox = &*instance.outbox;
         for outcome in [Outcome::Denied, Outcome::Filtered] {
             let is_filter = outcome == Outcome::Filtered;
             let portions = if is_filter {
                 self.filtered(outbox, &delivery)
             } else {
-                denied(outbox, &delivery)
+                denied_or_stray(instance, &delivery)
             };
             if portions.is_empty() {
                 continue;
@@ -375,7 +389,12 @@ impl Egress {
             }
         }
         let (count, attempt) = (delivery.count, self.tracer.attempt(&delivery));
-        let (delivery, outcome) = match outbox.push_from_peer(delivery) {
+        instance.receive(&mut delivery);
+        let pushed = match Uplink::domain_in(&instance.name) {
+            Some(_) => outbox.push_from_peer(delivery),
+            None => instance.deliver(delivery, |it| outbox.push_from_peer(it)),
+        };
+        let (delivery, outcome) = match pushed {
             Ok(()) => {
                 attempt.note(|| queued(outbox));
                 self.metrics.from_peer.add(count.into());
@@ -457,6 +476,19 @@ fn denied(outbox: &Outbox, delivery: &Delivery) -> Vec<Portion> {
     outbox
         .access()
         .map_or_else(Vec::new, |rule| admission::denied(delivery, &rule))
+}
+
+fn denied_or_stray(instance: &LocalInstance, delivery: &Delivery) -> Vec<Portion> {
+    let denied = denied(&instance.outbox, delivery);
+    let strays = admission::strays(delivery, instance);
+    if denied.is_empty() || strays.is_empty() {
+        return [denied, strays].concat();
+    }
+    let covers = |it: &Portion, at| (it.offset..it.offset + it.size.bytes).contains(&at);
+    admission::select(delivery, |stanza| {
+        let mut portions = denied.iter().chain(&strays);
+        portions.any(|it| covers(it, stanza.span.start as usize))
+    })
 }
 
 /// What a trace says of stanzas that `outbox` has taken.

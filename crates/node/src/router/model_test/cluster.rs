@@ -109,6 +109,11 @@ impl Topology for Cluster {
         !self.has_no_quorum.load(Ordering::Relaxed)
     }
 
+    /// Its peers write whatever a link carries.
+    fn supports_continuity(&self) -> bool {
+        false
+    }
+
     fn supports_replicas(&self) -> bool {
         true
     }

@@ -6,6 +6,7 @@
 mod backpressure;
 mod cache;
 mod context;
+pub(super) mod departure;
 mod entity;
 mod epochs;
 mod focus;
@@ -295,6 +296,10 @@ impl RouteSession for Session {
         let send = || Source::send(&mut self.source, resolver, outbox, bytes, stanzas);
         let tagged = self.is_component.then(send).flatten();
         let tagged = tagged.map(|bytes| (stanzas_in(&bytes), bytes));
+        if let Some((kept, _)) = tagged.as_ref().filter(|it| it.0.len() < stanzas.len()) {
+            let dropped = &self.context.dispatcher.egress.metrics.dropped;
+            dropped.add((stanzas.len() - kept.len()) as u64);
+        }
         let (stanzas, bytes) = tagged
             .as_ref()
             .map_or((stanzas, bytes), |(stanzas, bytes)| (stanzas, bytes));
@@ -439,6 +444,11 @@ impl RouteSession for Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        if let Some(source) = &self.source {
+            self.context
+                .dispatcher
+                .report_open_requests(&source.instance);
+        }
         self.context
             .buffered
             .fetch_sub(self.buffered, Ordering::Relaxed);

@@ -1,12 +1,12 @@
-//! Finds out whether a connection's iq requests need a tag (contract B2).
+//! Shows a connection's iqs to its instance, and finds out whether requests need a tag (contract B2, B5).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchyard_listener::{Outbox, Stanza, jid};
+use switchyard_listener::{Outbox, Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 
-use crate::router::balance::{Tag, is_request};
+use crate::router::balance::Tag;
 use crate::router::batch::domain_of;
 use crate::router::components::{LocalInstance, Requester};
 use crate::router::resolver::{Generation, Resolver};
@@ -20,8 +20,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Passes the requests of the connection of `outbox` to its instance. Returns all `stanzas` rewritten, if any needs
-    /// a tag. `source` is empty until the first request.
+    /// Passes the iqs of the connection of `outbox` to its instance. Returns all `stanzas` rewritten, if it changes or
+    /// drops any. `source` is empty until the first iq.
     pub(super) fn send(
         source: &mut Option<Box<Self>>,
         resolver: &Resolver,
@@ -29,13 +29,18 @@ impl Source {
         bytes: &[u8],
         stanzas: &[Stanza],
     ) -> Option<Bytes> {
-        let mut requests = stanzas.iter().filter(|it| is_request(bytes, it)).peekable();
-        requests.peek()?;
+        let mut iqs = stanzas
+            .iter()
+            .filter(|it| it.kind == StanzaKind::Iq)
+            .peekable();
+        iqs.peek()?;
         if source.is_none() {
-            let instance = requests.find_map(|request| {
-                let domain = jid::prepared_domain(request.sender_in(bytes)).ok()?;
-                resolver.domains.locals.with_outbox(domain.as_str(), outbox)
-            })?;
+            let locals = &resolver.domains.locals;
+            let instance = iqs.find_map(|iq| {
+                let domain = jid::prepared_domain(iq.sender_in(bytes)).ok()?;
+                locals.with_outbox(domain.as_str(), outbox)
+            });
+            let instance = instance.or_else(|| locals.draining_with(outbox))?;
             *source = Some(Box::new(Self {
                 instance,
                 spelling: Box::default(),
@@ -66,7 +71,7 @@ impl Source {
             let is_shared = targets.all.len() > 1 && resolver.domains.topology.supports_replicas();
             Some(match is_shared {
                 true => Requester::Tagged(Tag::new(&domain, own.id)),
-                false => Requester::Sole,
+                false => Requester::Sole(Tag::new(&domain, own.id)),
             })
         });
         // A closing connection is no longer listed, but its instance may return.

@@ -1,6 +1,28 @@
-//! Finds the ids of iq responses without parsing whole stanzas, because every delivery to a requester pays for it.
+//! Finds iqs and their ids without parsing whole stanzas, because every delivery pays for it.
 
+use std::hash::Hasher;
+
+use fnv::FnvHasher;
 use memchr::{memchr, memmem};
+use switchyard_listener::xml::unescape_attribute;
+
+/// A hash of an id as written. It is the same for every spelling, because the other side may escape the id differently.
+pub(super) fn digest(id: &[u8]) -> u64 {
+    let mut hasher = FnvHasher::default();
+    for byte in unescape_attribute(id).bytes() {
+        hasher.write_u8(if byte.is_ascii_whitespace() {
+            b' '
+        } else {
+            byte
+        });
+    }
+    hasher.finish()
+}
+
+/// False if the well-formed `stanzas` contain no `<iq>` other than responses.
+pub(super) fn may_have_request(stanzas: &[u8]) -> bool {
+    memmem::find_iter(stanzas, b"<iq").any(|at| response_id(&stanzas[at + 3..]).is_none())
+}
 
 /// The id of each `<iq>` result or error in the well-formed `stanzas`, as written. Nested ones count too.
 pub(super) fn response_ids(stanzas: &[u8]) -> impl Iterator<Item = &[u8]> {

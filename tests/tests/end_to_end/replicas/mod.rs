@@ -1,5 +1,7 @@
 //! Several instances of one component (contract B1, B2, B5).
 
+mod iqs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
