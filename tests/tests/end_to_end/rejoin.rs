@@ -238,6 +238,36 @@ fn contract_j2_a_room_whose_share_moves_is_left_at_the_old_copy() -> Result<()> 
 }
 
 #[test]
+fn contract_j2_a_users_messages_wait_until_the_room_has_accepted_the_replayed_join() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let mut service = connect(cluster, 0)?;
+        join(&host, &mut service, "amy", "room/amy")?;
+        wait_for_record(cluster, 1)?;
+        // The uplink is on one node, so the messages come both locally and over a link.
+        for node in [1, 2] {
+            service.close()?;
+            cluster[0].wait_until_forgotten(ROOMS, PATIENCE)?;
+            for (user, body) in [("amy", "one"), ("bob", "other"), ("amy", "two")] {
+                host.send_message(
+                    &format!("{user}@host.test/r"),
+                    &format!("room@{ROOMS}"),
+                    body,
+                )?;
+            }
+            service = connect(cluster, node)?;
+            let replayed = service.receive()?;
+            service.send_message("amy@host.test/r", "connecting")?;
+            service.receive_message("other")?;
+            service.send(&notice(&replayed, "", ""))?;
+            service.receive_message("one")?;
+            service.receive_message("two")?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn contract_j3_occupants_are_told_when_no_instance_returns_or_a_running_one_drops_them()
 -> Result<()> {
     let host = Host::start("")?;

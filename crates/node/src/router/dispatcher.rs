@@ -50,6 +50,8 @@ pub(super) struct SharedRooms {
     pub(super) state: Mutex<Joins>,
     /// The number of joins, readable without the lock.
     pub(super) len: AtomicUsize,
+    /// Whether a replayed join is under way here.
+    pub(super) is_replaying: AtomicBool,
     pub(super) changes: Signal,
     pub(super) log: LogLimit,
 }
@@ -58,6 +60,9 @@ pub(super) struct Joins {
     pub(super) rooms: Rooms,
     /// The routes that all joins were last checked against.
     pub(super) checked: Option<resolver::Generation>,
+    /// Released stanzas to route again or to bounce, once the lock is free.
+    pub(super) unsent: Vec<Delivery>,
+    pub(super) rejected: Rejections,
 }
 
 /// A route of [`Dispatcher::route`] stays valid while this value is unchanged.
@@ -87,8 +92,11 @@ impl Dispatcher {
                 state: Mutex::new(Joins {
                     rooms,
                     checked: None,
+                    unsent: Vec::new(),
+                    rejected: Vec::new(),
                 }),
                 len: AtomicUsize::new(0),
+                is_replaying: AtomicBool::new(false),
                 changes: Signal::default(),
                 log: LogLimit::default(),
             },
@@ -243,7 +251,7 @@ impl Dispatcher {
             self.egress
                 .try_send((targets, target), envelope, it, self, rejected)
         };
-        match self.behind_joins(instance, delivery, send, Result::is_ok) {
+        match self.behind_joins(instance, delivery, send, (Ok(()), Result::is_ok)) {
             // Waiting for this instance would block the traffic of the others.
             Err((responses, Blocked::Gone)) if !is_active && !is_held => {
                 self.egress.discard(

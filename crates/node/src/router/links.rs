@@ -36,8 +36,12 @@ impl LocalDelivery for Switch {
         }
         let accept = |it| self.dispatcher.egress.accept_from_peer(&holder, it);
         let is_taken = |it: &Outcome| matches!(it, Outcome::Accepted | Outcome::Congested);
-        self.dispatcher
-            .behind_joins(Some(&holder), delivery, accept, is_taken)
+        self.dispatcher.behind_joins(
+            Some(&holder),
+            delivery,
+            accept,
+            (Outcome::Accepted, is_taken),
+        )
     }
 
     fn is_alive(&self, incarnation: Incarnation) -> bool {

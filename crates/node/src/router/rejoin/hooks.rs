@@ -1,15 +1,18 @@
-//! The points on a stanza's path at which [`Rooms`](crate::router::rooms::Rooms) sees it.
+//! The points on a stanza's path at which [`Rooms`] sees it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use switchyard_listener::{Decision, Delivery, Outbox, Stanza, StanzaKind};
+use switchyard_listener::{Decision, Delivery, Domain, Outbox, Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 
+use crate::router::batch::split;
 use crate::router::components::LocalInstance;
 use crate::router::dispatcher::Dispatcher;
-use crate::router::rooms::{Notice, Place, Request};
+use crate::router::rooms::{Notice, Place, Released, Request, Rooms};
+use crate::router::uplinks::StreamId;
 use crate::stanzas::stanzas_in;
 
 impl Dispatcher {
@@ -21,6 +24,15 @@ impl Dispatcher {
         bytes: &Bytes,
         stanzas: &[Stanza],
     ) -> Option<Bytes> {
+        if self.rooms.is_replaying.load(Ordering::Acquire)
+            && component.is_some_and(|it| it.instance_options().rejoin)
+        {
+            let users = stanzas
+                .iter()
+                .filter_map(|it| jid::bare_prepared(it.recipient_in(bytes)).ok());
+            let gates = &mut self.rooms.state.lock().rooms.gates;
+            users.for_each(|it| gates.note_addressed(&it));
+        }
         if stanzas.iter().all(|it| it.kind != StanzaKind::Presence) {
             return None;
         }
@@ -58,17 +70,18 @@ impl Dispatcher {
         (!withheld.is_empty()).then(routed)
     }
 
-    /// Lets `push` queue `delivery` for `instance`, behind the joins that its senders need. `is_taken` reads the result.
+    /// Lets `push` queue `delivery` for `instance`, behind the joins that its senders need.
+    /// `taken` is the result if this node keeps the stanzas for later, and the test for such a result.
     #[inline]
     pub(in crate::router) fn behind_joins<T>(
         self: &Arc<Self>,
         instance: Option<&LocalInstance>,
         delivery: Delivery,
         push: impl FnOnce(Delivery) -> T,
-        is_taken: fn(&T) -> bool,
+        taken: (T, fn(&T) -> bool),
     ) -> T {
         match instance.filter(|it| it.rejoins()) {
-            Some(instance) => self.push_behind_joins(instance, delivery, push, is_taken),
+            Some(instance) => self.push_behind_joins(instance, delivery, push, taken),
             None => push(delivery),
         }
     }
@@ -78,7 +91,7 @@ impl Dispatcher {
         instance: &LocalInstance,
         delivery: Delivery,
         push: impl FnOnce(Delivery) -> T,
-        is_taken: fn(&T) -> bool,
+        (taken, is_taken): (T, fn(&T) -> bool),
     ) -> T {
         let (bytes, access) = (&delivery.bytes, instance.outbox.access());
         let is_denied = |stanza: &Stanza| {
@@ -123,8 +136,18 @@ impl Dispatcher {
                     });
                 }
             }
-            self.send_to_instances(rooms);
-            let result = push(delivery);
+            self.send_to_instances(joins);
+            let rooms = &mut joins.rooms;
+            let waiting = requests
+                .iter()
+                .find(|it| rooms.must_wait(&it.0, place.stream));
+            let result = match waiting {
+                Some((first, _)) if !instance.outbox.is_congested() => {
+                    self.hold(rooms, (&first.domain, place.stream), delivery);
+                    taken
+                }
+                _ => push(delivery),
+            };
             if is_taken(&result) {
                 for request in requests {
                     rooms.delivered(place, request, (now, time));
@@ -132,6 +155,39 @@ impl Dispatcher {
             }
             result
         })
+    }
+
+    /// Takes `delivery` over, and puts the stanzas that must wait behind their gates.
+    fn hold(
+        &self,
+        rooms: &mut Rooms,
+        (domain, stream): (&Domain, StreamId),
+        mut delivery: Delivery,
+    ) {
+        // A link cannot report on stanzas that are written out of order.
+        if let Some(receipt) = delivery.receipt.take() {
+            receipt.written();
+            self.adopt(&mut delivery);
+        }
+        let bytes = delivery.bytes.clone();
+        let parts = split(delivery, |stanza| {
+            let (occupant, _) = Request::parse(&bytes, stanza)?;
+            rooms.must_wait(&occupant, stream).then_some(occupant)
+        });
+        for (occupant, mut delivery) in parts {
+            match occupant {
+                Some(occupant) => {
+                    // A slice would keep its whole read buffer.
+                    delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
+                    rooms.hold(&occupant, delivery, Instant::now());
+                }
+                None => rooms.gates.pass(Released {
+                    domain: domain.clone(),
+                    stream: Some(stream),
+                    delivery,
+                }),
+            }
+        }
     }
 
     /// Sees stanzas that are about to bounce.

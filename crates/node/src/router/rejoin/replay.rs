@@ -1,6 +1,7 @@
-//! Gives [`Rooms`] its view of the routes, runs its timers and sends its output.
+//! Gives [`Rooms`](crate::router::rooms::Rooms) its view of the routes, runs its timers and sends its output.
 
 use std::convert::Infallible;
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,8 +9,10 @@ use bytes::Bytes;
 use switchyard_listener::{Delivery, Domain};
 use tokio::time::{Instant, sleep_until};
 
+use crate::router::batch::Envelope;
 use crate::router::dispatcher::{Dispatcher, Joins};
-use crate::router::rooms::{Member, Occupant, Rooms, View};
+use crate::router::egress::Rejections;
+use crate::router::rooms::{Member, Occupant, Released, View};
 use crate::router::route::{ComponentTarget, Sink};
 
 /// Stanzas are sent in deliveries of at most this many.
@@ -41,7 +44,8 @@ impl Dispatcher {
         let mut joins = self.rooms.state.lock();
         let before = joins.rooms.version();
         let result = change(&mut joins);
-        self.send_to_instances(&mut joins.rooms);
+        self.send_to_instances(&mut joins);
+        let (unsent, rejected) = (take(&mut joins.unsent), take(&mut joins.rejected));
         let (output, len) = (joins.rooms.take_output(), joins.rooms.len());
         self.rooms.len.store(len, Ordering::Relaxed);
         if joins.rooms.version() != before {
@@ -49,6 +53,12 @@ impl Dispatcher {
         }
         // A user can be a component with `rejoin`, so this may need the lock again.
         drop(joins);
+        for batch in unsent.into_iter().flat_map(|it| self.recover(it)) {
+            self.take_back(batch, None);
+        }
+        for (delivery, why) in rejected {
+            self.bounce(&delivery, why);
+        }
         for stanzas in output.to_users.chunks(BATCH) {
             let (bytes, count) = concat(stanzas.iter());
             self.reply(None, Delivery::reply(bytes, count));
@@ -117,8 +127,13 @@ impl Dispatcher {
         })
     }
 
-    pub(super) fn send_to_instances(&self, rooms: &mut Rooms) {
-        let output = rooms.take_for_instances();
+    pub(super) fn send_to_instances(self: &Arc<Self>, joins: &mut Joins) {
+        // Before the instance can respond.
+        let is_replaying = joins.rooms.gates.is_any_closed();
+        self.rooms
+            .is_replaying
+            .store(is_replaying, Ordering::Release);
+        let output = joins.rooms.take_for_instances();
         for run in output.chunk_by(|a, b| (&a.0, a.1) == (&b.0, b.1)) {
             let (domain, stream, _) = &run[0];
             let targets = self.resolver.instances(domain);
@@ -131,6 +146,39 @@ impl Dispatcher {
                 self.egress.announce_now(&targets, component, bytes, count);
             }
         }
+        for released in joins.rooms.gates.take_released() {
+            joins
+                .unsent
+                .extend(self.release(released, &mut joins.rejected));
+        }
+    }
+
+    /// Returns the stanzas if their stream cannot take them.
+    fn release(
+        self: &Arc<Self>,
+        released: Released,
+        rejected: &mut Rejections,
+    ) -> Option<Delivery> {
+        let Released {
+            domain,
+            stream,
+            delivery,
+        } = released;
+        let targets = self.resolver.instances(&domain);
+        let is_meant =
+            |it: &ComponentTarget| it.holder.is_some() && Some(it.stream.id(it.node)) == stream;
+        let mut all = targets.all.iter();
+        let Some(target) = all.find(|it| it.component().is_some_and(is_meant)) else {
+            return Some(delivery);
+        };
+        let envelope = Envelope {
+            needs_inspection: true,
+            ..Envelope::new(domain, 0)
+        };
+        let sent = self
+            .egress
+            .try_send((&targets, target), &envelope, delivery, self, rejected);
+        sent.err().map(|(delivery, _)| delivery)
     }
 }
 

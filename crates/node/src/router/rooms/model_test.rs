@@ -1,14 +1,15 @@
 //! Three nodes with simulated room services. Changes reach other nodes late and in any order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use fastrand::Rng;
-use switchyard_listener::{Domain, Tree};
+use switchyard_listener::{Delivery, Domain, Tree};
 use switchyard_registry::{NodeId, Policy, RegistrationId};
 use tokio::time::Instant;
 
-use super::{Change, Member, Notice, Occupant, Place, Request, Rooms, View};
+use super::{Change, Member, Notice, Occupant, Place, Released, Request, Rooms, View};
 use crate::router::uplinks::StreamId;
 use crate::stanzas::stanzas_in;
 
@@ -37,6 +38,10 @@ struct World {
     /// Every change that was sent. A node that was cut off can send it again much later.
     history: Vec<Change>,
     copies: Vec<Copy>,
+    /// Like biboumi, a service takes a while to join, and handles messages at once.
+    unhandled: VecDeque<(u64, Bytes)>,
+    /// The messages behind gates.
+    held: usize,
     /// The instances at each revision, and the revision of each node.
     tables: Vec<Vec<(u64, usize)>>,
     revisions: [usize; NODES],
@@ -84,6 +89,8 @@ impl World {
             copied: Default::default(),
             history: Vec::new(),
             copies: Vec::new(),
+            unhandled: VecDeque::new(),
+            held: 0,
             tables: vec![Vec::new()],
             revisions: [0; NODES],
             expected: Vec::new(),
@@ -113,9 +120,26 @@ impl World {
         self.flush(node);
     }
 
+    /// The services handle the replayed joins and the leaves.
+    fn work(&mut self) {
+        while let Some((id, stanza)) = self.unhandled.pop_front() {
+            self.handle(id, &stanza);
+        }
+        (0..NODES).for_each(|it| self.flush(it));
+    }
+
     fn flush(&mut self, node: usize) {
         for (_, stream, stanza) in self.nodes[node].take_for_instances() {
-            self.handle(stream.0, &stanza);
+            self.unhandled.push_back((stream.0, stanza));
+        }
+        for Released {
+            stream, delivery, ..
+        } in self.nodes[node].gates.take_released()
+        {
+            self.held -= 1;
+            if let Some(stream) = stream {
+                self.handle(stream.0, &delivery.bytes);
+            }
         }
         for stanza in self.nodes[node].take_output().to_users {
             self.tell_client(&stanza);
@@ -214,6 +238,16 @@ impl World {
                 rooms.catch_up(&occupant, member, view, now);
             });
         }
+        if matches!(request, Request::Other)
+            && self.nodes[node].must_wait(&occupant, StreamId(id, 0))
+        {
+            self.held += 1;
+            let delivery = Delivery::reply(Bytes::copy_from_slice(xml), 1);
+            return self.nodes[node].hold(&occupant, delivery, self.now);
+        }
+        if !matches!(request, Request::Other) {
+            self.work();
+        }
         self.with_view(node, |rooms, view, now| {
             let place = Place {
                 moves: 0,
@@ -243,6 +277,7 @@ impl World {
     fn replicate_all(&mut self) {
         for pair in 0..2 * NODES * NODES {
             self.replicate(pair / NODES % NODES, pair % NODES, usize::MAX);
+            self.work();
         }
     }
 
@@ -275,6 +310,7 @@ impl World {
         while self.now <= end {
             self.replicate_all();
             (0..NODES).for_each(|it| self.reconcile(it));
+            self.work();
             self.now += Duration::from_millis(500);
         }
         self.replicate_all();
@@ -377,6 +413,7 @@ impl World {
     }
 
     fn check(&self) {
+        assert_eq!(self.held, 0, "messages still wait");
         let expected: BTreeMap<_, _> = self.expected.iter().cloned().collect();
         assert_eq!(self.believed, expected, "what the clients believe");
         let mut actual: Vec<_> = self.copies.iter().flat_map(|it| &it.occupants).collect();

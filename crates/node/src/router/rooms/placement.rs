@@ -123,10 +123,16 @@ impl Rooms {
             self.end(join, now);
             return None;
         }
+        let gate = self.gates.deadline(join);
+        let is_here = is_connected && view.holder(&join.place).is_some_and(|it| it.is_local);
+        if gate.is_some_and(|at| at <= now || !is_here) {
+            self.gates.open(join, Some(join.place.stream));
+        }
         let next = (view.is_settled && join.phase != Phase::Refused)
             .then(|| self.place(join, view, now))
             .flatten();
-        deadline.into_iter().chain(next).min()
+        let gate = self.gates.deadline(join);
+        deadline.into_iter().chain(next).chain(gate).min()
     }
 
     fn place(&mut self, join: &Join, view: &View<'_>, now: Instant) -> Option<Instant> {
@@ -209,6 +215,10 @@ impl Rooms {
             ..join.clone()
         };
         self.edit(moved.clone(), now);
+        // The client of an unconfirmed join does its own waiting.
+        if join.phase != Phase::Requested {
+            self.gates.close(join.id, now);
+        }
         self.update_progress(join.id, |it| it.retry.is_contested |= is_contested);
         self.send_to_holder(&moved, moved.presence.bytes().clone());
         self.output.replayed += 1;

@@ -9,6 +9,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
+use super::gates::Gates;
 use super::presence::{Occupant, Presence};
 use super::record::{Change, Join, JoinId, Merged, Phase, Record};
 use super::view::Member;
@@ -22,6 +23,7 @@ const MAX_WAITING_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) struct Rooms {
     pub(super) own: NodeId,
     pub(super) record: Record,
+    pub(crate) gates: Gates,
     pub(super) progress: HashMap<JoinId, Progress>,
     pub(super) domains: HashMap<Domain, DomainState>,
     /// The joins that have left a stream of this node.
@@ -97,6 +99,7 @@ impl Rooms {
         Self {
             own,
             record: Record::default(),
+            gates: Gates::default(),
             progress: HashMap::new(),
             domains: HashMap::new(),
             dismissed: HashMap::new(),
@@ -174,6 +177,7 @@ impl Rooms {
         domain.or_default().joins.insert(id);
         if let Some(earlier) = earlier {
             if earlier.place.stream != join.place.stream {
+                self.gates.open(&earlier, None);
                 self.dismiss(&earlier, now);
                 self.update_progress(id, |it| {
                     *it = Progress {
@@ -186,6 +190,9 @@ impl Rooms {
             if earlier.id != id {
                 self.forget(&earlier);
             }
+        }
+        if matches!(join.phase, Phase::Joined | Phase::Refused) {
+            self.gates.open(&join, Some(join.place.stream));
         }
         self.check_soon(&join, now);
     }
@@ -223,6 +230,7 @@ impl Rooms {
 
     fn forget(&mut self, join: &Join) -> Progress {
         self.schedule(join, None);
+        self.gates.open(join, Some(join.place.stream));
         let domain = &join.occupant.domain;
         if let Some(state) = self.domains.get_mut(domain) {
             state.joins.remove(&join.id);

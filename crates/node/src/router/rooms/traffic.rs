@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::Delivery;
 use tokio::time::Instant;
 
+use super::gates::Released;
 use super::presence::{Notice, NoticeKind, Occupant, Presence, Request};
 use super::record::{Change, Join, Phase, Place};
 use super::state::Rooms;
@@ -27,6 +29,24 @@ impl Rooms {
     pub(crate) fn join_bounced(&mut self, occupant: &Occupant, now: Instant) {
         if self.record.of(occupant).map(|it| it.phase) == Some(Phase::Requested) {
             self.leave(occupant, now);
+        }
+    }
+
+    /// Whether the stanzas of `occupant` for `stream` must wait for a replayed join.
+    pub(crate) fn must_wait(&self, occupant: &Occupant, stream: StreamId) -> bool {
+        let join = self.record.of(occupant);
+        join.is_some_and(|it| it.place.stream == stream && self.gates.is_closed(it.id))
+    }
+
+    /// Keeps stanzas that [must wait](Self::must_wait).
+    pub(crate) fn hold(&mut self, occupant: &Occupant, delivery: Delivery, now: Instant) {
+        match self.record.of(occupant) {
+            Some(join) => self.gates.hold(join, delivery, now),
+            None => self.gates.pass(Released {
+                domain: occupant.domain.clone(),
+                stream: None,
+                delivery,
+            }),
         }
     }
 
