@@ -1,11 +1,13 @@
 # Values that take the other branch of each template of the chart.
 replicaCount: 7
-image: {repository: registry.example/switchyard, tag: 2, pullPolicy: Always}
+image: {repository: registry.example/switchyard, tag: 2, pullPolicy: Always,
+        digest: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
 imagePullSecrets: [{name: registry}]
 hosts: [router.example.org]
 logLevel: warning
-node: {extraConfig: max_outbox_bytes = 33554432}
-cluster: {founders: 5, existingSecret: peers}
+node: {maxOutboxBytes: 48Mi, extraConfig: "# nothing"}
+waiting: {maxBytes: 100000000}
+cluster: {founders: 5, auth: both, secretNames: [new, old], existingSecret: peers}
 clusterDomain: k8s.example
 components: {existingSecret: components, extraConfig: hold = 10000}
 extraConfig: |
@@ -24,9 +26,21 @@ s2s:
 persistence: {size: 2Gi, storageClass: fast}
 resources: {limits: {memory: 2Gi}}
 podAnnotations: {prometheus.io/port: "7391"}
+podLabels: {team: chat, tier: 1}
+priorityClassName: high
 nodeSelector: {disk: ssd}
 tolerations: [{key: chat, operator: Exists}]
 affinity:
   podAntiAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
       - {topologyKey: topology.kubernetes.io/zone, labelSelector: {matchLabels: {app.kubernetes.io/name: switchyard}}}
+topologySpreadConstraints:
+  - {maxSkew: 1, topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule}
+  - {maxSkew: 2, topologyKey: rack, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {team: chat}}}
+serviceMonitor: {enabled: true, labels: {release: prometheus}, interval: 15s}
+networkPolicy:
+  enabled: true
+  componentsFrom: [{podSelector: {matchLabels: {app: gateway}}}]
+  monitoringFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
+  extraIngress: [{ports: [{port: 7381}]}]
+skipUpgradeChecks: true

@@ -1,10 +1,11 @@
-# Change it with "helm upgrade", not "kubectl scale": each node needs a certificate.
+# Change it with "helm upgrade", not "kubectl scale", which issues no certificates.
 replicaCount: 3
 
 # Made by deploy/build-image. Push it to a registry of yours.
 image:
   repository: switchyard
-  tag: ""  # the appVersion of the chart; set a new tag for each build, or "helm upgrade" restarts nothing
+  tag: ""  # the appVersion of the chart; give a build between releases its own tag, or "helm upgrade" restarts nothing
+  digest: ""  # sha256:...; takes precedence over the tag
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -12,15 +13,28 @@ imagePullSecrets: []
 hosts: []
 logLevel: info
 
+# The queue budgets, in bytes or as a quantity such as 64Mi. By default they follow the memory limit in "resources", or
+# else the request: an eighth for outboxes and a quarter for waiting stanzas, each at most 256Mi.
 node:
-  # More keys of [node], as TOML, such as: max_outbox_bytes = 33554432
+  maxOutboxBytes: 0
+  # More keys of [node], as TOML.
   extraConfig: ""
+waiting:
+  maxBytes: 0
 
 cluster:
   # How many of the first pods form the cluster; the others join them. It must never change.
   # 0: three, or one where there are fewer replicas; "helm upgrade" then remembers it.
   founders: 0
-  # A Secret with ca.pem, and POD.pem and POD.key for each pod, as "switchyard cluster certs" makes them.
+  # How nodes authenticate each other:
+  #   secret        one cluster secret, from which each node issues its own certificate; recommended
+  #   certificates  a certificate for each node; every pod mounts the keys of all nodes
+  #   both          the step between the two for a running cluster
+  auth: certificates
+  # For "secret": a Secret with the key "secret", of at least 32 characters, or [new, old] during a rotation.
+  # Without one the chart makes NAME-cluster, and "helm upgrade" keeps it.
+  secretNames: []
+  # For "certificates": a Secret with ca.pem POD.pem and POD.key for each pod, as "switchyard cluster certs" makes them.
   # Without one the chart makes certificates for ten years, and "helm upgrade" keeps them.
   existingSecret: ""
 clusterDomain: cluster.local
@@ -69,7 +83,31 @@ persistence:
 resources:
   requests: {cpu: 100m, memory: 256Mi}
 podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 # Without any, the pods prefer different machines.
 affinity: {}
+# A constraint without a labelSelector applies to this release's pods.
+topologySpreadConstraints: []
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  labels: {}  # those by which your Prometheus selects ServiceMonitors
+  interval: ""  # such as 30s; the default of your Prometheus
+
+# Admits only this release's pods to the peer port, and closes all ports but those of components, HTTP and s2s.
+networkPolicy:
+  enabled: false
+  # Who may reach the component ports, and who the metrics and the status page, such as
+  # [{podSelector: {matchLabels: {app: gateway}}}]. An empty list admits everyone.
+  componentsFrom: []
+  monitoringFrom: []
+  # More ingress rules, for ports that extraConfig opens, such as the API's.
+  extraIngress: []
+
+# "helm upgrade" refuses to restart pods while one is down, or with credentials that the running pods do not have.
+# This turns both checks off. --reuse-values keeps it, so set it back afterwards.
+skipUpgradeChecks: false

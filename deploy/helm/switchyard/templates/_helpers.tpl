@@ -13,7 +13,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 namespace: {{ .Release.Namespace | quote }}
 labels:
   {{- include "switchyard.selector" . | nindent 2 }}
-  app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+  app.kubernetes.io/version: {{ .Chart.AppVersion | replace "+" "_" | quote }}
   app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
@@ -33,6 +33,10 @@ labels:
 
 {{/* The one file of all nodes. */}}
 {{- define "switchyard.config" -}}
+{{- include "switchyard.withBudgets" (dict "root" . "toml" (include "switchyard.sections" .)) -}}
+{{- end -}}
+
+{{- define "switchyard.sections" -}}
 {{- $name := include "switchyard.name" . -}}
 {{- $peers := printf "%s-peers.%s.svc.%s:7371" $name .Release.Namespace .Values.clusterDomain -}}
 {{- $founders := until (include "switchyard.founders" . | int) -}}
@@ -62,11 +66,23 @@ seeds = [
   "{{ $name }}-{{ . }}.{{ $peers }}",
 {{- end }}
 ]
+{{- with include "switchyard.clusterSecrets" . | splitList " " | compact }}
+secret_file = [{{ range $index, $_ := . }}{{ if $index }}, {{ end }}"cluster-{{ $index }}.secret"{{ end }}]
+# The names of the Services, for listeners with cluster_certificate = true.
+certificate_names = [
+{{- range list $name (print $name "-peers") }}
+  {{- $service := printf "%s.%s" . $.Release.Namespace }}
+  "{{ . }}", "{{ $service }}", "{{ $service }}.svc", "{{ $service }}.svc.{{ $.Values.clusterDomain }}",
+{{- end }}
+]
+{{- end }}
+{{- if include "switchyard.certificates" . }}
 
 [cluster.tls]
 certfile = "${POD_NAME}.pem"
 keyfile = "${POD_NAME}.key"
 cacertfile = "ca.pem"
+{{- end }}
 
 [http]
 listen = "0.0.0.0:7391"

@@ -8,7 +8,21 @@ metadata:
 data:
   password: {{ lookup "v1" "Secret" .Release.Namespace (print $name "-components") | dig "data" "password" (randAlphaNum 32 | b64enc) }}
 {{- end }}
-{{- if not .Values.cluster.existingSecret }}
+{{- if has (print $name "-cluster") (include "switchyard.clusterSecrets" . | splitList " ") }}
+{{- $live := lookup "v1" "Secret" .Release.Namespace (print $name "-cluster") }}
+{{- /* During a rotation, secretNames lists the generated Secret. A user's own Secret can have its name too. */}}
+{{- if or (not .Values.cluster.secretNames) (eq .Release.Name (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $live)) }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-cluster
+  {{- include "switchyard.metadata" . | nindent 2 }}
+data:
+  secret: {{ dig "data" "secret" (randAlphaNum 64 | b64enc) $live }}
+{{- end }}
+{{- end }}
+{{- if and (include "switchyard.certificates" .) (not .Values.cluster.existingSecret) }}
 {{- $authority := "" }}
 {{- $issued := dict }}
 {{- with (lookup "v1" "Secret" .Release.Namespace (print $name "-authority")).data }}

@@ -4,6 +4,7 @@ kind: Service
 metadata:
   name: {{ include "switchyard.name" . }}-peers
   {{- include "switchyard.metadata" . | nindent 2 }}
+    app.kubernetes.io/component: peers
 spec:
   clusterIP: None
   # No node is ready before it has found the others.

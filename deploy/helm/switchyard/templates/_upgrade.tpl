@@ -1,0 +1,37 @@
+{{/*
+Refuses an upgrade that would cost a running cluster its quorum. Takes "root" and "checksum", that of the new pod
+template. It reads the live objects, so "helm template" and "helm rollback" check nothing.
+*/}}
+{{- define "switchyard.checkUpgrade" -}}
+{{- $root := .root -}}
+{{- $name := include "switchyard.name" $root -}}
+{{- $live := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name -}}
+{{- if and $live (ne .checksum (dig "metadata" "annotations" "switchyard/pod-template" "" $live)) -}}
+
+{{- /*
+Kubernetes replaces pods from the highest number down, and waits for each. It does not look at the lower ones. So a pod
+that is down does harm only below one that is ready, and an upgrade can still repair a stalled rollout.
+*/ -}}
+{{- $down := list -}}
+{{- $after := include "switchyard.credentials" $root | splitList " " -}}
+{{- range until (min $live.spec.replicas $root.Values.replicaCount | int) -}}
+  {{- $pod := lookup "v1" "Pod" $root.Release.Namespace (printf "%s-%d" $name .) -}}
+  {{- $ready := false -}}
+  {{- range dig "status" "conditions" list $pod -}}
+    {{- if and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp) -}}
+      {{- $ready = true -}}
+    {{- end -}}
+  {{- end -}}
+  {{- $before := dig "metadata" "annotations" "switchyard/credentials" "certificates" $pod | splitList " " -}}
+  {{- $both := concat $before $after -}}
+  {{- if not $ready -}}
+    {{- $down = append $down (printf "%s-%d" $name .) -}}
+  {{- else if $down -}}
+    {{- fail (printf "not ready: %s. This upgrade would restart another pod and could lose the quorum. Retry when all pods are ready, or set skipUpgradeChecks=true" (join ", " $down)) -}}
+  {{- else if and (gt (int $root.Values.replicaCount) 1) (eq (len $both) (len (uniq $both))) -}}
+    {{- fail (printf "restarted pods would use %s, and could not reach %s, which uses %s. Keep cluster.auth and cluster.secretNames, or first roll out both credentials: cluster.auth=both, or two cluster.secretNames" (join " and " $after) $pod.metadata.name (join " and " $before)) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- end -}}
+{{- end -}}
