@@ -15,6 +15,7 @@ mod resumption;
 mod router;
 mod stream;
 
+pub(crate) use connection::PingReply;
 pub use connection_id::ConnectionId;
 pub(crate) use give_back::{bounce_unacknowledged, give_back};
 pub(crate) use handshake::digest;

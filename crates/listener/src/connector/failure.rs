@@ -52,6 +52,11 @@ impl StreamFailure {
         )
     }
 
+    /// On an open stream, this means that the node has ended a hung instance.
+    pub(super) fn is_timeout(&self) -> bool {
+        self.condition == "connection-timeout"
+    }
+
     pub(super) fn is_conflict(&self) -> bool {
         self.condition == "conflict"
     }

@@ -4,5 +4,6 @@ mod endings;
 mod fixture;
 mod instances;
 mod node_events;
+mod pings;
 mod proxy;
 mod tls;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::negotiation::{Failure, Negotiation, Step};
 use self::pings::Pings;
+pub(crate) use self::pings::Reply as PingReply;
 use super::authenticated::Authenticated;
 use super::connection_id::ConnectionId;
 use super::give_back::give_back;

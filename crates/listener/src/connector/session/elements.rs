@@ -14,6 +14,8 @@ pub(super) const RS: &str = "urn:switchyard:resumption:0";
 pub(super) struct Elements {
     framer: Framer,
     buffer: Fifo,
+    /// A reply to a node's ping was among them.
+    pub(super) has_ping_reply: bool,
 }
 
 /// One complete element.
@@ -30,6 +32,7 @@ impl Elements {
         Self {
             framer,
             buffer: Fifo::default(),
+            has_ping_reply: false,
         }
     }
 
@@ -39,6 +42,7 @@ impl Elements {
         let (buffer, mut found) = (self.buffer.as_slice(), Vec::new());
         let progress = self.framer.read_elements(buffer, usize::MAX, &mut found);
         for stanza in &found {
+            self.has_ping_reply |= crate::component::PingReply::of(buffer, stanza).is_some();
             each(&Element {
                 framer: &self.framer,
                 buffer,

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::elements::Elements;
+use super::elements::{Elements, RS};
 use super::link::Link;
 use super::{Accepted, Intake, MAX_INBOUND, Need, Phase, Session};
 use crate::connector::failure::StreamFailure;
@@ -56,6 +56,10 @@ impl Session {
             self.inbound.close();
         }
         let mut link = Link::new(self.token.is_some(), &self.outbound, now);
+        if self.input.has_ping_reply && link.is_resumable {
+            let responsive = format!("<responsive xmlns='{RS}'/>");
+            link.unwritten.push(responsive.as_bytes());
+        }
         link.may_be_fenced = std::mem::take(&mut self.handshakes) > 1 && is_resumption;
         self.link = Some((link, Elements::new(accepted.framer)));
         self.node_input(&accepted.input, now);
@@ -98,7 +102,10 @@ impl Session {
         match (failure, outcome) {
             (Some(failure), _) => {
                 let is_fence = failure.is_conflict() && link.may_be_fenced;
-                if link.is_resumable && (failure.is_temporary() || is_fence) {
+                if link.is_resumable
+                    && (failure.is_temporary() || is_fence)
+                    && !failure.is_timeout()
+                {
                     return self.node_lost(failure.to_string(), now);
                 }
                 self.fail_with(failure);
