@@ -37,8 +37,8 @@ mod wire;
 mod xmpp;
 
 pub use component::{
-    Admission, Arrival, ConnectionId, RegisterError, RegisterRequest, Registrar, ResumeToken,
-    Resumption, RouteSession, Router, Suspension,
+    Admission, Arrival, ConnectionId, Permit, RegisterError, RegisterRequest, Registrar,
+    ResumeToken, Resumption, RouteSession, Router, Supervision, Suspension,
 };
 pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
 pub use deprecated::*;

@@ -14,6 +14,7 @@ mod registrar;
 mod resumption;
 mod router;
 mod stream;
+mod supervision;
 
 pub(crate) use connection::PingReply;
 pub use connection_id::ConnectionId;
@@ -23,3 +24,4 @@ pub use registrar::{RegisterError, RegisterRequest, Registrar};
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub use router::{RouteSession, Router};
 pub use stream::Stream;
+pub use supervision::{Permit, Supervision};

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::connection_id::ConnectionId;
 use super::resumption::{Admission, Arrival, Resumption, Suspension};
+use super::supervision::Supervision;
 use crate::outbox::Outbox;
 use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
 use crate::xmpp::Component;
@@ -75,7 +76,7 @@ pub trait Registrar: Send + Sync + 'static {
         arrival: Arrival,
     ) -> impl Future<Output = Result<Admission, RegisterError>> + Send {
         async move {
-            if let Some(Resumption::Resume(_)) = arrival.resumption {
+            if let Some(Resumption::Resume(_) | Resumption::Release(_)) = arrival.resumption {
                 let text = "this server does not resume instances";
                 return Err(RegisterError::Conflict(text.to_owned()));
             }
@@ -91,6 +92,15 @@ pub trait Registrar: Send + Sync + 'static {
         _why: Suspension,
     ) -> impl Future<Output = ()> + Send {
         self.unregister(component, connection)
+    }
+
+    /// For an admitted connection with [`Arrival::runs_command`]. With `None`, its client never starts the command.
+    fn supervise(
+        &self,
+        _component: &Component,
+        _connection: ConnectionId,
+    ) -> Option<Arc<dyn Supervision>> {
+        None
     }
 
     /// Whether this node has lost its quorum, so that resumable clients should try other nodes.

@@ -7,6 +7,9 @@ use std::net::IpAddr;
 
 use sha2::{Digest, Sha256};
 
+/// The namespace of the elements that Switchyard adds to XEP-0198.
+pub(crate) const RS: &str = "urn:switchyard:resumption:0";
+
 /// The secret with which a client resumes its instance.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ResumeToken([u8; 32]);
@@ -51,6 +54,8 @@ pub enum Resumption {
     Enable(ResumeToken),
     /// The instance that has this token.
     Resume(ResumeToken),
+    /// The removal of the instance that has this token, because its command has exited.
+    Release(ResumeToken),
 }
 
 /// The facts that relate a connection to earlier ones.
@@ -61,6 +66,8 @@ pub struct Arrival {
     pub source: IpAddr,
     /// `None` for plain XEP-0114.
     pub resumption: Option<Resumption>,
+    /// The client runs its component only with a [`Permit`](crate::Permit).
+    pub runs_command: bool,
 }
 
 /// How a connection was registered.
@@ -73,6 +80,8 @@ pub enum Admission {
     Resumable,
     /// Not at all, because its domain requires an uplink that is down. The stream ends with `policy-violation`.
     UplinkDown,
+    /// Not at all, because it only requested a [`Resumption::Release`], which is done.
+    Released,
 }
 
 /// Why a connection ended whose instance is expected back.

@@ -34,6 +34,7 @@ mod servers;
 mod session;
 mod silence;
 mod succession;
+mod supervision;
 mod switch;
 mod topology;
 mod undeliverable;

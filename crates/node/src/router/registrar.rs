@@ -1,10 +1,11 @@
 //! Names of this node's components (contract R3, R5, S8).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConflictBehaviour, ConnectionId, RegisterError,
-    RegisterRequest, Registrar, Resumption, Suspension,
+    RegisterRequest, Registrar, Resumption, Supervision, Suspension,
 };
 use switchyard_registry::{
     Claim, Name, Policy, Registration, RegistrationError, SeatRequest, Succession,
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use super::claims::{claim, name, placement};
 use super::components::{Damping, LocalInstance, Superseded};
+use super::supervision;
 use super::switch::Switch;
 use crate::telemetry::meters::Kind;
 
@@ -23,10 +25,26 @@ impl Registrar for Switch {
 
     async fn admit(
         &self,
-        request: RegisterRequest,
+        mut request: RegisterRequest,
         arrival: Arrival,
     ) -> Result<Admission, RegisterError> {
+        if let Some(Resumption::Release(token)) = &arrival.resumption {
+            let name = name(&request.component);
+            self.release_instance(&name, token.digest()).await?;
+            return Ok(Admission::Released);
+        }
+        if arrival.runs_command {
+            request.hold = supervision::hold(&request);
+        }
         self.connect_instance(&request, Some(&arrival)).await
+    }
+
+    fn supervise(
+        &self,
+        component: &Component,
+        connection: ConnectionId,
+    ) -> Option<Arc<dyn Supervision>> {
+        self.supervision(&name(component), connection)
     }
 
     fn is_isolated(&self) -> bool {
@@ -42,10 +60,7 @@ impl Registrar for Switch {
     }
 
     async fn unregister(&self, component: &Component, connection: ConnectionId) {
-        let name = name(component);
-        if let Some(instance) = self.locals().release(&name, connection) {
-            self.registry().unregister(&name, instance.registration);
-        }
+        self.end_instance(&name(component), connection).await;
     }
 }
 
@@ -65,6 +80,11 @@ impl Switch {
             let _revision = self.registry().confirm().await;
             self.check_policy(&name, request)?;
         }
+        let supervised = arrival.filter(|it| it.runs_command);
+        let supervised = supervised.map(|it| match it.resumption {
+            Some(Resumption::Resume(_)) => (true, Duration::ZERO),
+            _ => (false, self.kick_delay(&name, request)),
+        });
         let source = arrival.map(|it| it.source.to_canonical());
         let instance = match (source, arrival.and_then(|it| it.resumption.as_ref())) {
             (Some(source), Some(Resumption::Resume(token))) => {
@@ -88,6 +108,9 @@ impl Switch {
                 self.take_name(name.clone(), request, seat).await?
             }
         };
+        if let Some((is_resumed, delay)) = supervised {
+            self.open_lease(&instance, is_resumed, delay);
+        }
         let domain = request.component.domain.as_str();
         self.dispatcher
             .meters

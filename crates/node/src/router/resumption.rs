@@ -20,6 +20,14 @@ impl Switch {
     /// Gives up the name of `connection`, and waits until the table awaits its instance. A client that reconnects any
     /// sooner would find its old connection listed.
     pub(super) async fn vacate(&self, name: &Name, connection: ConnectionId, why: Suspension) {
+        // The command may still run, and an awaited row would not protect it: the table drops a draining one, and
+        // any copy can continue one without a token.
+        if self.has_lease(connection)
+            && (why == Suspension::Reset || self.is_draining(name, connection))
+        {
+            return self.end_instance(name, connection).await;
+        }
+        let lease = self.close_lease(connection);
         let Some(instance) = self.locals().release(name, connection) else {
             return;
         };
@@ -27,17 +35,24 @@ impl Switch {
         let mut hold = instance.hold;
         if why == Suspension::Broken {
             self.dispatcher.fenced.insert(&instance.outbox);
-            hold = hold.min(BROKEN_HOLD);
+            hold = hold.min(BROKEN_HOLD).max(lease);
         }
         registry.vacate(
             name,
             id,
             Vacancy::new(millis(hold), why != Suspension::Reset),
         );
+        self.until_committed(|| registry.seat(name, id).is_none())
+            .await;
+    }
+
+    /// Waits until the table shows a change, but not for long, and not without a quorum.
+    pub(super) async fn until_committed(&self, is_committed: impl Fn() -> bool) {
+        let registry = self.registry();
         let committed = async {
             loop {
                 let seen = registry.routes().generation();
-                if registry.seat(name, id).is_none() {
+                if is_committed() {
                     return;
                 }
                 registry.routes().changed(seen).await;
@@ -48,6 +63,13 @@ impl Switch {
             _ = timeout(DEPARTURE_TIMEOUT, committed) => {}
             _ = quorum_lost.wait_for(|is_lost| *is_lost) => {}
         }
+    }
+
+    fn is_draining(&self, name: &Name, connection: ConnectionId) -> bool {
+        self.locals().present(name).iter().any(|it| {
+            let listed = self.registry().instance(name, it.registration);
+            it.connection == connection && listed.is_some_and(|(row, _)| row.placement.is_draining)
+        })
     }
 
     /// Registers `request` as the next connection of the instance that has `token`.
@@ -61,6 +83,9 @@ impl Switch {
         let registry = self.registry();
         let unavailable = |error: RegistrationError| RegisterError::Unavailable(error.to_string());
         for is_confirmed in [false, true] {
+            if self.is_lingering(&token) {
+                break;
+            }
             // Only a current table may refuse the token, because that ends the component's stream.
             if is_confirmed && registry.confirm().await.is_err() {
                 return Err(unavailable(RegistrationError::NoQuorum));

@@ -8,7 +8,7 @@ use switchyard_registry::{Incarnation, Name, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::components::{KickDamper, LocalComponents, SilenceQueries};
+use super::components::{KickDamper, Leases, LocalComponents, SilenceQueries};
 use super::dispatcher::Dispatcher;
 use super::metrics::RouterMetrics;
 use super::pending::{Waiting, WaitingTotal};
@@ -33,6 +33,7 @@ pub(crate) struct Switch {
     pub(super) incarnation: watch::Receiver<Option<Incarnation>>,
     pub(super) damper: Arc<Mutex<KickDamper>>,
     pub(super) silence: Arc<Mutex<SilenceQueries>>,
+    pub(super) leases: Arc<Mutex<Leases>>,
     sessions: Arc<Context>,
 }
 
@@ -86,6 +87,7 @@ impl Switch {
             incarnation,
             damper: Arc::default(),
             silence: Arc::default(),
+            leases: Arc::default(),
             sessions,
         }
     }

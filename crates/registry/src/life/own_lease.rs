@@ -41,6 +41,12 @@ impl OwnLease {
         self.runs_at(Instant::now())
     }
 
+    /// When it ends or has ended. `None` if this incarnation has had none.
+    pub(crate) fn end_time(&self) -> Option<Instant> {
+        let until = self.until.load(Ordering::Acquire);
+        (until > 0).then(|| self.epoch + Duration::from_nanos(until))
+    }
+
     fn runs_at(&self, now: Instant) -> bool {
         let until = self.until.load(Ordering::Acquire);
         now.duration_since(self.epoch).as_nanos() < u128::from(until)

@@ -91,6 +91,15 @@ impl Registry {
         committed.map(drop).map_err(|_| NoQuorum)
     }
 
+    /// Until when the table keeps this node's instances that have `hold`, connected or awaited, if the node is cut off
+    /// from now on. `None` between two incarnations.
+    #[must_use]
+    pub fn keeps_rows_until(&self, hold: Duration) -> Option<Instant> {
+        let (timings, lease_end) = (self.core.config.timings, self.lease.end_time()?);
+        // The hold starts no earlier than the last renewal, but a new leader can only estimate that time.
+        Some(lease_end + hold.saturating_sub(timings.lease + timings.election_max))
+    }
+
     /// Whether the member `node` responds to a request within `limit`.
     pub async fn responds(&self, node: NodeId, limit: Duration) -> bool {
         matches!(

@@ -127,6 +127,7 @@ impl<R: Registrar> Negotiation<'_, R> {
         let arrival = Arrival {
             source: self.source,
             resumption: self.stream.resumption(request)?,
+            runs_command: self.stream.runs_command(),
         };
         let registration = RegisterRequest {
             component: component.clone(),

@@ -34,9 +34,12 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let shared = Arc::clone(&self.shared);
         let _components = Gauge::new(&shared.port.metrics.components);
         self.log(EventKind::Connected, Some(&component.domain), "");
+        let supervised = self.stream.runs_command().then_some(&shared.registrar);
+        let supervision = supervised.and_then(|it| it.supervise(component, self.id));
         let acks = (open.admission == Admission::Resumable).then(|| {
             transport.limit_receive_buffer(RECEIVE_BUFFER);
-            stanza_acks(Arc::clone(&shared.registrar), self.config.write_timeout)
+            let registrar = Arc::clone(&shared.registrar);
+            stanza_acks(registrar, supervision.clone(), self.config.write_timeout)
         });
         // A stream is read until its client has paused, or has replied to a last ping.
         let stop = match acks.is_some() || open.pings.is_some() {
@@ -48,7 +51,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             let writer = self.writer(writing, open, acks.clone());
             let writer = WriterTask::spawn(writer, CancellationToken::new());
             let mut reader = self.reader(reading, component, &open.outbox);
-            reader.party.resumable = acks.clone().map(|it| Resumable::new(it, stop.clone()));
+            reader.party.resumable = acks
+                .clone()
+                .map(|it| Resumable::new(it, supervision, stop.clone()));
             reader.party.pings.clone_from(&open.pings);
             (writer, FairShare::new(Box::pin(reader.run(stop.clone()))))
         };

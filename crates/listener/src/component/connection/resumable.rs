@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::component::registrar::Registrar;
+use crate::component::resumption::RS;
 use crate::component::router::RouteSession;
+use crate::component::supervision::{Permit, Supervision};
 use crate::outbox::Delivery;
 use crate::wire::{AckPolicy, SM, StanzaAcks, ack_element, request_element};
 use crate::xmpp::{Stanza, StanzaBatch, StanzaKind, StreamCondition, StreamError, Tree};
 
-const RS: &str = "urn:switchyard:resumption:0";
 pub(super) const MOVE: &str = "<move xmlns='urn:switchyard:resumption:0'/>";
 const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
 
@@ -24,7 +26,11 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_RETRY: Duration = Duration::from_millis(100);
 
 /// The acknowledgements of a resumable stream, in both directions.
-pub(super) fn stanza_acks(registrar: Arc<impl Registrar>, write_timeout: Duration) -> StanzaAcks {
+pub(super) fn stanza_acks(
+    registrar: Arc<impl Registrar>,
+    supervision: Option<Arc<dyn Supervision>>,
+    write_timeout: Duration,
+) -> StanzaAcks {
     let policy = AckPolicy {
         request: Box::new(|_| request_element()),
         window: WINDOW,
@@ -32,9 +38,21 @@ pub(super) fn stanza_acks(registrar: Arc<impl Registrar>, write_timeout: Duratio
         retry: Some(REQUEST_RETRY),
         timeout: Some(write_timeout),
     };
-    StanzaAcks::mutual(policy, move || match registrar.is_isolated() {
-        true => ISOLATED,
-        false => "",
+    let opened = Instant::now();
+    StanzaAcks::mutual(policy, move |is_moving| {
+        let at = opened.elapsed().as_millis();
+        let mut status = match supervision.as_ref().map(|it| it.permit(is_moving)) {
+            None | Some(Permit::Denied) => String::new(),
+            Some(Permit::Unlimited) => format!("<run xmlns='{RS}'/>"),
+            Some(Permit::Lease(lease)) => {
+                let lease = lease.as_millis();
+                format!("<run xmlns='{RS}' at='{at}' lease='{lease}'/>")
+            }
+        };
+        if registrar.is_isolated() {
+            status.push_str(ISOLATED);
+        }
+        status
     })
 }
 
@@ -45,6 +63,8 @@ pub(super) struct Resumable {
     /// How many of the next stanzas `<uncertain/>` covers.
     pub(super) uncertain: Option<u32>,
     state: State,
+    supervision: Option<Arc<dyn Supervision>>,
+    is_draining: bool,
     /// Stops the reader.
     stop: CancellationToken,
 }
@@ -60,12 +80,26 @@ enum State {
 }
 
 impl Resumable {
-    pub(super) fn new(acks: StanzaAcks, stop: CancellationToken) -> Box<Self> {
+    pub(super) fn new(
+        acks: StanzaAcks,
+        supervision: Option<Arc<dyn Supervision>>,
+        stop: CancellationToken,
+    ) -> Box<Self> {
+        if let Some(supervision) = supervision.clone() {
+            // A standby must not wait for the next heartbeat to learn of its promotion.
+            let acks = acks.clone();
+            tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+                supervision.permitted().await;
+                acks.send_heartbeat();
+            }));
+        }
         Box::new(Self {
             acks,
             received: 0,
             uncertain: None,
             state: State::Open,
+            supervision,
+            is_draining: false,
             stop,
         })
     }
@@ -110,6 +144,13 @@ impl Resumable {
             _ if self.state != State::Open => {}
             (SM, "r") => self.acks.respond(self.received, session.checkpoint()),
             (RS, "uncertain") => self.uncertain = Some(number(&element, "count")?),
+            (RS, "drain") if self.supervision.is_some() => {
+                let limit = Duration::from_secs(number(&element, "seconds")?.into());
+                if let Some(supervision) = self.supervision.as_ref().filter(|_| !self.is_draining) {
+                    supervision.drain(limit);
+                }
+                self.is_draining = true;
+            }
             (RS, "paused") if self.acks.has_notified() => {
                 // Recalled stanzas look delivered, so only the final acknowledgement may cover them.
                 self.acks.cancel_responses();

@@ -46,6 +46,8 @@ pub struct Stream {
     in_tls: bool,
     /// Whether the client's header has `resumption='1'`.
     knows_resumption: bool,
+    /// Whether it also has `command='1'`.
+    runs_command: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +74,7 @@ impl Stream {
             asked: None,
             in_tls,
             knows_resumption: false,
+            runs_command: false,
         }
     }
 
@@ -82,6 +85,7 @@ impl Stream {
         self.in_tls = true;
         self.asked = None;
         self.knows_resumption = false;
+        self.runs_command = false;
     }
 
     /// The name that the component asks for, if it has named one.

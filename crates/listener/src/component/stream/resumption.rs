@@ -7,7 +7,7 @@ use quick_xml::events::Event;
 
 use super::Stream;
 use crate::component::registrar::RegisterError;
-use crate::component::resumption::{Admission, Arrival, ResumeToken, Resumption};
+use crate::component::resumption::{Admission, Arrival, RS, ResumeToken, Resumption};
 use crate::wire::SM;
 use crate::xmpp::{Farewell, StreamCondition, StreamError, Tree};
 
@@ -19,6 +19,7 @@ pub(crate) enum Request {
     AcksOnly,
     /// `None` if the token is malformed.
     Resume(Option<ResumeToken>),
+    Release(Option<ResumeToken>),
 }
 
 impl Request {
@@ -30,8 +31,14 @@ impl Request {
 impl Stream {
     /// Looks for `resumption='1'` in the bytes of the client's header. Must precede [`Self::header`].
     pub(crate) fn note_header(&mut self, header: &[u8]) {
-        self.knows_resumption = memmem::find(header, b"resumption").is_some()
-            && std::str::from_utf8(header).is_ok_and(has_resumption_attribute);
+        let has = |name| std::str::from_utf8(header).is_ok_and(|it| has_flag(it, name));
+        self.knows_resumption = memmem::find(header, b"resumption").is_some() && has("resumption");
+        self.runs_command = self.knows_resumption && has("command");
+    }
+
+    /// See [`Arrival::runs_command`].
+    pub(crate) const fn runs_command(&self) -> bool {
+        self.runs_command
     }
 
     /// The request in the first element, if it is one.
@@ -43,6 +50,9 @@ impl Stream {
                 _ => Request::AcksOnly,
             }),
             (SM, "resume") => Some(Request::Resume(
+                element.attribute("previd").and_then(ResumeToken::from_hex),
+            )),
+            (RS, "release") => Some(Request::Release(
                 element.attribute("previd").and_then(ResumeToken::from_hex),
             )),
             _ => None,
@@ -59,6 +69,13 @@ impl Stream {
             Some(Request::Resume(Some(token))) => {
                 return Ok(Some(Resumption::Resume(token.clone())));
             }
+            Some(Request::Release(Some(token))) => {
+                return Ok(Some(Resumption::Release(token.clone())));
+            }
+            Some(Request::Release(None)) => (
+                StreamCondition::Conflict,
+                "The previd of <release/> must be a token of 64 hexadecimal digits",
+            ),
             Some(Request::Resume(None)) => (
                 StreamCondition::Conflict,
                 "The previd of <resume/> must be a token of 64 hexadecimal digits",
@@ -85,6 +102,12 @@ impl Stream {
             let text = "The uplink to the XMPP server is down, and this domain requires it; please try again later";
             return Err(self.fail(StreamError::new(StreamCondition::PolicyViolation, text)));
         }
+        if outcome == Ok(Admission::Released) {
+            let mut farewell = self.end();
+            let released = format!("<released xmlns='{RS}'/>");
+            farewell.bytes = [released.as_bytes(), &farewell.bytes].concat().into();
+            return Err(farewell);
+        }
         let granted = arrival.resumption.as_ref();
         let granted = granted.filter(|_| outcome == Ok(Admission::Resumable));
         let outcome = match outcome {
@@ -103,21 +126,21 @@ impl Stream {
             Some(Resumption::Resume(token)) => {
                 format!("<resumed xmlns='{SM}' previd='{}' h='0'/>", token.to_hex())
             }
-            None if request.is_some() => format!("<failed xmlns='{SM}'/>"),
-            None => return Ok((Admission::Plain, handshake.into())),
+            _ if request.is_some() => format!("<failed xmlns='{SM}'/>"),
+            _ => return Ok((Admission::Plain, handshake.into())),
         };
         let admission = granted.map_or(Admission::Plain, |_| Admission::Resumable);
         Ok((admission, [handshake, response.as_bytes()].concat().into()))
     }
 }
 
-fn has_resumption_attribute(header: &str) -> bool {
+fn has_flag(header: &str, name: &str) -> bool {
     let mut reader = quick_xml::Reader::from_str(header);
     loop {
         match reader.read_event() {
             Ok(Event::Decl(_) | Event::Text(_)) => {}
             Ok(Event::Start(tag)) => {
-                let attribute = tag.try_get_attribute("resumption");
+                let attribute = tag.try_get_attribute(name);
                 return matches!(attribute, Ok(Some(it)) if it.value == "1");
             }
             _ => return false,

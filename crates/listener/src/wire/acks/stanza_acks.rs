@@ -56,8 +56,8 @@ struct Client {
     responses: Responses,
     last_heartbeat: Instant,
     is_heartbeat_due: bool,
-    /// What follows each heartbeat.
-    status: Box<dyn Fn() -> &'static str + Send + Sync>,
+    /// What follows each heartbeat, given `has_notified`.
+    status: Box<dyn Fn(bool) -> String + Send + Sync>,
     /// Output that does not wait for the window.
     notice: &'static str,
     has_notified: bool,
@@ -96,7 +96,7 @@ impl StanzaAcks {
     /// For a stream on which the node also acknowledges, and sends heartbeats that are followed by `status`.
     pub(crate) fn mutual(
         policy: AckPolicy,
-        status: impl Fn() -> &'static str + Send + Sync + 'static,
+        status: impl Fn(bool) -> String + Send + Sync + 'static,
     ) -> Self {
         let acks = Self::new(policy);
         acks.0.lock().client = Some(Client {
@@ -143,9 +143,17 @@ impl StanzaAcks {
         self.change_client(|client| client.responses.clear());
     }
 
-    /// Writes `element` ahead of the outbox.
+    /// Writes a heartbeat and `element` ahead of the outbox.
     pub(crate) fn notify(&self, element: &'static str) {
-        self.change_client(|client| (client.notice, client.has_notified) = (element, true));
+        self.change_client(|client| {
+            (client.notice, client.has_notified) = (element, true);
+            client.is_heartbeat_due = true;
+        });
+    }
+
+    /// Writes a heartbeat now, because the status has changed.
+    pub(crate) fn send_heartbeat(&self) {
+        self.change_client(|client| client.is_heartbeat_due = true);
     }
 
     /// Whether [`Self::notify`] has been called.
@@ -300,7 +308,8 @@ impl Client {
             turn.output.extend(ack.as_bytes());
         }
         if std::mem::take(&mut self.is_heartbeat_due) {
-            turn.output.extend((self.status)().as_bytes());
+            turn.output
+                .extend((self.status)(self.has_notified).as_bytes());
         }
         turn.output
             .extend(std::mem::take(&mut self.notice).as_bytes());

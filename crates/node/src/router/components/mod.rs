@@ -5,6 +5,7 @@ mod instance;
 mod instance_test;
 mod iq_ids;
 mod kick_damper;
+mod leases;
 mod local_components;
 mod local_instance;
 mod overlap;
@@ -13,6 +14,7 @@ mod unanswered;
 
 pub(crate) use instance::{ActiveSet, DrainStep, Requester};
 pub(crate) use kick_damper::{Damping, KickDamper};
+pub(crate) use leases::Leases;
 pub(crate) use local_components::{Local, LocalComponents, Superseded};
 pub(crate) use local_instance::LocalInstance;
 pub(crate) use overlap::OpenIds;
