@@ -40,7 +40,7 @@ pub use component::{
     Admission, Arrival, ConnectionId, Permit, RegisterError, RegisterRequest, Registrar,
     ResumeToken, Resumption, RouteSession, Router, Supervision, Suspension,
 };
-pub use connector::{Connector, ConnectorConfig, NodeAddress, SecretSource};
+pub use connector::{Connector, ConnectorConfig, NodeAddress, Program, ProgramEvent, SecretSource};
 pub use deprecated::*;
 pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};
 pub use meter::{Backlog, Counts, Endpoint, HeldUp, Holdup, Meter, Observer, Timestamp};

@@ -21,6 +21,7 @@ pub use connection_id::ConnectionId;
 pub(crate) use give_back::{bounce_unacknowledged, give_back};
 pub(crate) use handshake::digest;
 pub use registrar::{RegisterError, RegisterRequest, Registrar};
+pub(crate) use resumption::RS;
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub use router::{RouteSession, Router};
 pub use stream::Stream;

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::common::Common;
 use super::dial::{AttemptError, Avoid, Joined, Node, Opened, Search, handshake};
 use super::header::Header;
-use super::login::Login;
 use super::session::{Need, Session};
 use crate::guard::{Printable, Secret};
 use crate::xmpp::Domain;
@@ -41,6 +40,7 @@ struct Attempt {
 
 /// The node that has accepted the session last.
 struct LastNode {
+    node: Arc<Node>,
     description: String,
     address: SocketAddr,
     accepted_at: Instant,
@@ -59,17 +59,22 @@ pub(super) struct Dialler {
 }
 
 impl Dialler {
-    pub(super) fn new(login: Login, common: Arc<Common>) -> Self {
+    pub(super) fn new(domain: Domain, header: Header, secret: Secret, common: Arc<Common>) -> Self {
         Self {
             common,
-            domain: login.domain,
-            header: Arc::new(login.header),
-            secret: login.secret,
+            domain,
+            header: Arc::new(header),
+            secret,
             state: State::Idle,
             need: Need::Disconnected,
             last_node: None,
             handshake_timeout: HANDSHAKE_TIMEOUT,
         }
+    }
+
+    pub(super) fn last_node(&self) -> Option<(Arc<Node>, SocketAddr)> {
+        let last = self.last_node.as_ref()?;
+        Some((Arc::clone(&last.node), last.address))
     }
 
     /// Takes one step, and tells `session` about failures. Returns the stream once a node has accepted it.
@@ -97,7 +102,7 @@ impl Dialler {
             (State::Joining(task), _) if session.is_active() => {
                 match ready!(task.as_mut().poll(cx)) {
                     (attempt, Ok(joined)) => {
-                        self.joined(attempt, &joined, now);
+                        self.joined(attempt, &joined, session.has_command(), now);
                         return Poll::Ready(Some(joined));
                     }
                     (attempt, Err(error)) => {
@@ -160,10 +165,15 @@ impl Dialler {
         error.reported(&attempt.node, Some(attempt.address))
     }
 
-    fn joined(&mut self, attempt: Attempt, joined: &Joined, now: Instant) {
+    fn joined(&mut self, attempt: Attempt, joined: &Joined, has_command: bool, now: Instant) {
         attempt.search.finish();
         let (domain, node) = (&self.domain, attempt.node.describe(Some(attempt.address)));
         match self.last_node {
+            None if has_command => tracing::info!(
+                event = "command_registered",
+                %domain, %node,
+                "Instance registered: the command starts when it is active"
+            ),
             None => tracing::info!(
                 event = "connector_connected",
                 %domain, %node,
@@ -175,10 +185,11 @@ impl Dialler {
                 "Component resumed"
             ),
         }
-        if joined.accepted.token.is_none() {
+        if joined.accepted.token.is_none() && !has_command {
             self.common.log_plain(&node);
         }
         self.last_node = Some(LastNode {
+            node: attempt.node,
             description: node,
             address: attempt.address,
             accepted_at: now,

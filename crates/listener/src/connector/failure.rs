@@ -61,6 +61,11 @@ impl StreamFailure {
         self.condition == "conflict"
     }
 
+    /// Whether the instance was drained, or disconnected by an operator.
+    pub(super) fn is_planned(&self) -> bool {
+        self.condition == "policy-violation"
+    }
+
     pub(super) fn to_xml(&self) -> BytesMut {
         let mut out = BytesMut::new();
         let _infallible = write!(

@@ -5,7 +5,8 @@ use std::fmt::Write;
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
-use crate::xmpp::xml::{Framer, Limits};
+use crate::xmpp::Domain;
+use crate::xmpp::xml::{COMPONENT_ACCEPT, Framer, Limits, STREAMS};
 
 /// The parts of a component's header that name it or give its stanzas their meaning, as it wrote them.
 #[derive(Debug, Clone)]
@@ -33,6 +34,17 @@ impl Header {
             root: tag.name().as_ref().to_owned(),
             attributes,
         })
+    }
+
+    /// The connector's own header, for a command that has not connected yet.
+    pub(super) fn for_command(domain: &Domain) -> Self {
+        let to = quick_xml::escape::escape(domain.as_str());
+        Self {
+            root: "stream:stream".to_owned(),
+            attributes: format!(
+                " xmlns='{COMPONENT_ACCEPT}' xmlns:stream='{STREAMS}' to='{to}' command='1'"
+            ),
+        }
     }
 
     /// Opens a stream that offers resumption.

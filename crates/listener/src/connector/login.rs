@@ -26,6 +26,7 @@ pub type SecretSource = Box<dyn Fn() -> Result<Secret, String> + Send + Sync>;
 /// A component that has proved its secret.
 pub(super) struct Login {
     pub(super) domain: Domain,
+    pub(super) is_subdomain: bool,
     pub(super) header: Header,
     /// Every handshake for this component uses it, so that revoking it on the nodes affects the component.
     pub(super) secret: Secret,
@@ -83,7 +84,7 @@ impl Authenticator {
         }
     }
 
-    fn secret(&self) -> Secret {
+    pub(super) fn secret(&self) -> Secret {
         let mut last = self.last_secret.lock();
         match (self.source)() {
             Ok(secret) => *last = secret,
@@ -125,6 +126,7 @@ impl Negotiation<'_> {
         let authenticated = self.stream.handshake(&element, &secrets)?;
         Ok(Login {
             domain: authenticated.component.domain,
+            is_subdomain: authenticated.component.is_subdomain,
             header,
             secret: authenticated.secret,
             input: Bytes::copy_from_slice(self.buffer.as_slice()),

@@ -7,6 +7,7 @@
 //! - `dial`: finds a node and opens a stream to it; `dialler`: does so whenever a session needs one
 //! - `common`: what the sessions share
 //! - `login`: authenticates a component; `relay`: runs its session on sockets; `server`: the port
+//! - `supervisor`: runs a component only while its instance takes traffic
 
 mod common;
 mod dial;
@@ -17,7 +18,9 @@ mod login;
 mod relay;
 mod server;
 mod session;
+mod supervisor;
 
 pub use dial::NodeAddress;
 pub use login::SecretSource;
 pub use server::{Connector, ConnectorConfig};
+pub use supervisor::{Program, ProgramEvent};

@@ -3,21 +3,24 @@
 use std::future::{pending, poll_fn};
 use std::io;
 use std::mem::MaybeUninit;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::common::{Closing, Common};
-use super::dial::reset;
+use super::dial::{Node, reset};
 use super::dialler::Dialler;
+use super::header::Header;
 use super::login::Login;
 use super::session::Session;
+use crate::guard::Secret;
 use crate::wire::{Transport, closing, is_hung_up};
 use crate::xmpp::{Domain, Farewell};
 
@@ -32,10 +35,11 @@ struct Upstream {
 }
 
 pub(super) struct Relay {
-    session: Session,
+    pub(super) session: Session,
     domain: Domain,
     common: Arc<Common>,
-    component: Transport,
+    /// `None` while a supervised command is not connected.
+    component: Option<Transport>,
     upstream: Option<Upstream>,
     dialler: Dialler,
     closing: Option<Closing>,
@@ -49,9 +53,14 @@ impl Relay {
         Self {
             session,
             domain: login.domain.clone(),
-            component,
+            component: Some(component),
             upstream: None,
-            dialler: Dialler::new(login, Arc::clone(&common)),
+            dialler: Dialler::new(
+                login.domain,
+                login.header,
+                login.secret,
+                Arc::clone(&common),
+            ),
             common,
             closing: None,
         }
@@ -69,12 +78,13 @@ impl Relay {
         self.close().await;
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Poll<()> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Poll<()> {
         let mut buffer = [MaybeUninit::uninit(); READ_SIZE];
         loop {
             let now = Instant::now();
             // Input comes before timers, so that a node whose data is waiting does not count as silent.
             let mut has_progressed = self.read_component(cx, &mut buffer, now);
+            self.close_parted();
             has_progressed |= self.read_node(cx, &mut buffer, now);
             self.session.advance(now);
             if !self.session.has_node() {
@@ -111,8 +121,11 @@ impl Relay {
         buffer: &mut [MaybeUninit<u8>],
         now: Instant,
     ) -> bool {
+        let Some(component) = &mut self.component else {
+            return false;
+        };
         if !self.session.wants_component_input() {
-            if is_hung_up(&self.component.writing) {
+            if is_hung_up(&component.writing) {
                 self.session.component_hung_up();
             }
             if !self.session.wants_component_input() {
@@ -120,12 +133,12 @@ impl Relay {
             }
         }
         let mut buffer = ReadBuf::uninit(buffer);
-        match Pin::new(&mut self.component.reading).poll_read(cx, &mut buffer) {
+        match Pin::new(&mut component.reading).poll_read(cx, &mut buffer) {
             Poll::Pending => return false,
             Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                 self.session.component_input(buffer.filled(), now);
             }
-            Poll::Ready(_) => self.session.component_closed(),
+            Poll::Ready(_) => self.session.component_closed(now),
         }
         true
     }
@@ -174,19 +187,24 @@ impl Relay {
 
     fn write_component(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         let bytes = self.session.for_component();
-        if bytes.is_empty() {
+        let Some(component) = self.component.as_mut().filter(|_| !bytes.is_empty()) else {
             return false;
-        }
+        };
         let length = bytes.len();
-        let Poll::Ready(written) = Pin::new(&mut self.component.writing).poll_write(cx, bytes)
-        else {
+        let Poll::Ready(written) = Pin::new(&mut component.writing).poll_write(cx, bytes) else {
             return false;
         };
         if written.is_err() {
             self.session.component_hung_up();
         }
+        // A command gets these bytes on its next connection.
+        let discarded = if self.session.has_command() {
+            0
+        } else {
+            length
+        };
         self.session
-            .wrote_to_component(written.unwrap_or(length), now);
+            .wrote_to_component(written.unwrap_or(discarded), now);
         true
     }
 
@@ -229,13 +247,16 @@ impl Relay {
     async fn close(self) {
         let Self {
             mut session,
-            mut component,
+            component,
             upstream,
             dialler,
             closing,
             ..
         } = self;
         drop((upstream, dialler, closing));
+        let Some(mut component) = component else {
+            return;
+        };
         let flush = async {
             while !session.for_component().is_empty() {
                 let write = component.writing.write(session.for_component());
@@ -261,4 +282,90 @@ impl Relay {
             closing::close(component, &nothing).await;
         }
     }
+}
+
+// === a supervised command ===
+
+impl Relay {
+    pub(super) fn for_command(domain: Domain, secret: Secret, common: Arc<Common>) -> Self {
+        let header = Header::for_command(&domain);
+        Self {
+            session: Session::for_command(header.clone(), common.timeout, Instant::now()),
+            domain: domain.clone(),
+            component: None,
+            upstream: None,
+            dialler: Dialler::new(domain, header, secret, Arc::clone(&common)),
+            common,
+            closing: None,
+        }
+    }
+
+    pub(super) fn attach(&mut self, component: Transport, login: &Login) {
+        self.component = Some(component);
+        self.session.attach(&login.header);
+        self.session.component_input(&login.input, Instant::now());
+        self.close_parted();
+    }
+
+    pub(super) const fn has_component(&self) -> bool {
+        self.component.is_some()
+    }
+
+    pub(super) fn is_component_hung_up(&self) -> bool {
+        self.component
+            .as_ref()
+            .is_some_and(|it| is_hung_up(&it.writing))
+    }
+
+    pub(super) fn last_node(&self) -> Option<(Arc<Node>, SocketAddr)> {
+        self.dialler.last_node()
+    }
+
+    /// Discards the command's input until it ends its stream. A closed socket would cut a graceful shutdown short.
+    pub(super) async fn mute(self) {
+        let Self {
+            session,
+            component,
+            upstream,
+            dialler,
+            closing,
+            ..
+        } = self;
+        drop((upstream, dialler, closing));
+        let Some(mut component) = component else {
+            return;
+        };
+        let discard = async {
+            let mut input = Vec::new();
+            while !input.trim_ascii_end().ends_with(b"stream>") {
+                input.drain(..input.len().saturating_sub(16));
+                input.reserve(READ_SIZE);
+                if !matches!(component.reading.read_buf(&mut input).await, Ok(1..)) {
+                    break;
+                }
+            }
+        };
+        let (_, ()) = tokio::join!(
+            component.writing.write_all(session.for_component()),
+            discard
+        );
+        close_with(component, "</stream:stream>".into());
+    }
+
+    fn close_parted(&mut self) {
+        if let Some(bytes) = self.session.take_parting()
+            && let Some(component) = self.component.take()
+        {
+            close_with(component, bytes);
+        }
+    }
+}
+
+/// Writes `bytes` and closes the socket, in the background.
+pub(super) fn close_with(transport: Transport, bytes: BytesMut) {
+    let farewell = Farewell {
+        bytes: bytes.freeze(),
+        error: None,
+    };
+    tokio::spawn(async move { closing::close(transport, &farewell).await });
 }

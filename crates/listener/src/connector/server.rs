@@ -2,24 +2,27 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::common::Common;
 use super::dial::NodeAddress;
+use super::failure::StreamFailure;
 use super::login::{Authenticator, SecretSource};
-use super::relay::Relay;
+use super::relay::{Relay, close_with};
+use super::supervisor::{Candidate, Driver, Program, release};
 use crate::guard::{LogLimit, Printable, RefusalDelays};
 use crate::port::sockets;
 use crate::settings::{ListenerConfig, Secrets};
 use crate::wire::{Transport, closing};
-use crate::xmpp::{Farewell, StreamCondition, StreamId};
+use crate::xmpp::{Domain, Farewell, StreamCondition, StreamId};
 
 /// The pause after a failed accept, which usually means that the process has no descriptors left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -50,6 +53,14 @@ impl ConnectorConfig {
             timeout: Duration::from_secs(60),
         }
     }
+
+    /// Tells the cluster that the command of the instance with `token` is gone. See [`Program::guard`].
+    pub async fn release(&self, domain: &Domain, token: String) {
+        if let Ok(secret) = (self.secret)() {
+            let nodes = Common::new(self.nodes.clone(), self.timeout).nodes;
+            release(nodes, None, domain.clone(), (secret, token)).await;
+        }
+    }
 }
 
 /// Accepts XEP-0114 components, and keeps them connected while their instances move between nodes.
@@ -63,6 +74,8 @@ struct Shared {
     authenticator: Authenticator,
     refusal_delays: Mutex<RefusalDelays>,
     refusal_log: LogLimit,
+    /// The domain of the supervised command, and where its connections go.
+    command: OnceLock<(Domain, mpsc::Sender<Candidate>)>,
 }
 
 impl Connector {
@@ -78,6 +91,7 @@ impl Connector {
             authenticator: authenticator.map_err(io::Error::other)?,
             refusal_delays: Mutex::default(),
             refusal_log: LogLimit::default(),
+            command: OnceLock::new(),
         });
         let socket = sockets::listen(&ListenerConfig::new(config.listen, Secrets::default()))?;
         Ok(Self { socket, shared })
@@ -90,6 +104,20 @@ impl Connector {
     /// When the operating system does not report it.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
+    }
+
+    /// Like [`Self::serve`], and also registers `domain` and runs `program` while that instance takes traffic. Cancelling
+    /// `stop` drains the instance and stops the program.
+    pub async fn supervise(self, domain: Domain, program: impl Program, stop: CancellationToken) {
+        let (shared, (sender, candidates)) = (Arc::clone(&self.shared), mpsc::channel(1));
+        shared.command.get_or_init(|| (domain.clone(), sender));
+        let common = Arc::clone(&shared.common);
+        let driver = Driver::new((domain, program), common, &shared.authenticator, candidates);
+        let stop_serving = CancellationToken::new();
+        let serving = tokio::spawn(self.serve(stop_serving.clone()));
+        driver.run(&stop).await;
+        stop_serving.cancel();
+        let _finished = serving.await;
     }
 
     /// Serves components until `stop` is cancelled, and then ends their streams.
@@ -128,10 +156,19 @@ impl Shared {
             return;
         };
         match self.authenticator.log_in(&mut transport, id, &stop).await {
-            Ok(login) => {
-                let relay = Relay::new(transport, login, Arc::clone(&self.common));
-                relay.run(&stop).await;
-            }
+            Ok(login) => match self.command.get().filter(|it| it.0 == login.domain) {
+                Some(_) if login.is_subdomain => {
+                    let text = "A connector with a command does not support is_subdomain";
+                    let mut bytes = StreamFailure::new("host-unknown", text).to_xml();
+                    bytes.extend_from_slice(b"</stream:stream>");
+                    close_with(transport, bytes);
+                }
+                Some((_, command)) => drop(command.send((transport, login)).await),
+                None => {
+                    let relay = Relay::new(transport, login, Arc::clone(&self.common));
+                    relay.run(&stop).await;
+                }
+            },
             Err(farewell) => self.refuse(transport, peer, &farewell).await,
         }
     }

@@ -32,6 +32,7 @@ impl Connector {
         let (dir, ports) = (tempfile::tempdir()?, PortBlock::reserve()?);
         fs::write(dir.path().join("secret"), format!("{SECRET}\r\n"))?;
         let nodes: Vec<_> = nodes.into_iter().map(|it| it.to_string()).collect();
+        let log = File::create(dir.path().join("log"))?;
         let process = Command::new(switchyard()?)
             .args(["connect", "--password-file", "secret", "--listen"])
             .arg(ports.address(0).to_string())
@@ -40,7 +41,8 @@ impl Connector {
             .current_dir(dir.path())
             .env_remove("RUST_LOG")
             .stdin(Stdio::null())
-            .stderr(File::create(dir.path().join("log"))?)
+            .stdout(log.try_clone()?)
+            .stderr(log)
             .spawn()?;
         let connector = Self {
             process,

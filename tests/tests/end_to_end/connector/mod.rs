@@ -1,5 +1,6 @@
 //! `switchyard connect` between unmodified components and a real cluster.
 
+mod command;
 mod endings;
 mod fixture;
 mod instances;

@@ -1,14 +1,17 @@
-//! Registers a new instance, or resumes one, on an opened stream.
+//! Registers, resumes or releases an instance on an opened stream.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::opening::{AttemptError, Opened, next_element, reset, until};
-use crate::component::digest;
+use crate::component::{RS, digest};
 use crate::connector::session::{Accepted, SM};
 use crate::guard::Secret;
 use crate::wire::Transport;
+
+/// A node waits up to four seconds for a leader.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream that a node has accepted.
 pub(in crate::connector) struct Joined {
@@ -42,6 +45,26 @@ pub(in crate::connector) async fn handshake(
         }
         Err(error) => Err(error),
     }
+}
+
+/// Removes the instance of `token`.
+pub(in crate::connector) async fn release(
+    mut opened: Opened,
+    secret: &Secret,
+    token: &str,
+) -> Result<(), AttemptError> {
+    let unsupported = || AttemptError::Failed("this node cannot release an instance".to_owned());
+    let conversation = &mut opened.conversation;
+    conversation.set_patience(until(Instant::now() + RELEASE_TIMEOUT));
+    if !opened.has_resumption {
+        return Err(unsupported());
+    }
+    let digest = digest(&opened.id, secret.expose());
+    let request =
+        format!("<release xmlns='{RS}' previd='{token}'/><handshake>{digest}</handshake>");
+    conversation.write(request.as_bytes()).await?;
+    let is_released = next_element(conversation).await?.is("released", RS);
+    is_released.then_some(()).ok_or_else(unsupported)
 }
 
 /// Returns the instance's token, if it has one.

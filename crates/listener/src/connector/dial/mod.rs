@@ -8,7 +8,7 @@ mod node;
 mod opening;
 mod search;
 
-pub(super) use handshake::{Joined, handshake};
+pub(super) use handshake::{Joined, handshake, release};
 pub(super) use node::Node;
 pub use node::NodeAddress;
 pub(super) use opening::{AttemptError, Opened, reset};

@@ -68,6 +68,12 @@ impl Search {
         }
     }
 
+    /// Tries `address` of `node` before the first round.
+    pub(in crate::connector) fn begin_with(&mut self, node: &Arc<Node>, address: SocketAddr) {
+        let index = self.nodes.iter().position(|it| Arc::ptr_eq(it, node));
+        self.queue.extend(index.map(|it| (it, Some(address))));
+    }
+
     /// The next stream that is open, or the next failure, which has been logged.
     pub(in crate::connector) async fn next(&mut self) -> Result<Opened, AttemptError> {
         loop {

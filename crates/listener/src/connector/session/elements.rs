@@ -3,13 +3,12 @@
 use bytes::BytesMut;
 
 use super::fifo::Fifo;
+pub(super) use crate::component::RS;
 use crate::xmpp::xml::{Framer, Outcome};
 use crate::xmpp::{Stanza, StanzaCondition, StanzaKind, Tree, error_reply};
 
 /// The namespace of XEP-0198.
 pub(in crate::connector) const SM: &str = "urn:xmpp:sm:3";
-/// The namespace of the elements that Switchyard adds to it.
-pub(super) const RS: &str = "urn:switchyard:resumption:0";
 
 pub(super) struct Elements {
     framer: Framer,
@@ -34,6 +33,11 @@ impl Elements {
             buffer: Fifo::default(),
             has_ping_reply: false,
         }
+    }
+
+    /// Continues with another stream of the same component.
+    pub(super) fn restart(&mut self, framer: Framer) {
+        (self.framer, self.buffer) = (framer, Fifo::default());
     }
 
     /// Appends `bytes` and passes each complete element to `each`.
@@ -64,14 +68,19 @@ impl Element<'_> {
         self.stanza.span.of(self.buffer)
     }
 
+    /// The element with the prefixes and the language that it inherits from its stream's header.
+    pub(super) fn standalone(&self) -> BytesMut {
+        let mut alone = BytesMut::new();
+        self.framer.rewrite(self.buffer, self.stanza, &mut alone);
+        alone
+    }
+
     /// The element, if it is a stream error or belongs to the resumption protocol. All others count as stanzas.
     pub(super) fn as_control(&self) -> Option<Tree> {
         if self.stanza.kind != StanzaKind::Other {
             return None;
         }
-        let mut alone = BytesMut::new();
-        self.framer.rewrite(self.buffer, self.stanza, &mut alone);
-        Tree::read(&alone)
+        Tree::read(&self.standalone())
             .filter(|tree| self.stanza.is_stream_error() || [SM, RS].contains(&tree.namespace()))
     }
 

@@ -23,9 +23,49 @@ pub(super) struct Inbound {
     /// No further stanza of the current connection will be acknowledged, so the node bounces them.
     is_closed: bool,
     pub(super) repeats: Repeats,
+    /// For a command, which may reconnect: the start of the first unwritten piece, followed by the end of each.
+    boundaries: Option<VecDeque<u64>>,
+    /// Written first and alone. It does not count as queued.
+    greeting: &'static [u8],
 }
 
 impl Inbound {
+    pub(super) fn with_boundaries() -> Self {
+        Self {
+            boundaries: Some([0].into()),
+            ..Self::default()
+        }
+    }
+
+    pub(super) const fn greet(&mut self, greeting: &'static [u8]) {
+        self.greeting = greeting;
+    }
+
+    /// Drops the rest of a stanza whose start went to a connection that has ended.
+    pub(super) fn skip_partly_written(&mut self) {
+        self.greeting = &[];
+        let partial = self
+            .boundaries
+            .as_ref()
+            .filter(|it| it.front() != Some(&self.written));
+        if let Some(end) = partial.and_then(|it| it.get(1)) {
+            self.wrote((end - self.written) as usize);
+        }
+    }
+
+    /// Removes the stanzas of which nothing is written.
+    pub(super) fn take_unwritten(&mut self) -> Vec<u8> {
+        self.skip_partly_written();
+        let unwritten = self.bytes.as_slice().to_vec();
+        self.wrote(unwritten.len());
+        unwritten
+    }
+
+    /// The number of queued pieces, if there are boundaries.
+    pub(super) fn pieces(&self) -> usize {
+        self.boundaries.as_ref().map_or(0, |it| it.len() - 1)
+    }
+
     pub(super) const fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -48,6 +88,10 @@ impl Inbound {
     /// Queues bytes of the connector's own.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.bytes.push(bytes);
+        let end = self.end();
+        if let Some(boundaries) = self.boundaries.as_mut().filter(|_| !bytes.is_empty()) {
+            boundaries.push_back(end);
+        }
     }
 
     /// Queues bytes that share no write with later ones.
@@ -84,6 +128,9 @@ impl Inbound {
     }
 
     pub(super) fn unwritten(&self) -> &[u8] {
+        if !self.greeting.is_empty() {
+            return self.greeting;
+        }
         let bytes = self.bytes.as_slice();
         match self.write_boundary.saturating_sub(self.written) {
             0 => bytes,
@@ -92,8 +139,21 @@ impl Inbound {
     }
 
     pub(super) fn wrote(&mut self, count: usize) {
+        if let Some(rest) = self
+            .greeting
+            .get(count..)
+            .filter(|_| !self.greeting.is_empty())
+        {
+            self.greeting = rest;
+            return;
+        }
         self.bytes.consume(count);
         self.written += count as u64;
+        if let Some(boundaries) = &mut self.boundaries {
+            while boundaries.get(1).is_some_and(|end| *end <= self.written) {
+                boundaries.pop_front();
+            }
+        }
         self.count_taken();
     }
 

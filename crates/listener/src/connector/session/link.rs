@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::command::Permit;
 use super::elements::{Element, RS, SM};
 use super::fifo::Fifo;
 use super::inbound::Inbound;
+use super::node_clock::NodeClock;
 use super::outbound::Outbound;
 use crate::connector::failure::StreamFailure;
 use crate::xmpp::Tree;
@@ -54,6 +56,10 @@ pub(super) struct Link {
     pub(super) unwritten: Fifo,
     /// How much of the next stanza was passed on before its end arrived. Nothing else can be sent meanwhile.
     pub(super) begun: usize,
+    /// The latest `<run/>`.
+    pub(super) permit: Option<Permit>,
+    clock: NodeClock,
+    has_requested_drain: bool,
     stage: Stage,
     liveness: Liveness,
     /// When the first and the latest `<isolated/>` of the current series arrived.
@@ -84,6 +90,9 @@ impl Link {
             may_be_fenced: false,
             unwritten,
             begun: 0,
+            permit: None,
+            clock: NodeClock::default(),
+            has_requested_drain: false,
             stage: Stage::Open,
             liveness: Liveness::Heard(now),
             isolated: None,
@@ -156,7 +165,26 @@ impl Link {
             (RS, "move") if self.stage == Stage::Open => self.stage = Stage::Pausing,
             (RS, "unsent") => self.unsent_left = number("count").unwrap_or(0) as usize,
             (RS, "isolated") => self.isolated.get_or_insert((now, now)).1 = now,
+            (RS, "run") if element.attribute("lease").is_none() => {
+                self.permit = Some(Permit::Unlimited);
+            }
+            (RS, "run") => {
+                let at = element.attribute("at").and_then(|it| it.parse().ok());
+                if let (Some(at), Some(lease)) = (at, number("lease")) {
+                    let sent = self.clock.sent(Duration::from_millis(at), now);
+                    self.permit = Some(Permit::Until(sent + Duration::from_millis(lease.into())));
+                }
+            }
             _ => {}
+        }
+    }
+
+    /// Queues `<drain/>`, once.
+    pub(super) fn request_drain(&mut self, limit: Duration) {
+        if self.can_send_controls() && self.stage == Stage::Open && !self.has_requested_drain {
+            self.has_requested_drain = true;
+            let request = format!("<drain xmlns='{RS}' seconds='{}'/>", limit.as_secs());
+            self.unwritten.push(request.as_bytes());
         }
     }
 

@@ -3,10 +3,13 @@
 //! The caller reports what happened on the sockets, calls [`Session::advance`], and then does what the queries ask for.
 //! The session does not know how the component or a node was reached.
 
+mod command;
+mod command_events;
 mod elements;
 mod fifo;
 mod inbound;
 mod link;
+mod node_clock;
 mod node_events;
 mod outbound;
 mod repeats;
@@ -18,6 +21,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub(super) use self::command::Permit;
+use self::command::{Command, Socket};
 use self::elements::Elements;
 pub(super) use self::elements::SM;
 use self::inbound::Inbound;
@@ -109,6 +114,8 @@ pub(super) struct Session {
     /// The error that ends the component's stream. The first one wins.
     failure: Option<StreamFailure>,
     undelivered: usize,
+    /// Present if the connector runs the component.
+    command: Option<Command>,
 }
 
 // === the component ===
@@ -135,7 +142,12 @@ impl Session {
             keepalive_at: now + KEEPALIVE,
             failure: None,
             undelivered: 0,
+            command: None,
         }
+    }
+
+    pub(super) const fn has_command(&self) -> bool {
+        self.command.is_some()
     }
 
     /// False means backpressure.
@@ -143,7 +155,8 @@ impl Session {
         let incomplete = self.input.incomplete().len();
         let waiting = self.outbound.waiting().len() + incomplete - self.begun();
         let has_room = waiting <= LARGE_STANZA && self.inbound.len() < MAX_INBOUND;
-        self.intake != Intake::Closed && (has_room || self.is_hung_up)
+        let is_hung_up = self.is_hung_up || self.socket() == Some(Socket::HungUp);
+        self.intake != Intake::Closed && (has_room || is_hung_up)
     }
 
     pub(super) fn component_input(&mut self, bytes: &[u8], now: Instant) {
@@ -152,7 +165,8 @@ impl Session {
         {
             *until = (now + BACKLOG_PAUSE).min(*limit);
         }
-        let mut is_begun = self.begun() > 0 && self.outbound.waiting().is_empty();
+        let mut is_begun = self.is_within_stanza();
+        let may_detach = self.may_detach();
         let outcome = self.input.read(bytes, |element| match self.intake {
             Intake::Closed => {}
             _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
@@ -169,21 +183,33 @@ impl Session {
                     self.inbound.push(&element.bounce(condition, text));
                 }
             }
+            // The node has not seen the command's header.
+            Intake::Forward if may_detach => self.outbound.push(&element.standalone()),
             Intake::Forward => self.outbound.push(element.bytes()),
         });
+        let mut failure = None;
         match outcome {
             Outcome::More | Outcome::Limit => {}
             Outcome::End => self.intake = Intake::Closed,
             Outcome::Error(error) => {
                 self.intake = Intake::Closed;
                 let condition = error.kind.condition().into();
-                self.fail_with(StreamFailure::new(condition, error.to_string()));
+                failure = Some(StreamFailure::new(condition, error.to_string()));
             }
+        }
+        if may_detach && self.intake == Intake::Closed {
+            self.detach(failure, now);
+        } else if let Some(failure) = failure {
+            self.fail_with(failure);
         }
     }
 
     /// The component has closed its socket. Input may still be unread.
     pub(super) fn component_hung_up(&mut self) {
+        if let Some(command) = &mut self.command {
+            command.socket = Socket::HungUp;
+            return;
+        }
         self.is_hung_up = true;
         if self.token.is_some() {
             self.inbound.close();
@@ -194,13 +220,19 @@ impl Session {
     }
 
     /// The component's input has ended.
-    pub(super) fn component_closed(&mut self) {
+    pub(super) fn component_closed(&mut self, now: Instant) {
+        if self.may_detach() {
+            return self.detach(None, now);
+        }
         self.intake = Intake::Closed;
         self.component_hung_up();
     }
 
     pub(super) fn for_component(&self) -> &[u8] {
-        self.inbound.unwritten()
+        match self.socket() {
+            None | Some(Socket::Open) => self.inbound.unwritten(),
+            Some(Socket::Absent | Socket::HungUp) => &[],
+        }
     }
 
     pub(super) fn wrote_to_component(&mut self, count: usize, now: Instant) {
@@ -220,11 +252,25 @@ impl Session {
         if self.intake == Intake::Forward {
             self.intake = Intake::Bounce;
         }
+        self.begin_close(now);
+    }
+
+    fn begin_close(&mut self, now: Instant) {
         self.close_by = Some(now + STOP_TIMEOUT);
         self.await_ack_until = Some(now + LAST_ACK_TIMEOUT);
         if self.phase == Phase::Starting {
             self.end();
         }
+    }
+
+    /// Whether the end of the component's stream leaves the instance running.
+    fn may_detach(&self) -> bool {
+        self.has_command() && self.intake == Intake::Forward
+    }
+
+    /// Whether the node has the start of a stanza whose end has not arrived.
+    fn is_within_stanza(&self) -> bool {
+        self.begun() > 0 && self.outbound.waiting().is_empty()
     }
 
     fn begun(&self) -> usize {
@@ -238,6 +284,7 @@ impl Session {
     /// Queues what is due. Call it after each event, and at [`Self::deadline`].
     pub(super) fn advance(&mut self, now: Instant) {
         self.await_ack_until.take_if(|until| now >= *until);
+        self.acknowledge_waiting();
         self.advance_link(now);
         let is_offline = matches!(self.need(), Some(Need::Disconnected | Need::Silent));
         self.offline_since = is_offline.then(|| self.offline_since.unwrap_or(now));
@@ -252,7 +299,7 @@ impl Session {
             }
             Phase::Running if now >= self.keepalive_at => {
                 self.keepalive_at = now + KEEPALIVE;
-                if self.inbound.len() == 0 {
+                if self.inbound.len() == 0 && !self.awaits_component() {
                     self.inbound.push(b" ");
                 }
             }
@@ -279,6 +326,9 @@ impl Session {
             link.close(&self.header.end_tag(), &mut self.inbound, now);
         }
         link.send_controls(&mut self.inbound, now);
+        if let Some(limit) = self.command.as_ref().and_then(|it| it.drain) {
+            link.request_drain(limit);
+        }
         if !link.is_resumable && link.is_closed() && link.unwritten.is_empty() {
             self.close_by.get_or_insert(now + PLAIN_CLOSE_TIMEOUT);
         }
@@ -343,6 +393,9 @@ impl Session {
     }
 
     fn bounce_outbound(&mut self) {
+        if self.awaits_component() {
+            self.undelivered += self.inbound.pieces();
+        }
         self.link = None;
         let outbound = std::mem::take(&mut self.outbound);
         self.undelivered += outbound.len();
@@ -364,6 +417,9 @@ impl Session {
         }
         self.phase = Phase::Ended;
         self.intake = Intake::Closed;
+        if self.has_command() {
+            return;
+        }
         if let Some(failure) = &self.failure {
             self.inbound.push(&failure.to_xml());
         }

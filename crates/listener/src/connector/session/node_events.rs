@@ -44,6 +44,7 @@ impl Session {
     /// A node has accepted the handshake. Its connection replaces the previous one.
     pub(in crate::connector) fn accepted(&mut self, accepted: Accepted, now: Instant) {
         match self.phase {
+            Phase::Starting if self.has_command() => {}
             Phase::Starting => self.inbound.push_separately(b"<handshake/>"),
             Phase::Running => self.inbound.repeats.expect(now),
             Phase::Bouncing { .. } | Phase::Ended => return,
@@ -63,6 +64,11 @@ impl Session {
         link.may_be_fenced = std::mem::take(&mut self.handshakes) > 1 && is_resumption;
         self.link = Some((link, Elements::new(accepted.framer)));
         self.node_input(&accepted.input, now);
+        if self.has_command() && self.token.is_none() && self.is_active() {
+            let text = "A command needs cluster version 4 and a quorum";
+            self.fail_with(StreamFailure::new("unsupported-feature", text));
+            self.finish(now);
+        }
     }
 
     /// A node has refused the handshake for good.
@@ -99,6 +105,9 @@ impl Session {
                 failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
             }
         });
+        if let Some(command) = &mut self.command {
+            command.permit = link.permit.or(command.permit);
+        }
         match (failure, outcome) {
             (Some(failure), _) => {
                 let is_fence = failure.is_conflict() && link.may_be_fenced;

@@ -1,5 +1,6 @@
 //! Single situations. `model` combines faults at random.
 
+mod command;
 mod model;
 
 use std::time::Duration;
@@ -148,7 +149,7 @@ fn a_component_that_dies_during_a_resumption_still_ends_its_instance() {
     let mut it = Fixture::new();
     it.lose_node();
     it.component_writes(&(message(1) + "<message><bo"));
-    it.session.component_closed();
+    it.session.component_closed(it.now);
     it.resume();
     let output = it.node_reads();
     assert!(output.starts_with(&message(1)) && output.ends_with(END));
@@ -164,7 +165,7 @@ fn stanzas_for_a_dead_component_are_not_acknowledged() {
     it.node_writes(&message(1));
     it.component_reads();
     it.node_writes(&message(2));
-    it.session.component_closed();
+    it.session.component_closed(it.now);
     it.node_writes(&message(3));
     assert_eq!(it.node_reads(), format!("<a xmlns='{SM}' h='1'/>{END}"));
 }

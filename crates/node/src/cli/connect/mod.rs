@@ -1,5 +1,10 @@
 //! `switchyard connect`: keeps components connected while nodes restart or fail.
 
+mod helper;
+mod process_group;
+mod watchdog;
+
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,14 +16,19 @@ use switchyard_listener::tls::{
     CipherSuites, DialTls, RevocationLists, ServerProof, TlsVersion, TrustAnchors, Wanted,
     server_name,
 };
-use switchyard_listener::{Connector, ConnectorConfig, NodeAddress, SecretSource};
+use switchyard_listener::{Connector, ConnectorConfig, Domain, NodeAddress, SecretSource};
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 
+use self::helper::Helper;
+use self::process_group::ProcessGroup;
 use super::exit::Failure;
 use crate::config::{HostPort, read_secret_file};
 use crate::serve::{Signals, raise_file_limit};
 use crate::{allocator, logging};
+
+/// The exit code of a shell whose command cannot start.
+const CANNOT_EXECUTE: i32 = 127;
 
 /// Arguments of `connect`.
 #[derive(Debug, clap::Args)]
@@ -35,9 +45,15 @@ pub(crate) struct ConnectArgs {
     /// Require TLS, and verify each node's certificate against its HOST with the CAs in this PEM file
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// Keep a component connected for this long while no node is available
+    /// Keep a component connected for this long while no node is available. A command must connect within this time
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
     timeout: u64,
+    /// Domain that COMMAND serves
+    #[arg(long, value_name = "DOMAIN", requires = "command")]
+    domain: Option<Domain>,
+    /// Run this component, but only while its instance takes traffic
+    #[arg(last = true, value_name = "COMMAND", requires = "domain")]
+    command: Vec<OsString>,
 }
 
 fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
@@ -47,23 +63,50 @@ fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
 
 /// Serves components until SIGTERM or SIGINT.
 pub(crate) fn run(args: &ConnectArgs) -> Result<(), Failure> {
-    let config = configure(args).map_err(Failure::Option)?;
     logging::init_default().context("cannot start logging")?;
-    raise_file_limit();
+    match Helper::of_this_process().zip(args.domain.as_ref()) {
+        Some((Helper::Exec, domain)) => {
+            let Err(error) = helper::exec(&args.command);
+            tracing::error!(
+                event = "command_start_failed",
+                %domain, error = %format_args!("{error:#}"),
+                "Cannot start the command: giving up the role"
+            );
+            std::process::exit(CANNOT_EXECUTE);
+        }
+        Some((Helper::Watchdog, domain)) => {
+            return block_on(watchdog::run(domain, || configure(args).ok()));
+        }
+        None => {}
+    }
+    let config = configure(args).map_err(Failure::Option)?;
+    // A command would inherit the limit.
+    if args.domain.is_none() {
+        raise_file_limit();
+    }
     allocator::start_purging().context("cannot start the thread that releases memory")?;
+    block_on(serve(config, args))
+}
+
+fn block_on(task: impl Future<Output = anyhow::Result<()>>) -> Result<(), Failure> {
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
-    let served = runtime.block_on(serve(config));
+    let served = runtime.block_on(task);
     // A DNS lookup may still be blocked.
     runtime.shutdown_background();
     Ok(served?)
 }
 
-async fn serve(config: ConnectorConfig) -> anyhow::Result<()> {
+async fn serve(config: ConnectorConfig, args: &ConnectArgs) -> anyhow::Result<()> {
     let mut signals = Signals::install()?;
     let listen = config.listen;
     let connector =
         Connector::bind(config).with_context(|| format!("cannot listen on {listen}"))?;
+    let command = args.domain.clone().map(|domain| {
+        let group = ProcessGroup::new(args.command.clone());
+        group.map(|group| (domain, group))
+    });
+    let command = command.transpose().context("cannot start the watchdog")?;
     tracing::info!(
         event = "connector_listening",
         address = %connector.local_addr().unwrap_or(listen), version = %crate::version::VERSION,
@@ -71,7 +114,13 @@ async fn serve(config: ConnectorConfig) -> anyhow::Result<()> {
     );
     let _without_systemd = sd_notify::notify(&[NotifyState::Ready]);
     let stop = CancellationToken::new();
-    tokio::join!(connector.serve(stop.clone()), async {
+    let serving = async {
+        match command {
+            Some((domain, group)) => connector.supervise(domain, group, stop.clone()).await,
+            None => connector.serve(stop.clone()).await,
+        }
+    };
+    tokio::join!(serving, async {
         signals.stop_requested().await;
         stop.cancel();
     });

@@ -1,0 +1,317 @@
+//! Carries out the [`Supervisor`]'s decisions on a session and a [`Program`].
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::sync::mpsc::Receiver;
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::machine::{Action, DRAIN_LIMIT, Ending, KILL_MARGIN, Reason, Supervisor};
+use super::program::{Program, ProgramEvent};
+use super::release::release;
+use crate::connector::common::Common;
+use crate::connector::dial::Node;
+use crate::connector::failure::StreamFailure;
+use crate::connector::login::{Authenticator, Login};
+use crate::connector::relay::{Relay, close_with};
+use crate::guard::LogLimit;
+use crate::wire::Transport;
+use crate::xmpp::Domain;
+
+/// An authenticated connection for the command's domain.
+pub(in crate::connector) type Candidate = (Transport, Login);
+
+pub(in crate::connector) struct Driver<'a, P> {
+    supervisor: Supervisor,
+    program: P,
+    domain: Domain,
+    common: Arc<Common>,
+    authenticator: &'a Authenticator,
+    candidates: Receiver<Candidate>,
+    /// It waits until the rest of the command's previous connection has been read.
+    waiting: Option<Candidate>,
+    relay: Option<Relay>,
+    token: Option<String>,
+    last_node: Option<(Arc<Node>, SocketAddr)>,
+    /// Keeps the command's socket open while the command shuts down.
+    muted: Option<AbortOnDropHandle<()>>,
+    releasing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// The instance has ended, so an exit of the command is expected.
+    is_stopping: bool,
+    is_shutting_down: bool,
+    refusal_log: LogLimit,
+}
+
+impl<'a, P: Program> Driver<'a, P> {
+    pub(in crate::connector) fn new(
+        (domain, program): (Domain, P),
+        common: Arc<Common>,
+        authenticator: &'a Authenticator,
+        candidates: Receiver<Candidate>,
+    ) -> Self {
+        Self {
+            supervisor: Supervisor::new(common.timeout, Instant::now()),
+            program,
+            domain,
+            common,
+            authenticator,
+            candidates,
+            waiting: None,
+            relay: None,
+            token: None,
+            last_node: None,
+            muted: None,
+            releasing: None,
+            is_stopping: false,
+            is_shutting_down: false,
+            refusal_log: LogLimit::default(),
+        }
+    }
+
+    /// Runs until `stop` is cancelled and the command is gone.
+    pub(in crate::connector) async fn run(mut self, stop: &CancellationToken) {
+        let (mut own, mut relay) = (pin!(sleep(Duration::ZERO)), pin!(sleep(Duration::ZERO)));
+        let running = poll_fn(|cx| self.poll(cx, own.as_mut(), relay.as_mut()));
+        stop.run_until_cancelled(running).await;
+        self.is_shutting_down = true;
+        self.supervisor.shut_down(Instant::now());
+        poll_fn(|cx| self.poll(cx, own.as_mut(), relay.as_mut())).await;
+    }
+
+    fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut timer: Pin<&mut Sleep>,
+        mut relay_timer: Pin<&mut Sleep>,
+    ) -> Poll<()> {
+        loop {
+            while let Poll::Ready(event) = self.program.poll_event(cx) {
+                self.program_event(event);
+            }
+            self.poll_relay(cx, relay_timer.as_mut());
+            if self.poll_candidates(cx) {
+                continue;
+            }
+            if self
+                .releasing
+                .take_if(|it| it.as_mut().poll(cx).is_ready())
+                .is_some()
+            {
+                self.released();
+            }
+            // The margin leaves the connector time to send SIGKILL itself.
+            let kill_at = self.supervisor.before_lease_end(KILL_MARGIN / 2);
+            self.program.guard(self.token.as_deref(), kill_at);
+            match self.supervisor.poll(Instant::now()) {
+                Some(Action::Exit) => return Poll::Ready(()),
+                Some(action) => self.act(action),
+                None => {
+                    let Some(deadline) = self.supervisor.deadline() else {
+                        return Poll::Pending;
+                    };
+                    if deadline != timer.deadline() {
+                        timer.as_mut().reset(deadline);
+                    }
+                    if timer.as_mut().poll(cx).is_pending() {
+                        return Poll::Pending;
+                    }
+                }
+            }
+        }
+    }
+
+    fn poll_relay(&mut self, cx: &mut Context<'_>, timer: Pin<&mut Sleep>) {
+        let Some(relay) = &mut self.relay else {
+            return;
+        };
+        let has_ended = relay.poll(cx, timer).is_ready();
+        let (session, now) = (&relay.session, Instant::now());
+        if self.token.is_none() {
+            self.token = session.token().map(str::to_owned);
+        }
+        self.supervisor
+            .observe(session.permit(), relay.has_component(), now);
+        // A session without an instance only waits to bounce the command's backlog.
+        let has_ended = has_ended || !session.is_active();
+        if let Some(relay) = self.relay.take_if(|_| has_ended) {
+            let failure = relay.session.failure();
+            let ending = match failure {
+                Some(failure) if failure.is_planned() => Ending::Planned,
+                Some(failure) if failure.is_conflict() => Ending::Conflict,
+                _ => Ending::Other,
+            };
+            let is_expected = self.is_stopping || self.is_shutting_down;
+            self.log_end(
+                failure.filter(|_| !is_expected),
+                relay.session.undelivered(),
+            );
+            self.supervisor.instance_ended(ending, now);
+            (self.is_stopping, self.last_node) = (true, relay.last_node());
+            self.muted = Some(AbortOnDropHandle::new(tokio::spawn(relay.mute())));
+        }
+    }
+
+    /// True if a connection was attached.
+    fn poll_candidates(&mut self, cx: &mut Context<'_>) -> bool {
+        while let Poll::Ready(Some(candidate)) = self.candidates.poll_recv(cx) {
+            if let Some(older) = self.waiting.replace(candidate) {
+                self.refuse(older, "Replaced by new connection");
+            }
+        }
+        let Some(candidate) = self.waiting.take() else {
+            return false;
+        };
+        let is_expected = self.supervisor.expects_connection();
+        match self.relay.as_mut().filter(|_| is_expected) {
+            Some(relay) if relay.session.awaits_component() => {
+                relay.attach(candidate.0, &candidate.1);
+                tracing::info!(event = "command_connected", domain = %self.domain, "Command connected");
+                return true;
+            }
+            Some(relay) if relay.is_component_hung_up() => self.waiting = Some(candidate),
+            Some(_) => self.refuse(candidate, "The connector's command is already connected"),
+            None => self.refuse(candidate, "The connector's command is not running"),
+        }
+        false
+    }
+
+    fn refuse(&self, (transport, _): Candidate, reason: &str) {
+        if !self.is_stopping
+            && let Some(suppressed) = self.refusal_log.admit()
+        {
+            tracing::warn!(
+                event = "connector_refused",
+                domain = %self.domain, %reason, suppressed,
+                "Refused a component"
+            );
+        }
+        let mut bytes = StreamFailure::new("conflict", reason).to_xml();
+        bytes.extend_from_slice(b"</stream:stream>");
+        close_with(transport, bytes);
+    }
+
+    fn program_event(&mut self, event: ProgramEvent) {
+        let (domain, now) = (&self.domain, Instant::now());
+        let ProgramEvent::Exited(status) = event else {
+            return self.supervisor.command_gone(now);
+        };
+        self.supervisor.command_exited(now);
+        match self.is_stopping {
+            true => tracing::info!(event = "command_stopped", %domain, %status, "Command stopped"),
+            false => tracing::warn!(
+                event = "command_exited",
+                %domain, %status,
+                "The command has exited: giving up the role"
+            ),
+        }
+    }
+
+    fn released(&mut self) {
+        self.supervisor.released(Instant::now());
+        if self.token.take().is_some() && !self.is_shutting_down {
+            tracing::info!(
+                event = "command_backoff",
+                domain = %self.domain, delay_ms = self.supervisor.pause().as_millis(),
+                "Registering again after a pause"
+            );
+        }
+    }
+
+    fn act(&mut self, action: Action) {
+        let (domain, now) = (&self.domain, Instant::now());
+        match action {
+            Action::Register => {
+                let (secret, common) = (self.authenticator.secret(), Arc::clone(&self.common));
+                self.relay = Some(Relay::for_command(domain.clone(), secret, common));
+                self.is_stopping = false;
+            }
+            Action::Start => match self.program.start() {
+                Ok(pid) => {
+                    tracing::info!(event = "command_started", %domain, pid, "Command started")
+                }
+                Err(error) => {
+                    tracing::error!(
+                        event = "command_start_failed",
+                        %domain, %error,
+                        "Cannot start the command: giving up the role"
+                    );
+                    self.supervisor.command_gone(now);
+                }
+            },
+            Action::Drain => {
+                tracing::info!(event = "command_draining", %domain, "Draining the instance");
+                if let Some(relay) = &mut self.relay {
+                    relay.session.drain(DRAIN_LIMIT, now);
+                }
+            }
+            Action::End(reason) => {
+                self.log_reason(reason);
+                self.is_stopping = true;
+                if let Some(relay) = &mut self.relay {
+                    relay.session.finish(now);
+                }
+            }
+            Action::Terminate => self.program.terminate(),
+            Action::Kill => {
+                tracing::warn!(
+                    event = "command_killed",
+                    %domain,
+                    "The command has not exited after SIGTERM: sending SIGKILL"
+                );
+                self.program.kill();
+            }
+            Action::Release => {
+                self.muted = None;
+                let Some(token) = self.token.clone() else {
+                    return self.released();
+                };
+                self.releasing = Some(Box::pin(release(
+                    Arc::clone(&self.common.nodes),
+                    self.last_node.take(),
+                    domain.clone(),
+                    (self.authenticator.secret(), token),
+                )));
+            }
+            Action::Exit => {}
+        }
+    }
+
+    fn log_reason(&self, reason: Reason) {
+        let domain = &self.domain;
+        match reason {
+            Reason::NotConnected => tracing::warn!(
+                event = "command_not_connected",
+                %domain, seconds = self.common.timeout.as_secs(),
+                "The command has not connected within --timeout: giving up the role"
+            ),
+            Reason::LeaseEnds => tracing::warn!(
+                event = "command_cut_off",
+                %domain,
+                "Cut off from the cluster: stopping the command before a standby is promoted"
+            ),
+            Reason::Exited | Reason::Shutdown => {}
+        }
+    }
+
+    fn log_end(&self, failure: Option<&StreamFailure>, undelivered: usize) {
+        let reason = match failure {
+            Some(failure) => failure.to_string(),
+            None if undelivered > 0 => "the command was stopped".to_owned(),
+            None => return,
+        };
+        // Without a token it was a refusal, which repeats while another copy has the name.
+        if self.token.is_some() || self.refusal_log.admit().is_some() {
+            tracing::warn!(
+                event = "command_instance_ended",
+                domain = %self.domain, %reason, undelivered,
+                "The command's instance was refused or has ended"
+            );
+        }
+    }
+}

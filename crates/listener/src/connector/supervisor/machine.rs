@@ -1,0 +1,312 @@
+//! Decides when a command runs, and when its instance is registered. No I/O: events and time are inputs.
+//!
+//! One round registers an instance, runs the command at most once, stops both, and releases the instance.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::connector::session::Permit;
+
+/// The time between SIGTERM and SIGKILL for a planned stop, and otherwise.
+const PLANNED_GRACE: Duration = Duration::from_secs(5);
+const URGENT_GRACE: Duration = Duration::from_millis(1500);
+/// SIGKILL is sent at least this long before the lease ends.
+pub(super) const KILL_MARGIN: Duration = Duration::from_millis(500);
+/// A command does not start on a shorter lease.
+const MIN_LEASE: Duration = Duration::from_secs(3);
+pub(super) const DRAIN_LIMIT: Duration = Duration::from_secs(10);
+/// How long the node may exceed that.
+const DRAIN_SLACK: Duration = Duration::from_secs(2);
+/// How long to read the last stanzas of a command that has exited, if a child keeps its socket open.
+const LAST_INPUT: Duration = Duration::from_millis(500);
+/// How long a connector that is shutting down tries to release its instance.
+const RELEASE_LIMIT: Duration = Duration::from_secs(3);
+/// The pause between rounds doubles between these.
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// A round that has worked for this long resets the pause.
+const STABLE: Duration = Duration::from_secs(5);
+/// The pause while another copy holds a name that cannot be shared.
+const CONFLICT_PAUSE: Duration = Duration::from_secs(1);
+
+/// What the caller must do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Register,
+    Start,
+    Drain,
+    /// End the instance, and forward nothing more from the command.
+    End(Reason),
+    Terminate,
+    Kill,
+    /// Tell the cluster that the command is gone, so that another copy may start.
+    Release,
+    Exit,
+}
+
+/// Why the connector ends an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    Exited,
+    NotConnected,
+    LeaseEnds,
+    Shutdown,
+}
+
+/// How an instance has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// It was drained, or an operator disconnected it.
+    Planned,
+    Conflict,
+    Other,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Instance {
+    Absent {
+        register_at: Instant,
+    },
+    /// Being registered, or registered.
+    Open,
+    Draining {
+        until: Instant,
+    },
+    Ending,
+    Ended,
+    Releasing {
+        since: Instant,
+    },
+    /// The connector exits.
+    Finished,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Process {
+    #[default]
+    NotStarted,
+    Running,
+    Terminated {
+        kill_at: Instant,
+    },
+    Killed,
+    /// With all its children.
+    Gone,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    process: Process,
+    permit: Option<Permit>,
+    /// Since when the running command has had no connection.
+    unconnected_since: Option<Instant>,
+    /// When the instance was requested or, once the command has started, when that first connected.
+    working_since: Option<Instant>,
+    exited_at: Option<Instant>,
+    is_planned: bool,
+    /// The pause before the next round.
+    pause: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Supervisor {
+    connect_timeout: Duration,
+    instance: Instance,
+    round: Round,
+    backoff: Duration,
+    shutdown_at: Option<Instant>,
+}
+
+// === events ===
+
+impl Supervisor {
+    pub(super) fn new(connect_timeout: Duration, now: Instant) -> Self {
+        Self {
+            connect_timeout,
+            instance: Instance::Absent { register_at: now },
+            round: Round::default(),
+            backoff: MIN_BACKOFF,
+            shutdown_at: None,
+        }
+    }
+
+    /// The state of the instance's session: its latest permit, and whether the command is connected.
+    pub(super) fn observe(&mut self, permit: Option<Permit>, is_connected: bool, now: Instant) {
+        if !self.is_open() {
+            return;
+        }
+        let round = &mut self.round;
+        round.permit = permit;
+        if round.process != Process::NotStarted {
+            round.unconnected_since =
+                (!is_connected).then(|| round.unconnected_since.unwrap_or(now));
+            round.working_since = round.working_since.or_else(|| is_connected.then_some(now));
+        }
+    }
+
+    pub(super) fn instance_ended(&mut self, ending: Ending, now: Instant) {
+        if self.is_open() {
+            self.end_round(ending == Ending::Planned, now);
+            if ending == Ending::Conflict && self.round.process == Process::NotStarted {
+                (self.round.pause, self.backoff) = (CONFLICT_PAUSE, MIN_BACKOFF);
+            }
+        }
+        self.instance = Instance::Ended;
+    }
+
+    /// The command's first process has exited, or could not start.
+    pub(super) fn command_exited(&mut self, now: Instant) {
+        self.round.exited_at.get_or_insert(now);
+    }
+
+    /// No process of the command is left.
+    pub(super) fn command_gone(&mut self, now: Instant) {
+        self.command_exited(now);
+        self.round.process = Process::Gone;
+    }
+
+    pub(super) fn released(&mut self, now: Instant) {
+        let register_at = now + self.round.pause;
+        self.instance = Instance::Absent { register_at };
+    }
+
+    pub(super) fn shut_down(&mut self, now: Instant) {
+        self.shutdown_at.get_or_insert(now);
+    }
+}
+
+// === decisions ===
+
+impl Supervisor {
+    /// The next action. Call it after each event until it returns `None`, and at [`Self::deadline`].
+    pub(super) fn poll(&mut self, now: Instant) -> Option<Action> {
+        if let Some((_, reason)) = self.end().filter(|(at, _)| *at <= now) {
+            self.end_round(reason == Reason::Shutdown, now);
+            self.instance = Instance::Ending;
+            return Some(Action::End(reason));
+        }
+        let is_stopping = self.shutdown_at.is_some();
+        Some(match (self.instance, self.round.process) {
+            _ if self.exit_at().is_some_and(|at| at <= now) => {
+                self.instance = Instance::Finished;
+                Action::Exit
+            }
+            (Instance::Absent { register_at }, _) if register_at <= now => {
+                (self.instance, self.round) = (Instance::Open, Round::default());
+                self.round.working_since = Some(now);
+                Action::Register
+            }
+            (Instance::Open, Process::NotStarted) if self.may_start(now) => {
+                self.round.process = Process::Running;
+                (self.round.unconnected_since, self.round.working_since) = (Some(now), None);
+                Action::Start
+            }
+            (Instance::Open, Process::Running) if is_stopping => {
+                let until = now + DRAIN_LIMIT + DRAIN_SLACK;
+                self.instance = Instance::Draining { until };
+                Action::Drain
+            }
+            (Instance::Ending | Instance::Ended, Process::Running) => {
+                let grace = match self.round.is_planned {
+                    true => PLANNED_GRACE,
+                    false => URGENT_GRACE,
+                };
+                let latest = self.before_lease_end(KILL_MARGIN);
+                let kill_at = latest.map_or(now + grace, |it| it.min(now + grace));
+                self.round.process = Process::Terminated { kill_at };
+                Action::Terminate
+            }
+            (_, Process::Terminated { kill_at }) if kill_at <= now => {
+                self.round.process = Process::Killed;
+                Action::Kill
+            }
+            (Instance::Ended, Process::NotStarted | Process::Gone) => {
+                self.instance = Instance::Releasing { since: now };
+                Action::Release
+            }
+            _ => return None,
+        })
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let own = match (self.instance, self.round.process) {
+            (Instance::Absent { register_at }, _) => Some(register_at),
+            (_, Process::Terminated { kill_at }) => Some(kill_at),
+            _ => None,
+        };
+        let all = [own, self.exit_at(), self.end().map(|(at, _)| at)];
+        all.into_iter().flatten().min()
+    }
+
+    /// Whether a connection for the domain can come from the command.
+    pub(super) fn expects_connection(&self) -> bool {
+        self.is_open() && self.round.process == Process::Running && self.round.exited_at.is_none()
+    }
+
+    /// The time `margin` before another copy may start.
+    pub(super) fn before_lease_end(&self, margin: Duration) -> Option<Instant> {
+        match self.round.permit? {
+            Permit::Unlimited => None,
+            Permit::Until(end) => Some(end.checked_sub(margin).unwrap_or(end)),
+        }
+    }
+
+    /// The pause that follows the present round.
+    pub(super) const fn pause(&self) -> Duration {
+        self.round.pause
+    }
+
+    const fn is_open(&self) -> bool {
+        matches!(self.instance, Instance::Open | Instance::Draining { .. })
+    }
+
+    fn may_start(&self, now: Instant) -> bool {
+        self.round.permit.is_some() && self.before_lease_end(MIN_LEASE).is_none_or(|it| now < it)
+    }
+
+    /// When and why to end the instance, unless an event changes that.
+    fn end(&self) -> Option<(Instant, Reason)> {
+        let round = &self.round;
+        if !self.is_open() {
+            return None;
+        }
+        if round.process == Process::NotStarted {
+            return Some((self.shutdown_at?, Reason::Shutdown));
+        }
+        let (exit_delay, shutdown) = match (round.unconnected_since, self.instance) {
+            (Some(_), _) => (Duration::ZERO, self.shutdown_at),
+            (None, Instance::Draining { until }) => (LAST_INPUT, Some(until)),
+            (None, _) => (LAST_INPUT, None),
+        };
+        let connect_by = round.unconnected_since.map(|it| it + self.connect_timeout);
+        let all = [
+            (
+                self.before_lease_end(KILL_MARGIN + URGENT_GRACE),
+                Reason::LeaseEnds,
+            ),
+            (round.exited_at.map(|at| at + exit_delay), Reason::Exited),
+            (connect_by, Reason::NotConnected),
+            (shutdown, Reason::Shutdown),
+        ];
+        let due = all.into_iter().filter_map(|(at, why)| Some((at?, why)));
+        due.min_by_key(|(at, _)| *at)
+    }
+
+    fn exit_at(&self) -> Option<Instant> {
+        match self.instance {
+            Instance::Absent { .. } => self.shutdown_at,
+            Instance::Releasing { since } => Some(self.shutdown_at?.max(since) + RELEASE_LIMIT),
+            _ => None,
+        }
+    }
+
+    fn end_round(&mut self, is_planned: bool, now: Instant) {
+        let round = &mut self.round;
+        if round.working_since.is_some_and(|it| now >= it + STABLE) {
+            self.backoff = MIN_BACKOFF;
+        }
+        (round.is_planned, round.pause) = (is_planned, self.backoff);
+        self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
+    }
+}

@@ -1,0 +1,15 @@
+//! Runs a component only while its instance takes traffic.
+//!
+//! - `machine`: the decisions, without I/O; `driver`: carries them out
+//! - `program`: the command's processes, which the caller provides; `release`: tells the cluster that they are gone
+
+mod driver;
+mod machine;
+#[cfg(test)]
+mod model;
+mod program;
+mod release;
+
+pub(super) use driver::{Candidate, Driver};
+pub use program::{Program, ProgramEvent};
+pub(super) use release::release;

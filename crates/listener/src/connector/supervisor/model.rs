@@ -1,0 +1,307 @@
+//! Runs the supervisor against a random node and a random command, in simulated time.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::time::Instant;
+
+use super::machine::{Action, Ending, Reason, Supervisor};
+use crate::connector::session::Permit;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const LEASE: Duration = Duration::from_secs(10);
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Registration {
+    None,
+    Open,
+    Ending,
+    Ended,
+    Releasing,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Running {
+    /// When it started, or lost its connection.
+    unconnected_since: Option<Instant>,
+    has_exited: bool,
+    terminated_at: Option<Instant>,
+}
+
+struct World {
+    supervisor: Supervisor,
+    random: Rng,
+    now: Instant,
+    is_standby_policy: bool,
+    /// The node sends permits.
+    is_granting: bool,
+    registration: Registration,
+    permit: Option<Permit>,
+    command: Option<Running>,
+    starts_in_round: u32,
+    released_at: Option<Instant>,
+    shutdown_at: Option<Instant>,
+    has_exited: bool,
+    actions: Vec<(Instant, Action)>,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let now = Instant::now();
+        Self {
+            supervisor: Supervisor::new(CONNECT_TIMEOUT, now),
+            random: Rng::with_seed(seed),
+            now,
+            is_standby_policy: !seed.is_multiple_of(4),
+            is_granting: true,
+            registration: Registration::None,
+            permit: None,
+            command: None,
+            starts_in_round: 0,
+            released_at: None,
+            shutdown_at: None,
+            has_exited: false,
+            actions: Vec::new(),
+        }
+    }
+
+    /// Lets `time` pass, and wakes the supervisor only at its deadlines.
+    fn pass(&mut self, time: Duration) {
+        let end = self.now + time;
+        while let Some(at) = self.supervisor.deadline().filter(|at| *at <= end) {
+            assert!(at > self.now || self.actions.is_empty(), "a busy loop");
+            self.now = at;
+            self.check();
+            self.act();
+        }
+        self.now = end;
+        self.check();
+    }
+
+    fn check(&self) {
+        if let Some(at) = self.shutdown_at {
+            assert!(self.has_exited || self.now < at + 25 * SECOND, "no exit");
+        }
+        let Some(command) = self.command else { return };
+        if let Some(Permit::Until(end)) = self.permit {
+            assert!(self.now < end, "it runs beside another copy");
+        }
+        match command.terminated_at {
+            Some(at) => assert!(self.now <= at + 5 * SECOND, "no SIGKILL"),
+            None => assert!(
+                command
+                    .unconnected_since
+                    .is_none_or(|at| self.now <= at + CONNECT_TIMEOUT),
+                "it keeps the role without a connection"
+            ),
+        }
+    }
+
+    fn act(&mut self) {
+        loop {
+            let is_connected = self
+                .command
+                .is_some_and(|it| it.unconnected_since.is_none());
+            self.supervisor.observe(self.permit, is_connected, self.now);
+            let Some(action) = self.supervisor.poll(self.now) else {
+                return;
+            };
+            assert!(!self.has_exited);
+            self.actions.push((self.now, action));
+            self.apply(action);
+        }
+    }
+
+    fn apply(&mut self, action: Action) {
+        let before = self.registration;
+        match action {
+            Action::Register => {
+                assert!(before == Registration::None && self.shutdown_at.is_none());
+                assert!(
+                    self.released_at
+                        .is_none_or(|at| self.now >= at + SECOND / 2)
+                );
+                (self.registration, self.permit, self.starts_in_round) =
+                    (Registration::Open, None, 0);
+            }
+            Action::Start => {
+                self.starts_in_round += 1;
+                assert!(before == Registration::Open && self.permit.is_some());
+                assert!(self.starts_in_round == 1 && self.shutdown_at.is_none());
+                self.command = Some(Running {
+                    unconnected_since: Some(self.now),
+                    has_exited: false,
+                    terminated_at: None,
+                });
+            }
+            Action::Drain => assert!(before == Registration::Open && self.shutdown_at.is_some()),
+            Action::End(reason) => {
+                assert_eq!(before, Registration::Open);
+                self.registration = Registration::Ending;
+                assert!(self.is_justified(reason), "{reason:?}");
+            }
+            Action::Terminate => {
+                assert_ne!(before, Registration::Open, "users get its shutdown notices");
+                let command = self.command.as_mut().unwrap();
+                assert!(command.terminated_at.replace(self.now).is_none());
+            }
+            Action::Kill => {
+                assert!(self.command.unwrap().terminated_at.is_some());
+                self.command_gone();
+            }
+            Action::Release => {
+                assert!(before == Registration::Ended && self.command.is_none());
+                self.registration = Registration::Releasing;
+            }
+            Action::Exit => {
+                assert!(self.shutdown_at.is_some() && self.command.is_none());
+                assert!(matches!(
+                    before,
+                    Registration::None | Registration::Releasing
+                ));
+                self.has_exited = true;
+            }
+        }
+    }
+
+    fn is_justified(&self, reason: Reason) -> bool {
+        match reason {
+            Reason::Exited => self.command.is_none_or(|it| it.has_exited),
+            Reason::NotConnected => self.command.is_some_and(|it| {
+                it.unconnected_since
+                    .is_some_and(|at| self.now >= at + CONNECT_TIMEOUT)
+            }),
+            Reason::LeaseEnds => {
+                matches!(self.permit, Some(Permit::Until(end)) if end <= self.now + 2 * SECOND)
+            }
+            Reason::Shutdown => self.shutdown_at.is_some(),
+        }
+    }
+
+    fn command_gone(&mut self) {
+        if self.command.take().is_some() {
+            self.supervisor.command_gone(self.now);
+        }
+    }
+
+    fn end_instance(&mut self, ending: Ending) {
+        self.registration = Registration::Ended;
+        self.supervisor.instance_ended(ending, self.now);
+    }
+
+    /// What a healthy node does.
+    fn respond(&mut self) {
+        match self.registration {
+            Registration::Open if self.is_granting => {
+                self.permit = Some(match self.is_standby_policy {
+                    true => Permit::Until(self.now + LEASE),
+                    false => Permit::Unlimited,
+                });
+            }
+            Registration::Ending => self.end_instance(Ending::Other),
+            Registration::Releasing if self.is_granting && !self.has_exited => {
+                (self.registration, self.released_at) = (Registration::None, Some(self.now));
+                self.supervisor.released(self.now);
+            }
+            _ => {}
+        }
+    }
+
+    fn disturb(&mut self) {
+        let now = self.now;
+        match (self.random.u8(..120), &mut self.command) {
+            (0..4, _) => self.is_granting = !self.is_granting,
+            (4, _) if self.registration == Registration::Open => {
+                let all = [Ending::Planned, Ending::Conflict, Ending::Other];
+                let ending = all[self.random.usize(..3)];
+                self.end_instance(ending);
+            }
+            (5, Some(command)) => {
+                command.has_exited = true;
+                self.supervisor.command_exited(now);
+            }
+            (6, _) => self.command_gone(),
+            (7, Some(command)) => drop(command.unconnected_since.get_or_insert(now)),
+            (8..14, Some(command)) => command.unconnected_since = None,
+            (14..24, Some(command)) if command.terminated_at.is_some() => self.command_gone(),
+            (24, _) if self.random.u8(..3) == 0 => {
+                self.shutdown_at.get_or_insert(now);
+                self.supervisor.shut_down(now);
+            }
+            _ => {}
+        }
+    }
+
+    fn times_of(&self, wanted: Action) -> Vec<Instant> {
+        let all = self.actions.iter();
+        all.filter(|it| it.1 == wanted).map(|it| it.0).collect()
+    }
+}
+
+#[test]
+fn contract_c7_a_command_runs_only_with_a_permit_and_is_gone_before_its_release() {
+    let mut seen = Vec::new();
+    for seed in 0..2000 {
+        let mut world = World::new(seed);
+        println!("seed {seed}");
+        for _ in 0..300 {
+            let time = Duration::from_millis(world.random.u64(1..900));
+            world.pass(time);
+            world.respond();
+            world.disturb();
+            world.act();
+        }
+        // Without further faults, the command runs again.
+        world.is_granting = true;
+        for _ in 0..200 {
+            world.pass(SECOND / 2);
+            world.respond();
+            world
+                .command
+                .iter_mut()
+                .for_each(|it| it.unconnected_since = None);
+            world.act();
+        }
+        assert!(world.has_exited || world.supervisor.expects_connection());
+        for (_, action) in world.actions {
+            if !seen.contains(&action) {
+                seen.push(action);
+            }
+        }
+    }
+    assert_eq!(seen.len(), 11, "{seen:?}");
+}
+
+#[test]
+fn the_pause_doubles_while_the_command_fails_and_is_reset_when_it_has_worked() {
+    let mut world = World::new(1);
+    let tick = Duration::from_millis(10);
+    let mut run_for = Duration::ZERO;
+    while world.times_of(Action::Start).len() < 11 {
+        world.pass(tick);
+        world.respond();
+        let starts = world.times_of(Action::Start);
+        if starts.len() == 9 {
+            run_for = 6 * SECOND;
+        }
+        world
+            .command
+            .iter_mut()
+            .for_each(|it| it.unconnected_since = None);
+        if starts.last().is_some_and(|at| world.now >= *at + run_for) {
+            world.command_gone();
+        }
+        world.act();
+    }
+    let (released, registered) = (
+        world.times_of(Action::Release),
+        world.times_of(Action::Register),
+    );
+    let pauses = released.iter().zip(&registered[1..]);
+    let pauses: Vec<_> = pauses.map(|(a, b)| (*b - *a - tick).as_millis()).collect();
+    let expected = [
+        500, 1000, 2000, 4000, 8000, 16_000, 30_000, 30_000, 500, 500,
+    ];
+    assert_eq!(pauses, expected);
+}

@@ -1,0 +1,77 @@
+//! The processes that a connector starts from its own executable.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+use rustix::process::{Pid, getpid, getppid};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Helper {
+    /// Becomes the command. Only `unsafe` code could prepare the process between fork and exec instead.
+    Exec,
+    Watchdog,
+}
+
+/// `exec:` and the connector's process id, or `watchdog`.
+const VARIABLE: &str = "SWITCHYARD_CONNECT_HELPER";
+
+impl Helper {
+    /// What this process was started as.
+    pub(super) fn of_this_process() -> Option<Self> {
+        match std::env::var(VARIABLE).ok()?.split(':').next()? {
+            "exec" => Some(Self::Exec),
+            "watchdog" => Some(Self::Watchdog),
+            _ => None,
+        }
+    }
+
+    /// The connector's own command line, with `command` after `--`, in a new process group.
+    pub(super) fn command(self, command: &[OsString]) -> io::Result<Command> {
+        let mut own = std::env::args_os();
+        let mut helper = Command::new(executable()?);
+        helper
+            .arg0(own.next().unwrap_or_default())
+            .args(own.take_while(|it| it != "--"))
+            .arg("--")
+            .args(command)
+            .env(
+                VARIABLE,
+                match self {
+                    Self::Exec => format!("exec:{}", getpid().as_raw_nonzero()),
+                    Self::Watchdog => "watchdog".to_owned(),
+                },
+            )
+            // These are meant for the connector.
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("WATCHDOG_USEC")
+            .stdin(Stdio::null())
+            .process_group(0);
+        Ok(helper)
+    }
+}
+
+/// Replaces this process with `command`, which the kernel kills when the connector dies. Returns only the error.
+pub(super) fn exec(command: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+    let parent = format!("exec:{}", Pid::as_raw(getppid()));
+    anyhow::ensure!(
+        std::env::var(VARIABLE)? == parent,
+        "the connector has exited"
+    );
+    let (program, args) = command.split_first().context("the command is empty")?;
+    let error = Command::new(program).args(args).env_remove(VARIABLE).exec();
+    Err(error).with_context(|| program.display().to_string())
+}
+
+/// On Linux it is this very file, even after a package upgrade has replaced it.
+fn executable() -> io::Result<PathBuf> {
+    match cfg!(target_os = "linux") {
+        true => Ok("/proc/self/exe".into()),
+        false => std::env::current_exe(),
+    }
+}

@@ -1,0 +1,159 @@
+//! The connector's command, as a process group.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, wait,
+};
+use switchyard_listener::{Program, ProgramEvent};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+
+use super::helper::Helper;
+use super::watchdog::{Orders, Watchdog};
+
+/// No signal reports the end of a process that is not the connector's child.
+const POLL: Duration = Duration::from_millis(20);
+/// What is left this long after SIGKILL runs no code: a zombie of another parent, or a process inside a system call.
+const AFTER_KILL: Duration = Duration::from_secs(1);
+
+pub(super) struct ProcessGroup {
+    command: Vec<OsString>,
+    run: Option<Run>,
+    /// `None` after it has died, until the next start.
+    watchdog: Option<Watchdog>,
+    orders: Orders,
+    children: unix::Signal,
+    ticks: Interval,
+}
+
+struct Run {
+    /// The first process, and the id of the group.
+    leader: Pid,
+    has_exited: bool,
+    killed_at: Option<Instant>,
+}
+
+impl ProcessGroup {
+    /// From now on it reaps all children of this process. Needs a tokio runtime.
+    pub(super) fn new(command: Vec<OsString>) -> io::Result<Self> {
+        // Otherwise the command's orphans stay in its group as zombies wherever process 1 does not reap.
+        #[cfg(target_os = "linux")]
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        let mut ticks = interval(POLL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(Self {
+            command,
+            run: None,
+            children: unix::signal(SignalKind::child())?,
+            watchdog: Some(Watchdog::start()?),
+            orders: Orders::default(),
+            ticks,
+        })
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some(run) = &self.run {
+            let _already_gone = kill_process_group(run.leader, signal);
+        }
+    }
+
+    fn set_group(&mut self, group: Option<Pid>) {
+        self.orders.group = group;
+        self.send_orders();
+    }
+
+    fn send_orders(&mut self) {
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.send(&self.orders);
+        }
+    }
+
+    /// Returns the status of the first process if it was among them.
+    fn reap(&mut self) -> Option<ExitStatus> {
+        let mut found = None;
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            if let Some(run) = self.run.as_mut().filter(|it| it.leader == pid) {
+                run.has_exited = true;
+                found = Some(ExitStatus::from_raw(status.as_raw()));
+            }
+            if self.watchdog.take_if(|it| it.pid == pid).is_some() && self.run.is_some() {
+                self.watchdog = Watchdog::start().ok();
+                self.send_orders();
+            }
+        }
+        found
+    }
+}
+
+impl Program for ProcessGroup {
+    fn start(&mut self) -> io::Result<u32> {
+        if self.watchdog.is_none() {
+            self.watchdog = Some(Watchdog::start()?);
+        }
+        let child = Helper::Exec.command(&self.command)?.spawn()?;
+        let leader = Pid::from_child(&child);
+        self.run = Some(Run {
+            leader,
+            has_exited: false,
+            killed_at: None,
+        });
+        self.set_group(Some(leader));
+        Ok(child.id())
+    }
+
+    fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+    }
+
+    fn kill(&mut self) {
+        self.signal(Signal::KILL);
+        if let Some(run) = &mut self.run {
+            run.killed_at = Some(Instant::now());
+        }
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<ProgramEvent> {
+        while let Poll::Ready(Some(())) = self.children.poll_recv(cx) {
+            if let Some(status) = self.reap() {
+                return Poll::Ready(ProgramEvent::Exited(status));
+            }
+        }
+        while let Some(run) = self.run.as_ref().filter(|it| it.has_exited) {
+            if test_kill_process_group(run.leader) == Err(Errno::SRCH)
+                || run.killed_at.is_some_and(|at| at.elapsed() >= AFTER_KILL)
+            {
+                self.run = None;
+                self.set_group(None);
+                return Poll::Ready(ProgramEvent::Gone);
+            }
+            if self.ticks.poll_tick(cx).is_pending() {
+                break;
+            }
+        }
+        Poll::Pending
+    }
+
+    fn guard(&mut self, token: Option<&str>, kill_at: Option<Instant>) {
+        if (self.orders.token.as_deref(), self.orders.kill_at) != (token, kill_at) {
+            (self.orders.token, self.orders.kill_at) = (token.map(str::to_owned), kill_at);
+            self.send_orders();
+        }
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+        // After a panic, the watchdog still has to release the instance.
+        if let Some(watchdog) = self.watchdog.take().filter(|_| self.run.is_none()) {
+            watchdog.stop();
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! A process that kills the command if the connector dies or hangs, and then releases its instance.
+//!
+//! It reads the connector's [`Orders`] from a pipe, one line each. The end of the pipe means that the connector is dead.
+
+use std::io::{self, PipeWriter, Write};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::process::{
+    Pid, Signal, WaitOptions, kill_process, kill_process_group, test_kill_process_group, waitpid,
+};
+use switchyard_listener::{ConnectorConfig, Domain};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::unix::pipe::Receiver;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::helper::Helper;
+use crate::serve::Signals;
+
+/// Killed processes stay in their group until they are reaped, and their new parent may never do that.
+const REAP_TIMEOUT: Duration = Duration::from_millis(300);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Orders {
+    pub(super) group: Option<Pid>,
+    pub(super) token: Option<String>,
+    pub(super) kill_at: Option<Instant>,
+}
+
+/// The connector's handle.
+pub(super) struct Watchdog {
+    pub(super) pid: Pid,
+    pipe: PipeWriter,
+}
+
+impl Orders {
+    fn to_line(&self, now: Instant) -> String {
+        let left = self.kill_at.map(|at| (at - now).as_millis().to_string());
+        let (group, token) = (Pid::as_raw(self.group), self.token.as_deref());
+        format!(
+            "{group},{},{}\n",
+            token.unwrap_or_default(),
+            left.unwrap_or_default()
+        )
+    }
+
+    fn from_line(line: &str, now: Instant) -> Option<Self> {
+        let mut fields = line.split(',');
+        let (group, token, left) = (fields.next()?, fields.next()?, fields.next()?);
+        Some(Self {
+            group: group
+                .parse()
+                .ok()
+                .filter(|it| *it > 1)
+                .and_then(Pid::from_raw),
+            token: (!token.is_empty()).then(|| token.to_owned()),
+            kill_at: left.parse().ok().map(|it| now + Duration::from_millis(it)),
+        })
+    }
+}
+
+impl Watchdog {
+    pub(super) fn start() -> io::Result<Self> {
+        let (input, pipe) = io::pipe()?;
+        rustix::io::ioctl_fionbio(&pipe, true)?;
+        let mut command = Helper::Watchdog.command(&["watchdog".into()])?;
+        let pid = Pid::from_child(&command.stdin(input).spawn()?);
+        Ok(Self { pid, pipe })
+    }
+
+    pub(super) fn send(&mut self, orders: &Orders) {
+        // A watchdog that has stopped reading must not block the connector. A line is written whole or not at all.
+        let _best_effort = self.pipe.write(orders.to_line(Instant::now()).as_bytes());
+    }
+
+    pub(super) fn stop(self) {
+        if kill_process(self.pid, Signal::KILL).is_ok() {
+            let _reaped = waitpid(Some(self.pid), WaitOptions::empty());
+        }
+    }
+}
+
+/// The watchdog process. Ends after the connector. It needs `configure` to succeed only for a release.
+pub(super) async fn run(
+    domain: &Domain,
+    configure: impl Fn() -> Option<ConnectorConfig>,
+) -> anyhow::Result<()> {
+    // A service manager may signal all processes of the service.
+    let _ignored = Signals::install()?;
+    let input = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
+    let (mut lines, mut orders) = (BufReader::new(input).lines(), Orders::default());
+    loop {
+        let kill_at = orders.kill_at.filter(|_| orders.group.is_some());
+        let line = tokio::select! {
+            biased;
+            line = lines.next_line() => line,
+            () = sleep_until(kill_at.unwrap_or_else(Instant::now)), if kill_at.is_some() => {
+                carry_out(std::mem::take(&mut orders), domain, &configure).await;
+                continue;
+            }
+        };
+        let Ok(Some(line)) = line else {
+            carry_out(orders, domain, &configure).await;
+            return Ok(());
+        };
+        orders = Orders::from_line(&line, Instant::now()).unwrap_or(orders);
+    }
+}
+
+async fn carry_out(
+    orders: Orders,
+    domain: &Domain,
+    configure: impl Fn() -> Option<ConnectorConfig>,
+) {
+    if let Some(group) = orders.group {
+        let _already_gone = kill_process_group(group, Signal::KILL);
+        tracing::warn!(
+            event = "command_orphaned",
+            %domain,
+            "The connector has died or hangs: killed its command"
+        );
+        let deadline = Instant::now() + REAP_TIMEOUT;
+        while test_kill_process_group(group).is_ok() && Instant::now() < deadline {
+            sleep(REAP_TIMEOUT / 30).await;
+        }
+    }
+    if let Some(token) = orders.token
+        && let Some(config) = configure()
+    {
+        let _lease_runs_out = timeout(RELEASE_TIMEOUT, config.release(domain, token)).await;
+    }
+}

@@ -1,0 +1,109 @@
+//! `switchyard connect -- COMMAND` (contract C7).
+//!
+//! The command is a shell script that only holds a lock. The tests connect in its name.
+
+mod fencing;
+mod lifecycle;
+
+use std::fs::File;
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use switchyard_tests::{Cluster, Component, PATIENCE, eventually};
+
+use super::fixture::Connector;
+
+const BOT: &str = "bot.host.test";
+
+/// Only SIGKILL ends it, and its child.
+const SCRIPT: &str = r#"
+exec 9>>"$0"
+flock -n 9 || echo "two copies run"
+trap '' TERM
+sleep 600 &
+trap 'echo "got SIGTERM" >&2' TERM
+echo "running as $$"
+while :; do wait; done
+"#;
+
+/// A connector that runs [`SCRIPT`].
+struct Copy {
+    connector: Connector,
+    /// How many runs the test has seen.
+    runs: usize,
+}
+
+impl Copy {
+    fn start(cluster: &Cluster, nodes: &[usize]) -> Result<Self> {
+        let nodes = nodes.iter().map(|it| cluster[*it].config().spare);
+        Self::start_with(cluster, nodes, "600")
+    }
+
+    /// Returns once the instance is registered or refused.
+    fn start_with(
+        cluster: &Cluster,
+        nodes: impl IntoIterator<Item = impl ToString>,
+        timeout: &str,
+    ) -> Result<Self> {
+        let lock = cluster.dir().join("lock").display().to_string();
+        let options = [
+            "--timeout",
+            timeout,
+            "--domain",
+            BOT,
+            "--",
+            "sh",
+            "-c",
+            SCRIPT,
+            &lock,
+        ];
+        let connector = Connector::start(nodes, &options)?;
+        eventually("a registration", PATIENCE, || {
+            let log = connector.log();
+            ensure!(log.contains("Instance registered") || log.contains("was refused"));
+            Ok(())
+        })?;
+        Ok(Self { connector, runs: 0 })
+    }
+
+    fn pids(&self) -> Vec<Pid> {
+        let log = self.connector.log();
+        let pids = log.lines().filter_map(|it| it.strip_prefix("running as "));
+        pids.filter_map(|it| Pid::from_raw(it.parse().ok()?))
+            .collect()
+    }
+
+    /// Waits for the next run, which must be alone if `is_alone`.
+    fn next_run(&mut self, is_alone: bool) -> Result<()> {
+        eventually("the command to start", 2 * PATIENCE, || {
+            ensure!(self.pids().len() > self.runs, "it has not");
+            Ok(())
+        })?;
+        self.runs += 1;
+        ensure!(!is_alone || !self.connector.log().contains("two copies run\n"));
+        self.has_not_started_again()
+    }
+
+    /// Waits for the next run, and connects for it.
+    fn activated(&mut self) -> Result<Component> {
+        self.next_run(true)?;
+        self.connector.connect(BOT)
+    }
+
+    fn has_not_started_again(&self) -> Result<()> {
+        ensure!(self.pids().len() == self.runs, "the command has started");
+        Ok(())
+    }
+
+    /// Signals the first process only.
+    fn signal_command(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(self.pids().pop().context("no run")?, signal)?)
+    }
+}
+
+/// Waits until no process of any copy is left.
+fn wait_until_none_runs(cluster: &Cluster) -> Result<()> {
+    eventually("the command and its child to end", PATIENCE, || {
+        Ok(File::open(cluster.dir().join("lock"))?.try_lock()?)
+    })
+}
