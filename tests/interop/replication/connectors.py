@@ -25,6 +25,10 @@ def introduction():
     return CONNECT.read_text().partition("```sh\n")[2].partition("```")[0]
 
 
+def command():
+    return page.sample("Run the component", "sh", CONNECT)
+
+
 def tls():
     return page.changed(page.sample("TLS", "sh", CONNECT), {":8888": f":{TLS_PORT}", "ca.pem": "tls/ca.pem"})
 
@@ -43,10 +47,18 @@ def sidecar():
     return page.changed(line, {"/etc/switchyard/password": "components.secret"})
 
 
+def address(deployment, line):
+    """The address and port for components of the next connector. Each has a loopback address of its own."""
+    return f"127.0.1.{len(deployment.programs)}", int(re.search(r"127\.0\.0\.1:(\d+)", line)[1])
+
+
+def spawn(deployment, name, line, *wrapper):
+    command = deployment.command(line.replace("127.0.0.1", address(deployment, line)[0]))
+    return deployment.spawn(f"{name}-connector", *wrapper, *command)
+
+
 def start(deployment, name, line):
-    """Runs a command line on a loopback address of its own. Returns the address and port for components."""
-    address = f"127.0.1.{len(deployment.programs)}"
-    port = int(re.search(r"127\.0\.0\.1:(\d+)", line)[1])
-    command = deployment.command(line.replace("127.0.0.1", address))
-    servers.wait_for_port(address, port, deployment.spawn(f"{name}-connector", *command))
-    return address, port
+    """Runs a command line until it listens. Returns its `address`."""
+    found = address(deployment, line)
+    servers.wait_for_port(*found, spawn(deployment, name, line))
+    return found

@@ -1,98 +1,76 @@
-"""Two copies of biboumi under `standby`, each behind a connector. Nothing restarts a copy during a failover."""
+"""Two copies of biboumi, with three users in an IRC channel."""
 
 import re
 
-from comparison.endpoints import IDS, body
+from comparison.endpoints import IDS
 from comparison.rooms import join
-from driver import irc, page, servers
+from driver import irc, page
 from driver.report import expect
 
 from . import connectors
 from .conversation import Conversation, IrcUser, Occupant
+from .copies import Copies
 from .deployment import GATEWAY, GUIDE, SECRET, ZONES
 
 # The connectors of the first and the second copy.
-CONNECTORS = {"uplink": (connectors.gateway, connectors.sidecar), "s2s": (connectors.tls, connectors.introduction)}
-# As Debian's unit runs it, but with a private state directory.
-BIBOUMI = """mount --bind "$0" /var/lib/biboumi && cd / &&
-exec setpriv --reuid _biboumi --regid _biboumi --clear-groups env -i /usr/bin/biboumi "$1"
-"""
+CONNECTORS = {"uplink": (connectors.gateway, connectors.command), "s2s": (connectors.tls, connectors.introduction)}
+# Each copy has its own directory for configuration and state.
+MACHINE = 'mount --bind "$0" /etc/biboumi && mount --bind "$0" /var/lib/biboumi && exec "$@"'
 
 
-class Gateway:
+class Gateway(Copies):
     def __init__(self, deployment, route):
-        self.deployment, self.route, self.domain = deployment, route, f"irc.{ZONES[route]}"
+        super().__init__(deployment, route, f"irc.{ZONES[route]}")
         self.ircd = deployment.ircds[route]
         self.room = f"{irc.CHANNEL}%{self.ircd.address}@{self.domain}"
         self.witness = IrcUser("witness")
         self.shares_database = route == "s2s"
-        self.users, self.occupants, self.addresses, self.copies, self.standby = [], [], [], {}, None
+        self.occupants, self.first_messages = [], set()
 
     def setup(self):
-        return [("joined users keep chatting when a second biboumi connects", self.add_standby)]
+        return [
+            ("users chat in a channel through biboumi", self.enter),
+            ("the second connector does not start its biboumi", self.add_standby),
+        ]
 
     def component_failures(self):
-        return [
-            ("the standby takes over from a killed biboumi", self.fail_over),
-            ("the returning biboumi does not take traffic back", self.restart),
-        ]
+        first, *others = super().component_failures()
+        return [first, ("the new copy has the history only with a shared database", self.read_history), *others]
 
     def conversations(self):
         # biboumi sends each user's messages to IRC at one per second, after a burst of ten.
         return [Conversation([*self.occupants, self.witness], 0.1)]
 
     def start(self, copy):
-        name = f"{self.domain}-{copy}"
-        text = page.changed(
-            page.sample(GATEWAY, "ini", GUIDE),
-            {"irc.chat.example": self.domain, "SECRET": SECRET, "127.0.0.1": self.addresses[copy]})
+        name, line = f"{self.domain}-{copy}", CONNECTORS[self.route][copy]()
+        if " -- " not in line:
+            line = line.rstrip() + " --domain irc.chat.example -- biboumi /etc/biboumi/biboumi.cfg"
+        address, _ = connectors.address(self.deployment, line)
+        names = {"irc.chat.example": self.domain, "SECRET": SECRET, "127.0.0.1": address}
+        text = page.changed(page.sample(GATEWAY, "ini", GUIDE), names)
         if self.shares_database:
-            text = re.sub("db_name=.*\n", page.sample("State when traffic moves", "ini", GUIDE), text)
+            text = re.sub("db_name=.*\n", page.sample("Databases", "ini", GUIDE), text)
         state = self.deployment.directory / name
-        if not state.exists():
-            servers.run("cp", "--archive", "--attributes-only", "/var/lib/biboumi", state)
-        config = self.deployment.write(f"{name}.cfg", text)
-        self.copies[copy] = self.deployment.spawn(name, "unshare", "--mount", "sh", "-c", BIBOUMI, state, config)
+        state.mkdir(exist_ok=True)
+        (state / "biboumi.cfg").write_text(text)
+        line = page.changed(line, {"irc.chat.example": self.domain})
+        return connectors.spawn(self.deployment, name, line, "unshare", "--mount", "sh", "-c", MACHINE, state)
 
     async def enter(self):
-        for user in self.users:
-            # The IRC server may not have released the previous nickname yet.
-            assert await join(user, self.room, next(IDS)), f"{user.jid} cannot join"
-        self.occupants = [Occupant(user, self.room) for user in self.users]
-
-    async def chat(self):
-        [conversation] = self.conversations()
-        await conversation.finish(lossless=True)
-
-    async def add_standby(self):
         await self.witness.join(self.ircd)
-        self.users = await self.deployment.users(3)
-        for copy, line in enumerate(CONNECTORS[self.route]):
-            self.addresses.append(connectors.start(self.deployment, f"{self.domain}-{copy}", line())[0])
-        self.start(0)
-        [oldest] = await self.deployment.instances(self.domain, "active")
-        await self.enter()
-        self.start(1)
-        active, self.standby = await self.deployment.instances(self.domain, "active", "standby")
-        expect(active, oldest)
+        users = await self.deployment.users(3)
+        await self.add(0, "active")
+        for user in users:
+            assert await join(user, self.room, next(IDS)), f"{user.jid} cannot join"
+        self.occupants = [Occupant(user, self.room) for user in users]
         await self.chat()
+        self.first_messages = set(self.witness.heard)
 
-    async def fail_over(self):
-        self.deployment.kill(self.copies[0])
-        expect(await self.deployment.instances(self.domain, "active"), [self.standby])
-        user, earlier = self.users[0], set(self.occupants[0].heard)
-        user.unclaimed.clear()
+    async def read_history(self):
+        """Asks for the oldest archived message."""
+        user = self.occupants[0].client
+        query = "<query xmlns='urn:xmpp:mam:2'><set xmlns='http://jabber.org/protocol/rsm'><max>1</max></set></query>"
         start = len(user.received)
-        await self.enter()
-        # The subject follows the history.
-        await user.until(lambda: any(it.find("{*}subject") is not None for it in user.received[start:]))
-        history = earlier.intersection(map(body, user.received[start:]))
-        expect(bool(history), self.shares_database)
-        self.occupants = [Occupant(user, self.room) for user in self.users]
-        await self.chat()
-
-    async def restart(self):
-        self.start(0)
-        active, _ = await self.deployment.instances(self.domain, "active", "standby")
-        expect(active, self.standby)
-        await self.chat()
+        await user.expect_id("the end of the archive", user.post("iq", self.room, query, type="set"))
+        [oldest] = [it.text for stanza in user.received[start:] for it in stanza.iterfind("{*}result//{*}body")]
+        expect(oldest in self.first_messages, self.shares_database)

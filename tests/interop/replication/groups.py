@@ -1,7 +1,8 @@
-"""One slidge, which exits if its stream ends, behind the command line of the systemd unit."""
+"""Two copies of slidge on one database, with three users in a group. slidge exits if its stream ends."""
 
 import asyncio
 import pathlib
+import shlex
 import sys
 
 from comparison.endpoints import eventually
@@ -10,39 +11,45 @@ from driver.report import expect
 
 from . import connectors
 from .conversation import Conversation, Occupant
+from .copies import Copies
 from .deployment import HOST, SECRET, ZONES
 
 NETWORK = pathlib.Path(__file__).with_name("legacy_network.py")
 REGISTRATION = "<query xmlns='jabber:iq:register'><username>someone</username></query>"
+CONNECTORS = (connectors.systemd, connectors.sidecar)
 
 
-class Groups:
+class Groups(Copies):
     def __init__(self, deployment, route):
-        self.deployment, self.route, self.domain = deployment, route, f"groups.{ZONES[route]}"
+        super().__init__(deployment, route, f"groups.{ZONES[route]}")
         self.room, self.occupants = f"everyone@{self.domain}", []
 
     def setup(self):
-        return [("users register with slidge and chat in a group", self.enter)]
-
-    def component_failures(self):
-        return []
+        return [
+            ("users register with slidge and chat in a group", self.enter),
+            ("the second connector does not start its slidge", self.add_standby),
+        ]
 
     def conversations(self):
         return [Conversation(self.occupants, 0.5)]
 
-    async def enter(self):
-        address, port = connectors.start(self.deployment, self.domain, connectors.systemd())
-        slidge = self.deployment.spawn(
-            self.domain, sys.executable, "-P", NETWORK, "--server", address, "--port", port, "--jid", self.domain,
+    def start(self, copy):
+        line = CONNECTORS[copy]()
+        address, port = connectors.address(self.deployment, line)
+        slidge = shlex.join([
+            sys.executable, "-P", str(NETWORK), "--server", address, "--port", str(port), "--jid", self.domain,
             "--secret", SECRET, "--home-dir", "slidge", "--user-jid-validator", f".*@{HOST}",
             # Otherwise slidge queries every component of the host at start, and the bot never responds.
-            "--upload-service", f"upload.{HOST}")
+            "--upload-service", f"upload.{HOST}"])
+        return connectors.spawn(self.deployment, f"{self.domain}-{copy}", f"{line} --domain {self.domain} -- {slidge}")
 
+    async def enter(self):
         async def joined():
             assert await join(user, self.room, "guest"), f"{user.jid} cannot join"
 
-        while "Slidge has successfully started" not in slidge.log.read_text():
-            expect(slidge.process.poll(), None)
+        await self.add(0, "active")
+        while "Slidge has successfully started" not in self.connectors[0].log.read_text():
+            assert len(self.pids(0)) <= 1, "slidge has exited"
             await asyncio.sleep(0.2)
         users = await self.deployment.users(3)
         for user in users:
@@ -50,5 +57,4 @@ class Groups:
             expect(result.get("type"), "result")
             await eventually(joined)
         self.occupants = [Occupant(user, self.room) for user in users]
-        [conversation] = self.conversations()
-        await conversation.finish(lossless=True)
+        await self.chat()
