@@ -30,7 +30,7 @@ def command():
 
 
 def tls():
-    return page.changed(page.sample("TLS", "sh", CONNECT), {":8888": f":{TLS_PORT}", "ca.pem": "tls/ca.pem"})
+    return page.changed(page.sample("TLS", "sh", CONNECT), {":8888": f":{TLS_PORT}", "ca.pem": "cluster-ca.pem"})
 
 
 def systemd():

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import pathlib
-import re
 import shlex
 import shutil
 import subprocess
@@ -46,11 +45,10 @@ tls = {{mode = "starttls_required", verify_mode = "peer", cacertfile = "ca.pem",
 def node_config(address):
     """The guides' samples, bound to one address so that three nodes fit on one machine."""
     cluster = page.sample("Three nodes with TLS", "text", CLUSTER).partition("[[listen.component]]")[0]
-    cluster = page.changed(cluster, {
-        'file = "': 'file = "tls/', "[node]\n": '[node]\ndata_dir = "${NODE}"\n', "127.0.0.1": "0.0.0.0"})
+    cluster = page.changed(cluster, {"[node]\n": '[node]\ndata_dir = "${HOSTNAME}"\n', "127.0.0.1": "0.0.0.0"})
     gateway = page.sample(GATEWAY, "toml", GUIDE)
     encrypted = page.changed(gateway.partition("[[uplink]]")[0], {"8888": str(TLS_PORT)})
-    encrypted += page.sample("Encrypt component connections", "text", CLUSTER).replace("${NODE}", "tls/${NODE}")
+    encrypted += page.sample("Encrypt component connections", "text", CLUSTER)
     samples = gateway + encrypted + page.sample(SCALE, "toml", GUIDE)
     return page.changed(f'{cluster}{samples}{FEDERATION}[api]\nlisten = "{address}:7381"\n', {
         "0.0.0.0": address, "\nport = ": f'\nip_address = "{address}"\nport = ', "10.0.0.21": PROSODY,
@@ -110,8 +108,9 @@ class Deployment:
             program = self.spawn(f"ngircd-{route}", "/usr/sbin/ngircd", "--nodaemon", "--config", ircd.config)
             servers.wait_for_port(ircd.address, irc.PORT, program)
         self.write("components.secret", SECRET).chmod(0o600)
-        steps = page.sample("Three nodes with TLS", "sh", CLUSTER).replace("\\\n", "")
-        servers.run(*self.command(re.search("switchyard cluster certs .*", steps)[0]), cwd=self.directory)
+        secret = self.write("cluster.secret", await self.run("switchyard cluster secret"))
+        secret.chmod(0o600)
+        self.write("cluster-ca.pem", await self.run(f"switchyard cluster ca --secret-file {secret}"))
         await self.start_nodes()
         # The connectors prefer node1, which then has nothing but the gateways.
         await self.gather_on("node3")
@@ -143,7 +142,7 @@ class Deployment:
         """Starts the nodes that are not running, and waits until the cluster is healthy."""
         for name in NODES.keys() - self.live_nodes():
             config = self.write(f"{name}.toml", node_config(NODES[name]))
-            environment = os.environ | {"NODE": name}
+            environment = os.environ | {"HOSTNAME": name}
             self.nodes[name] = self.spawn(name, self.binary, "serve", "--config", config, env=environment)
 
         async def healthy():

@@ -7,6 +7,7 @@
 mod api_dialer;
 mod api_server;
 pub(crate) mod authority;
+mod ca_file;
 mod connection;
 mod dialer;
 pub(crate) mod expiry;
@@ -23,6 +24,7 @@ mod visitor;
 
 pub(crate) use api_dialer::{ApiDialer, ServerTrust};
 pub(crate) use api_server::api_server;
+pub(crate) use ca_file::CaFile;
 use connection::Connection;
 pub(crate) use dialer::TlsDialer;
 use explain::{explain, explain_with};

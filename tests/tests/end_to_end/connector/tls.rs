@@ -1,7 +1,9 @@
 //! `--ca`: TLS to the nodes in every mode of a listener, and never plain text.
 
+use std::fs;
+
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Authority, Component, Listener, SECRET};
+use switchyard_tests::{Authority, Component, Listener, SECRET, cli};
 
 use super::fixture::{Connector, start, talk};
 
@@ -43,5 +45,36 @@ fn every_tls_mode_works_and_a_node_must_prove_its_name() -> Result<()> {
             ensure!(!connector.log().contains("Component connected"));
         }
         Ok(())
+    })
+}
+
+#[test]
+fn components_stay_connected_when_the_cluster_secret_and_the_ca_change() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let [secret, ca] = ["secret", "ca.pem"].map(|it| dir.path().join(it).display().to_string());
+    let replace_secret = || {
+        fs::write(&secret, cli::run(["cluster", "secret"])?.stdout)?;
+        let printed = cli::run(["cluster", "ca", "--secret-file", &secret])?;
+        anyhow::Ok(fs::write(&ca, printed.stdout)?)
+    };
+    start(1, "hold = 30000 # TLS")?.run(|cluster| {
+        replace_secret()?;
+        let tls = "\ntls = {cluster_certificate = true, verify_mode = 'none'}";
+        let keys = format!("[cluster]\nsecret_file = {secret:?}");
+        cluster[0].edit(|text| text.replace("# TLS", tls).replace("[cluster]", &keys))?;
+        cluster[0].terminate()?;
+        cluster.start_all()?;
+        let connector = Connector::start([cluster[0].config().spare], &["--ca", &ca])?;
+        let (mut a, mut b) = (connector.connect("a.test")?, connector.connect("b.test")?);
+        talk(&mut a, &mut b, "old")?;
+
+        replace_secret()?;
+        cluster[0].terminate()?;
+        cluster.start_all()?;
+        talk(&mut a, &mut b, "new")?;
+
+        // An unusable file leaves the previous CA in use.
+        fs::write(&ca, "")?;
+        talk(&mut a, &mut connector.connect("c.test")?, "kept")
     })
 }

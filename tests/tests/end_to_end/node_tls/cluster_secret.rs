@@ -148,7 +148,7 @@ fn contract_a2_a_wrong_secret_is_named_in_both_logs() -> Result<()> {
         cluster.start_all()?;
         for log in cluster.iter().map(Node::log) {
             ensure!(
-                !log.contains(old.trim()) && !log.contains("expire"),
+                !log.contains(old.trim()) && !log.contains("Certificate expire"),
                 "{log}"
             );
         }

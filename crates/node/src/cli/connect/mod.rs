@@ -6,16 +6,14 @@ mod watchdog;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use sd_notify::NotifyState;
-use switchyard_listener::tls::{
-    CipherSuites, DialTls, RevocationLists, ServerProof, TlsVersion, TrustAnchors, Wanted,
-    server_name,
-};
+use switchyard_listener::tls::rustls::ClientConfig;
+use switchyard_listener::tls::server_name;
 use switchyard_listener::{Connector, ConnectorConfig, Domain, NodeAddress, SecretSource};
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +23,7 @@ use self::process_group::ProcessGroup;
 use super::exit::Failure;
 use crate::config::{HostPort, read_secret_file};
 use crate::serve::{Signals, raise_file_limit};
+use crate::tls::CaFile;
 use crate::{allocator, logging};
 
 /// The exit code of a shell whose command cannot start.
@@ -138,7 +137,7 @@ fn configure(args: &ConnectArgs) -> anyhow::Result<ConnectorConfig> {
     let ca = args
         .ca
         .as_deref()
-        .map(|path| read_ca(path).with_context(|| format!("--ca {}", path.display())));
+        .map(|path| CaFile::client(path).with_context(|| format!("--ca {}", path.display())));
     let tls = ca.transpose()?;
     let nodes = args.nodes.iter().map(|node| {
         node_address(node, tls.as_ref(), args).with_context(|| format!("--node {node}"))
@@ -148,18 +147,9 @@ fn configure(args: &ConnectArgs) -> anyhow::Result<ConnectorConfig> {
     Ok(config)
 }
 
-fn read_ca(path: &Path) -> anyhow::Result<DialTls> {
-    let anchors = TrustAnchors::from_pem(&std::fs::read(path)?)?;
-    Ok(DialTls {
-        wanted: Wanted::Proof(ServerProof::new(anchors, &RevocationLists::default())?),
-        versions: TlsVersion::ALL.to_vec(),
-        ciphers: CipherSuites::default(),
-    })
-}
-
 fn node_address(
     node: &HostPort,
-    tls: Option<&DialTls>,
+    tls: Option<&Arc<ClientConfig>>,
     args: &ConnectArgs,
 ) -> anyhow::Result<NodeAddress> {
     let is_own = node.host() == args.listen.ip().to_string() && node.port() == args.listen.port();
@@ -171,7 +161,7 @@ fn node_address(
             false => address.host.trim_end_matches('.').to_owned(),
         };
         let name = server_name(&host).context("no certificate can have this name")?;
-        address.tls = Some((Arc::new(tls.client(&host, None)?), name));
+        address.tls = Some((Arc::clone(tls), name));
     }
     Ok(address)
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use switchyard_listener::{Domain, Secret, SecretSet, Secrets};
 use toml::de::DeValue;
 
-use crate::config::reading::{Parsed, Section, Value, check_secret, secret_file, string, text};
+use crate::config::reading::{Parsed, Section, Value, check_secret, secret_env, secret_file, text};
 
 /// The secrets of one listener, and where they come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -163,7 +163,7 @@ impl SecretSource {
         value: Value<'_>,
     ) -> Parsed<Secret> {
         let secret = match self {
-            Self::Environment => environment(value),
+            Self::Environment => secret_env(value),
             Self::File => secret_file(key, section, value),
             Self::Literal => text(value).map(|secret| Secret::new(&secret)),
         }?;
@@ -233,18 +233,5 @@ fn one_or_two<'a>(
             Ok(SecretSet::rotating(read(newest)?, read(previous)?))
         }
         _ => value.complain("expected one secret, or two during a rotation"),
-    }
-}
-
-fn environment(value: Value<'_>) -> Parsed<Secret> {
-    match std::env::var(string(value)?) {
-        Ok(secret) if !secret.is_empty() => Ok(Secret::new(&secret)),
-        Ok(_) => value.complain("the environment variable that it names is empty"),
-        Err(std::env::VarError::NotPresent) => {
-            value.complain("the environment variable that it names is not set")
-        }
-        Err(std::env::VarError::NotUnicode(_)) => {
-            value.complain("the environment variable that it names is not UTF-8")
-        }
     }
 }
