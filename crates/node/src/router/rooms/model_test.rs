@@ -536,3 +536,28 @@ fn contract_j4_a_full_record_keeps_its_joins_and_counts_the_others() {
     assert_eq!(rooms.len() as u64 + rooms.take_output().unrecorded, 5000);
     assert!(rooms.is_elsewhere(&occupant(0), StreamId(2, 0)));
 }
+
+#[test]
+fn contract_j2_a_join_is_retried_although_a_gateway_that_is_logging_in_kicks_its_user() {
+    let mut world = World::new(0);
+    world.add_copy();
+    while world.expected.is_empty() {
+        world.user_acts();
+    }
+    world.end_copy();
+    world.add_copy();
+    let (id, node) = (world.copies[0].id, world.copies[0].node);
+    world.reconcile(node);
+    assert!(world.unhandled.pop_front().is_some());
+    let (pair, nick) = world.expected[0].clone();
+    let error = "<error><internal-server-error/></error>";
+    let (user, room) = &pair;
+    world.emit(
+        id,
+        &format!("<presence from='{room}/{nick}' to='{user}' type='error'>{error}</presence>"),
+    );
+    world.emit(id, &absent(&pair, &nick, "<status code='333'/>"));
+    assert_eq!(world.believed.len(), 1);
+    world.wait(Duration::from_secs(2));
+    world.check();
+}

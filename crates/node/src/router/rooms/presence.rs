@@ -60,6 +60,8 @@ pub(super) enum NoticeKind {
     Removed,
     /// The service is shutting down.
     Shutdown,
+    /// Removed for a technical reason. A room also says this to a user who writes without being in it.
+    Fault,
     /// Unavailable for any other reason.
     Absent,
     /// The nickname is taken.
@@ -146,8 +148,7 @@ impl Notice {
                 NoticeKind::Renamed(details().find_map(|it| it.attribute("nick"))?.to_owned())
             }
             "unavailable" if has("332") && !has("301") && !has("307") => NoticeKind::Shutdown,
-            // With 333, the room may only mean that the user was not in it.
-            "unavailable" if has("333") => NoticeKind::Absent,
+            "unavailable" if has("333") => NoticeKind::Fault,
             "unavailable"
                 if ["301", "307", "321", "322"].into_iter().any(has)
                     || details().any(|it| it.name() == "destroy") =>
@@ -258,7 +259,14 @@ fn error_kind(presence: &Tree) -> NoticeKind {
     let has = |name: &str| error.is_some_and(|it| it.children.iter().any(|it| it.name() == name));
     if has("conflict") {
         NoticeKind::Conflict
-    } else if has("internal-server-error") || has("remote-server-timeout") {
+    } else if [
+        "internal-server-error",
+        "recipient-unavailable",
+        "remote-server-timeout",
+    ]
+    .into_iter()
+    .any(has)
+    {
         NoticeKind::Deferred
     } else {
         NoticeKind::Refused

@@ -15,7 +15,9 @@ use crate::router::uplinks::StreamId;
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_RETRIES: u8 = 5;
+/// slidge refuses joins until it has logged the user in to the other network.
+const LOGIN_RETRIES: u8 = 30;
+const CONFLICT_RETRIES: u8 = 5;
 
 impl Rooms {
     /// A user has sent `unavailable`. Every node on its way calls this, so that it counts while it is queued.
@@ -100,7 +102,11 @@ impl Rooms {
         // Old room services do not send status 110.
         let has_own_nick = |it: &Join| notice.nick.is_some() && it.presence.nick() == notice.nick;
         let is_self = notice.is_self || join.as_ref().is_some_and(has_own_nick);
-        let is_leave = is_self && matches!(notice.kind, NoticeKind::Absent | NoticeKind::Shutdown);
+        let is_leave = is_self
+            && matches!(
+                notice.kind,
+                NoticeKind::Absent | NoticeKind::Fault | NoticeKind::Shutdown
+            );
         if is_self && notice.kind == NoticeKind::Removed {
             if let Some(join) = join {
                 self.update_progress(join.id, |it| it.withheld = None);
@@ -162,6 +168,8 @@ impl Rooms {
                 self.check_soon(&join, now);
                 return false;
             }
+            // A message has overtaken the join, whose own response is still to come.
+            NoticeKind::Fault if join.phase == Phase::Replayed => return false,
             // A second notice waits with the first.
             _ if self.update_progress(join.id, |it| it.withheld.is_some()) => return false,
             _ if join.phase == Phase::Joined => self.end(&join, now),
@@ -180,10 +188,12 @@ impl Rooms {
         }
         if join.phase == Phase::Replayed {
             let is_retried = self.update_progress(join.id, |it| {
-                let may_pass = notice.kind == NoticeKind::Deferred
-                    || notice.kind == NoticeKind::Conflict && it.retry.is_contested;
-                it.retry.at =
-                    (may_pass && it.retry.count < MAX_RETRIES).then(|| now + RETRY_INTERVAL);
+                let limit = match notice.kind {
+                    NoticeKind::Deferred => LOGIN_RETRIES,
+                    NoticeKind::Conflict if it.retry.is_contested => CONFLICT_RETRIES,
+                    _ => 0,
+                };
+                it.retry.at = (it.retry.count < limit).then(|| now + RETRY_INTERVAL);
                 it.retry.at.is_some()
             });
             if is_retried {
