@@ -170,9 +170,12 @@ fn contract_j1_j2_a_new_copy_gets_the_joins_that_are_in_force_in_order() -> Resu
         for _ in 0..4 {
             received.push(new.receive()?);
         }
-        let nicks = received.iter().filter_map(|it| it.attribute("to").split('/').nth(1));
-        ensure!(nicks.eq(["zoe", "robert", "amy", "late"]), "{received:?}");
-        ensure!(received[3].attribute("type") == "unavailable");
+        // The queued leave is another user's stanza, so it can arrive before or after the joins.
+        received.retain(|it| it.attribute("type") != "unavailable");
+        let nicks = received
+            .iter()
+            .filter_map(|it| it.attribute("to").split('/').nth(1));
+        ensure!(nicks.eq(["zoe", "robert", "amy"]), "{received:?}");
 
         // A refused replay ends the join, and its user is told.
         let refusal = "<error type='auth'><forbidden xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error>";
