@@ -2,7 +2,7 @@
 //!
 //! - `domain`, `jid`: addresses and their preparation (RFC 7622, `docs/reference/limits.md`);
 //!   `stringprep_profiles`: how older programs read them
-//! - `xml`: the framer, which finds the stanzas of a stream
+//! - `xml`: the framer, which finds the stanzas of a stream; `lanes`: tests on many bytes at once
 //! - `sender_rule`: what a component may send, and in whose name; `stanza_batch`: several stanzas at once
 //! - `filter`: stanzas that a receiving component's library cannot parse
 //! - `tree`: a small element, read as a whole
@@ -15,6 +15,7 @@ mod farewell;
 pub mod filter;
 mod folding;
 pub mod jid;
+mod lanes;
 mod sender_rule;
 mod stanza_batch;
 mod stanza_condition;

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+pub(crate) use switchyard_listener::jid::domain_of;
 use switchyard_listener::{Delivery, Domain, Progress, Sender, Stanza, jid};
 
 use crate::stanzas::stanzas_in;
@@ -118,18 +119,4 @@ pub(crate) fn group<K: Ord>(
         (key, part)
     });
     parts.collect()
-}
-
-/// The domain of an address as written. Equal bytes mean equal domains, and [`jid::prepared_domain`] accepts the result.
-#[inline]
-pub(crate) fn domain_of(address: &[u8]) -> &[u8] {
-    let mut start = 0;
-    for at in memchr::memchr3_iter(b'@', b'/', b'&', address) {
-        match address[at] {
-            b'/' => return &address[start..at],
-            b'@' if start == 0 => start = at + 1,
-            _ => return address,
-        }
-    }
-    &address[start..]
 }

@@ -21,6 +21,7 @@ pub use self::parts::{JidParts, MAX_PART_LEN};
 pub use self::prepared::PreparedJid;
 use self::profile::Profile;
 use super::domain::Domain;
+use super::lanes;
 use super::xml::{escape, unescape_attribute};
 
 /// Splits `raw` into the parts of a JID and checks each.
@@ -90,6 +91,23 @@ pub fn domain_bytes(raw: &[u8]) -> &[u8] {
     match memchr(b'@', domain) {
         Some(_) => raw,
         None => domain,
+    }
+}
+
+/// Like [`domain_bytes`], but references in the resource do not count.
+#[must_use]
+#[inline]
+pub fn domain_of(raw: &[u8]) -> &[u8] {
+    let mut start = 0;
+    loop {
+        let at = lanes::find(raw, start, |it| {
+            it.equal(b'@') | it.equal(b'/') | it.equal(b'&') | it.equal(0)
+        });
+        match raw.get(at) {
+            None | Some(b'/') => return &raw[start..at],
+            Some(b'@') if start == 0 => start = at + 1,
+            Some(_) => return raw,
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! Tables decide about single bytes; whatever they leave open is for the preparation in full.
 
 use super::parts::{JidParts, MAX_PART_LEN};
+use crate::xmpp::lanes::{Lanes, Matches};
 
 /// May stand in a domainpart that is its own preparation.
 const DOMAIN: u8 = 1;
@@ -49,14 +50,24 @@ pub(super) fn check(raw: &[u8]) -> Option<JidParts<'_>> {
 /// The domain of `raw` if that is a plain JID.
 #[inline]
 pub(super) fn domain(raw: &[u8]) -> Option<&[u8]> {
-    let (slash, at) = delimiters(raw);
-    let bare = &raw[..slash.unwrap_or(raw.len())];
-    are_plain(raw, slash, at).then(|| &bare[at.map_or(0, |at| at + 1)..])
+    domain_with(raw, |_| false, |_| false)
 }
 
 /// The domain of `raw` if that domain is plain, and each other part is plain or passes its test.
 #[inline]
 pub(super) fn domain_with(
+    raw: &[u8],
+    is_local: impl FnOnce(&[u8]) -> bool,
+    is_resource: impl FnOnce(&[u8]) -> bool,
+) -> Option<&[u8]> {
+    match Marks::of(raw) {
+        Some(marks) => marks.domain_with(raw, is_local, is_resource),
+        None => bytewise_domain_with(raw, is_local, is_resource),
+    }
+}
+
+#[inline(never)]
+pub(super) fn bytewise_domain_with(
     raw: &[u8],
     is_local: impl FnOnce(&[u8]) -> bool,
     is_resource: impl FnOnce(&[u8]) -> bool,
@@ -67,6 +78,86 @@ pub(super) fn domain_with(
         && (local_fits(bare, at, LOCAL) || at.is_some_and(|at| is_local(&bare[..at])))
         && (resource_fits(raw, slash) || is_resource(&raw[bare.len() + 1..]));
     is_valid.then(|| &bare[at.map_or(0, |at| at + 1)..])
+}
+
+/// The kinds of bytes in an address of 16 to 63 bytes, with one bit for each byte.
+#[derive(Default)]
+struct Marks {
+    slashes: u64,
+    ats: u64,
+    /// Dots and hyphens.
+    separators: u64,
+    /// The class `DOMAIN`, and slashes.
+    domain: u64,
+    /// The class `RESOURCE`.
+    resource: u64,
+}
+
+impl Marks {
+    #[inline(always)]
+    fn of(raw: &[u8]) -> Option<Self> {
+        let last = raw
+            .len()
+            .checked_sub(Lanes::LEN)
+            .filter(|_| raw.len() < 64)?;
+        let (mut marks, mut at) = (Self::default(), 0);
+        while at < last {
+            marks.add(Lanes::load(raw, at)?, at);
+            at += Lanes::LEN;
+        }
+        marks.add(Lanes::load(raw, last)?, last);
+        Some(marks)
+    }
+
+    #[inline(always)]
+    fn add(&mut self, lanes: Lanes, at: usize) {
+        let bits = |matches: Matches| u64::from(matches.bits()) << at;
+        self.slashes |= bits(lanes.equal(b'/'));
+        self.ats |= bits(lanes.equal(b'@'));
+        self.separators |= bits(lanes.within(b'-', b'.'));
+        self.domain |=
+            bits(lanes.within(b'a', b'z') | lanes.within(b'-', b'9') | lanes.equal(b'_'));
+        self.resource |= bits(lanes.within(b' ', b'%') | lanes.within(b'\'', b'~'));
+    }
+
+    /// The same as [`bytewise_domain_with`]. No part of so short an address is too long.
+    #[inline(always)]
+    fn domain_with(
+        self,
+        raw: &[u8],
+        is_local: impl FnOnce(&[u8]) -> bool,
+        is_resource: impl FnOnce(&[u8]) -> bool,
+    ) -> Option<&[u8]> {
+        let before = |position: usize| (1_u64 << position) - 1;
+        let end = (self.slashes | 1 << raw.len()).trailing_zeros() as usize;
+        let ats = self.ats & before(end);
+        let start = if ats == 0 {
+            0
+        } else {
+            ats.trailing_zeros() as usize + 1
+        };
+        let domain = before(end) & !before(start);
+        // A dot or hyphen at either end, or next to another.
+        let separators = self.separators & domain;
+        let misplaced = separators & (separators << 1 | 1 << start | 1 << end >> 1);
+        if domain == 0 || domain & !self.domain | misplaced != 0 {
+            return None;
+        }
+        if let Some(len) = start.checked_sub(1)
+            && (len == 0 || before(len) & !self.domain != 0)
+            && !local_fits(raw, Some(len), LOCAL)
+            && !is_local(&raw[..len])
+        {
+            return None;
+        }
+        if let Some(resource) = raw.get(end + 1..)
+            && (resource.is_empty() || before(raw.len()) & !before(end) & !self.resource != 0)
+            && !is_resource(resource)
+        {
+            return None;
+        }
+        raw.get(start..end)
+    }
 }
 
 fn are_plain(raw: &[u8], slash: Option<usize>, at: Option<usize>) -> bool {

@@ -203,3 +203,48 @@ fn contract_g2_look_alike_domains_are_rejected_in_addresses() {
         assert!(check(domain.as_bytes()).is_err(), "{domain}");
     }
 }
+
+#[test]
+fn contract_v2_the_vector_check_agrees_with_the_bytewise_one() {
+    let mut accepted = 0;
+    for seed in 0..100_000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut raw = vec![b'a'; random.usize(1..70)];
+        for _ in 0..random.u8(..6) {
+            let at = random.usize(..raw.len());
+            raw[at] = match random.u8(..4) {
+                0 => random.u8(..),
+                _ => *random.choice(b"@/..-").unwrap(),
+            };
+        }
+        let (is_local, is_resource) = (random.bool(), random.bool());
+        let found = plain::domain_with(&raw, |_| is_local, |_| is_resource);
+        let expected = plain::bytewise_domain_with(&raw, |_| is_local, |_| is_resource);
+        assert_eq!(found, expected, "{}", raw.escape_ascii());
+        accepted += u32::from(found.is_some());
+    }
+    assert!(accepted > 30_000, "{accepted}");
+}
+
+#[test]
+fn the_domain_as_written_prepares_like_the_whole_address() {
+    for (address, domain) in [
+        ("a.example", "a.example"),
+        ("user@a.example", "a.example"),
+        (
+            "a-long-user-name@a-long-domain.example",
+            "a-long-domain.example",
+        ),
+        ("user@a.example/x@y&amp;/z", "a.example"),
+        ("a.example/x@y", "a.example"),
+        ("user@", ""),
+        ("user&#64;a.example/r", "user&#64;a.example/r"),
+        ("a@b@c.example/r", "a@b@c.example/r"),
+    ] {
+        assert_eq!(
+            domain_of(address.as_bytes()),
+            domain.as_bytes(),
+            "{address}"
+        );
+    }
+}

@@ -1,10 +1,10 @@
 //! Names with and without a prefix.
 
-use super::chars::swar;
 use super::chars::{self, NAME, NAME_START};
 use super::fault::{Fault, Stop, Wrong};
 use super::hazard::Hazard;
 use super::span::Span;
+use crate::xmpp::lanes::Lanes;
 
 /// A qualified name as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +49,18 @@ pub(super) const fn span(start: usize, end: usize) -> Span {
         start: start as u32,
         end: end as u32,
     }
+}
+
+/// The eight bytes from `at` on, the first one lowest.
+#[inline(always)]
+fn word(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+/// The first `len` bytes of `word`, of which there are 1 to 8.
+#[inline(always)]
+const fn first(word: u64, len: usize) -> u64 {
+    word & (u64::MAX >> (64 - 8 * len))
 }
 
 impl Name {
@@ -107,8 +119,8 @@ impl Name {
     pub(super) fn end_tag(self, bytes: &[u8], at: usize) -> Option<usize> {
         let len = (self.span.end - self.span.start) as usize;
         let behind = at + 2 + len;
-        if let (1..=8, Some(word)) = (len, swar::load(bytes, at + 2))
-            && swar::first(word, len) == self.key
+        if let (1..=8, Some(word)) = (len, word(bytes, at + 2))
+            && first(word, len) == self.key
             && bytes.get(behind) == Some(&b'>')
         {
             return Some(behind + 1);
@@ -119,20 +131,41 @@ impl Name {
     /// Reads the name at `at`, which ends before the first byte that no name has.
     #[inline(always)]
     pub(super) fn read(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<Self, Stop> {
-        // Most names are short and of lower-case letters alone.
-        if let Some(word) = swar::load(bytes, at)
-            && let len @ 1.. = swar::lower_case_len(word)
-            && let Some(&next) = bytes.get(at + len)
-            && !chars::is(next, NAME)
-            && next != b':'
-        {
-            return Ok(Self {
-                span: span(at, at + len),
-                colon: 0,
-                key: swar::first(word, len),
-            });
+        let ends = |name: &Self| {
+            let next = bytes.get(name.span.end as usize);
+            next.is_some_and(|&next| !chars::is(next, NAME) && next != b':')
+        };
+        match Self::read_plain(bytes, at) {
+            Some(name) if ends(&name) => Ok(name),
+            _ => Self::read_any(bytes, at, hazard),
         }
-        Self::read_any(bytes, at, hazard)
+    }
+
+    /// The valid name `name`, which the caller has found at `at`.
+    #[inline(always)]
+    pub(super) fn known<const N: usize>(name: &[u8; N], at: usize) -> Self {
+        let colon = name.iter().position(|&byte| byte == b':');
+        Self {
+            span: span(at, at + N),
+            colon: colon.map_or(0, |colon| (at + colon) as u32),
+            key: key(name),
+        }
+    }
+
+    /// Up to sixteen lower-case letters and hyphens at `at`, if they can begin a name. The caller must check that the
+    /// name ends there. `None` also near the end of `bytes`.
+    #[inline(always)]
+    pub(super) fn read_plain(bytes: &[u8], at: usize) -> Option<Self> {
+        let chunk: &[u8; Lanes::LEN] = bytes.get(at..)?.first_chunk()?;
+        let lanes = Lanes::load(chunk, 0)?;
+        let plain = (lanes.within(b'a', b'z') | lanes.equal(b'-')).bits();
+        let len = plain.trailing_ones() as usize;
+        chunk[0].is_ascii_lowercase().then_some(())?;
+        Some(Self {
+            span: span(at, at + len),
+            colon: 0,
+            key: first(word(chunk, 0)?, len.min(8)),
+        })
     }
 
     #[inline(never)]

@@ -255,6 +255,12 @@ pub(super) fn are_borne(bytes: &[u8], attributes: &[Attribute]) -> bool {
     declarations.all(|declaration| is_borne(declaration.value.of(bytes)))
 }
 
+/// Whether `namespace` belongs to the prefix `xml` or `xmlns`.
+#[inline]
+pub(super) fn is_reserved(namespace: &[u8]) -> bool {
+    namespace == XML.as_bytes() || namespace == XMLNS.as_bytes()
+}
+
 /// Whether a namespace, as written, contains a line feed. Only a reference can produce one in an attribute.
 pub(super) fn has_line_feed(raw: &[u8]) -> bool {
     memchr(b'&', raw).is_some() && unescape_attribute(raw).contains('\n')
@@ -325,7 +331,7 @@ fn check_declaration(bytes: &[u8], attribute: &Attribute) -> Result<(), Fault> {
         Some(b"xml") => namespace == XML.as_bytes(),
         Some(b"xmlns") => false,
         Some(_) if namespace.is_empty() => false,
-        _ => namespace != XML.as_bytes() && namespace != XMLNS.as_bytes(),
+        _ => !is_reserved(namespace),
     };
     if allowed {
         return Ok(());

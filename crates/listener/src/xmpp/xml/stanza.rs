@@ -78,6 +78,7 @@ impl Stanza {
     }
 
     /// The same with all spans `by` bytes further on.
+    #[inline(always)]
     pub(crate) fn moved(self, by: u32) -> Self {
         let moved = |span: Span| Span {
             start: span.start + by,

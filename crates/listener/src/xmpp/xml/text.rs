@@ -2,15 +2,40 @@
 
 use memchr::memchr_iter;
 
-use super::chars::swar;
 use super::chars::{self, FORBIDDEN};
 use super::fault::{Fault, Stop, Wrong};
 use super::hazard::Hazard;
+use crate::xmpp::lanes;
+
+/// The first position from `at` on that character data cannot just skip: `<`, `>`, `&`, a control
+/// character, or, unless `ALL_UTF8`, a byte beyond ASCII; the end if there is none.
+#[inline(always)]
+fn skip_text<const ALL_UTF8: bool>(bytes: &[u8], at: usize) -> usize {
+    lanes::find(bytes, at, |it| {
+        it.equal(b'<') | it.equal(b'>') | it.equal(b'&') | it.unprintable::<ALL_UTF8>()
+    })
+}
+
+/// The same for an attribute value within `quote`s, where `>` is a character like others.
+#[inline(always)]
+pub(super) fn skip_value<const ALL_UTF8: bool>(bytes: &[u8], at: usize, quote: u8) -> usize {
+    let skip = |quote| {
+        lanes::find(bytes, at, |it| {
+            it.equal(quote) | it.equal(b'<') | it.equal(b'&') | it.unprintable::<ALL_UTF8>()
+        })
+    };
+    // With a constant, the search need not wait for the quote to be loaded.
+    if quote == b'"' {
+        skip(b'"')
+    } else {
+        skip(b'\'')
+    }
+}
 
 /// Checks the character data from `start` on. Gives the position of the `<` that ends it.
 #[inline]
 pub(super) fn run(bytes: &[u8], start: usize) -> Result<usize, Stop> {
-    let end = swar::skip_text::<false>(bytes, start);
+    let end = skip_text::<false>(bytes, start);
     match bytes.get(end) {
         Some(b'<') => Ok(end),
         Some(_) => run_with_specials(bytes, start, end),
@@ -35,9 +60,9 @@ fn run_with_specials(bytes: &[u8], start: usize, at: usize) -> Result<usize, Sto
             }
         }
         at = if ascii {
-            swar::skip_text::<false>(bytes, at)
+            skip_text::<false>(bytes, at)
         } else {
-            swar::skip_text::<true>(bytes, at)
+            skip_text::<true>(bytes, at)
         };
     }
     if !ascii {
@@ -55,7 +80,7 @@ pub(super) fn value(
     quote: u8,
     hazard: &mut Option<Hazard>,
 ) -> Result<usize, Stop> {
-    let end = swar::skip_value::<false>(bytes, start, quote);
+    let end = skip_value::<false>(bytes, start, quote);
     match bytes.get(end) {
         Some(&byte) if byte == quote => Ok(end),
         Some(_) => value_with_specials(bytes, start, end, quote, hazard),
@@ -90,9 +115,9 @@ fn value_with_specials(
             }
         }
         at = if ascii {
-            swar::skip_value::<false>(bytes, at, quote)
+            skip_value::<false>(bytes, at, quote)
         } else {
-            swar::skip_value::<true>(bytes, at, quote)
+            skip_value::<true>(bytes, at, quote)
         };
     }
     if !ascii {

@@ -1,6 +1,7 @@
 //! Finds iqs and their ids without parsing whole stanzas, because every delivery pays for it.
 
 use std::hash::Hasher;
+use std::sync::LazyLock;
 
 use fnv::FnvHasher;
 use memchr::{memchr, memmem};
@@ -19,14 +20,18 @@ pub(super) fn digest(id: &[u8]) -> u64 {
     hasher.finish()
 }
 
+static IQ: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Finder::new(b"<iq"));
+
 /// False if the well-formed `stanzas` contain no `<iq>` other than responses.
 pub(super) fn may_have_request(stanzas: &[u8]) -> bool {
-    memmem::find_iter(stanzas, b"<iq").any(|at| response_id(&stanzas[at + 3..]).is_none())
+    IQ.find_iter(stanzas)
+        .any(|at| response_id(&stanzas[at + 3..]).is_none())
 }
 
 /// The id of each `<iq>` result or error in the well-formed `stanzas`, as written. Nested ones count too.
 pub(super) fn response_ids(stanzas: &[u8]) -> impl Iterator<Item = &[u8]> {
-    memmem::find_iter(stanzas, b"<iq").filter_map(|at| response_id(&stanzas[at + 3..]))
+    IQ.find_iter(stanzas)
+        .filter_map(|at| response_id(&stanzas[at + 3..]))
 }
 
 /// `rest` follows the name in a start tag.

@@ -3,7 +3,6 @@
 //! (contract X4): receivers go by the one or the other.
 
 mod name_ranges;
-pub(super) mod swar;
 
 use name_ranges::{FOLLOWING, START};
 

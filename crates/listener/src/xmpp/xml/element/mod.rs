@@ -1,3 +1,7 @@
+mod plain;
+#[cfg(test)]
+mod tests;
+
 use std::borrow::Cow;
 
 use memchr::{memchr, memchr2, memmem};
@@ -131,7 +135,7 @@ impl Element {
         if !matches!(self.search, Search::None) && !self.resume_search(bytes)? {
             return Ok(false);
         }
-        loop {
+        while !self.skip_plain(bytes, scope, limits) {
             match self.token(bytes, scope, limits) {
                 Ok(end) => {
                     self.look(end - self.at);
@@ -141,19 +145,25 @@ impl Element {
                 Err(Stop::Fault(fault)) => return Err(fault),
             }
             if self.open.is_empty() {
-                self.stanza.span = span(0, self.at);
-                let rewrite = self.stanza.rewrite;
-                if rewrite.is_needed() && self.stanza.hazard.is_none() {
-                    self.stanza.hazard = scope.hazard(rewrite, self.at, self.is_lenient);
-                }
-                self.at = 0;
-                return Ok(true);
+                break;
             }
         }
+        self.complete(scope);
+        Ok(true)
+    }
+
+    #[inline]
+    fn complete(&mut self, scope: &Scope) {
+        self.stanza.span = span(0, self.at);
+        let rewrite = self.stanza.rewrite;
+        if rewrite.is_needed() && self.stanza.hazard.is_none() {
+            self.stanza.hazard = scope.hazard(rewrite, self.at, self.is_lenient);
+        }
+        self.at = 0;
     }
 
     /// Reads the token at [`Self::at`]. Gives its end.
-    #[inline]
+    #[inline(never)]
     fn token(&mut self, bytes: &[u8], scope: &Scope, limits: &Limits) -> Result<usize, Stop> {
         match bytes.get(self.at..).unwrap_or_default() {
             [] | [b'<'] => Err(Stop::Partial),
@@ -374,15 +384,21 @@ impl Element {
 
     #[inline]
     fn end_tag(&mut self, bytes: &[u8]) -> Result<usize, Stop> {
-        let Some(open) = self.open.last() else {
+        if self.open.is_empty() {
             return Wrong::EndTag.stop(self.at);
-        };
-        let Some(end) = open.name.end_tag(bytes, self.at) else {
-            return self.unfinished_end_tag(bytes);
-        };
+        }
+        let end = self.close(bytes, self.at);
+        end.map_or_else(|| self.unfinished_end_tag(bytes), Ok)
+    }
+
+    /// Closes the innermost element if its whole end tag is at `at`. Returns the position after that.
+    #[inline(always)]
+    fn close(&mut self, bytes: &[u8], at: usize) -> Option<usize> {
+        let open = self.open.last()?;
+        let end = open.name.end_tag(bytes, at)?;
         self.namespaces.truncate(open.outer_prefixes as usize);
         self.open.pop();
-        Ok(end)
+        Some(end)
     }
 
     /// An end tag is not that of the open element: it is unfinished, or another.

@@ -1,0 +1,133 @@
+//! Tests on sixteen bytes at once, with the vector instructions that every x86-64 and arm64 processor has.
+
+use std::ops::BitOr;
+
+use wide::i8x16;
+
+/// Sixteen bytes of input.
+#[derive(Clone, Copy)]
+pub(super) struct Lanes(i8x16);
+
+/// The lanes that passed a test.
+#[derive(Clone, Copy)]
+pub(super) struct Matches(i8x16);
+
+impl Lanes {
+    pub(super) const LEN: usize = 16;
+
+    /// The bytes from `at` on, if there are enough.
+    #[inline(always)]
+    pub(super) fn load(bytes: &[u8], at: usize) -> Option<Self> {
+        let chunk: &[u8; Self::LEN] = bytes.get(at..)?.first_chunk()?;
+        Some(Self(wide::bytemuck::cast(*chunk)))
+    }
+
+    /// Fewer than sixteen bytes, followed by zeros.
+    #[cold]
+    fn padded(bytes: &[u8]) -> Self {
+        let mut chunk = [0; Self::LEN];
+        let len = bytes.len().min(Self::LEN);
+        chunk[..len].copy_from_slice(&bytes[..len]);
+        Self(wide::bytemuck::cast(chunk))
+    }
+
+    #[inline(always)]
+    pub(super) fn equal(self, byte: u8) -> Matches {
+        Matches(self.0.simd_eq(splat(byte)))
+    }
+
+    /// The bytes from `first` to `last`, which must be fewer than 256.
+    #[inline(always)]
+    pub(super) fn within(self, first: u8, last: u8) -> Matches {
+        // The comparison is signed, so the range is moved to start at -128.
+        let moved = self.0 + splat(0x80_u8.wrapping_sub(first));
+        Matches(moved.simd_lt(splat(0x81_u8.wrapping_add(last - first))))
+    }
+
+    /// Control characters and, unless `ALL_UTF8`, bytes beyond ASCII.
+    #[inline(always)]
+    pub(super) fn unprintable<const ALL_UTF8: bool>(self) -> Matches {
+        match ALL_UTF8 {
+            true => self.within(0, 0x1F),
+            false => Matches(self.0.simd_lt(splat(b' '))),
+        }
+    }
+}
+
+impl Matches {
+    /// One bit for each lane, the first one lowest.
+    #[inline(always)]
+    pub(super) fn bits(self) -> u32 {
+        self.0.to_bitmask()
+    }
+}
+
+impl BitOr for Matches {
+    type Output = Self;
+
+    #[inline(always)]
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+/// The first position from `at` on whose byte `stops` the search, or the end. `stops` must match a zero byte.
+#[inline(always)]
+pub(super) fn find(bytes: &[u8], mut at: usize, stops: impl Fn(Lanes) -> Matches) -> usize {
+    while let Some(lanes) = Lanes::load(bytes, at) {
+        let found = stops(lanes).bits();
+        if found != 0 {
+            return at + found.trailing_zeros() as usize;
+        }
+        at += Lanes::LEN;
+    }
+    // The last load overlaps bytes that are before `at`.
+    let last = bytes.len().saturating_sub(Lanes::LEN);
+    let lanes = Lanes::load(bytes, last).unwrap_or_else(|| Lanes::padded(bytes));
+    let found = stops(lanes).bits() | 1 << Lanes::LEN;
+    at + (found >> (at - last).min(Lanes::LEN)).trailing_zeros() as usize
+}
+
+#[inline(always)]
+const fn splat(byte: u8) -> i8x16 {
+    i8x16::splat(byte.cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_test_matches_exactly_its_bytes_in_each_lane() {
+        for byte in 0..=u8::MAX {
+            for lane in 0..Lanes::LEN {
+                let mut bytes = [b'!'; Lanes::LEN];
+                bytes[lane] = byte;
+                let lanes = Lanes::load(&bytes, 0).unwrap();
+                for (found, expected) in [
+                    (lanes.equal(b'<'), byte == b'<'),
+                    (lanes.within(b'a', b'z'), byte.is_ascii_lowercase()),
+                    (lanes.unprintable::<true>(), byte < b' '),
+                    (lanes.unprintable::<false>(), !(0x20..0x80).contains(&byte)),
+                ] {
+                    assert_eq!(found.bits(), u32::from(expected) << lane, "{byte}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_search_ends_at_the_first_match_or_at_the_end() {
+        let stops = |lanes: Lanes| lanes.unprintable::<false>();
+        for len in 0..50 {
+            for start in 0..=len {
+                for stop in start..=len {
+                    let mut bytes = vec![b'a'; len];
+                    bytes[..start].fill(b'\n');
+                    bytes[stop..].fill(b'\n');
+                    assert_eq!(find(&bytes, start, stops), stop);
+                }
+            }
+        }
+    }
+}
