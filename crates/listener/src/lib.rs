@@ -62,7 +62,7 @@ pub use uplink::{
     HostDial, HostEnd, HostError, HostFault, HostRouter, HostStream, Joining, ProbeId, ProbeReport,
     Probes, ServerType,
 };
-pub use wire::DialError;
+pub use wire::{DialError, WhenWoken};
 pub use xmpp::{
     Component, Domain, DomainError, Passage, SenderRule, Span, Stanza, StanzaBatch,
     StanzaCondition, StanzaFault, StanzaKind, StreamCondition, Tree, error_in_place, error_reply,

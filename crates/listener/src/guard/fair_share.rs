@@ -1,4 +1,4 @@
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::num::NonZero;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -30,6 +30,8 @@ static BUSY: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
 thread_local! {
     /// When the turn of the task that runs on this thread began.
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// What busy connections have used of this thread.
+    static BUSY_TIME: RefCell<Usage> = RefCell::new(Usage::new());
 }
 
 /// Lets the work that a connection causes wait if it is much, and nobody else (contract G3).
@@ -67,10 +69,7 @@ impl<F> FairShare<F> {
     pub(crate) fn new(work: F) -> Self {
         Self {
             work,
-            usage: Usage {
-                debt: Duration::ZERO,
-                at: Instant::now(),
-            },
+            usage: Usage::new(),
             waiting: None,
             turn: None,
         }
@@ -78,12 +77,17 @@ impl<F> FairShare<F> {
 
     /// Ready at once, with nothing, for all but the busy. Those have a turn before they come to be served
     /// again, so that there are never more of them in front of others than there are turns.
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Option<OwnedSemaphorePermit>> {
+    fn poll_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+    ) -> Poll<Option<OwnedSemaphorePermit>> {
         if self.turn.is_some() {
             return Poll::Ready(self.turn.take());
         }
         if self.waiting.is_none() {
-            if !self.usage.is_much(Instant::now()) {
+            // While the busy leave half of the thread free, nobody waits for them, and a turn would only cost a wake-up.
+            if !self.usage.is_much(now) || !BUSY_TIME.with_borrow_mut(|it| it.is_over_half(now)) {
                 return Poll::Ready(None);
             }
             // Fails as well while others wait: it comes behind them.
@@ -105,12 +109,19 @@ impl<F: Future + Unpin> Future for FairShare<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let _turn = ready!(self.poll_turn(cx));
         let began = Instant::now();
+        let turn = ready!(self.poll_turn(cx, began));
         BEGAN.set(Some(began));
         let polled = Pin::new(&mut self.work).poll(cx);
         BEGAN.set(None);
-        self.usage.add(began.elapsed());
+        let used = began.elapsed();
+        if turn.is_some() || self.usage.debt > CREDIT {
+            BUSY_TIME.with_borrow_mut(|it| {
+                it.pay(2, began);
+                it.add(used);
+            });
+        }
+        self.usage.add(used);
         polled
     }
 }
@@ -118,15 +129,32 @@ impl<F: Future + Unpin> Future for FairShare<F> {
 // === impl Usage ===
 
 impl Usage {
+    fn new() -> Self {
+        Self {
+            debt: Duration::ZERO,
+            at: Instant::now(),
+        }
+    }
+
     fn add(&mut self, used: Duration) {
         self.debt = MOST.min(self.debt + used);
     }
 
     fn is_much(&mut self, now: Instant) -> bool {
-        let earned = now.saturating_duration_since(self.at) / PART;
+        self.pay(PART, now);
+        self.debt > CREDIT
+    }
+
+    fn is_over_half(&mut self, now: Instant) -> bool {
+        self.pay(2, now);
+        self.debt > TURN
+    }
+
+    /// Deducts one in `part` of the time that has passed.
+    fn pay(&mut self, part: u32, now: Instant) {
+        let earned = now.saturating_duration_since(self.at) / part;
         self.debt = self.debt.saturating_sub(earned);
         self.at = now;
-        self.debt > CREDIT
     }
 }
 

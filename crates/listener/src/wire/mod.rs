@@ -6,6 +6,7 @@
 //! - `reader`: finds the stanzas in it; `writer`: writes what an outbox holds; `closing`: the last bytes
 //! - `acks`: which written stanzas the peer has acknowledged
 //! - `lifecycle`: starts, flushes and closes a stream of any protocol
+//! - `when_woken`: saves polls and wake-ups
 
 mod acks;
 pub(crate) mod closing;
@@ -21,6 +22,7 @@ mod tls_failure;
 mod tls_halves;
 mod transport;
 mod unfinished;
+mod when_woken;
 mod writer;
 
 pub(crate) use acks::{
@@ -37,4 +39,5 @@ pub use session::RouteSession;
 pub(crate) use shaper::Shaper;
 pub(crate) use tls_failure::TlsFailure;
 pub(crate) use transport::{ReadHalf, Transport, WriteHalf, ask_tcp, is_hung_up};
+pub use when_woken::WhenWoken;
 pub(crate) use writer::{Finished, Longest, Writer};

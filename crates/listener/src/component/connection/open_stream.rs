@@ -1,5 +1,6 @@
 //! A stream that is open: from the handshake to its end (contract D, S10, S12).
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use super::pings::Pings;
 use super::resumable::{MOVE, RECEIVE_BUFFER, Resumable, stanza_acks};
 use super::speaker::Speaker;
 use super::{Connection, Open, new_framer};
+use crate::WhenWoken;
 use crate::component::authenticated::Authenticated;
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Admission;
@@ -58,19 +60,23 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             (writer, FairShare::new(Box::pin(reader.run(stop.clone()))))
         };
         let mut is_hung = false;
-        let hung = async {
-            Box::pin(open.pings.as_ref()?.until_hung(&open.outbox, acks.as_ref())).await;
-            Some(())
-        };
-        let ended = tokio::select! {
-            ended = &mut reading => Some(ended),
-            Some(()) = hung => {
-                is_hung = true;
-                None
+        let ended = {
+            let interrupted = pin!(async {
+                let hung = async {
+                    Box::pin(open.pings.as_ref()?.until_hung(&open.outbox, acks.as_ref())).await;
+                    Some(())
+                };
+                tokio::select! {
+                    Some(()) = hung => is_hung = true,
+                    _ = open.outbox.closed() => {}
+                    () = self.until_stopping(open, acks.as_ref()) => {}
+                    () = self.until_invalid(&open.authenticated) => {}
+                }
+            });
+            tokio::select! {
+                ended = &mut reading => Some(ended),
+                () = WhenWoken::new(interrupted) => None,
             }
-            _ = open.outbox.closed() => None,
-            () = self.until_stopping(open, acks.as_ref()) => None,
-            () = self.until_invalid(&open.authenticated) => None,
         };
         stop.cancel();
         let ending = Ending {

@@ -2,18 +2,23 @@ use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt, unfold};
 use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
-use switchyard_listener::Consignor;
+use switchyard_listener::{Consignor, WhenWoken};
 use switchyard_registry::{Incarnation, NodeId};
+use tokio::time::{Instant, Sleep, sleep};
 use tonic::{Status, Streaming};
 
 use super::link_service::LinkService;
+use super::pace::Pace;
 use super::receive_error::ReceiveError;
 use super::receiver::Receiver;
-use super::settlements::Settlements;
+use super::settlements::{News, Settlements};
 use crate::peer::hello::StreamId;
 use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{LinkRequest, LinkResponse, link_request};
@@ -31,8 +36,7 @@ type Relief = Pin<Box<dyn Future<Output = Destination> + Send>>;
 pub(crate) struct Incoming {
     service: LinkService,
     sender: NodeId,
-    /// The life of this node that the stream was opened to.
-    life: Incarnation,
+    ended: WhenWoken<BoxFuture<'static, Status>>,
     requests: Streaming<LinkRequest>,
     receiver: Arc<Mutex<Receiver>>,
     settlements: Arc<Settlements>,
@@ -42,10 +46,13 @@ pub(crate) struct Incoming {
     congested: HashSet<Destination>,
     /// Ready when one of them is no longer congested.
     relieved: FuturesUnordered<Relief>,
-    /// The sender is to be told how far this node has got.
+    pace: Pace,
+    /// Fires when a report is due, or earlier.
+    timer: Pin<Box<Sleep>>,
+    /// The sender is to be told now how far this node has got.
     due: bool,
     /// Ready when the sender is no member of the cluster any longer; none: it is not.
-    removed: Option<Removed>,
+    removed: Option<WhenWoken<Removed>>,
     /// How the stream ends, once all replies are sent.
     end: Option<Result<(), Status>>,
 }
@@ -62,9 +69,9 @@ impl Incoming {
     ) -> Self {
         let settlements = Arc::clone(receiver.lock().settlements());
         Self {
+            ended: WhenWoken::new(Box::pin(until_ended(service.clone(), life))),
             service,
             sender,
-            life,
             requests,
             receiver,
             settlements,
@@ -72,8 +79,10 @@ impl Incoming {
             replies: VecDeque::from([response(Frame::Welcome(welcome))]),
             congested: HashSet::new(),
             relieved: FuturesUnordered::new(),
+            pace: Pace::default(),
+            timer: Box::pin(sleep(Duration::ZERO)),
             due: false,
-            removed: Some(removed),
+            removed: Some(WhenWoken::new(removed)),
             end: None,
         }
     }
@@ -91,10 +100,12 @@ impl Incoming {
             if let Some(reply) = self.replies.pop_front() {
                 return Some(Ok(reply));
             }
-            if std::mem::take(&mut self.due) {
-                // The transport sends the responses so far, and what was just delivered may be
-                // written meanwhile: one report for both.
-                tokio::task::yield_now().await;
+            if std::mem::take(&mut self.due) || self.end.is_some() && self.pace.due().is_some() {
+                if self.pace.is_bulk() {
+                    // The writers get their turn before more is read.
+                    tokio::task::yield_now().await;
+                }
+                self.pace.reported(Instant::now());
                 if let Err(error) = self.report() {
                     self.end = Some(Err(error.into()));
                 }
@@ -114,19 +125,15 @@ impl Incoming {
         let (settlements, stream) = (&self.settlements, self.stream);
         tokio::select! {
             biased;
-            () = self.service.closed.cancelled() => {
-                // The components have been closed before: nothing is open any more.
-                self.due = true;
-                Err(Status::unavailable("this node is shutting down"))
+            status = &mut self.ended => {
+                // At shutdown the components have been closed before: nothing is open any more.
+                self.due |= self.service.closed.is_cancelled();
+                Err(status)
             }
             () = until_removed(&mut self.removed), if self.removed.is_some() => {
                 self.removed = None;
                 Ok(())
             }
-            changed = self.service.life.changed() => match changed {
-                Ok(()) => self.check_life(),
-                Err(_) => Err(Status::unavailable("this node is shutting down")),
-            },
             Some(to) = self.relieved.next(), if !self.relieved.is_empty() => {
                 self.congested.remove(&to);
                 self.replies.push_back(congestion(&to, false));
@@ -135,24 +142,10 @@ impl Incoming {
             // What a removed sender says from then on is not even read. It still hears what becomes of what came
             // before, and answers for the rest itself.
             request = self.requests.message(), if self.removed.is_some() => self.take_all(request),
-            news = poll_fn(|cx| settlements.poll_news(stream, cx)) => {
+            news = poll_fn(|cx| poll_due(cx, settlements, stream, &mut self.pace, self.timer.as_mut())) => {
                 self.due = true;
                 Ok(news?)
             }
-        }
-    }
-
-    /// The stream was opened to one life of this node. A lease that has run out need not be the end of
-    /// it: without quorum nobody gives a node up, and it goes on in the same life. The sender keeps
-    /// what this node has, and comes back.
-    fn check_life(&mut self) -> Result<(), Status> {
-        let present = self.service.life.borrow_and_update();
-        match present.as_ref().map(|life| life.incarnation) {
-            None => Err(Status::unavailable("this node's lease has expired")),
-            Some(life) if life == self.life => Ok(()),
-            Some(_) => Err(Status::failed_precondition(
-                "the link is for a previous incarnation of this node",
-            )),
         }
     }
 
@@ -223,7 +216,8 @@ impl Incoming {
             .receive(self.stream, batch, |to, delivery| {
                 service.local.deliver(to, delivery)
             })?;
-        self.due = true;
+        self.pace.taken(bytes, Instant::now());
+        self.due |= self.pace.is_bulk();
         for to in answer.congested {
             self.note_congestion(to);
         }
@@ -241,7 +235,58 @@ impl Incoming {
     }
 }
 
-async fn until_removed(removed: &mut Option<Removed>) {
+/// Ready when this node must end a stream that was opened to its incarnation `own`.
+///
+/// A lease that has run out need not be the end of that: without quorum nobody gives a node up, and it goes on in the
+/// same life. The sender keeps what this node has, and comes back.
+async fn until_ended(mut service: LinkService, own: Incarnation) -> Status {
+    loop {
+        let changed = service
+            .closed
+            .run_until_cancelled(service.life.changed())
+            .await;
+        if service.closed.is_cancelled() || !matches!(changed, Some(Ok(()))) {
+            return Status::unavailable("this node is shutting down");
+        }
+        let present = service.life.borrow_and_update();
+        match present.as_ref().map(|life| life.incarnation) {
+            None => return Status::unavailable("this node's lease has expired"),
+            Some(life) if life == own => {}
+            Some(_) => {
+                let text = "the link is for a previous incarnation of this node";
+                return Status::failed_precondition(text);
+            }
+        }
+    }
+}
+
+/// Ready when a report is due.
+fn poll_due(
+    cx: &mut Context<'_>,
+    settlements: &Settlements,
+    stream: StreamId,
+    pace: &mut Pace,
+    mut timer: Pin<&mut Sleep>,
+) -> Poll<Result<(), ReceiveError>> {
+    loop {
+        let now = Instant::now();
+        match settlements.news(stream, cx.waker())? {
+            News::Nothing => {}
+            News::Written => pace.written(now),
+            News::Rejects => pace.report_by(now),
+        }
+        match pace.due() {
+            None => return Poll::Pending,
+            Some(due) if due <= now => return Poll::Ready(Ok(())),
+            // A timer that fires too early is harmless, and saves most resets.
+            Some(due) if due < timer.deadline() || timer.is_elapsed() => timer.as_mut().reset(due),
+            Some(_) => {}
+        }
+        ready!(timer.as_mut().poll(cx));
+    }
+}
+
+async fn until_removed(removed: &mut Option<WhenWoken<Removed>>) {
     match removed {
         Some(removed) => removed.await,
         None => std::future::pending().await,

@@ -3,6 +3,7 @@
 mod incoming;
 mod link_service;
 mod local_delivery;
+mod pace;
 mod receive_error;
 mod receiver;
 mod receivers;

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 
 use parking_lot::Mutex;
 use switchyard_listener::{Consignor, Portion, Progress};
@@ -46,6 +46,13 @@ struct State {
     confirmed: u64,
     /// Wakes the stream when there is something to report.
     waker: Option<Waker>,
+}
+
+/// The most urgent thing that the sender has not been told.
+pub(crate) enum News {
+    Nothing,
+    Written,
+    Rejects,
 }
 
 /// What to tell the sender.
@@ -156,26 +163,26 @@ impl Settlements {
         self.state.lock().confirm_rejects(seen);
     }
 
-    /// Ready when there is something to report to `stream`.
+    /// What there is to report to `stream`. `waker` is woken by the next change.
     ///
     /// # Errors
     ///
     /// When a later stream has taken over.
-    #[allow(clippy::needless_pass_by_ref_mut, reason = "as every poll is written")]
-    pub(crate) fn poll_news(
-        &self,
-        stream: StreamId,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), ReceiveError>> {
+    pub(crate) fn news(&self, stream: StreamId, waker: &Waker) -> Result<News, ReceiveError> {
         let mut state = self.state.lock();
         if state.stream != stream {
-            return Poll::Ready(Err(ReceiveError::Superseded));
+            return Err(ReceiveError::Superseded);
         }
-        if state.has_news() {
-            return Poll::Ready(Ok(()));
+        if !state.waker.as_ref().is_some_and(|it| it.will_wake(waker)) {
+            state.waker = Some(waker.clone());
         }
-        state.waker = Some(cx.waker().clone());
-        Poll::Pending
+        Ok(if state.told < state.rejects.len() {
+            News::Rejects
+        } else if state.written.is_empty() && state.advanced.is_empty() {
+            News::Nothing
+        } else {
+            News::Written
+        })
     }
 
     /// What `stream` has not been told yet.
@@ -283,10 +290,6 @@ impl Consignor for Settlements {
 }
 
 impl State {
-    fn has_news(&self) -> bool {
-        !self.written.is_empty() || !self.advanced.is_empty() || self.told < self.rejects.len()
-    }
-
     fn reject(&mut self, seq: u64, reason: proto::reject::Reason, progress: Progress) {
         self.rejects.push_back(proto::Reject {
             seq,

@@ -14,6 +14,7 @@ use super::detour_dialer::DetourDialer;
 use super::direct::until_direct;
 use super::link::{Link, Links};
 use super::link_error::{LinkError, Remedy};
+use super::one_task::OneTask;
 use super::outgoing::Outgoing;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::link_response::Frame;
@@ -166,6 +167,7 @@ impl Driver {
         let attempt = async {
             let channel = self
                 .endpoint()?
+                .executor(OneTask::spawn())
                 .connect_with_connector(self.connector(by))
                 .await
                 .map_err(|error| LinkError::Connect(error.into()))?;

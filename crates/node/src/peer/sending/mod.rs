@@ -8,6 +8,7 @@ mod held;
 mod link;
 mod link_error;
 mod link_state;
+mod one_task;
 mod outgoing;
 mod window;
 
