@@ -46,7 +46,7 @@ pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};
 pub use meter::{Backlog, Counts, Endpoint, HeldUp, Holdup, Meter, Observer, Timestamp};
 pub use outbox::{
     CloseReason, Compactor, Consignor, Delivery, Origin, Outbox, OutboxAccount, Portion, Progress,
-    PushError, Receipt, Sender,
+    PushError, Receipt, Sender, Share as OutboxShare,
 };
 pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError};
 pub use server::{

@@ -1,36 +1,62 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// An outbox may hold one part in so many of what is left.
-const PART: usize = 8;
-/// However little is left, an outbox holds so much: a component that reads has no more waiting, and
-/// is served as ever.
-const LEAST: usize = 16 * 1024;
-/// A delivery up to this size is taken however little is left: as much as one read from a socket
-/// brings. A larger one has to fit into what is left.
-const SMALL: usize = 64 * 1024;
-/// An outbox tells the account of changes by so much, in bytes: most deliveries touch nothing that
-/// other threads use.
-const STEP: usize = 4 * 1024;
+use bytes::Bytes;
 
-/// What waits in all outboxes of a node together, and how much that may be (contract G3).
+/// One queue may hold an eighth of the free space, not counting the last quarter of the budget.
+const PART: usize = 8;
+/// The last quarter is handed out in much smaller parts, so that it lasts for thousands of stalled connections.
+const SMALL_PART: usize = 512;
+const MIN_PART: usize = 1024;
+/// The least data in flight, which keeps a connection with a long round trip usable.
+const MIN_WINDOW: usize = 16 * 1024;
+/// A larger stanza or delivery needs free space or a [`Loan`].
+pub(crate) const LARGE: usize = 64 * 1024;
+/// Loans for input and for output are each limited to an eighth of the budget.
+const LOAN_PART: usize = 8;
+/// A share reports smaller changes late, so that single stanzas touch nothing that other threads use.
+const STEP: usize = 1024;
+
+/// The memory that a node's connections hold for stanzas, and its budget (contract G3).
 ///
-/// The more there is, the less each outbox may hold: an eighth of what is left, within its own
-/// limits. So any number of components that do not read share what there is, and whoever reads is
-/// not held up by them. Switches with one memory for all ports do the same (A. K. Choudhury and E. L.
-/// Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
+/// The fuller it is, the less each connection may read and queue. Stalled connections share the budget that way, and the
+/// others continue in small steps (A. K. Choudhury and E. L. Hahne, "Dynamic queue length thresholds for shared-memory
+/// packet switches", 1998). A large stanza cannot move in small steps, so it borrows beyond a full budget.
 #[derive(Debug)]
 pub struct OutboxAccount {
     most: usize,
     held: AtomicUsize,
+    /// Bytes on loan, by [`Use`].
+    lent: [AtomicUsize; 2],
 }
 
-/// The part of an account that one outbox has, or one stanza that has not arrived completely.
+/// The bytes that one queue or buffer has in an account. Dropping it releases them.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub struct Share {
     account: Arc<OutboxAccount>,
     /// What the account knows of.
     counted: usize,
+}
+
+/// Permission to exceed a full budget. The bytes still count in a [`Share`].
+#[derive(Debug)]
+pub(crate) struct Loan {
+    account: Arc<OutboxAccount>,
+    purpose: Use,
+    bytes: usize,
+}
+
+/// Separate limits let the stanzas that were read on a loan be delivered.
+#[derive(Debug, Clone, Copy)]
+enum Use {
+    Input,
+    Output,
+}
+
+/// A buffer that ends its loan when it is freed.
+struct Borrowed {
+    bytes: Bytes,
+    _loan: Loan,
 }
 
 // === impl OutboxAccount ===
@@ -46,43 +72,89 @@ impl OutboxAccount {
         Self {
             most,
             held: AtomicUsize::new(0),
+            lent: [AtomicUsize::new(0), AtomicUsize::new(0)],
         }
     }
 
-    /// Bytes that wait for components, counted with what it may take to answer them. Exact to a few
-    /// KiB for each outbox.
+    /// The bytes of all shares, exact to 1 KiB each. Queued stanzas include what their bounces would add.
     #[must_use]
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// True when more than half of what there may be is there.
+    /// How far [`Self::held`] exceeds the budget.
+    #[must_use]
+    pub fn excess(&self) -> usize {
+        self.held().saturating_sub(self.most)
+    }
+
+    /// True when more than half of the budget is used.
     pub(crate) fn is_strained(&self) -> bool {
         self.held() > self.most / 2
     }
 
-    /// What may wait in one outbox now, counted as in [`Self::held`].
-    pub(crate) fn part(&self) -> usize {
-        self.part_of(self.most)
+    /// What one queue may hold now, and one read may bring.
+    #[must_use]
+    pub fn part(&self) -> usize {
+        let free = self.most.saturating_sub(self.held());
+        let small = (free / SMALL_PART).clamp(MIN_PART, MIN_WINDOW);
+        small.max(free.saturating_sub(self.most / 4) / PART)
     }
 
-    /// The same for what comes from other nodes.
+    /// What one connection may have written without an acknowledgement.
+    pub(crate) fn window(&self) -> usize {
+        self.part().max(MIN_WINDOW)
+    }
+
+    /// What one outbox takes from other nodes without a loan.
     pub(super) fn part_for_peers(&self) -> usize {
-        self.part_of(self.most.saturating_mul(2))
+        let free = self.most.saturating_mul(2).saturating_sub(self.held());
+        (free / PART).max(MIN_WINDOW)
     }
 
-    fn part_of(&self, most: usize) -> usize {
-        (most.saturating_sub(self.held()) / PART).max(LEAST)
-    }
-
-    /// True when as much is there as there may be.
     pub(crate) fn is_full(&self) -> bool {
         self.held() >= self.most
     }
 
-    /// Whether a delivery of so many bytes fits into what is left.
+    /// Whether a delivery of this size is large and exceeds the free space.
+    #[must_use]
+    pub fn needs_loan(&self, bytes: usize) -> bool {
+        bytes > LARGE && bytes > self.most.saturating_sub(self.held())
+    }
+
+    /// Whether an outbox may take a delivery of this size, if need be on a loan.
     pub(super) fn fits(&self, bytes: usize) -> bool {
-        bytes <= SMALL || bytes <= self.most.saturating_sub(self.held())
+        !self.needs_loan(bytes) || self.may_lend()
+    }
+
+    /// Whether the loans for output are below their limit.
+    pub(super) fn may_lend(&self) -> bool {
+        self.is_below_limit(Use::Output)
+    }
+
+    /// Counts `bytes` as a loan until they are freed. Above the limit, a full node reads no further large stanzas.
+    #[must_use]
+    pub fn lend(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        let _loan = self.loan(Use::Output, bytes.len());
+        Bytes::from_owner(Borrowed { bytes, _loan })
+    }
+
+    /// A loan for reading a stanza of up to `bytes`, unless a limit is reached.
+    pub(crate) fn lend_for_input(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
+        (self.may_lend() && self.is_below_limit(Use::Input)).then(|| self.loan(Use::Input, bytes))
+    }
+
+    fn is_below_limit(&self, purpose: Use) -> bool {
+        self.lent[purpose as usize].load(Ordering::Relaxed) <= self.most / LOAN_PART
+    }
+
+    fn loan(self: &Arc<Self>, purpose: Use, bytes: usize) -> Loan {
+        self.lent[purpose as usize].fetch_add(bytes, Ordering::Relaxed);
+        Loan {
+            account: Arc::clone(self),
+            purpose,
+            bytes,
+        }
     }
 }
 
@@ -96,15 +168,24 @@ impl Default for OutboxAccount {
 // === impl Share ===
 
 impl Share {
-    pub(crate) const fn new(account: Arc<OutboxAccount>) -> Self {
+    /// An empty share of `account`.
+    #[must_use]
+    pub const fn new(account: Arc<OutboxAccount>) -> Self {
         Self {
             account,
             counted: 0,
         }
     }
 
-    /// It is so many bytes now.
-    pub(crate) fn set(&mut self, bytes: usize) {
+    /// The account that it counts in.
+    #[must_use]
+    pub const fn account(&self) -> &Arc<OutboxAccount> {
+        &self.account
+    }
+
+    /// Sets its size.
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
         let held = &self.account.held;
         match bytes.checked_sub(self.counted) {
             Some(more) if more >= STEP => held.fetch_add(more, Ordering::Relaxed),
@@ -120,5 +201,70 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.set(0);
+    }
+}
+
+// === impl Loan ===
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.account.lent[self.purpose as usize].fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl AsRef<[u8]> for Borrowed {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MOST: usize = 4 * 1024 * 1024;
+
+    #[test]
+    fn contract_g3_queues_that_each_take_their_part_stay_within_the_budget() {
+        let account = Arc::new(OutboxAccount::new(8 * MOST));
+        let take = || {
+            let mut share = Share::new(Arc::clone(&account));
+            share.set(account.part());
+            share
+        };
+        let _shares: Vec<_> = std::iter::repeat_with(take).take(1800).collect();
+        assert_eq!(account.excess(), 0);
+        assert_eq!((account.part(), account.window()), (MIN_PART, MIN_WINDOW));
+    }
+
+    proptest! {
+        #[test]
+        fn contract_g3_loans_are_bounded_and_end_with_their_last_slice(
+            steps in vec((0..4_u8, LARGE + 1..4 * LARGE), 0..100),
+        ) {
+            let account = Arc::new(OutboxAccount::new(MOST));
+            let mut all = Share::new(Arc::clone(&account));
+            all.set(MOST);
+            let (mut input, mut output) = (Vec::new(), Vec::new());
+            for (step, bytes) in steps {
+                let read: usize = input.iter().map(|(_, bytes)| bytes).sum();
+                let queued: usize = output.iter().map(|(_, bytes)| bytes).sum();
+                prop_assert_eq!(account.fits(bytes), queued <= MOST / LOAN_PART);
+                prop_assert!(account.fits(LARGE));
+                match step {
+                    0 => {
+                        let loan = account.lend_for_input(bytes);
+                        prop_assert_eq!(loan.is_some(), read.max(queued) <= MOST / LOAN_PART);
+                        input.extend(loan.map(|it| (it, bytes)));
+                    }
+                    1 => output.push((account.lend(vec![0; bytes].into()).slice(..1), bytes)),
+                    2 => drop(input.pop()),
+                    _ => drop(output.pop()),
+                }
+            }
+        }
     }
 }

@@ -2,6 +2,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// Longer runs of bytes are left where they are.
 pub(super) const COPIED_BELOW: usize = 4 * 1024;
+/// Shorter slices leave too much of a 64 KiB read buffer unused to wait for a stalled receiver.
+const UNSHARE_BELOW: usize = 56 * 1024;
 /// What copies are allocated in.
 const CHUNK: usize = 16 * 1024;
 
@@ -10,6 +12,13 @@ const CHUNK: usize = 16 * 1024;
 #[derive(Debug, Default)]
 pub struct Compactor {
     chunk: BytesMut,
+}
+
+/// Gives a short slice an allocation of its own size. Even a buffer that is not shared can have spare capacity.
+pub(super) fn unshare(bytes: &mut Bytes) {
+    if bytes.len() < UNSHARE_BELOW {
+        *bytes = Bytes::copy_from_slice(bytes);
+    }
 }
 
 impl Compactor {

@@ -3,7 +3,7 @@
 //! - `queue`: the [`Outbox`] and its entries; `delivery`, `split`: split entries
 //! - `receipt`: tells who sent a delivery from afar what became of it
 //! - `ledger`: what its writer has taken, until the peer acknowledges it
-//! - `account`: what all outboxes of a node may hold together
+//! - `account`: what all connections of a node may hold together
 
 mod account;
 mod close_reason;
@@ -14,8 +14,8 @@ mod queue;
 mod receipt;
 mod split;
 
-pub use account::OutboxAccount;
-pub(crate) use account::Share;
+pub(crate) use account::{LARGE, Loan};
+pub use account::{OutboxAccount, Share};
 pub use close_reason::CloseReason;
 pub use compactor::Compactor;
 pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};

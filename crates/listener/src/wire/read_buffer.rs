@@ -10,6 +10,7 @@ use tokio_util::either::Either;
 
 use super::tls_halves::TlsReadHalf;
 use super::transport::ReadHalf;
+use crate::outbox::Share;
 
 /// The buffer of a connection that sends little.
 const MIN_SIZE: usize = 4 * 1024;
@@ -26,6 +27,8 @@ pub(crate) struct ReadBuffer {
     bytes: BytesMut,
     /// How large the next allocation is to be.
     size: usize,
+    /// The size of the allocation that `bytes` is a part of.
+    allocated: usize,
 }
 
 impl Default for ReadBuffer {
@@ -33,6 +36,7 @@ impl Default for ReadBuffer {
         Self {
             bytes: BytesMut::new(),
             size: MIN_SIZE,
+            allocated: 0,
         }
     }
 }
@@ -40,6 +44,11 @@ impl Default for ReadBuffer {
 impl ReadBuffer {
     pub(crate) fn as_slice(&self) -> &[u8] {
         &self.bytes
+    }
+
+    /// The memory that it keeps alive, including what was split off.
+    pub(crate) const fn allocated(&self) -> usize {
+        self.allocated
     }
 
     /// Takes the first `length` bytes out, without a copy.
@@ -55,6 +64,23 @@ impl ReadBuffer {
         limit: usize,
     ) -> io::Result<usize> {
         poll_fn(|cx| self.poll_read_from(cx, socket, limit)).await
+    }
+
+    /// Like [`Self::read_from`], and sets `share` to what it keeps while it waits.
+    pub(crate) async fn read_counted(
+        &mut self,
+        socket: &mut ReadHalf,
+        limit: usize,
+        share: &mut Share,
+    ) -> io::Result<usize> {
+        poll_fn(|cx| {
+            let polled = self.poll_read_from(cx, socket, limit);
+            if polled.is_pending() {
+                share.set(self.allocated);
+            }
+            polled
+        })
+        .await
     }
 
     /// Like [`Self::read_from`], but returns `None` instead of waiting.
@@ -79,8 +105,8 @@ impl ReadBuffer {
             Either::Left(socket) => self.poll_fill(cx, socket, limit),
             Either::Right(session) => self.poll_copy(cx, session, limit),
         };
-        if polled.is_pending() && self.bytes.is_empty() {
-            self.bytes = BytesMut::new();
+        if polled.is_pending() && self.bytes.len() < MIN_SIZE.min(self.allocated / 2) {
+            self.reallocate(0);
         }
         polled
     }
@@ -117,10 +143,26 @@ impl ReadBuffer {
 
     /// Bytes that fit in, some at least, and no more than `limit`.
     fn make_room(&mut self, limit: usize) -> usize {
-        if self.spare() < self.size / 4 {
+        let length = self.bytes.len();
+        if limit < self.size {
+            // `reserve` would allocate as much as the buffer once had.
+            let room = limit.max(length / 4);
+            if self.spare() < limit.div_ceil(2) || self.allocated > 2 * (length + room) {
+                self.reallocate(room);
+            }
+        } else if self.spare() < self.size / 4 {
             self.bytes.reserve(self.size);
+            self.allocated = self.bytes.capacity();
         }
         self.spare().min(limit)
+    }
+
+    /// Moves the bytes to a new allocation with `room` for more.
+    fn reallocate(&mut self, room: usize) {
+        let mut bytes = BytesMut::with_capacity(self.bytes.len() + room);
+        bytes.extend_from_slice(&self.bytes);
+        self.allocated = bytes.capacity();
+        self.bytes = bytes;
     }
 
     fn adapt(&mut self, offered: usize, read: usize) {

@@ -17,7 +17,7 @@ use super::batch::{Batch, Envelope};
 use super::bounce::{self, Errors};
 use super::egress::{Blocked, Egress, Rejections, rewrite_addresses};
 use super::fenced::Fenced;
-use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
+use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{self, Request, Resolver};
 use super::rooms::Rooms;
 use super::route::{Route, Sink, Target, Targets, Wait};
@@ -282,9 +282,9 @@ impl Dispatcher {
     }
 
     /// Queues a new batch. Returns it if there is no room.
-    pub(super) fn enqueue(&self, key: &QueueKey, batch: Batch) -> Option<Batch> {
+    pub(super) fn enqueue(&self, key: &QueueKey, batch: Batch, ceiling: Ceiling) -> Option<Batch> {
         let attempt = self.egress.tracer.attempt(&batch.delivery);
-        let refused = self.pending.push(key, batch);
+        let refused = self.pending.push_below(ceiling, key, batch);
         if refused.is_none() {
             attempt
                 .note(|| Event::new(Step::Waiting, self.resolver.domains.why_queued(&key.domain)));
@@ -450,7 +450,8 @@ impl Dispatcher {
             let mut rejected = Vec::new();
             for batch in unsent.into_iter().flat_map(|it| self.recover(it)) {
                 if let Some(batch) = self.offer_batch(batch, &mut rejected)
-                    && let Some(refused) = self.enqueue(&batch.envelope.to.clone().into(), batch)
+                    && let Some(refused) =
+                        self.enqueue(&batch.envelope.to.clone().into(), batch, Ceiling::None)
                 {
                     self.egress
                         .discard(&refused.delivery, "too many replies are queued");

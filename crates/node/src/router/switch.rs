@@ -3,7 +3,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::{CloseReason, Delivery, Domain, Outbox, Router, Sender};
+use switchyard_listener::{CloseReason, Delivery, Domain, Outbox, OutboxAccount, Router, Sender};
 use switchyard_registry::{Incarnation, Name, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -51,6 +51,8 @@ pub(crate) struct SwitchConfig {
     pub(crate) patience: Duration,
     /// How much may wait for components that cannot take it now.
     pub(crate) waiting: WaitingLimits,
+    /// The node's outbox budget.
+    pub(crate) outboxes: Arc<OutboxAccount>,
     /// Servers of elsewhere.
     pub(crate) federation: Arc<Federation>,
     /// `general.route_subdomains`.
@@ -79,7 +81,7 @@ impl Switch {
             route_subdomains: config.route_subdomains,
             topology: topology.clone(),
         });
-        let dispatcher = worker::start(resolver, config.waiting, config.meters);
+        let dispatcher = worker::start(resolver, config.waiting, config.outboxes, config.meters);
         let sessions = Context::new(Arc::clone(&dispatcher), entity, routes, config.patience);
         Self {
             dispatcher,

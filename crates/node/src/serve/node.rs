@@ -98,7 +98,12 @@ impl Node {
             Arc::clone(&meters),
             Arc::clone(&outboxes),
         );
-        let switching = settings::switch(&config, Arc::clone(&federation), Arc::clone(&meters));
+        let switching = settings::switch(
+            &config,
+            Arc::clone(&federation),
+            Arc::clone(&meters),
+            Arc::clone(&outboxes),
+        );
         let switch = Switch::new(switching, registry.clone(), entity);
         switch.expect(config.expected());
         let routing = Arc::new(switch.clone());

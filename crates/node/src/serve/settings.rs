@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::OutboxAccount;
 use switchyard_registry::{
     DEFAULT_VOTERS, Dialer, DomainKey, Founder, NodeSecret, Registry, Timings,
 };
@@ -66,6 +67,7 @@ pub(super) fn switch(
     config: &Config,
     federation: Arc<Federation>,
     meters: Arc<Meters>,
+    outboxes: Arc<OutboxAccount>,
 ) -> SwitchConfig {
     let chain = Chain::new(config.general.routing_modules.clone());
     SwitchConfig {
@@ -73,6 +75,7 @@ pub(super) fn switch(
         chain,
         patience: PATIENCE,
         waiting: config.waiting,
+        outboxes,
         federation,
         meters,
         route_subdomains: config.general.route_subdomains,

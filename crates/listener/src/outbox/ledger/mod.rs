@@ -26,6 +26,7 @@ use self::parts::{acknowledged_part, scan};
 use self::retained::{Position, Retained};
 pub(crate) use self::unconfirmed::Unconfirmed;
 use super::account::OutboxAccount;
+use super::compactor::unshare;
 use super::queue::{Delivery, Sink};
 use super::receipt::Progress;
 use crate::meter::Backlog;
@@ -48,6 +49,8 @@ pub(crate) struct Ledger {
     offset: usize,
     /// How many of its deliveries have a receipt.
     receipts: usize,
+    /// Some of them may share a read buffer.
+    has_slices: bool,
     /// `None` while the connection is idle.
     retained: Option<Box<Retained>>,
     /// Its stanzas exclude those of a partly written delivery.
@@ -80,6 +83,7 @@ impl Ledger {
             unwritten: 0,
             offset: 0,
             receipts: 0,
+            has_slices: false,
             retained: None,
             written: Position::default(),
             flushed: 0,
@@ -89,6 +93,10 @@ impl Ledger {
             unconfirmed: None,
             pings: None,
         }
+    }
+
+    pub(crate) const fn account(&self) -> &Arc<OutboxAccount> {
+        &self.account
     }
 
     /// Must precede the first write.
@@ -253,6 +261,19 @@ impl Ledger {
     /// Notes that TLS has passed all output to the socket.
     pub(crate) const fn flushed(&mut self) {
         self.flushed = self.written.bytes;
+    }
+
+    /// With TLS, the bytes that are written and not [flushed](Self::flushed).
+    pub(crate) const fn unflushed_bytes(&self) -> usize {
+        (self.written.bytes - self.flushed) as usize
+    }
+
+    /// Frees the read buffers that unwritten stanzas keep alive.
+    pub(crate) fn unshare(&mut self) {
+        if std::mem::take(&mut self.has_slices) {
+            let stanzas = self.queue.iter_mut().filter(|it| it.count > 0);
+            stanzas.for_each(|it| unshare(&mut it.bytes));
+        }
     }
 
     /// Removes the queued deliveries that their sending node may have bounced. `is_buffered`: the stream uses TLS.
@@ -452,6 +473,7 @@ impl Sink for Ledger {
     fn push(&mut self, delivery: Delivery) {
         self.unwritten += delivery.bytes.len();
         self.receipts += usize::from(delivery.receipt.is_some());
+        self.has_slices = true;
         self.queue.push_back(delivery);
     }
 }

@@ -110,7 +110,7 @@ impl Unconfirmed {
 
 impl State {
     fn limit(&self) -> usize {
-        MAX_BYTES.min(self.account.part())
+        MAX_BYTES.min(self.account.window())
     }
 
     /// Drops the oldest entry while `test` accepts the total size and the entry's end.

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::account::{OutboxAccount, Share};
 use super::close_reason::CloseReason;
-use super::compactor::{COPIED_BELOW, Compactor};
+use super::compactor::{COPIED_BELOW, Compactor, unshare};
 use super::receipt::Receipt;
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, InstanceOptions, LiveConfig, OutboxLimits};
@@ -33,8 +33,6 @@ const IDLE_CAPACITY: usize = 16;
 /// How often a large delivery looks whether it fits into what all outboxes together may hold.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Shorter slices leave too much of a 64 KiB read buffer unused to wait in a stalled outbox.
-const UNSHARE_BELOW: usize = 56 * 1024;
 /// A draining queue releases unused capacity above this many deliveries.
 const SHRINK_ABOVE: usize = 1024;
 /// Bytes charged per stanza beyond its length: about what a bounce adds. This also covers its queue slot.
@@ -65,6 +63,8 @@ pub struct Outbox {
     settled: AtomicBool,
     /// See [`Self::is_silent`].
     silent: AtomicBool,
+    /// See [`Self::note_needs_input`].
+    needs_input: AtomicBool,
     is_strict: bool,
     meter: Arc<Meter>,
 }
@@ -79,10 +79,14 @@ struct State {
     cost: usize,
     /// What the writer took last counts with: it is written when the writer comes again.
     taken: usize,
+    /// The bytes of the replies in that.
+    taken_replies: usize,
     /// What the writer still had of that when the socket last took no more.
     stalled: Backlog,
     /// False before the writer starts and while the socket is full.
     is_draining: bool,
+    /// Some queued deliveries may share a read buffer.
+    has_slices: bool,
     share: Share,
     closed: Option<CloseReason>,
     reset_text: Option<&'static str>,
@@ -222,8 +226,10 @@ impl Outbox {
                 replies: 0,
                 cost: 0,
                 taken: 0,
+                taken_replies: 0,
                 stalled: Backlog::default(),
                 is_draining: false,
+                has_slices: false,
                 share: Share::new(Arc::clone(&account)),
                 closed: None,
                 reset_text: None,
@@ -235,6 +241,7 @@ impl Outbox {
             closed: Notify::new(),
             settled: AtomicBool::new(false),
             silent: AtomicBool::new(false),
+            needs_input: AtomicBool::new(false),
             is_strict: false,
             meter: Arc::default(),
             account,
@@ -345,9 +352,17 @@ impl Outbox {
     pub fn is_overfull(&self) -> bool {
         self.is_congested() && {
             let state = self.state.lock();
-            let most = self.limits.hard.min(self.account.part());
-            state.closed.is_none() && state.replies >= most
+            let (replies, part) = match self.needs_input.load(Ordering::Relaxed) {
+                true => (state.replies, self.account.window()),
+                false => (state.replies + state.taken_replies, self.account.part()),
+            };
+            state.closed.is_none() && replies >= self.limits.hard.min(part)
         }
+    }
+
+    /// Notes that the writer waits for acknowledgements in the stream, so a few replies must not stop the reader.
+    pub(crate) fn note_needs_input(&self) {
+        self.needs_input.store(true, Ordering::Relaxed);
     }
 
     /// True when the outboxes of the node hold so much that their readers go by small steps.
@@ -498,6 +513,14 @@ impl Outbox {
         state.is_draining = false;
     }
 
+    /// Frees the read buffers that the queue of a stalled writer keeps alive.
+    pub(crate) fn unshare(&self) {
+        let state = &mut *self.state.lock();
+        if !state.is_draining && std::mem::take(&mut state.has_slices) {
+            state.queue.iter_mut().for_each(|it| unshare(&mut it.bytes));
+        }
+    }
+
     /// What its connection has carried.
     #[must_use]
     pub fn meter(&self) -> &Arc<Meter> {
@@ -511,24 +534,28 @@ impl Outbox {
         std::future::poll_fn(|cx| self.poll_take_into(cx.waker(), batch)).await
     }
 
-    fn push_by(&self, way: Way, delivery: Delivery) -> Result<(), PushError> {
+    fn push_by(&self, way: Way, mut delivery: Delivery) -> Result<(), PushError> {
         let writer = {
             let mut state = self.state.lock();
             if state.closed.is_some() {
                 return Err(PushError::Closed(delivery));
             }
+            let (account, length) = (&self.account, delivery.bytes.len());
+            let is_excess = matches!(way, Way::Peer) && state.cost >= account.part_for_peers();
             let full = match way {
-                Way::Local => self.is_congested() || !self.account.fits(delivery.bytes.len()),
-                Way::Peer => {
-                    state.bytes >= self.limits.hard || state.cost >= self.account.part_for_peers()
-                }
+                Way::Local => self.is_congested() || !account.fits(length),
+                Way::Peer => state.bytes >= self.limits.hard || is_excess && !account.may_lend(),
                 Way::Reply => false,
             };
             if full {
                 return Err(PushError::Full(delivery));
             }
+            state.compact(&mut delivery.bytes);
+            if is_excess || account.needs_loan(length) {
+                delivery.bytes = account.lend(delivery.bytes);
+            }
             state.push(delivery);
-            if state.bytes >= self.limits.soft || state.cost >= self.account.part() {
+            if state.bytes >= self.limits.soft || state.cost + state.taken >= account.part() {
                 self.set_congested(true);
             }
             state.writer.take()
@@ -540,32 +567,34 @@ impl Outbox {
     }
 
     pub(crate) fn poll_take_into(&self, writer: &Waker, batch: &mut impl Sink) -> Poll<bool> {
-        let relieved = {
+        let (taken, relieved) = {
             let mut state = self.state.lock();
             state.stalled = Backlog::default();
             state.is_draining = true;
-            if state.queue.is_empty() {
-                state.taken = 0;
+            let taken = if state.queue.is_empty() {
+                (state.taken, state.taken_replies) = (0, 0);
                 state.share.set(0);
                 if state.closed.is_some() {
                     return Poll::Ready(false);
                 }
                 state.writer = Some(writer.clone());
-                return Poll::Pending;
-            }
-            state.take_into(batch);
+                Poll::Pending
+            } else {
+                state.take_into(batch);
+                Poll::Ready(true)
+            };
             let relieved = self.is_congested()
                 && state.bytes <= self.limits.soft / 2
-                && state.cost <= self.account.part() / 2;
+                && state.cost + state.taken <= self.account.part() / 2;
             if relieved {
                 self.set_congested(false);
             }
-            relieved
+            (taken, relieved)
         };
         if relieved {
             self.room.notify_waiters();
         }
-        Poll::Ready(true)
+        taken
     }
 
     fn set_congested(&self, is_congested: bool) {
@@ -599,15 +628,22 @@ impl fmt::Debug for Outbox {
 // === impl State ===
 
 impl State {
-    fn push(&mut self, mut delivery: Delivery) {
-        let length = delivery.bytes.len();
+    /// Copies a slice that may have to wait.
+    fn compact(&mut self, bytes: &mut Bytes) {
         let is_backlogged = self.bytes >= COMPACT_FROM || self.queue.len() >= COMPACT_BEHIND;
-        if is_backlogged && length < COPIED_BELOW {
-            delivery.bytes = self.compactor.compact(delivery.bytes);
-        } else if !self.is_draining && length < UNSHARE_BELOW {
-            // An unshared buffer can have spare capacity too.
-            delivery.bytes = Bytes::copy_from_slice(&delivery.bytes);
+        if self.share.account().is_strained() {
+            // A chunk of the compactor may be larger than the whole queue.
+            unshare(bytes);
+        } else if is_backlogged && bytes.len() < COPIED_BELOW {
+            *bytes = self.compactor.compact(std::mem::take(bytes));
+        } else if self.is_draining {
+            self.has_slices = true;
+        } else {
+            unshare(bytes);
         }
+    }
+
+    fn push(&mut self, delivery: Delivery) {
         self.bytes += delivery.bytes.len();
         self.replies += delivery.reply_bytes();
         self.cost += delivery.cost();
@@ -616,7 +652,7 @@ impl State {
     }
 
     fn take_into(&mut self, batch: &mut impl Sink) {
-        let before = self.cost;
+        let (before, replies) = (self.cost, self.replies);
         while batch.has_room()
             && let Some(delivery) = self.queue.pop_front()
         {
@@ -625,9 +661,10 @@ impl State {
             self.cost -= delivery.cost();
             batch.push(delivery);
         }
-        self.taken = before - self.cost;
+        (self.taken, self.taken_replies) = (before - self.cost, replies - self.replies);
         self.share.set(before);
         if self.queue.is_empty() {
+            self.has_slices = false;
             self.compactor.shrink();
             self.queue.shrink_to(IDLE_CAPACITY);
         } else if self.queue.capacity() > SHRINK_ABOVE.max(4 * self.queue.len()) {

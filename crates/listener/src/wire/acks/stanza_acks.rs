@@ -274,7 +274,7 @@ impl StanzaAcks {
         } else if ledger.retained_size() >= window && state.client.is_some() {
             turn.wake_at(Some(now + BEHIND));
         }
-        turn.is_window_full = ledger.retained_size() >= window.min(outbox.account().part());
+        turn.is_window_full = ledger.retained_size() >= window.min(outbox.account().window());
         let deadline = state.requests.deadline(&state.policy);
         state.is_overdue |= deadline.is_some_and(|deadline| deadline <= now);
         turn.is_overdue = state.is_overdue;

@@ -16,7 +16,7 @@ use super::sampler::{Peer, Sampler};
 use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
 use super::window;
-use crate::outbox::{Delivery, Ledger, Outbox, Sink};
+use crate::outbox::{Delivery, Ledger, Outbox, Share, Sink};
 use crate::wire::transport::{WriteHalf, ask_tcp, bytes_taken};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -54,6 +54,8 @@ struct Active {
     is_paused: bool,
     last_progress: Instant,
     last_shrink: Instant,
+    /// The records that a stalled TLS session buffers.
+    buffered: Share,
 }
 
 struct Counted {
@@ -115,6 +117,9 @@ impl AckTracker {
         if self.prober.is_some() && self.counted.is_some() {
             ledger.count_pings();
         }
+        if self.prober.is_some() || self.counted.is_some() {
+            outbox.note_needs_input();
+        }
         ledger
     }
 
@@ -154,7 +159,9 @@ impl AckTracker {
             self.activate(socket, ledger);
         }
         let mut limit = usize::MAX;
-        if ledger.has_queued_receipts()
+        // Bytes beyond the peer's window would stay retained, and in the kernel, for as long as it does not read.
+        let is_strained = ledger.account().is_strained();
+        if (ledger.has_queued_receipts() || is_strained)
             && self.counted.is_none()
             && self.window(socket, ledger) < ledger.unwritten_bytes()
             && self.sample(socket, ledger) != Peer::Closed
@@ -162,7 +169,9 @@ impl AckTracker {
             if self.window(socket, ledger) == 0
                 && let Some(active) = self.active.as_mut().filter(|it| it.has_unsent)
             {
-                active.is_paused = true;
+                if !std::mem::replace(&mut active.is_paused, true) && is_strained {
+                    ledger.shrink();
+                }
                 let sent = ask_tcp(socket, |tcp| window::poll_all_sent(cx, tcp));
                 let _reported_by_the_write = ready!(sent);
                 self.sample(socket, ledger);
@@ -200,6 +209,9 @@ impl AckTracker {
     /// Notes that TLS has passed the latest write to the socket.
     pub(crate) fn flushed(&mut self, socket: &WriteHalf, ledger: &mut Ledger) {
         ledger.flushed();
+        if let Some(active) = &mut self.active {
+            active.buffered.set(0);
+        }
         if let (Some(records), Some(taken)) = (self.records(), bytes_taken(socket)) {
             records.flushed(taken);
         }
@@ -219,11 +231,11 @@ impl AckTracker {
         let (Some(active), None) = (&self.active, &self.counted) else {
             return true;
         };
-        let limit = outbox.account().part();
-        ledger.retained_size() < limit.min(active.retained_size + SAMPLE_BYTES)
+        let account = outbox.account();
+        ledger.retained_size() < account.part().min(active.retained_size + SAMPLE_BYTES)
             // The next write reports why it closed.
             || self.sample(socket, ledger) == Peer::Closed
-            || ledger.retained_size() < limit
+            || ledger.retained_size() < account.window()
     }
 
     /// The writer must poll this whenever it waits. It may queue stream-level output in `ledger`.
@@ -303,6 +315,11 @@ impl AckTracker {
             if now - active.last_shrink >= SAMPLE_INTERVAL {
                 active.last_shrink = now;
                 ledger.shrink();
+                ledger.unshare();
+                outbox.unshare();
+                if bytes_taken(socket).is_some() {
+                    active.buffered.set(ledger.unflushed_bytes());
+                }
                 // A write that is under way relies on the sampler.
                 if peer == Peer::CaughtUp && ledger.is_written() {
                     self.resume(socket);
@@ -362,6 +379,7 @@ impl AckTracker {
             is_paused: false,
             last_progress: now,
             last_shrink: now,
+            buffered: Share::new(Arc::clone(ledger.account())),
         }));
     }
 

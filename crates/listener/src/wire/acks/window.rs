@@ -1,4 +1,5 @@
 //! Keeps stanzas from other nodes out of the kernel's buffer until the peer has room for them (contract D1).
+//! While memory is short, this applies to all stanzas (contract G3).
 //!
 //! The kernel of a killed or frozen process goes on sending its buffer, while the sending node bounces what is
 //! unacknowledged. A writer therefore stops one byte after the peer's receive window. That byte makes the kernel probe

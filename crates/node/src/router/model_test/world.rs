@@ -143,6 +143,7 @@ impl World {
                 ..WaitingLimits::default()
             },
             Arc::default(),
+            Arc::default(),
         );
         let context = Context::new(
             dispatcher.clone(),

@@ -8,5 +8,5 @@ mod queues;
 mod tests;
 
 pub(crate) use queues::{
-    PendingQueues, QueueKey, QueueKind, QueueState, SlowInstance, Waiting, WaitingTotal,
+    Ceiling, PendingQueues, QueueKey, QueueKind, QueueState, SlowInstance, Waiting, WaitingTotal,
 };

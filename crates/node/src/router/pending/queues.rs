@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchyard_listener::{Domain, Sender, Timestamp};
+use switchyard_listener::{Domain, OutboxAccount, Sender, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -19,6 +19,19 @@ use crate::router::route::Sink;
 /// Each sender may queue this much for a domain even when its share is used up. The last quarter of the node's budget
 /// is kept for that (contract D4, G3).
 const RESERVE: usize = 64 * 1024;
+/// About what the worker and the tables of a queue take.
+const QUEUE_OVERHEAD: usize = 6 * 1024;
+
+/// How much of the node's budget may be in use when a sender queues more for a full receiver. The rest stays free for
+/// domains that are away or moving.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ceiling {
+    /// Three quarters.
+    Low,
+    /// Seven eighths.
+    High,
+    None,
+}
 
 /// Starts the worker of a new queue, which the `Notify` wakes. Called with the queues locked.
 type StartWorker = Box<dyn Fn(QueueKey, Arc<Notify>) + Send + Sync>;
@@ -27,6 +40,8 @@ type StartWorker = Box<dyn Fn(QueueKey, Arc<Notify>) + Send + Sync>;
 /// queue exists, newer stanzas join it (contract D2).
 pub(crate) struct PendingQueues {
     pub(crate) limits: WaitingLimits,
+    /// What it holds beyond its own budget counts against a [`Ceiling`].
+    pub(crate) outboxes: Arc<OutboxAccount>,
     generation: AtomicU64,
     inner: Mutex<Inner>,
     /// Notified when there may be room again.
@@ -106,6 +121,8 @@ struct Inner {
     must_merge: HashSet<Domain>,
     senders: HashMap<SenderKey, usize>,
     bytes: usize,
+    /// How many queues have found their receiver full.
+    blocked: usize,
 }
 
 impl From<Domain> for QueueKey {
@@ -118,9 +135,14 @@ impl From<Domain> for QueueKey {
 }
 
 impl PendingQueues {
-    pub(crate) fn new(limits: WaitingLimits, start_worker: StartWorker) -> Self {
+    pub(crate) fn new(
+        limits: WaitingLimits,
+        outboxes: Arc<OutboxAccount>,
+        start_worker: StartWorker,
+    ) -> Self {
         Self {
             limits,
+            outboxes,
             generation: AtomicU64::new(0),
             inner: Mutex::default(),
             room: Notify::new(),
@@ -153,11 +175,38 @@ impl PendingQueues {
         }
     }
 
+    /// Whether stanzas for full receivers have used up their room.
+    pub(crate) fn is_above(&self, ceiling: Ceiling) -> bool {
+        self.exceeds(&self.inner.lock(), ceiling)
+    }
+
+    fn exceeds(&self, inner: &Inner, ceiling: Ceiling) -> bool {
+        let eighths = match ceiling {
+            Ceiling::Low => 6,
+            Ceiling::High => 7,
+            Ceiling::None => return false,
+        };
+        let used = inner.bytes + inner.blocked * QUEUE_OVERHEAD + self.outboxes.excess();
+        used >= self.limits.node / 8 * eighths
+    }
+
+    /// Above its ceiling, a sender keeps one batch in the queue of a full receiver.
+    fn admits(&self, inner: &Inner, ceiling: Ceiling, key: &QueueKey, batch: &Batch) -> bool {
+        let is_behind = |it: &Queue| it.blocked_on.is_some() && it.lane(sender_of(batch)).is_some();
+        inner.has_room(key, batch, self.limits)
+            && !(self.exceeds(inner, ceiling) && inner.queues.get(key).is_some_and(is_behind))
+    }
+
     /// Appends a new batch. Returns it if there is no room.
     #[must_use]
-    pub(crate) fn push(&self, key: &QueueKey, batch: Batch) -> Option<Batch> {
+    pub(crate) fn push_below(
+        &self,
+        ceiling: Ceiling,
+        key: &QueueKey,
+        batch: Batch,
+    ) -> Option<Batch> {
         let mut inner = self.inner.lock();
-        if !inner.has_room(key, &batch, self.limits) {
+        if !self.admits(&inner, ceiling, key, &batch) {
             return Some(batch);
         }
         // The instance's older batches may just have moved to the domain's queue.
@@ -324,31 +373,38 @@ impl PendingQueues {
         }
     }
 
-    /// Waits until [`Self::push`] would take `batch`.
-    pub(crate) async fn wait_for_room(&self, key: &QueueKey, batch: &Batch) {
+    /// Waits until [`Self::push_below`] would take `batch`.
+    pub(crate) async fn wait_for_room(&self, key: &QueueKey, batch: &Batch, ceiling: Ceiling) {
         loop {
             let room = self.room.notified();
-            if self.inner.lock().has_room(key, batch, self.limits) {
+            if self.admits(&self.inner.lock(), ceiling, key, batch) {
                 return;
             }
             room.await;
         }
     }
 
-    /// If the sender of `batch` has used its share mostly on other queues: the age of its oldest batch in this one.
-    pub(crate) fn crowded_out_for(&self, key: &QueueKey, batch: &Batch) -> Option<Duration> {
+    /// If the sender of `batch` is short of room because of other queues: the age of its oldest batch in this one.
+    pub(crate) fn crowded_out_for(
+        &self,
+        key: &QueueKey,
+        batch: &Batch,
+        ceiling: Ceiling,
+    ) -> Option<Duration> {
         let (inner, sender) = (self.inner.lock(), sender_of(batch));
         let lane = inner.queues.get(key).and_then(|it| it.lane(sender));
-        let is_minor = lane.map_or(0, |it| it.bytes) < inner.senders.get(&sender)? / 2;
-        is_minor.then(|| {
+        let of_sender = inner.senders.get(&sender).copied().unwrap_or_default();
+        let is_minor = lane.map_or(0, |it| it.bytes) < of_sender / 2;
+        (is_minor || self.exceeds(&inner, ceiling)).then(|| {
             lane.and_then(Lane::oldest)
                 .map_or(Duration::ZERO, Timestamp::elapsed)
         })
     }
 
     pub(crate) fn note_blocked(&self, key: &QueueKey, sink: &Sink) {
-        if let Some(queue) = self.inner.lock().queues.get_mut(key) {
-            queue.blocked_on = Some(sink.clone());
+        let inner = &mut *self.inner.lock();
+        if let Some(queue) = inner.queues.get_mut(key) {
+            inner.blocked += usize::from(queue.blocked_on.replace(sink.clone()).is_none());
         }
     }
 
@@ -448,6 +504,8 @@ impl Inner {
                 self.must_merge.remove(&key.domain);
             }
         }
-        self.queues.remove(key)
+        let queue = self.queues.remove(key)?;
+        self.blocked -= usize::from(queue.blocked_on.is_some());
+        Some(queue)
     }
 }

@@ -9,7 +9,7 @@ use switchyard_listener::{
     CloseReason, Delivery, Domain, Origin, Outbox, OutboxLimits, Progress, Sender,
 };
 
-use super::{PendingQueues, QueueKey};
+use super::{Ceiling, PendingQueues, QueueKey};
 use crate::config::WaitingLimits;
 use crate::router::batch::{Batch, Envelope};
 
@@ -65,7 +65,7 @@ struct World {
 impl World {
     fn new() -> Self {
         Self {
-            room: PendingQueues::new(LIMITS, Box::new(|_, _| {})),
+            room: PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {})),
             senders: (0..3).map(|_| new_sender()).collect(),
             domains: ["a.example", "b.example"].map(domain),
             on_their_way: Default::default(),
@@ -128,7 +128,9 @@ fn batch(to: &QueueKey, delivery: Delivery) -> Batch {
 }
 
 fn push(queues: &PendingQueues, to: &QueueKey, delivery: Delivery) -> bool {
-    queues.push(to, batch(to, delivery)).is_none()
+    queues
+        .push_below(Ceiling::None, to, batch(to, delivery))
+        .is_none()
 }
 
 fn new_sender() -> Arc<Sender> {
@@ -220,7 +222,7 @@ proptest! {
 fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
     // The fewer they are, the more is left for whoever has to wait for a component that restarts.
     for (greedy, modest) in [(5, 140), (8, 60)] {
-        let room = PendingQueues::new(LIMITS, Box::new(|_, _| {}));
+        let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
         for sender in 0..greedy {
             let to = domain(&format!("slow{sender}.example"));
             let sender = new_sender();
@@ -234,7 +236,7 @@ fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
 
 #[test]
 fn contract_g3_askers_who_do_not_read_share_the_room_for_replies() {
-    let room = PendingQueues::new(LIMITS, Box::new(|_, _| {}));
+    let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
     let reply = || Delivery {
         origin: None,
         ..run(&new_sender(), 0, 0, 1000)
@@ -270,7 +272,7 @@ fn contract_g3_a_queued_batch_does_not_keep_its_read_buffer_alive() {
             delivery: Delivery::reply(buffer.slice(..length), 1),
             envelope: Envelope::new(key.domain.clone(), 0),
         };
-        assert!(queues.push(&key, batch()).is_none());
+        assert!(queues.push_below(Ceiling::None, &key, batch()).is_none());
         assert!(queues.take_back(batch(), None).is_none());
         assert!(buffer.is_unique(), "{length} bytes");
     }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use switchyard_listener::{Domain, Holdup, Sender};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::context::Context;
+use super::focus::Traffic;
 use crate::router::batch::Batch;
-use crate::router::pending::{QueueKey, QueueKind};
+use crate::router::pending::{Ceiling, QueueKey, QueueKind};
 use crate::router::route::Sink;
 use crate::router::undeliverable::Undeliverable;
 
@@ -16,7 +17,7 @@ use crate::router::undeliverable::Undeliverable;
 const STALL: Duration = Duration::from_secs(3);
 /// A sender whose share is used up by other receivers waits this long for a fresh queue to drain.
 const GRACE: Duration = Duration::from_secs(1);
-/// Each grace period that ends in a bounce adds `GRACE_COST` of debt. Above `MAX_DEBT` the sender no longer waits.
+/// Each long grace period adds `GRACE_COST` of debt. Above `MAX_DEBT` the sender no longer waits.
 const GRACE_COST: Duration = Duration::from_secs(10);
 const MAX_DEBT: Duration = Duration::from_secs(30);
 
@@ -27,65 +28,117 @@ pub(super) struct Backpressure {
     debt_until: Option<Instant>,
 }
 
-/// Blocks the sender until `sink` has room. False if the receiver stalls or the node stops.
-pub(super) async fn wait_for_sink(
-    context: &Context,
-    sender: &Sender,
-    sink: &Sink,
-    batch: &Batch,
-) -> bool {
-    let _blocked = sender
-        .meter
-        .hold_up(Holdup::Receiver(batch.envelope.to.clone()));
-    while !context.is_stopping() {
-        let progress = sink.progress();
-        if timeout(STALL, sink.wait_for_room(batch.len()))
-            .await
-            .is_ok()
-        {
+/// What becomes of a batch that a full sink has refused.
+pub(super) enum Next {
+    Retry,
+    Queue,
+    Bounce,
+}
+
+/// A batch that a full sink has refused.
+pub(super) struct Refused<'a> {
+    pub(super) sink: &'a Sink,
+    pub(super) batch: &'a Batch,
+    /// When it was first refused.
+    pub(super) since: Instant,
+    /// The sender timed out on this sink, which has taken nothing from it since.
+    pub(super) is_stalled: bool,
+}
+
+/// Waits until the sink has room. False if the receiver reads nothing for `limit`, or the node stops.
+async fn wait_while_read(context: &Context, refused: &Refused<'_>, limit: Duration) -> bool {
+    let (sink, mut quiet) = (refused.sink, Duration::ZERO);
+    while quiet < limit && !context.is_stopping() {
+        let (progress, step) = (sink.progress(), STALL.min(limit - quiet));
+        let room = sink.wait_for_room(refused.batch.len());
+        if timeout(step, room).await.is_ok() {
             return true;
         }
-        if sink.progress() == progress {
-            break;
-        }
+        quiet = match sink.progress() == progress {
+            true => quiet + step,
+            false => Duration::ZERO,
+        };
     }
     false
 }
 
 impl Backpressure {
-    /// Queues `batch` or bounces it. A sender that `is_exclusive` to this receiver waits while the receiver reads.
+    /// Blocks a sender that has only this receiver, and briefly any sender while the pending queues are crowded.
+    pub(super) async fn wait_for_sink(
+        &mut self,
+        context: &Context,
+        sender: &Sender,
+        refused: Refused<'_>,
+        traffic: Traffic,
+    ) -> Next {
+        let is_crowded = || {
+            let ceiling = self.ceiling(context, traffic);
+            context.dispatcher.pending.is_above(ceiling)
+        };
+        match (is_crowded(), traffic) {
+            (false, Traffic::Mixed | Traffic::Single) => return Next::Queue,
+            (true, _) if refused.is_stalled => return Next::Bounce,
+            _ => {}
+        }
+        let to = refused.batch.envelope.to.clone();
+        let _blocked = sender.meter.hold_up(Holdup::Receiver(to));
+        if traffic == Traffic::Mixed {
+            let room = refused.sink.wait_for_room(refused.batch.len());
+            let has_room = timeout_at(refused.since + GRACE, room).await.is_ok();
+            let waited = refused.since.elapsed();
+            if waited >= GRACE / 4 {
+                self.add_debt();
+            }
+            return match has_room && waited < GRACE {
+                true => Next::Retry,
+                false => Next::Bounce,
+            };
+        }
+        for limit in [STALL, context.timeout()] {
+            if wait_while_read(context, &refused, limit).await {
+                return Next::Retry;
+            }
+            if !is_crowded() {
+                return Next::Queue;
+            }
+        }
+        Next::Bounce
+    }
+
+    /// Queues `batch` or bounces it. A sender that has only this receiver waits while the receiver reads.
     pub(super) async fn enqueue(
         &mut self,
         context: &Context,
         sender: &Sender,
         mut key: QueueKey,
         mut batch: Batch,
-        is_exclusive: bool,
+        traffic: Traffic,
     ) {
         let (dispatcher, pending) = (&context.dispatcher, &context.dispatcher.pending);
-        while let Some(refused) = dispatcher.enqueue(&key, batch) {
+        let ceiling = self.ceiling(context, traffic);
+        while let Some(refused) = dispatcher.enqueue(&key, batch, ceiling) {
             batch = refused;
+            let is_crowded = pending.is_above(ceiling);
+            let is_exclusive =
+                traffic == Traffic::Exclusive || traffic == Traffic::Single && is_crowded;
             let limit = if is_exclusive {
                 Some(context.timeout())
             } else {
-                self.grace(pending.crowded_out_for(&key, &batch))
+                self.grace(pending.crowded_out_for(&key, &batch, ceiling))
             };
             let Some(limit) = limit.filter(|_| self.timed_out.as_ref() != Some(&key.domain)) else {
                 return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
             };
             let _blocked = sender.meter.hold_up(Holdup::Receiver(key.domain.clone()));
             let progress = pending.progress(&key);
-            if timeout(limit, pending.wait_for_room(&key, &batch))
+            if timeout(limit, pending.wait_for_room(&key, &batch, ceiling))
                 .await
                 .is_ok()
             {
                 // Another instance may have this conversation by now.
                 key.kind = QueueKind::Domain;
             } else if !is_exclusive {
-                self.debt_until = self
-                    .debt_until
-                    .max(Some(Instant::now()))
-                    .map(|it| it + GRACE_COST);
+                self.add_debt();
                 self.timed_out = Some(key.domain.clone());
             } else if progress == pending.progress(&key) {
                 self.timed_out = Some(key.domain.clone());
@@ -96,9 +149,28 @@ impl Backpressure {
 
     /// The rest of the grace period for a queue of this `age`.
     fn grace(&self, age: Option<Duration>) -> Option<Duration> {
-        GRACE.checked_sub(age?).filter(|_| {
-            self.debt_until
-                .is_none_or(|it| it < Instant::now() + MAX_DEBT)
-        })
+        GRACE.checked_sub(age?).filter(|_| self.may_wait())
+    }
+
+    /// A sender that cannot wait instead may use the whole waiting budget.
+    fn ceiling(&self, context: &Context, traffic: Traffic) -> Ceiling {
+        match traffic {
+            _ if context.is_stopping() => Ceiling::None,
+            Traffic::Single | Traffic::Exclusive => Ceiling::Low,
+            Traffic::Mixed if self.may_wait() => Ceiling::High,
+            Traffic::Mixed => Ceiling::None,
+        }
+    }
+
+    fn may_wait(&self) -> bool {
+        self.debt_until
+            .is_none_or(|it| it < Instant::now() + MAX_DEBT)
+    }
+
+    fn add_debt(&mut self) {
+        self.debt_until = self
+            .debt_until
+            .max(Some(Instant::now()))
+            .map(|it| it + GRACE_COST);
     }
 }

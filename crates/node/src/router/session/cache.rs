@@ -33,6 +33,8 @@ pub(super) struct Entry {
     pub(super) generation: Generation,
     /// Stanzas being coalesced, by target.
     pub(super) buffers: Vec<Buffer>,
+    /// The sender timed out on the full receiver, which has taken nothing from it since.
+    pub(super) is_stalled: bool,
 }
 
 #[derive(Default)]
@@ -64,12 +66,17 @@ impl RouteCache {
             .or_insert(self.entries.len());
         if index == self.entries.len() {
             let route = Route::Queue(Wait::Confirmation);
+            if index == 0 {
+                // Many connections have only one destination.
+                self.entries.reserve_exact(1);
+            }
             self.entries.push(Entry {
                 envelope: Envelope::new(domain, 0),
                 source: None,
                 route,
                 generation,
                 buffers: Vec::new(),
+                is_stalled: false,
             });
         }
         if spelling.len() <= MAX_SPELLING {

@@ -5,6 +5,17 @@ use switchyard_listener::Timestamp;
 /// A connection has one receiver if it has sent this much to it, and nothing to others for this long.
 const EXCLUSIVE_BYTES: usize = 256 * 1024;
 const EXCLUSIVE_TIME: Duration = Duration::from_secs(10);
+/// The same when there is no room to queue that much.
+const SINGLE_BYTES: usize = 4 * 1024;
+
+/// Where a connection has been writing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Traffic {
+    Mixed,
+    /// To one receiver, but not much yet.
+    Single,
+    Exclusive,
+}
 
 /// Tracks whether blocking a connection would delay stanzas for other receivers (contract D4).
 #[derive(Debug, Default)]
@@ -28,12 +39,17 @@ impl Focus {
     }
 
     /// Whether the connection writes only to `receiver`. After a recent switch that takes a `burst` of bytes.
-    pub(super) fn is_exclusive(&self, receiver: usize, burst: usize) -> bool {
-        self.receiver == Some(receiver)
-            && self.bytes >= EXCLUSIVE_BYTES
-            && (self.bytes >= burst
-                || self
-                    .switched_at
-                    .is_none_or(|at| at.elapsed() >= EXCLUSIVE_TIME))
+    pub(super) fn traffic(&self, receiver: usize, burst: usize) -> Traffic {
+        let has_switched = || {
+            self.switched_at
+                .is_some_and(|at| at.elapsed() < EXCLUSIVE_TIME)
+        };
+        match self.bytes {
+            _ if self.receiver != Some(receiver) => Traffic::Mixed,
+            bytes if bytes >= burst.max(EXCLUSIVE_BYTES) => Traffic::Exclusive,
+            bytes if bytes < SINGLE_BYTES || has_switched() => Traffic::Mixed,
+            ..EXCLUSIVE_BYTES => Traffic::Single,
+            _ => Traffic::Exclusive,
+        }
     }
 }

@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::{
-    Delivery, Origin, RouteSession, Sender, Stanza, StanzaBatch, Timestamp, jid,
+    Delivery, Origin, OutboxShare, RouteSession, Sender, Stanza, StanzaBatch, Timestamp, jid,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use self::backpressure::{Backpressure, wait_for_sink};
+use self::backpressure::{Backpressure, Next, Refused};
 use self::cache::{Buffer, RouteCache};
 pub(crate) use self::context::Context;
 use self::epochs::Epochs;
@@ -205,15 +205,17 @@ impl Session {
 
     /// Sends `delivery` by the cached route of `slot`, if that is still valid.
     fn try_send(
-        &self,
+        &mut self,
         slot: usize,
         target: usize,
         delivery: Delivery,
     ) -> Result<(), (Delivery, Refusal)> {
-        let (dispatcher, entry) = (&self.context.dispatcher, &self.cache.entries[slot]);
+        let (dispatcher, entry) = (&self.context.dispatcher, &mut self.cache.entries[slot]);
         match &entry.route {
             Route::Send(targets) if entry.generation == dispatcher.generation() => {
-                dispatcher.send(targets, target, entry.generation, &entry.envelope, delivery)
+                dispatcher.send(targets, target, entry.generation, &entry.envelope, delivery)?;
+                entry.is_stalled = false;
+                Ok(())
             }
             Route::Bounce(why) => {
                 dispatcher.bounce(&delivery, *why);
@@ -225,9 +227,9 @@ impl Session {
 
     /// Handles a delivery that [`Self::try_send`] refused. A sender with one receiver is blocked before it queues.
     async fn retry_or_queue(&mut self, slot: usize, delivery: Delivery, mut refusal: Refusal) {
-        let (context, entry) = (&*self.context, &self.cache.entries[slot]);
+        let (context, entry) = (Arc::clone(&self.context), &self.cache.entries[slot]);
         let (dispatcher, is_uplink) = (&context.dispatcher, entry.route.uplink().is_some());
-        let is_exclusive = self.focus.is_exclusive(
+        let traffic = self.focus.traffic(
             if is_uplink { UPLINK } else { slot },
             dispatcher.pending.limits.sender / 2,
         );
@@ -236,15 +238,35 @@ impl Session {
             envelope: entry.envelope.clone(),
         };
         batch.envelope.ticket = self.ticket;
-        while let Refusal::Blocked(Blocked::Full(sink)) = &refusal
-            && is_exclusive
-            && wait_for_sink(context, &self.sender, sink, &batch).await
-        {
+        // The reader counts its own buffer, and this the session's copies.
+        let mut copies = OutboxShare::new(Arc::clone(&dispatcher.pending.outboxes));
+        let is_copy = batch.delivery.bytes.is_unique();
+        copies.set(self.buffered.max(if is_copy { batch.len() } else { 0 }));
+        let since = Instant::now();
+        while let Refusal::Blocked(Blocked::Full(sink)) = &refusal {
+            let refused = Refused {
+                sink,
+                batch: &batch,
+                since,
+                is_stalled: self.cache.entries[slot].is_stalled,
+            };
+            let waiting = self
+                .backpressure
+                .wait_for_sink(&context, &self.sender, refused, traffic);
+            match waiting.await {
+                Next::Retry => {}
+                Next::Queue => break,
+                Next::Bounce => {
+                    self.cache.entries[slot].is_stalled = true;
+                    return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
+                }
+            }
             (batch.delivery, refusal) = match self.try_send(slot, 0, batch.delivery) {
                 Ok(()) => return,
                 Err(refused) => refused,
             };
         }
+        self.cache.entries[slot].is_stalled = false;
         let batches = if is_uplink {
             dispatcher.recover(batch.delivery).collect()
         } else {
@@ -254,7 +276,8 @@ impl Session {
             Refusal::Slow(slow) => QueueKind::Instance(slow),
             _ => QueueKind::Domain,
         };
-        let is_stale = matches!((&refusal, &entry.route), (Refusal::Stale, Route::Send(_)));
+        let route = &self.cache.entries[slot].route;
+        let is_stale = matches!((&refusal, route), (Refusal::Stale, Route::Send(_)));
         for batch in batches {
             let unsent = if is_stale {
                 dispatcher.try_route(batch)
@@ -267,7 +290,7 @@ impl Session {
                     kind,
                 };
                 self.backpressure
-                    .enqueue(context, &self.sender, key, batch, is_exclusive)
+                    .enqueue(&context, &self.sender, key, batch, traffic)
                     .await;
             }
         }

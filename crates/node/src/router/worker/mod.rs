@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use switchyard_listener::Delivery;
+use switchyard_listener::{Delivery, OutboxAccount};
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
@@ -32,6 +32,7 @@ const MAX_DEBOUNCE: Duration = Duration::from_millis(32);
 pub(super) fn start(
     resolver: Resolver,
     limits: WaitingLimits,
+    outboxes: Arc<OutboxAccount>,
     meters: Arc<Meters>,
 ) -> Arc<Dispatcher> {
     Arc::new_cyclic(|dispatcher: &Weak<Dispatcher>| {
@@ -50,7 +51,7 @@ pub(super) fn start(
         };
         Dispatcher::new(
             resolver,
-            PendingQueues::new(limits, Box::new(start_worker)),
+            PendingQueues::new(limits, outboxes, Box::new(start_worker)),
             meters,
         )
     })

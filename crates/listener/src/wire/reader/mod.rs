@@ -1,3 +1,6 @@
+mod faults;
+mod routing;
+
 use std::future::pending;
 use std::io;
 use std::ops::ControlFlow;
@@ -5,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -14,30 +17,22 @@ use super::read_buffer::ReadBuffer;
 use super::session::RouteSession;
 use super::shaper::Shaper;
 use super::transport::{ReadHalf, is_reset};
-use super::unfinished::Unfinished;
+use super::unfinished::{Unfinished, given_up};
 use crate::guard::is_turn_over;
 use crate::meter::Holdup;
-use crate::outbox::{Delivery, Outbox};
+use crate::outbox::{Delivery, Outbox, Share};
 use crate::port::ListenerMetrics;
-use crate::xmpp::xml::{Framer, Limits, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
-use crate::xmpp::{
-    Passage, Stanza, StanzaBatch, StanzaCondition, StanzaFault, StanzaKind, StreamCondition,
-    StreamError, error_in_place, error_reply,
-};
+use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
+use crate::xmpp::{Passage, Stanza, StanzaFault, StreamCondition, StreamError};
 
-/// Stanzas framed before they are routed.
-const BATCH: usize = 256;
-/// The same while much waits in all outboxes together: each may cause a reply of some hundred bytes
-/// before the replies are looked at.
-const SMALL_BATCH: usize = 16;
 /// Bytes read at once while a header is waited for.
 const HEADER: usize = 4096;
-/// Bytes that most error replies have room in.
-const REPLY: usize = 512;
 /// Silence after which a component has written what it had to write.
 const PAUSE: Duration = Duration::from_millis(50);
 /// An idle connection keeps room for no more than so many stanzas.
 const IDLE_CAPACITY: usize = 8;
+/// A TLS session buffers a received record, and the plaintext of one.
+const TLS_BUFFERS: usize = 34 * 1024;
 
 /// Who is read: what may pass, and where it goes.
 pub(crate) trait Party: Send {
@@ -92,6 +87,8 @@ pub(crate) struct Reader<P> {
     pub(crate) shaper: Shaper,
     pub(crate) party: P,
     unfinished: Unfinished,
+    /// The memory for input that is not routed yet.
+    share: Share,
     /// What is written to the party: whoever does not read that is not read.
     outbox: Arc<Outbox>,
     metrics: Arc<ListenerMetrics>,
@@ -167,7 +164,8 @@ impl<P: Party> Reader<P> {
             buffer: ReadBuffer::default(),
             shaper,
             party,
-            unfinished: Unfinished::new(Arc::clone(outbox.account())),
+            unfinished: Unfinished::default(),
+            share: Share::new(Arc::clone(outbox.account())),
             outbox,
             metrics,
             heard: 0,
@@ -211,6 +209,7 @@ impl<P: Party> Reader<P> {
             self.route_rewritten().await;
         }
         self.party.session().flush().await;
+        self.share.set(self.buffer.allocated());
         self.has_ended = !matches!(end, ReadEnd::Stopped);
         end
     }
@@ -292,6 +291,8 @@ impl<P: Party> Reader<P> {
             // Whoever causes more error replies than it reads is not read either.
             if self.outbox.is_overfull() {
                 self.party.session().flush().await;
+                self.stanzas = Vec::new();
+                self.share.set(self.input_size());
                 let _held = self.outbox.meter().hold_up(Holdup::Replies);
                 tokio::select! {
                     () = self.outbox.wait_for_reply_room() => {}
@@ -316,10 +317,7 @@ impl<P: Party> Reader<P> {
             if left == 0 {
                 return ReadEnd::Refused(flooded());
             }
-            let portion = self
-                .shaper
-                .portion()
-                .min(usize::try_from(left).unwrap_or(usize::MAX));
+            let portion = self.portion(left);
             self.shrink();
             self.unfinished.note(self.buffer.as_slice().len());
             let is_shaped = self.shaper.wait().is_some();
@@ -347,10 +345,11 @@ impl<P: Party> Reader<P> {
                     () = Box::pin(self.shaper.pause(&self.metrics)) => {}
                 }
             }
+            let deadline = self.unfinished.deadline();
             tokio::select! {
                 biased;
                 () = &mut stopped => return ReadEnd::Stopped,
-                () = self.unfinished.given_up() => {
+                () = given_up(deadline, self.outbox.account()) => {
                     if !P::SKIPS {
                         return ReadEnd::Xml(too_slow());
                     }
@@ -360,8 +359,9 @@ impl<P: Party> Reader<P> {
                     continue;
                 }
                 read = async {
-                    self.unfinished.wait_for_room().await;
-                    self.buffer.read_from(&mut self.socket, portion).await
+                    let longest = self.framer.limits.max_stanza_size as usize;
+                    self.unfinished.wait_for_room(self.outbox.account(), longest).await;
+                    self.buffer.read_counted(&mut self.socket, portion, &mut self.share).await
                 } => if let ControlFlow::Break(end) = self.count_read(read) {
                     return end;
                 },
@@ -371,6 +371,23 @@ impl<P: Party> Reader<P> {
                 } => {}
             }
         }
+    }
+
+    /// The limit for the next read. While memory is short, input that may have to wait stays in the kernel.
+    fn portion(&self, left: u64) -> usize {
+        let unfinished = self.buffer.as_slice().len();
+        let affordable = self.outbox.account().part().max(unfinished / 4);
+        let left = usize::try_from(left).unwrap_or(usize::MAX);
+        self.shaper.portion().min(affordable).min(left)
+    }
+
+    /// The memory for received bytes.
+    fn input_size(&self) -> usize {
+        let tls = match self.socket {
+            ReadHalf::Left(_) => 0,
+            ReadHalf::Right(_) => TLS_BUFFERS,
+        };
+        self.buffer.allocated() + tls
     }
 
     fn count_read(&mut self, read: io::Result<usize>) -> ControlFlow<ReadEnd> {
@@ -386,259 +403,6 @@ impl<P: Party> Reader<P> {
                 ControlFlow::Continue(())
             }
             Err(error) => ControlFlow::Break(ReadEnd::Lost(error)),
-        }
-    }
-
-    /// Deals with the complete stanzas in the buffer, one batch of them.
-    async fn route_buffered(&mut self) -> ControlFlow<ReadEnd, Outcome> {
-        let mut stanzas = std::mem::take(&mut self.stanzas);
-        let most = match self.outbox.is_strained() {
-            true => SMALL_BATCH,
-            false => BATCH,
-        };
-        let progress = self
-            .framer
-            .read_elements(self.buffer.as_slice(), most, &mut stanzas);
-        let chunk = self.buffer.split_to(progress.consumed);
-        self.outbox.meter().count_in(0, chunk.len() as u64);
-        if !stanzas.is_empty() {
-            ListenerMetrics::add(&self.metrics.stanzas_in, stanzas.len() as u64);
-            // Boxed, like the other futures that an idle connection does not need.
-            Box::pin(self.forward(&chunk, &stanzas)).await?;
-            stanzas.clear();
-        }
-        self.stanzas = stanzas;
-        ControlFlow::Continue(progress.outcome)
-    }
-
-    /// Routes `stanzas`, which lie in `chunk`, in their order, in runs as long as possible. Where an
-    /// element ends the stream, what is behind it is not looked at.
-    async fn forward(&mut self, chunk: &Bytes, stanzas: &[Stanza]) -> ControlFlow<ReadEnd> {
-        // Those from here on are fine as they are, and wait to be routed together.
-        let mut start = 0;
-        for (index, stanza) in stanzas.iter().enumerate() {
-            if self.party.uncertain() == Some(0) {
-                self.route_rewritten().await;
-                self.route(chunk, &stanzas[start..index]).await;
-                start = index;
-                self.party.end_uncertain();
-            }
-            if self.party.is_for_stream(chunk, stanza) {
-                self.route_rewritten().await;
-                self.route(chunk, &stanzas[start..index]).await;
-                start = index + 1;
-                self.party.session().flush().await;
-                self.party.hear(&self.framer, chunk, stanza)?;
-                continue;
-            }
-            self.party.note_stanza();
-            if self.framer.needs_rewrite(stanza) {
-                self.route(chunk, &stanzas[start..index]).await;
-                start = index + 1;
-                self.rewrite(chunk, stanza);
-                continue;
-            }
-            if !self.rewritten.stanzas.is_empty() {
-                self.route_rewritten().await;
-            }
-            let checked = self.party.check(chunk, stanza);
-            if matches!(checked, Ok(Passage::AsItIs)) {
-                continue;
-            }
-            self.route(chunk, &stanzas[start..index]).await;
-            start = index + 1;
-            match checked {
-                Ok(_) => self.rewrite(chunk, stanza),
-                Err(fault) if stanza.is_hazardous() => self.reject_payload(chunk, stanza, &fault),
-                Err(fault) => self.answer(chunk, stanza, &fault),
-            }
-            // An answer is much more work than a stanza of four bytes.
-            if is_turn_over() {
-                yield_now().await;
-            }
-        }
-        self.route_rewritten().await;
-        self.route(chunk, &stanzas[start..]).await;
-        ControlFlow::Continue(())
-    }
-
-    /// Adds `stanza` to the rewritten run, unless it is faulty.
-    fn rewrite(&mut self, chunk: &Bytes, stanza: &Stanza) {
-        let start = self.rewritten.bytes.len();
-        let rewritten = self
-            .framer
-            .rewrite(chunk, stanza, &mut self.rewritten.bytes);
-        // What the stream header adds is paid for like what has been read (contract G3).
-        let added = rewritten.span.len().saturating_sub(stanza.span.len());
-        self.shaper.charge(added);
-        match self.party.check(&self.rewritten.bytes, &rewritten) {
-            Ok(_) => self.rewritten.stanzas.push(rewritten),
-            Err(fault) => {
-                self.answer(&self.rewritten.bytes, &rewritten, &fault);
-                self.rewritten.bytes.truncate(start);
-            }
-        }
-    }
-
-    async fn route_rewritten(&mut self) {
-        if self.rewritten.stanzas.is_empty() {
-            return;
-        }
-        let Rewritten { bytes, stanzas } = std::mem::take(&mut self.rewritten);
-        Box::pin(self.route(&bytes.freeze(), &stanzas)).await;
-    }
-
-    async fn route(&mut self, bytes: &Bytes, stanzas: &[Stanza]) {
-        if stanzas.is_empty() {
-            return;
-        }
-        let (batch, meter) = (StanzaBatch { bytes, stanzas }, self.outbox.meter());
-        meter.count_in(stanzas.len() as u64, 0);
-        if let Some(observer) = meter.observer() {
-            observer.received(batch);
-        }
-        if self.party.uncertain().is_some() {
-            return self.party.session().bounce_uncertain(batch);
-        }
-        self.has_fed = true;
-        self.party.session().feed(batch).await;
-    }
-
-    /// Rejects a stanza for its content or size.
-    fn reject_payload(&mut self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
-        let is_broadcast = stanza.kind == StanzaKind::Presence
-            && matches!(&*stanza.type_in(buffer), "" | "unavailable");
-        if P::SKIPS && is_broadcast {
-            // A room removes an occupant that bounces presence, so any other occupant could remove the component.
-            self.count_invalid(buffer, stanza, fault);
-            ListenerMetrics::add(&self.metrics.faults_unanswered, 1);
-            return;
-        }
-        self.answer(buffer, stanza, fault);
-        self.replace_response(buffer, stanza, fault.condition, &fault.text);
-    }
-
-    /// Adds an error to the rewritten run in place of a discarded iq response.
-    fn replace_response(
-        &mut self,
-        buffer: &[u8],
-        stanza: &Stanza,
-        condition: StanzaCondition,
-        text: &str,
-    ) {
-        let (mut error, mut found) = (BytesMut::new(), Vec::new());
-        if error_in_place(buffer, stanza, condition, text, &mut error) {
-            Framer::for_stanzas(Limits::forwarded())
-                .lenient()
-                .read_elements(&error, 1, &mut found);
-        }
-        // The error carries the same addresses, so it must pass the same checks.
-        if let Some(found) = found
-            .pop()
-            .filter(|it| self.party.check(&error, it).is_ok())
-        {
-            self.rewrite(&error.freeze(), &found);
-        }
-    }
-
-    fn count_invalid(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
-        let meter = self.outbox.meter();
-        meter.count_in(1, 0);
-        meter.count_refused("invalid", 1);
-        if let Some(observer) = meter.observer() {
-            observer.invalid(buffer, stanza, fault);
-        }
-    }
-
-    /// Answers a faulty stanza, unless it must not be answered (contract V1 to V6).
-    fn answer(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
-        self.count_invalid(buffer, stanza, fault);
-        let mut reply = BytesMut::with_capacity(REPLY);
-        let text = Some(&*fault.text);
-        // The copy drops spare capacity, which the outbox budget does not count.
-        let answered = error_reply(buffer, stanza, fault.condition, text, &mut reply)
-            && self
-                .party
-                .answer(Delivery::reply(Bytes::copy_from_slice(&reply), 1));
-        let count = if answered {
-            &self.metrics.stanza_errors
-        } else {
-            &self.metrics.faults_unanswered
-        };
-        ListenerMetrics::add(count, 1);
-    }
-
-    /// Shows the observer which stanza ends the stream, if its addresses can be read.
-    fn note_fatal(&mut self, error: &XmlError) {
-        let rest = self.buffer.as_slice();
-        let rest = rest.get(..HEADER).unwrap_or(rest);
-        let head = rest
-            .starts_with(b"<")
-            .then(|| self.framer.without_content(rest));
-        let Some((bytes, head)) = head.flatten() else {
-            return;
-        };
-        if let Some(observer) = self.outbox.meter().observer() {
-            observer.fatal(&bytes, &head, error.kind.condition());
-        }
-        if error.kind == XmlErrorKind::Policy && !self.party.is_for_stream(&bytes, &head) {
-            self.replace_response(&bytes, &head, StanzaCondition::PolicyViolation, &error.text);
-        }
-    }
-
-    /// Whether the stream can go on although `error` is wrong with a stanza.
-    fn may_skip(&self, error: &XmlError) -> bool {
-        let is_stanza = !self.buffer.as_slice().starts_with(b"</");
-        // Prosody and ejabberd write `<xml:x/>` in a way that no namespace permits.
-        let is_bounded = matches!(error.kind, XmlErrorKind::Policy | XmlErrorKind::Namespace);
-        P::SKIPS && is_stanza && is_bounded
-    }
-
-    /// Answers the stanza at the front of the buffer, of which nothing is kept.
-    fn begin_to_skip(&mut self, error: XmlError) -> ControlFlow<ReadEnd> {
-        match self.framer.without_content(self.buffer.as_slice()) {
-            Some((_, element)) if element.kind == StanzaKind::Other => {
-                return ControlFlow::Break(ReadEnd::Xml(error));
-            }
-            Some((bytes, stanza)) if self.party.is_for_stream(&bytes, &stanza) => {
-                self.party.hear(&self.framer, &bytes, &stanza)?;
-            }
-            Some((bytes, stanza)) => {
-                let fault = StanzaFault {
-                    condition: match error.kind {
-                        XmlErrorKind::Namespace => StanzaCondition::BadRequest,
-                        _ => StanzaCondition::PolicyViolation,
-                    },
-                    text: error.text,
-                };
-                self.reject_payload(&bytes, &stanza, &fault);
-            }
-            None => {
-                tracing::debug!(reason = %error.text, "A stanza that cannot be answered is dropped");
-                ListenerMetrics::add(&self.metrics.faults_unanswered, 1);
-            }
-        }
-        self.party.note_stanza();
-        self.skipper = Some(Box::default());
-        ControlFlow::Continue(())
-    }
-
-    /// Drops what belongs to a stanza that goes no further. True: nothing of one is left to come.
-    fn skip(&mut self) -> ControlFlow<ReadEnd, bool> {
-        let Some(skipper) = &mut self.skipper else {
-            return ControlFlow::Continue(true);
-        };
-        match skipper.advance(self.buffer.as_slice()) {
-            Ok(Some(end)) => {
-                drop(self.buffer.split_to(end));
-                self.skipper = None;
-                ControlFlow::Continue(true)
-            }
-            Ok(None) => {
-                drop(self.buffer.split_to(self.buffer.as_slice().len()));
-                ControlFlow::Continue(false)
-            }
-            Err(error) => ControlFlow::Break(ReadEnd::Xml(error)),
         }
     }
 
