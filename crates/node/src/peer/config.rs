@@ -1,6 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use switchyard_listener::OutboxAccount;
 use switchyard_registry::{Dialer, NodeId, PeerGate, TcpDialer};
 
 use crate::telemetry::meters::Meters;
@@ -16,6 +17,8 @@ pub(crate) struct PeersConfig {
     pub(crate) name: String,
     /// What a link may keep.
     pub(crate) window: WindowLimits,
+    /// The node's outbox budget, which includes what links keep.
+    pub(crate) outboxes: Arc<OutboxAccount>,
     /// Bytes of stanzas in one frame; a larger single parcel goes alone.
     pub(crate) batch_bytes: usize,
     /// How long links wait for what.
@@ -69,6 +72,7 @@ impl PeersConfig {
             node,
             name,
             window: WindowLimits::default(),
+            outboxes: Arc::default(),
             batch_bytes: 256 * 1024,
             timings: Timings::default(),
             dialer: Arc::new(TcpDialer),

@@ -108,7 +108,13 @@ impl Node {
         switch.expect(config.expected());
         let routing = Arc::new(switch.clone());
         let peers = Peers::new(
-            settings::peers(&config, &registry, security.dialer(), meters),
+            settings::peers(
+                &config,
+                &registry,
+                security.dialer(),
+                meters,
+                Arc::clone(&outboxes),
+            ),
             routing.clone(),
             routing,
         )

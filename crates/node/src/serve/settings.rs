@@ -88,11 +88,13 @@ pub(super) fn peers(
     registry: &Registry,
     dialer: Arc<dyn Dialer>,
     meters: Arc<Meters>,
+    outboxes: Arc<OutboxAccount>,
 ) -> PeersConfig {
     let cluster = cluster_name(config);
     PeersConfig {
         dialer,
         meters,
+        outboxes,
         gate: Some(registry.peer_gate()),
         ..PeersConfig::new(cluster, registry.node_id(), config.node.name.clone())
     }

@@ -59,6 +59,10 @@ impl Flows {
         }
     }
 
+    pub(crate) fn set_limit(&mut self, limit: usize) {
+        self.limit = limit;
+    }
+
     /// Whether [`Self::admit`] would take a parcel. Who is told no may wait for
     /// [`Self::release`] or [`Self::set_congested`] to announce relief.
     pub(crate) fn is_open(&mut self, to: &Destination) -> bool {

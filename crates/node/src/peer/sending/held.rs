@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use switchyard_listener::{Compactor, Delivery, Progress};
 
 use super::flows::Flows;
@@ -10,6 +10,9 @@ use crate::peer::{Parcel, proto};
 /// Once so many bytes are held, small parcels are copied, so that memory is in proportion to what
 /// is counted.
 const COMPACT_FROM: usize = 64 * 1024;
+/// With this much held, a receiver is probably stalled, so parcels of less than half a read buffer share no memory.
+const UNSHARE_FROM: usize = 4 * 1024 * 1024;
+const UNSHARE_BELOW: usize = 32 * 1024;
 
 /// Parcels that the peer has taken and has not written to their components yet, by sequence number:
 /// should it die, this node answers them (contract D1).
@@ -32,7 +35,9 @@ struct Entry {
 
 impl Held {
     pub(crate) fn insert(&mut self, seq: u64, mut parcel: Parcel) {
-        if self.bytes >= COMPACT_FROM {
+        if self.bytes >= UNSHARE_FROM && parcel.delivery.bytes.len() < UNSHARE_BELOW {
+            parcel.delivery.bytes = Bytes::copy_from_slice(&parcel.delivery.bytes);
+        } else if self.bytes >= COMPACT_FROM {
             parcel.delivery.bytes = self.compactor.compact(parcel.delivery.bytes);
         }
         self.bytes += parcel.delivery.bytes.len();

@@ -8,7 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use switchyard_listener::{Backlog, Meter, Outbox};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::link_state::{LinkState, Phase, Returned};
@@ -18,6 +18,10 @@ use crate::peer::hello::Position;
 use crate::peer::{Destination, Lineup, LinkCounters, Parcel, PeersConfig, Returns, proto};
 use crate::signal::Signal;
 use crate::telemetry::meters::Measurable;
+
+/// A task that has waited for room for some time ignores wake-ups for an eighth of that time, within these limits.
+const MIN_DEBOUNCE: Duration = Duration::from_millis(2);
+const MAX_DEBOUNCE: Duration = Duration::from_millis(250);
 
 /// Changes on any link of a node.
 #[derive(Debug, Default)]
@@ -95,10 +99,12 @@ impl Link {
     ) -> Self {
         let grace = config.timings.grace;
         let until = Instant::now() + grace;
+        let mut state = LinkState::new(config.window, until, grace);
+        state.window.charge_to(Arc::clone(&config.outboxes));
         Self {
             peer,
             address: Mutex::new(address),
-            state: Mutex::new(LinkState::new(config.window, until, grace)),
+            state: Mutex::new(state),
             room: Notify::new(),
             returns,
             counters,
@@ -144,7 +150,19 @@ impl Link {
 
     /// Ready when it is worth while to try again after a [`SendError`].
     pub(crate) async fn wait_for_room(&self, to: &Destination) {
-        self.wait_until(|state| state.is_worth_trying(to)).await;
+        let since = Instant::now();
+        loop {
+            let notified = self.room.notified();
+            if self.state.lock().is_worth_trying(to) {
+                return;
+            }
+            // Relief for one destination wakes the senders to all, and thousands of those may be stalled.
+            let debounce = MAX_DEBOUNCE.min(since.elapsed() / 8);
+            if debounce >= MIN_DEBOUNCE {
+                sleep(debounce).await;
+            }
+            notified.await;
+        }
     }
 
     /// Changes whenever the component `to` has taken something.
@@ -359,6 +377,7 @@ impl Link {
         let mut state = self.state.lock();
         let before = (state.phase, state.stream);
         let result = change(&mut state);
+        state.window.recount();
         let relief = state.window.take_relief()
             || (state.flushing && state.window.is_empty())
             || before.0 != state.phase;

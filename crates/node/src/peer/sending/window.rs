@@ -1,12 +1,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use switchyard_listener::{Backlog, Outbox, Portion};
+use switchyard_listener::{Backlog, Outbox, OutboxAccount, OutboxShare, Portion};
 
 use super::flows::Flows;
 use super::held;
 use super::held::Held;
 use crate::peer::{Destination, Parcel, WindowLimits, batch, proto};
+
+/// Bytes charged per parcel beyond its length: its entry here, and its flow.
+const PARCEL_OVERHEAD: usize = 512;
 
 /// Parcels on their way over a link: those to be sent, those sent and not acknowledged yet, and
 /// those that the peer holds and has not written yet.
@@ -32,6 +35,7 @@ pub(crate) struct Window {
     /// A parcel found no room; cleared when half of the limits is free again.
     full: bool,
     relief: bool,
+    share: OutboxShare,
 }
 
 /// `None` once rejected: the number stays taken until it is acknowledged.
@@ -60,7 +64,20 @@ impl Window {
             flows: Flows::new(limits.destination_bytes),
             full: false,
             relief: false,
+            share: OutboxShare::new(Arc::default()),
         }
+    }
+
+    /// Makes its parcels count in `account`, which then limits each flow too.
+    pub(crate) fn charge_to(&mut self, account: Arc<OutboxAccount>) {
+        self.share = OutboxShare::new(account);
+    }
+
+    /// Must follow every change other than [`Self::push`].
+    pub(crate) fn recount(&mut self) {
+        let (parcels, bytes) = self.held.size();
+        let overhead = (self.entries.len() + parcels) * PARCEL_OVERHEAD;
+        self.share.set(self.bytes + bytes + overhead);
     }
 
     /// Queues a parcel behind all others, or gives it back: the window is full, too much is on its way to this
@@ -74,13 +91,19 @@ impl Window {
             self.full = true;
             return Err(parcel);
         }
-        let bytes = parcel.delivery.bytes.len();
+        let (account, bytes) = (self.share.account(), parcel.delivery.bytes.len());
+        self.flows
+            .set_limit(self.limits.destination_bytes.min(account.part()));
         let Some(flow) = self.flows.admit(&parcel.to, parcel.lineup, bytes) else {
             return Err(parcel);
         };
+        if account.needs_loan(bytes) {
+            parcel.delivery.bytes = account.lend(parcel.delivery.bytes);
+        }
         parcel.flow = flow;
         self.bytes += bytes;
         self.entries.push_back(Some(parcel));
+        self.recount();
         Ok(())
     }
 
