@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anyhow::bail;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use switchyard_listener::Crowd;
 use tokio::sync::Semaphore;
@@ -30,8 +31,7 @@ const MOST_STRANGERS: usize = 4096;
 pub(super) struct Budget {
     /// Of components, on all listeners together.
     pub(super) components: Arc<Semaphore>,
-    /// Of servers that have connected, and of those that were dialled: an eighth each of what components would have
-    /// without them. A reload may bring federation at any time.
+    /// Of servers that have connected, and of those that were dialled: see [`ServerReserve`].
     pub(super) servers: Arc<Crowd>,
     pub(super) dialled: usize,
     /// On the same ports, not authenticated.
@@ -44,16 +44,117 @@ pub(super) struct Budget {
     pub(super) http: usize,
 }
 
+/// The features that need descriptors and that only a restart adds.
+#[derive(Debug, Clone, Copy)]
+struct Ports {
+    has_peers: bool,
+    has_http: bool,
+}
+
+/// Takes the descriptors for s2s from the components' share, once s2s is configured. They stay reserved, because
+/// streams can outlive their configuration.
+#[derive(Debug)]
+pub(super) struct ServerReserve {
+    components: Arc<Semaphore>,
+    open_files: Option<u64>,
+    /// The present limit for components.
+    connections: usize,
+    per_direction: usize,
+    /// Whether inbound and outbound streams have theirs.
+    is_reserved: [bool; 2],
+}
+
 impl Budget {
-    /// Raises the limit of open files as far as the process may, and shares it out. Says so where
-    /// components get fewer connections than the configuration allows.
-    pub(super) fn new(config: &Config) -> Self {
+    /// Raises the limit of open files as far as the process may, and shares it out.
+    pub(super) fn new(config: &Config) -> anyhow::Result<(Self, ServerReserve)> {
         let limit = raise();
-        let budget = Self::within(limit);
+        let ports = Ports {
+            has_peers: config.cluster.is_some(),
+            has_http: config.http.is_some(),
+        };
+        let budget = Self::within(limit, ports);
+        let mut reserve = ServerReserve::new(&budget, limit);
+        reserve.take(directions(config))?;
+        reserve.report(config);
+        Ok((budget, reserve))
+    }
+
+    fn within(limit: Option<u64>, ports: Ports) -> Self {
+        let reserve = limit.map_or(RESERVE, |limit| (limit / RESERVED_PART).min(RESERVE));
+        let connections = limit.map_or(u64::MAX, |limit| limit - reserve);
+        let strangers = (connections / STRANGERS_PART).min(STRANGERS);
+        let servers = count((connections - strangers) / SERVERS_PART);
+        let part = |divisor| count(reserve / divisor).max(1);
+        // Three sixteenths are left for the data directory and the links that this node opens.
+        let port = MostConnections {
+            known: part(4),
+            strangers: part(8),
+        };
+        let http = part(16);
+        let unused = usize::from(!ports.has_peers) * (port.known + port.strangers)
+            + usize::from(!ports.has_http) * http;
+        let components = count((connections - strangers).saturating_add(unused as u64));
+        let components = Arc::new(Semaphore::new(components));
+        let strangers = count(strangers);
+        let strangers = Crowd::sharing("components", strangers, &components, MOST_STRANGERS);
+        Self {
+            components,
+            servers: Crowd::new("servers", servers),
+            dialled: servers,
+            strangers,
+            peers: port,
+            api: port,
+            http,
+        }
+    }
+}
+
+impl ServerReserve {
+    fn new(budget: &Budget, open_files: Option<u64>) -> Self {
         let connections = budget.components.available_permits();
+        Self {
+            components: Arc::clone(&budget.components),
+            open_files,
+            connections,
+            per_direction: budget
+                .dialled
+                .min(connections / 2)
+                .min(u32::MAX as usize / 2),
+            is_reserved: [false; 2],
+        }
+    }
+
+    /// Reserves what a reload to `config` needs. Fails, and changes nothing, if components are using it.
+    pub(super) fn reload(&mut self, config: &Config) -> anyhow::Result<()> {
+        if self.take(directions(config))? {
+            self.report(config);
+        }
+        Ok(())
+    }
+
+    /// True if the limit for components has changed.
+    fn take(&mut self, wanted: [bool; 2]) -> anyhow::Result<bool> {
+        let added = (0..2).filter(|it| wanted[*it] && !self.is_reserved[*it]);
+        let needed = added.count() * self.per_direction;
+        let left = self.connections - needed;
+        let Ok(permits) = self.components.try_acquire_many(needed as u32) else {
+            bail!(
+                "with s2s, the limit of open files allows only {left} components, and more are connected: raise it \
+                 (LimitNOFILE in systemd, ulimit -n) and restart"
+            );
+        };
+        permits.forget();
+        self.connections = left;
+        self.is_reserved = [0, 1].map(|it| wanted[it] || self.is_reserved[it]);
+        Ok(needed > 0)
+    }
+
+    /// Logs the limit for components, with a warning if the configuration allows more.
+    fn report(&self, config: &Config) {
+        let connections = self.connections;
         tracing::info!(
             event = "connection_limit",
-            open_files = limit,
+            open_files = self.open_files,
             connections,
             "Total connection limit for components"
         );
@@ -69,34 +170,12 @@ impl Budget {
                  (LimitNOFILE in systemd, ulimit -n)"
             );
         }
-        budget
     }
+}
 
-    fn within(limit: Option<u64>) -> Self {
-        let reserve = limit.map_or(RESERVE, |limit| (limit / RESERVED_PART).min(RESERVE));
-        let connections = limit.map_or(u64::MAX, |limit| limit - reserve);
-        let strangers = (connections / STRANGERS_PART).min(STRANGERS);
-        let servers = (connections - strangers) / SERVERS_PART;
-        let components = count(connections - strangers - 2 * servers);
-        let components = Arc::new(Semaphore::new(components));
-        let strangers = count(strangers);
-        let strangers = Crowd::sharing("components", strangers, &components, MOST_STRANGERS);
-        let part = |divisor| count(reserve / divisor).max(1);
-        // Three sixteenths are left for the data directory and the links that this node opens.
-        let port = MostConnections {
-            known: part(4),
-            strangers: part(8),
-        };
-        Self {
-            components,
-            servers: Crowd::new("servers", count(servers)),
-            dialled: count(servers),
-            strangers,
-            peers: port,
-            api: port,
-            http: part(16),
-        }
-    }
+/// Whether `config` has inbound and outbound s2s.
+fn directions(config: &Config) -> [bool; 2] {
+    [!config.servers.is_empty(), config.s2s.is_some()]
 }
 
 fn count(connections: u64) -> usize {
@@ -129,16 +208,44 @@ pub(crate) fn raise() -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn components(limit: Option<u64>) -> usize {
-        Budget::within(limit).components.available_permits()
+    const ALL: Ports = Ports {
+        has_peers: true,
+        has_http: true,
+    };
+
+    fn components(limit: Option<u64>, ports: Ports, s2s: [bool; 2]) -> usize {
+        let budget = Budget::within(limit, ports);
+        ServerReserve::new(&budget, limit).take(s2s).unwrap();
+        budget.components.available_permits()
     }
 
     #[test]
-    fn connections_leave_descriptors_for_everything_else() {
-        assert_eq!(components(Some(1024)), (768 - 96) / 4 * 3);
-        assert_eq!(components(Some(20_000)), (15_904 - 1024) / 4 * 3);
-        assert_eq!(components(Some(u64::MAX)), Semaphore::MAX_PERMITS);
-        assert_eq!(components(None), Semaphore::MAX_PERMITS);
+    fn only_configured_features_take_descriptors_from_components() {
+        let alone = Ports {
+            has_peers: false,
+            has_http: false,
+        };
+        assert_eq!(components(Some(1024), ALL, [true; 2]), (768 - 96) / 4 * 3);
+        assert_eq!(components(Some(20_000), ALL, [true; 2]), 11_160);
+        assert_eq!(components(Some(20_000), ALL, [false, true]), 13_020);
+        assert_eq!(components(Some(20_000), ALL, [false; 2]), 14_880);
+        assert_eq!(components(Some(20_000), alone, [false; 2]), 16_672);
+        for limit in [Some(u64::MAX), None] {
+            assert!(components(limit, alone, [true; 2]) > Semaphore::MAX_PERMITS / 2);
+        }
+    }
+
+    #[test]
+    fn s2s_is_reserved_once_and_only_from_free_descriptors() {
+        let budget = Budget::within(Some(20_000), ALL);
+        let mut reserve = ServerReserve::new(&budget, None);
+        let connected = budget.components.try_acquire_many(12_000).unwrap();
+        assert!(reserve.take([true; 2]).is_err());
+        assert!(reserve.take([false, true]).unwrap());
+        drop(connected);
+        assert!(reserve.take([true, false]).unwrap());
+        assert!(!reserve.take([true; 2]).unwrap());
+        assert_eq!(budget.components.available_permits(), 11_160);
     }
 
     #[test]
@@ -146,12 +253,12 @@ mod tests {
         for (limit, reserve) in [(1024, 256), (65_536, 4096), (u64::MAX, 4096)] {
             let Budget {
                 peers, api, http, ..
-            } = Budget::within(Some(limit));
+            } = Budget::within(Some(limit), ALL);
             let of = |port: MostConnections| port.known + port.strangers;
             let all = of(peers) + of(api) + http;
             assert_eq!(all, reserve / 16 * 13, "{limit}");
         }
-        let unlimited = Budget::within(None);
+        let unlimited = Budget::within(None, ALL);
         assert_eq!((unlimited.api.known, unlimited.http), (1024, 256));
     }
 }

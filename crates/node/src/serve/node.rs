@@ -87,7 +87,7 @@ impl Node {
     ) -> anyhow::Result<(Self, Reloader)> {
         registry.set_profile(Arc::new(NodeProfile::new(&config, &[])));
         let entity = Entity::new(config.disco.clone());
-        let budget = Budget::new(&config);
+        let (budget, descriptors) = Budget::new(&config)?;
         let keys = Keys::new(registry.clone());
         let meters = Arc::default();
         let outboxes = Arc::new(OutboxAccount::new(config.node.max_outbox_bytes));
@@ -131,6 +131,7 @@ impl Node {
             running: config,
             registry: registry.clone(),
             ports: Arc::clone(&components),
+            descriptors,
             switch: switch.clone(),
             federation: Arc::clone(&federation),
             uplinks: Arc::clone(&uplinks),

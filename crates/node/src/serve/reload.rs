@@ -10,6 +10,7 @@ use switchyard_registry::Registry;
 use tokio::task::spawn_blocking;
 
 use super::component_ports::ComponentPorts;
+use super::descriptors::ServerReserve;
 use super::ports::purpose;
 use super::reload_counters::ReloadCounters;
 use super::renewal::{Renewal, Watcher};
@@ -29,6 +30,7 @@ pub(super) struct Reloader {
     /// What the node runs with.
     pub(super) running: Config,
     pub(super) ports: Arc<ComponentPorts>,
+    pub(super) descriptors: ServerReserve,
     pub(super) registry: Registry,
     pub(super) switch: Switch,
     pub(super) federation: Arc<Federation>,
@@ -83,6 +85,7 @@ impl Reloader {
         }
         let new = loaded.config;
         let added = self.bind_added(&new)?;
+        self.descriptors.reload(&new)?;
         self.apply(&new, added).await;
         self.running = new;
         self.pending = Some(changes.pending.iter().map(ToString::to_string).collect());

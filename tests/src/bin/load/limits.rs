@@ -1,13 +1,14 @@
 //! What the system lets one process have.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors that a process needs for other things than components: a node keeps up to 1024 free.
-const OTHERS: u64 = 1_500;
+use super::fleet::{self, VOTERS};
+
+const LIMIT_LINE: &str = "Total connection limit for components";
 /// Ports for connections from one address to one listener, by the default range of Linux, with room
 /// for others.
-const PORTS: u64 = 26_000;
+const PORTS: usize = 26_000;
 
 /// Lets this process and its children open as many files as they may.
 pub(crate) fn raise_open_files() -> Result<()> {
@@ -21,8 +22,18 @@ pub(crate) fn raise_open_files() -> Result<()> {
     )?)
 }
 
-/// How many components can be connected to one node from one process.
-pub(crate) fn components_per_node() -> usize {
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(files.saturating_sub(OTHERS).min(PORTS)).unwrap_or(usize::MAX)
+/// How many components one node takes from one process. Starts a node to read its limit.
+pub(crate) fn components_per_node() -> Result<usize> {
+    let mut cluster = fleet::prepare(VOTERS)?;
+    let node = &mut cluster[0];
+    node.start()?;
+    node.wait_for_log(LIMIT_LINE)?;
+    let log = node.log();
+    node.kill();
+    let line = log.lines().find(|line| line.contains(LIMIT_LINE));
+    let limit = line.and_then(|line| line.split_once(" connections=")?.1.split(' ').next());
+    let limit: usize = limit
+        .context("the node logs no connection limit")?
+        .parse()?;
+    Ok(limit.min(PORTS))
 }

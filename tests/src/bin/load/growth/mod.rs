@@ -33,11 +33,17 @@ struct Places {
 }
 
 impl Places {
-    fn new(load: &Load, domains: usize) -> Self {
+    fn new(load: &Load, domains: usize, limit: usize) -> Result<Self> {
+        // The receivers, their sender, and the components that come and go need places too.
+        let room = limit.saturating_sub(RECEIVERS + 1 + turnover::TURNS);
+        ensure!(
+            room > 0,
+            "a node takes only {limit} components: raise the limit of open files"
+        );
         let least = load.nodes.unwrap_or(VOTERS).max(VOTERS);
-        Self {
-            holders: least.max(domains.div_ceil(limits::components_per_node())),
-        }
+        Ok(Self {
+            holders: least.max(domains.div_ceil(room)),
+        })
     }
 
     /// The node that has the table and no components.
@@ -53,12 +59,12 @@ impl Places {
 
 /// Registers `domains` components and reports what the table costs.
 pub(crate) fn measure(load: &Load, domains: usize, runtime: &Runtime) -> Result<()> {
-    let places = Places::new(load, domains);
+    let limit = limits::components_per_node()?;
+    let places = Places::new(load, domains, limit)?;
     fleet::prepare(places.late() + 1)?.run(|cluster| {
         println!(
-            "{domains} domains on {} nodes ({VOTERS} voters); a process may hold {} components here",
-            places.holders,
-            limits::components_per_node()
+            "{domains} domains on {} nodes ({VOTERS} voters); a node takes {limit} components here",
+            places.holders
         );
         for index in 0..=places.observer() {
             cluster[index].start()?;
@@ -76,7 +82,10 @@ pub(crate) fn measure(load: &Load, domains: usize, runtime: &Runtime) -> Result<
         report_memory(cluster, &places, domains, &empty)?;
         costs::report(cluster, domains, &mut spread, runtime)?;
         let share = usage::share_of_cpu(&pids(cluster), Duration::from_secs(load.seconds.max(10)))?;
-        println!("idle: {share:.1} % of one CPU for {} nodes", cluster.len() - 1);
+        println!(
+            "idle: {share:.1} % of one CPU for {} nodes",
+            cluster.len() - 1
+        );
 
         turnover::until_snapshots(cluster, &places, runtime)?;
         turnover::report_disk(cluster)?;

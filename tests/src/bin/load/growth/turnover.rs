@@ -13,7 +13,7 @@ use crate::usage;
 
 /// Numbers of components that come and go, and how many at a time.
 const PASSING: usize = 10_000_000;
-const TURNS: usize = 500;
+pub(super) const TURNS: usize = 500;
 /// How long they may take.
 const TURNING: Duration = Duration::from_secs(300);
 
@@ -31,7 +31,8 @@ pub(super) fn until_snapshots(cluster: &Cluster, places: &Places, runtime: &Runt
             start.elapsed() < TURNING,
             "no snapshot after {turns} components"
         );
-        let numbers = PASSING..PASSING + TURNS;
+        // New names each time, because a node may not have read the close of the previous ones yet.
+        let numbers = PASSING + turns..PASSING + turns + TURNS;
         runtime.block_on(doors.connect_all(numbers, places.holders))?;
         turns += TURNS;
     }
