@@ -3,6 +3,7 @@
 
 mod doors;
 mod greed;
+mod stalled;
 mod usage;
 mod waiting;
 

@@ -177,3 +177,43 @@ impl ReadBuffer {
         self.bytes.capacity() - self.bytes.len()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads as much as it offers, and returns that.
+    fn fill(buffer: &mut ReadBuffer, limit: usize) -> usize {
+        let offered = buffer.make_room(limit);
+        buffer.bytes.put_bytes(b'x', offered);
+        buffer.adapt(offered, offered);
+        offered
+    }
+
+    #[test]
+    fn contract_g3_a_small_limit_makes_a_large_buffer_small() {
+        let mut buffer = ReadBuffer::default();
+        let mut read = |limit| {
+            let read = fill(&mut buffer, limit);
+            let routed = buffer.split_to(buffer.as_slice().len() - 100);
+            (read, buffer.allocated(), routed)
+        };
+        let large: Vec<_> = (0..10).map(|_| read(usize::MAX)).collect();
+        assert!(large[9].0 >= MAX_SIZE && large[9].1 >= MAX_SIZE);
+        for _ in 0..10 {
+            let (read, allocated, _) = read(1024);
+            assert_eq!((read, allocated), (1024, 1124));
+        }
+    }
+
+    #[test]
+    fn a_long_stanza_in_small_reads_is_copied_a_few_times_only() {
+        let (mut buffer, mut copied) = (ReadBuffer::default(), 0);
+        while buffer.as_slice().len() < 1 << 20 {
+            let (before, length) = (buffer.allocated(), buffer.as_slice().len());
+            fill(&mut buffer, 100);
+            copied += usize::from(buffer.allocated() != before) * length;
+        }
+        assert!(copied < 6 << 20, "{copied}");
+    }
+}

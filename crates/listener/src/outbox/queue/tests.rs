@@ -314,8 +314,7 @@ fn contract_g3_components_that_do_not_read_share_what_there_is() {
         while outbox.push(run_of(4000, &sender)).is_ok() {}
     }
     let held = account.held();
-    // Beyond the bound each has what it always may, and a delivery that its writer has.
-    assert!(held < MOST + slow.len() * 32 * 1024, "{held}");
+    assert!(held < MOST, "{held}");
     let in_all: usize = slow.iter().map(Outbox::queued_bytes).sum();
     let in_all = in_all + slow.len() * 4000;
     assert!(held.abs_diff(in_all) < in_all / 5, "{held}, {in_all}");
@@ -327,6 +326,7 @@ fn contract_g3_components_that_do_not_read_share_what_there_is() {
         reader.push(run_of(4000, &sender)).unwrap();
         reader.take_into(&mut batch).now_or_never();
         write(&mut batch, usize::MAX, &mut Vec::new());
+        reader.take_into(&mut batch).now_or_never();
     }
     while !reader.is_overfull() {
         reader.push_reply(run(0, 100)).unwrap();
@@ -348,7 +348,7 @@ async fn contract_g3_a_large_delivery_waits_until_it_fits_into_what_is_left_for_
     let account = Arc::new(OutboxAccount::new(10 * LARGE));
     let mut outboxes = outboxes(&account, 20);
     let taken = |outbox: &&Outbox| outbox.push(run_of(LARGE, &sender)).is_ok();
-    assert_eq!(outboxes.iter().filter(taken).count(), 9);
+    assert_eq!(outboxes.iter().filter(taken).count(), 9 + 2, "two on loan");
     let last = outboxes.pop().unwrap();
     let mut room = Box::pin(last.wait_for_room(LARGE));
     assert!(room.as_mut().now_or_never().is_none());
@@ -426,6 +426,61 @@ fn only_a_draining_outbox_shares_read_buffers() {
             .unwrap();
         assert_eq!(buffer.is_unique(), is_stalled, "{length}");
     }
+}
+
+#[test]
+fn a_writer_that_stalls_frees_the_read_buffers_of_what_it_has_not_written() {
+    let (outbox, mut ledger) = (Outbox::new(OutboxLimits::default()), Ledger::default());
+    let buffer = Bytes::from(vec![b' '; 64 * 1024]);
+    let push = || outbox.push(Delivery::reply(buffer.slice(..5000), 1));
+    outbox.take_into(&mut ledger).now_or_never();
+    push().unwrap();
+    outbox.take_into(&mut ledger).now_or_never();
+    push().unwrap();
+    outbox.note_stalled(ledger.backlog());
+    ledger.unshare();
+    outbox.unshare();
+    assert!(buffer.is_unique());
+}
+
+/// An outbox of an account that others have filled `times` over.
+fn crowded(times: usize) -> (Outbox, Share) {
+    const MOST: usize = 4 * 1024 * 1024;
+    let account = Arc::new(OutboxAccount::new(MOST));
+    let mut others = Share::new(Arc::clone(&account));
+    others.set(times * MOST);
+    (Outbox::within(OutboxLimits::default(), account), others)
+}
+
+#[test]
+fn contract_g3_with_a_full_budget_an_outbox_has_one_delivery_until_that_is_written() {
+    let ((outbox, _others), mut ledger) = (crowded(1), Ledger::default());
+    let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
+    outbox.push(run_of(2000, &sender)).unwrap();
+    outbox.take_into(&mut ledger).now_or_never();
+    let mut room = Box::pin(outbox.wait_for_room(2000));
+    assert!(room.as_mut().now_or_never().is_none());
+    write(&mut ledger, usize::MAX, &mut Vec::new());
+    outbox.take_into(&mut ledger).now_or_never();
+    assert!(room.now_or_never().is_some());
+}
+
+#[test]
+fn contract_g3_unwritten_replies_stop_the_reader_unless_the_writer_needs_input() {
+    let (outbox, _others) = crowded(1);
+    outbox.push_reply(run(0, 100)).unwrap();
+    outbox.take_into(&mut Ledger::default()).now_or_never();
+    assert!(outbox.is_overfull());
+    outbox.note_needs_input();
+    assert!(!outbox.is_overfull());
+}
+
+#[test]
+fn contract_d4_a_full_node_takes_a_flow_in_flight_from_a_peer_and_no_more() {
+    let (outbox, _others) = crowded(2);
+    let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
+    while outbox.push_from_peer(run_of(4096, &sender)).is_ok() {}
+    assert!((512..600).contains(&(outbox.queued_bytes() / 1024)));
 }
 
 #[test]

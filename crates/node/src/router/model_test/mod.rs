@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use switchyard_listener::Domain;
+use switchyard_listener::OutboxShare;
 use switchyard_registry::Policy;
 use tokio::time::sleep;
 
@@ -372,6 +373,30 @@ async fn contract_d4_a_sender_waits_for_a_hung_receiver_only_once() {
         world.settle(|it| it.to == "b.test").await;
         assert_eq!(start.elapsed() >= Duration::from_secs(10), is_first);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn contract_d4_with_full_budgets_senders_wait_for_receivers_that_read() {
+    let mut world = World::new();
+    let mut others = OutboxShare::new(world.dispatcher.pending.outboxes.clone());
+    others.set(usize::MAX / 4);
+    let hung = world.connect("a.test", 0);
+    world.receivers[hung].is_stalled = true;
+    world.connect("b.test", 0);
+    world.connect("c.test", 0);
+    for _ in 0..20 {
+        world.send(1, 3000, [(0, "a.test"), (0, "b.test")]);
+        world.send(2, 3000, repeat_n((0, "c.test"), 2));
+    }
+    world.settle(|it| it.to != "a.test").await;
+    for stanza in &world.stanzas[1..] {
+        let outcome = match &*stanza.to {
+            "a.test" => "resource-constraint",
+            _ => "delivered",
+        };
+        assert_eq!(stanza.outcomes, [outcome], "{stanza:?}");
+    }
+    assert_eq!(world.dispatcher.pending.total().bytes, 0);
 }
 
 #[tokio::test(start_paused = true)]

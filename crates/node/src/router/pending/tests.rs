@@ -6,12 +6,13 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use switchyard_listener::{
-    CloseReason, Delivery, Domain, Origin, Outbox, OutboxLimits, Progress, Sender,
+    CloseReason, Delivery, Domain, Origin, Outbox, OutboxLimits, OutboxShare, Progress, Sender,
 };
 
 use super::{Ceiling, PendingQueues, QueueKey};
 use crate::config::WaitingLimits;
 use crate::router::batch::{Batch, Envelope};
+use crate::router::route::Sink;
 
 const LIMITS: WaitingLimits = WaitingLimits {
     node: 4 * 1024 * 1024,
@@ -231,6 +232,39 @@ fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
         let (sender, to) = (new_sender(), domain("restarting.example"));
         let taken = (0..modest).take_while(|_| push(&room, &to, run(&sender, 0, 1, 1000)));
         assert_eq!(taken.count(), modest, "beside {greedy} greedy ones");
+    }
+}
+
+#[test]
+fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
+    let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+    let mut stalled = Vec::new();
+    while !room.is_above(Ceiling::Low) {
+        let (sender, to) = (new_sender(), domain(&format!("d{}.example", stalled.len())));
+        let next = || batch(&to, run(&sender, 0, 1, 1000));
+        while room.push_below(Ceiling::Low, &to, next()).is_none() {
+            room.note_blocked(&to, &Sink::Outbox(Arc::clone(&sender.outbox)));
+        }
+        stalled.push(to);
+    }
+    assert!(room.total().bytes <= LIMITS.node / 4 * 3);
+    assert!(!room.is_above(Ceiling::High));
+    let (sender, away) = (new_sender(), domain("away.example"));
+    for _ in 0..60 {
+        let next = batch(&away, run(&sender, 0, 1, 1000));
+        assert!(room.push_below(Ceiling::Low, &away, next).is_none());
+    }
+    for to in stalled.iter().chain([&away]) {
+        while room.pop(to).is_some() {}
+        assert!(room.end(to));
+    }
+
+    // Only what the outboxes hold beyond their own budget is left to count.
+    let mut outboxes = OutboxShare::new(Arc::clone(&room.outboxes));
+    let full = switchyard_listener::OutboxAccount::DEFAULT_BYTES + LIMITS.node / 4 * 3;
+    for (held, is_above) in [(full - 2048, false), (full, true)] {
+        outboxes.set(held);
+        assert_eq!(room.is_above(Ceiling::Low), is_above);
     }
 }
 

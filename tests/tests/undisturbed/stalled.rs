@@ -1,0 +1,117 @@
+//! Stalled pairs stay within the memory budgets, and do not stop a healthy pair (contract D4, G3).
+
+use std::io::{ErrorKind, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use socket2::SockRef;
+use switchyard_tests::{Cluster, Node, PATIENCE, eventually, http};
+
+use super::usage::{metric, resident};
+
+const PAIRS: usize = 300;
+const OUTBOXES: u64 = 8 << 20;
+const WAITING: u64 = 24 << 20;
+/// What one stalled sender writes at most. It bounds the kernel's socket memory.
+const FLOOD: usize = 1 << 20;
+
+#[test]
+fn contract_d4_g3_stalled_pairs_fit_the_budgets_and_a_healthy_pair_flows() -> Result<()> {
+    stall_pairs(1)
+}
+
+#[test]
+fn contract_d4_g3_the_same_holds_across_nodes() -> Result<()> {
+    stall_pairs(2)
+}
+
+fn stall_pairs(nodes: usize) -> Result<()> {
+    let _turn = crate::undisturbed();
+    let mut cluster = Cluster::prepare(nodes)?;
+    for node in cluster.iter() {
+        node.edit(|text| {
+            text.replace("hold = ", "write_timeout = 86400000\nhold = ")
+                .replace("[node]", &format!("[node]\nmax_outbox_bytes = {OUTBOXES}"))
+                + &format!("\n[waiting]\nmax_bytes = {WAITING}\n")
+        })?;
+    }
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let (first, last) = (&cluster[0], &cluster[nodes - 1]);
+        let connect = |node: &Node, end: &str| -> Result<Vec<_>> {
+            let one = |pair| Ok(node.connect(&format!("{end}{pair}.example"))?.into_socket());
+            (0..PAIRS).map(one).collect()
+        };
+        let (_receivers, senders) = (connect(last, "to")?, connect(first, "from")?);
+        // This also pages in the code for routing.
+        healthy_pair(first, last, "-early")?;
+        let before = [resident(first)?, resident(last)?];
+        flood(first, &senders)?;
+        for (node, before) in [first, last].into_iter().zip(before) {
+            let growth = resident(node)?.saturating_sub(before) * 1024;
+            let counted = metric(node, "switchyard_outbox_bytes")?;
+            println!("{}: grew by {growth}; {counted} in outboxes", node.name());
+            ensure!(counted > OUTBOXES / 4 * 3, "the budget is not full");
+            ensure!(growth < (OUTBOXES + WAITING) / 5 * 6, "grew by {growth}");
+        }
+        healthy_pair(first, last, "-late")
+    })
+}
+
+fn message(pair: &str, body: &str) -> String {
+    format!(
+        "<message from='from{pair}.example' to='to{pair}.example'><body>{body}</body></message>"
+    )
+}
+
+/// Writes until `node` reads from none of the senders.
+fn flood(node: &Node, senders: &[TcpStream]) -> Result<()> {
+    let mut floods = Vec::new();
+    for (pair, socket) in senders.iter().enumerate() {
+        SockRef::from(socket).set_send_buffer_size(32 * 1024)?;
+        socket.set_nonblocking(true)?;
+        let burst = message(&pair.to_string(), &"x".repeat(230)).repeat(200);
+        floods.push((socket, burst.into_bytes(), 0));
+    }
+    let mut read = 0;
+    eventually("all senders to be blocked", 4 * PATIENCE, || {
+        for (socket, burst, sent) in &mut floods {
+            while *sent < FLOOD {
+                match socket.write(&burst[*sent % burst.len()..]) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    written => *sent += written?,
+                }
+            }
+        }
+        thread::sleep(Duration::from_millis(500));
+        let before = std::mem::replace(
+            &mut read,
+            http::metric(node.config().http, "switchyard_stanzas_in_total")?,
+        );
+        let is_queued = metric(node, "switchyard_waiting_bytes")? > 0;
+        ensure!(read == before && is_queued, "{read} stanzas were read");
+        Ok(())
+    })
+}
+
+/// Sends a burst of small stanzas and a few large ones. All must arrive, in order.
+fn healthy_pair(first: &Node, last: &Node, pair: &str) -> Result<()> {
+    let mut receiver = last.connect(&format!("to{pair}.example"))?;
+    let mut sender = first.connect(&format!("from{pair}.example"))?;
+    let body = |number: usize| {
+        let length = if number % 500 == 499 { 200_000 } else { 230 };
+        number.to_string() + &"x".repeat(length)
+    };
+    let bodies: Vec<_> = (0..2000).map(body).collect();
+    let burst: String = bodies.iter().map(|it| message(pair, it)).collect();
+    thread::scope(|scope| {
+        let sending = scope.spawn(|| sender.send(&burst));
+        for (number, body) in bodies.iter().enumerate() {
+            let received = receiver.receive_message(body);
+            ensure!(received.is_ok(), "stanza {number} is missing");
+        }
+        sending.join().ok().context("the sender panicked")?
+    })
+}
