@@ -6,12 +6,13 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use switchyard_listener::{
-    CloseReason, Delivery, Domain, Origin, Outbox, OutboxLimits, Progress, Sender,
+    CloseReason, Delivery, Domain, Origin, Outbox, OutboxLimits, OutboxShare, Progress, Sender,
 };
 
-use super::{PendingQueues, QueueKey};
+use super::{Ceiling, PendingQueues, QueueKey};
 use crate::config::WaitingLimits;
 use crate::router::batch::{Batch, Envelope};
+use crate::router::route::Sink;
 
 const LIMITS: WaitingLimits = WaitingLimits {
     node: 4 * 1024 * 1024,
@@ -65,7 +66,7 @@ struct World {
 impl World {
     fn new() -> Self {
         Self {
-            room: PendingQueues::new(LIMITS, Box::new(|_, _| {})),
+            room: PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {})),
             senders: (0..3).map(|_| new_sender()).collect(),
             domains: ["a.example", "b.example"].map(domain),
             on_their_way: Default::default(),
@@ -128,7 +129,9 @@ fn batch(to: &QueueKey, delivery: Delivery) -> Batch {
 }
 
 fn push(queues: &PendingQueues, to: &QueueKey, delivery: Delivery) -> bool {
-    queues.push(to, batch(to, delivery)).is_none()
+    queues
+        .push_below(Ceiling::None, to, batch(to, delivery))
+        .is_none()
 }
 
 fn new_sender() -> Arc<Sender> {
@@ -220,7 +223,7 @@ proptest! {
 fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
     // The fewer they are, the more is left for whoever has to wait for a component that restarts.
     for (greedy, modest) in [(5, 140), (8, 60)] {
-        let room = PendingQueues::new(LIMITS, Box::new(|_, _| {}));
+        let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
         for sender in 0..greedy {
             let to = domain(&format!("slow{sender}.example"));
             let sender = new_sender();
@@ -233,8 +236,41 @@ fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
 }
 
 #[test]
+fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
+    let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+    let mut stalled = Vec::new();
+    while !room.is_above(Ceiling::Low) {
+        let (sender, to) = (new_sender(), domain(&format!("d{}.example", stalled.len())));
+        let next = || batch(&to, run(&sender, 0, 1, 1000));
+        while room.push_below(Ceiling::Low, &to, next()).is_none() {
+            room.note_blocked(&to, &Sink::Outbox(Arc::clone(&sender.outbox)));
+        }
+        stalled.push(to);
+    }
+    assert!(room.total().bytes <= LIMITS.node / 4 * 3);
+    assert!(!room.is_above(Ceiling::High));
+    let (sender, away) = (new_sender(), domain("away.example"));
+    for _ in 0..60 {
+        let next = batch(&away, run(&sender, 0, 1, 1000));
+        assert!(room.push_below(Ceiling::Low, &away, next).is_none());
+    }
+    for to in stalled.iter().chain([&away]) {
+        while room.pop(to).is_some() {}
+        assert!(room.end(to));
+    }
+
+    // Only what the outboxes hold beyond their own budget is left to count.
+    let mut outboxes = OutboxShare::new(Arc::clone(&room.outboxes));
+    let full = switchyard_listener::OutboxAccount::DEFAULT_BYTES + LIMITS.node / 4 * 3;
+    for (held, is_above) in [(full - 2048, false), (full, true)] {
+        outboxes.set(held);
+        assert_eq!(room.is_above(Ceiling::Low), is_above);
+    }
+}
+
+#[test]
 fn contract_g3_askers_who_do_not_read_share_the_room_for_replies() {
-    let room = PendingQueues::new(LIMITS, Box::new(|_, _| {}));
+    let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
     let reply = || Delivery {
         origin: None,
         ..run(&new_sender(), 0, 0, 1000)
@@ -270,7 +306,7 @@ fn contract_g3_a_queued_batch_does_not_keep_its_read_buffer_alive() {
             delivery: Delivery::reply(buffer.slice(..length), 1),
             envelope: Envelope::new(key.domain.clone(), 0),
         };
-        assert!(queues.push(&key, batch()).is_none());
+        assert!(queues.push_below(Ceiling::None, &key, batch()).is_none());
         assert!(queues.take_back(batch(), None).is_none());
         assert!(buffer.is_unique(), "{length} bytes");
     }
