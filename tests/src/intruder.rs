@@ -575,6 +575,7 @@ fn batch(first_seq: u64, domain: &str, xml: &str) -> api::LinkRequest {
         rejects_seen: 0,
         destinations: vec![destination],
         parcels: vec![parcel],
+        ack_now: false,
     };
     api::LinkRequest {
         frame: Some(api::link_request::Frame::Batch(batch)),

@@ -23,6 +23,7 @@ pub(super) fn encode<'a>(
         rejects_seen,
         destinations: names.destinations,
         parcels,
+        ack_now: false,
     }
 }
 

@@ -211,13 +211,14 @@ impl Incoming {
         if !settlements.may_write() {
             return Err(Status::unavailable("this node's lease has expired"));
         }
+        let ack_now = batch.ack_now;
         let answer = receiver
             .lock()
             .receive(self.stream, batch, |to, delivery| {
                 service.local.deliver(to, delivery)
             })?;
         self.pace.taken(bytes, Instant::now());
-        self.due |= self.pace.is_bulk();
+        self.due |= ack_now || self.pace.is_bulk();
         for to in answer.congested {
             self.note_congestion(to);
         }

@@ -10,6 +10,8 @@ use crate::peer::{Destination, Parcel, WindowLimits, batch, proto};
 
 /// Bytes charged per parcel beyond its length: its entry here, and its flow.
 const PARCEL_OVERHEAD: usize = 512;
+/// A flow with a lower limit would stall while the peer collects 32 KiB for one acknowledgement.
+const SMALL_FLOW: usize = 64 * 1024;
 
 /// Parcels on their way over a link: those to be sent, those sent and not acknowledged yet, and
 /// those that the peer holds and has not written yet.
@@ -91,9 +93,8 @@ impl Window {
             self.full = true;
             return Err(parcel);
         }
+        self.flows.set_limit(self.flow_limit());
         let (account, bytes) = (self.share.account(), parcel.delivery.bytes.len());
-        self.flows
-            .set_limit(self.limits.destination_bytes.min(account.part()));
         let Some(flow) = self.flows.admit(&parcel.to, parcel.lineup, bytes) else {
             return Err(parcel);
         };
@@ -156,7 +157,16 @@ impl Window {
         }
         let parcels = self.entries.range(start..self.sent).flatten();
         let first_seq = self.first + start as u64;
-        Some(batch::encode(first_seq, self.rejects_seen, parcels))
+        Some(proto::Batch {
+            ack_now: self.flow_limit() < SMALL_FLOW,
+            ..batch::encode(first_seq, self.rejects_seen, parcels)
+        })
+    }
+
+    /// The bytes that may be in flight to one destination.
+    fn flow_limit(&self) -> usize {
+        let part = self.share.account().part();
+        self.limits.destination_bytes.min(part)
     }
 
     /// Holds what the peer has taken, and forgets what it has written.

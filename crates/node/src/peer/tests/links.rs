@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchyard_listener::Progress;
+use switchyard_listener::{OutboxAccount, OutboxShare, Progress};
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
@@ -12,8 +12,9 @@ use tonic::Code;
 use super::super::hello::{self, Position};
 use super::super::proto::link_client::LinkClient;
 use super::super::proto::{Hello, LinkRequest, link_request::Frame};
+use super::super::sending::LinkState;
 use super::super::transport::endpoint;
-use super::super::{Link, Outcome, PeersConfig, ReturnReason, SendError, Timings};
+use super::super::{Link, Outcome, PeersConfig, ReturnReason, SendError, Timings, WindowLimits};
 use super::fixture::{Node, STANZA, destination, life, parcel, parcel_of, send, until_open};
 use super::proxy::Proxy;
 
@@ -516,4 +517,17 @@ async fn hellos_that_cannot_be_served_are_refused_in_words() {
         h.sender.as_mut().expect("a sender").attempt = 6;
     };
     assert_eq!(answer(&two, later).await, Code::Ok);
+}
+
+#[test]
+fn contract_d4_a_sender_that_is_short_of_memory_asks_for_acknowledgements_at_once() {
+    let account = Arc::new(OutboxAccount::default());
+    let mut others = OutboxShare::new(Arc::clone(&account));
+    let mut state = LinkState::new(WindowLimits::default(), Instant::now(), Duration::ZERO);
+    state.window.charge_to(account);
+    for (held, ack_now) in [(0, false), (OutboxAccount::DEFAULT_BYTES, true)] {
+        others.set(held);
+        assert!(state.window.push(parcel(destination(0), 1, 20)).is_ok());
+        assert_eq!(state.window.take_batch(1024).unwrap().ack_now, ack_now);
+    }
 }
