@@ -91,13 +91,16 @@ pub(super) fn peers(
     outboxes: Arc<OutboxAccount>,
 ) -> PeersConfig {
     let cluster = cluster_name(config);
-    PeersConfig {
+    let mut peers = PeersConfig {
         dialer,
         meters,
         outboxes,
         gate: Some(registry.peer_gate()),
         ..PeersConfig::new(cluster, registry.node_id(), config.node.name.clone())
-    }
+    };
+    // A longer backlog on a link would take the memory of outboxes, and delay healthy traffic behind it.
+    peers.window.bytes = peers.window.bytes.min(config.node.max_outbox_bytes / 8);
+    peers
 }
 
 fn cluster_name(config: &Config) -> String {
