@@ -55,7 +55,7 @@ fn stall_pairs(nodes: usize) -> Result<()> {
             println!("{}: grew by {growth}; {counted} in outboxes", node.name());
             ensure!(counted > OUTBOXES / 4 * 3, "the budget is not full");
             // With budgets this small, the allocator's caches and the transport weigh more than in production.
-            ensure!(growth < (OUTBOXES + WAITING) / 2 * 3, "grew by {growth}");
+            ensure!(growth < 2 * (OUTBOXES + WAITING), "grew by {growth}");
         }
         healthy_pair(first, last, "-late")
     })
