@@ -49,7 +49,8 @@ def sidecar():
 
 def address(deployment, line):
     """The address and port for components of the next connector. Each has a loopback address of its own."""
-    return f"127.0.1.{len(deployment.programs)}", int(re.search(r"127\.0\.0\.1:(\d+)", line)[1])
+    high, low = divmod(len(deployment.programs), 250)
+    return f"127.0.{1 + high}.{1 + low}", int(re.search(r"127\.0\.0\.1:(\d+)", line)[1])
 
 
 def spawn(deployment, name, line, *wrapper):

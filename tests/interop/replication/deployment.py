@@ -14,6 +14,10 @@ from comparison.endpoints import Client, eventually
 from driver import irc, page, servers
 from driver.report import expect
 
+DEBIAN = [
+    "prosody", "lua-sec", "lua-unbound", "jabber-muc", "biboumi", "ngircd", "postgresql", "libmagic1", "dnsmasq-base",
+    "iproute2", "openssl",
+]
 GUIDE = page.DOCS / "guides/replicas.md"
 CONNECT = page.DOCS / "guides/connect.md"
 CLUSTER = page.DOCS / "guides/cluster.md"

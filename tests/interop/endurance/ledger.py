@@ -1,0 +1,191 @@
+"""Every message and fault of a soak run, and whether the manual allows what became of each message. No I/O."""
+
+import collections
+import dataclasses
+import enum
+import math
+from collections.abc import Iterator
+
+# How long before a fault a message can have been sent and still be under way, on a loaded machine.
+IN_FLIGHT = 5.0
+# How long it takes the others to notice that a process on the same machine has exited.
+NOTICE = 1.0
+# How long nodes can keep routing to a dead node.
+LEASE = 15.0
+
+
+class Place(enum.Enum):
+    SERVER = "a user of the XMPP server"
+    CONNECTOR = "a component behind a connector"
+    IRC = "a user of the IRC server"
+
+
+@dataclasses.dataclass(frozen=True)
+class Member:
+    name: str
+    place: Place
+
+
+@dataclasses.dataclass(frozen=True)
+class Flow:
+    """Members who all write to each other: in a room of the gateway `name`, or directly."""
+
+    name: str
+    members: tuple[Member, ...]
+    is_room: bool
+    # "uplink" or "s2s"; None inside the cluster.
+    route: str | None
+
+    def receivers(self, sender: Member) -> list[Member]:
+        is_reflected = self.is_room and sender.place is Place.SERVER
+        return [it for it in self.members if it != sender or is_reflected]
+
+
+@dataclasses.dataclass
+class Fault:
+    # "node", "gateway" or "server"
+    kind: str
+    is_kill: bool
+    target: str
+    began: float
+    exited: float = math.inf
+    recovered: float = math.inf
+
+    @property
+    def label(self) -> str:
+        return f"{self.kind} {'kill' if self.is_kill else 'restart'}"
+
+    def concerns(self, flow: Flow) -> bool:
+        return {"node": True, "gateway": flow.name == self.target, "server": flow.route is not None}[self.kind]
+
+
+@dataclasses.dataclass
+class Message:
+    text: str
+    flow: Flow
+    sender: Member
+    sent: float
+    receivers: set[Member] = dataclasses.field(default_factory=set)
+    bounce: str | None = None
+
+
+@dataclasses.dataclass(frozen=True)
+class Failure:
+    kind: str
+    detail: str
+
+
+def documented_loss(message: Message, receiver: Member, fault: Fault) -> str | None:
+    """The case of docs/guides/high-availability.md or replicas.md that lets `receiver` miss it without an error."""
+    flow, sender = message.flow, message.sender
+    was_under_way = message.sent <= fault.exited + NOTICE
+    # Somebody has it, or it never was a stanza: the loss is on the way from the room to an occupant.
+    has_reached_room = flow.is_room and (bool(message.receivers) or sender.place is Place.IRC)
+    if fault.kind == "node" and fault.is_kill:
+        if sender.place is Place.SERVER and was_under_way and not has_reached_room:
+            return "a killed node had read it from the server"
+        if flow.is_room and receiver.place is Place.SERVER and message.sent <= fault.exited + LEASE:
+            # With an IRC user in the room, a message that only went missing on the way back still has a receiver.
+            if has_reached_room or all(it.place is Place.SERVER for it in flow.members):
+                return "a room's broadcast was at a killed node"
+    elif fault.kind == "gateway":
+        if was_under_way:
+            return "the gateway stopped before it had passed it on"
+        if has_reached_room and receiver.place is Place.SERVER:
+            return "said before the new gateway had joined the receiver"
+    elif fault.kind == "server":
+        if was_under_way and (receiver.place is Place.SERVER or not has_reached_room):
+            return "the server stopped before it had passed it on"
+        if has_reached_room and receiver.place is Place.SERVER:
+            return "said before the receiver had logged in and joined again"
+    return None
+
+
+def explains_bounce(message: Message, fault: Fault) -> bool:
+    if fault.kind == "node" and not fault.is_kill:
+        # Contract C4: Prosody bounces what it wrote to a closing s2s stream.
+        return (message.flow.route, message.sender.place, message.bounce) == (
+            "s2s", Place.SERVER, "recipient-unavailable")
+    return True
+
+
+class Ledger:
+    def __init__(self) -> None:
+        self.messages: dict[str, Message] = {}
+        self.unjudged: collections.deque[Message] = collections.deque()
+        self.faults: list[Fault] = []
+        self.failures: list[Failure] = []
+        # When the newest message that got from one member to another was sent.
+        self.latest: dict[tuple[Flow, Member, Member], float] = {}
+        self.outcomes: collections.Counter[str] = collections.Counter()
+        self.bounces: collections.Counter[str] = collections.Counter()
+        self.documented: collections.Counter[str] = collections.Counter()
+
+    def fail(self, kind: str, detail: str) -> None:
+        self.failures.append(Failure(kind, detail))
+
+    def send(self, flow: Flow, sender: Member, now: float) -> str:
+        """Returns the text, which is also the stanza's id."""
+        message = Message(f"soak-{len(self.messages)}", flow, sender, now)
+        self.messages[message.text] = message
+        self.unjudged.append(message)
+        return message.text
+
+    def receive(self, text: str, receiver: Member) -> None:
+        if message := self.messages.get(text):
+            if receiver in message.receivers:
+                self.fail("duplicate", f"{receiver.name} again received {self.describe(message)}")
+            message.receivers.add(receiver)
+            pair = (message.flow, message.sender, receiver)
+            self.latest[pair] = max(message.sent, self.latest.get(pair, -math.inf))
+
+    def bounce(self, text: str, receiver: Member, condition: str) -> None:
+        if (message := self.messages.get(text)) and message.sender == receiver:
+            message.bounce = condition
+
+    def silent_pairs(self, flow: Flow, since: float) -> list[str]:
+        """The senders and receivers between whom nothing has arrived that was sent after `since`."""
+        return [f"{sender.name} to {receiver.name}" for sender in flow.members for receiver in flow.receivers(sender)
+                if self.latest.get((flow, sender, receiver), -math.inf) < since]
+
+    def stranded(self, flows: list[Flow], since: float) -> list[Flow]:
+        """Call this when the time for recovery is over. Records a failure for each flow that it returns."""
+        found = [flow for flow in flows if self.silent_pairs(flow, since)]
+        for flow in found:
+            self.fail("stranded user", f"{flow.name}: nothing from {', '.join(self.silent_pairs(flow, since))}")
+        return found
+
+    def judge(self, sent_before: float) -> None:
+        while self.unjudged and self.unjudged[0].sent < sent_before:
+            message = self.unjudged.popleft()
+            self.outcomes[self.outcome(message)] += 1
+
+    def outcome(self, message: Message) -> str:
+        faults = list(self.faults_around(message))
+        if message.bounce:
+            self.bounces[message.bounce] += 1
+            if not any(explains_bounce(message, fault) for fault in faults):
+                self.fail("unexplained bounce", f"{message.bounce} for {self.describe(message)}")
+            return "bounced"
+        missing = [it for it in message.flow.receivers(message.sender) if it not in message.receivers]
+        if not missing:
+            return "delivered"
+        cases = {it: next(filter(None, (documented_loss(message, it, fault) for fault in faults)), None)
+                 for it in missing}
+        if names := [it.name for it, case in cases.items() if case is None]:
+            self.fail("silent loss", f"{', '.join(names)} never received {self.describe(message)}")
+            return "lost silently"
+        self.documented[str(cases[missing[0]])] += 1
+        return "lost as documented"
+
+    def faults_around(self, message: Message) -> Iterator[Fault]:
+        for fault in self.faults:
+            if fault.concerns(message.flow) and fault.began - IN_FLIGHT <= message.sent <= fault.recovered:
+                yield fault
+
+    def describe(self, message: Message) -> str:
+        text = f"{message.text} from {message.sender.name} in {message.flow.name}"
+        for number, fault in reversed(list(enumerate(self.faults, 1))):
+            if fault.began - IN_FLIGHT <= message.sent:
+                return f"{text}, sent {message.sent - fault.began:+.1f} s from fault {number} ({fault.label})"
+        return f"{text}, sent before the first fault"

@@ -1,0 +1,103 @@
+"""Each kind of failure is found, and the documented cases are not failures. In tests/interop:
+
+    python3 -m unittest endurance.test_verdicts
+"""
+
+import unittest
+
+from .growth import MIB, NODE_MEMORY, Growth
+from .ledger import Fault, Flow, Ledger, Member, Place
+
+ANNA, BEN = Member("anna", Place.SERVER), Member("ben", Place.SERVER)
+BOT, OTHER_BOT = Member("bot", Place.CONNECTOR), Member("other", Place.CONNECTOR)
+WITNESS = Member("witness", Place.IRC)
+ROOM = Flow("irc", (ANNA, BEN, WITNESS), True, "uplink")
+CHAT = Flow("bot", (ANNA, BOT), False, "s2s")
+INSIDE = Flow("cluster", (BOT, OTHER_BOT), False, None)
+BEFORE, UNDER_WAY, RECOVERING, AFTER = 90, 99, 110, 131
+
+
+def fault(kind: str, is_kill: bool = True, target: str = "irc") -> Fault:
+    return Fault(kind, is_kill, target, began=100, exited=101, recovered=130)
+
+
+def failures(event: Fault, flow: Flow, sender: Member, sent: float, *heard: Member, bounce: str = "") -> list[str]:
+    ledger = Ledger()
+    ledger.faults.append(event)
+    text = ledger.send(flow, sender, sent)
+    for member in heard:
+        ledger.receive(text, member)
+    if bounce:
+        ledger.bounce(text, sender, bounce)
+    ledger.judge(sent + 1)
+    return [it.kind for it in ledger.failures]
+
+
+def growth(*lives: list[int]) -> list[str]:
+    samples = Growth()
+    for life, values in enumerate(lives):
+        for value in values:
+            samples.add(NODE_MEMORY, "node1", value * MIB, life)
+    return samples.failures()
+
+
+class Messages(unittest.TestCase):
+    def test_documented_losses(self) -> None:
+        for case in [
+            (fault("node"), CHAT, ANNA, UNDER_WAY),
+            (fault("node"), ROOM, ANNA, RECOVERING, WITNESS),
+            (fault("gateway"), ROOM, ANNA, UNDER_WAY),
+            (fault("gateway", False), ROOM, WITNESS, RECOVERING),
+            (fault("server"), CHAT, BOT, UNDER_WAY),
+            (fault("server"), ROOM, ANNA, RECOVERING, ANNA, WITNESS),
+        ]:
+            with self.subTest(case):
+                self.assertEqual(failures(*case), [])
+
+    def test_silent_losses(self) -> None:
+        for case in [
+            (fault("node"), CHAT, ANNA, BEFORE),
+            (fault("node"), CHAT, ANNA, RECOVERING),
+            (fault("node"), CHAT, BOT, UNDER_WAY),
+            (fault("node"), INSIDE, BOT, UNDER_WAY),
+            (fault("node"), ROOM, ANNA, RECOVERING),
+            (fault("node", False), CHAT, ANNA, UNDER_WAY),
+            (fault("gateway"), ROOM, ANNA, RECOVERING),
+            (fault("gateway"), ROOM, WITNESS, AFTER),
+            (fault("gateway", target="other"), ROOM, ANNA, UNDER_WAY),
+            (fault("server"), CHAT, BOT, RECOVERING),
+            (fault("server"), INSIDE, BOT, UNDER_WAY),
+            (fault("server"), ROOM, ANNA, UNDER_WAY, ANNA, BEN),
+        ]:
+            with self.subTest(case):
+                self.assertEqual(failures(*case), ["silent loss"])
+
+    def test_duplicate(self) -> None:
+        self.assertEqual(failures(fault("node"), CHAT, ANNA, UNDER_WAY, BOT, BOT), ["duplicate"])
+
+    def test_bounces(self) -> None:
+        timeout, unexplained = "remote-server-timeout", ["unexplained bounce"]
+        self.assertEqual(failures(fault("node"), CHAT, ANNA, RECOVERING, bounce=timeout), [])
+        self.assertEqual(failures(fault("node"), CHAT, ANNA, AFTER, bounce=timeout), unexplained)
+        self.assertEqual(failures(fault("node", False), CHAT, ANNA, UNDER_WAY, bounce=timeout), unexplained)
+        self.assertEqual(failures(fault("node", False), CHAT, ANNA, UNDER_WAY, bounce="recipient-unavailable"), [])
+
+    def test_a_user_who_can_write_but_not_read_is_stranded(self) -> None:
+        ledger = Ledger()
+        ledger.receive(ledger.send(CHAT, BOT, 1), ANNA)
+        ledger.receive(ledger.send(CHAT, ANNA, 3), BOT)
+        self.assertEqual(ledger.stranded([CHAT], since=0), [])
+        self.assertEqual(ledger.stranded([CHAT], since=2), [CHAT])
+        self.assertEqual([it.kind for it in ledger.failures], ["stranded user"])
+
+
+class Resources(unittest.TestCase):
+    def test_warm_up_and_peaks_are_not_growth(self) -> None:
+        self.assertEqual(growth([1, 10, 10, 11, 10, 40, 11], [1, 10, 10, 10, 10, 10, 40]), [])
+
+    def test_a_leak_that_each_restart_frees(self) -> None:
+        self.assertEqual(len(growth(*[list(range(10, 30, 2))] * 3)), 3)
+
+    def test_growth_that_survives_restarts(self) -> None:
+        [failure] = growth(*([value] * 3 for value in range(10, 30, 2)))
+        self.assertIn("over the run", failure)

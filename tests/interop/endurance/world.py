@@ -1,0 +1,228 @@
+"""The deployment of `replicas` with steady traffic: starts it, breaks it, and waits for it to recover."""
+
+import asyncio
+import os
+import pathlib
+import signal
+import time
+import urllib.request
+from collections.abc import Awaitable, Callable
+
+from driver import page, servers
+from driver.report import expect
+from replication import connectors, rooms
+from replication.copies import Copies
+from replication.deployment import HOST, NODES, SECRET, USERS, ZONES, Deployment
+from replication.gateway import Gateway
+from replication.groups import REGISTRATION, Groups
+
+from . import growth
+from .ledger import Fault, Flow, Ledger
+from .people import Bot, IrcUser, Person, User
+
+# The longest that any step of a recovery may take. Only something broken takes so long, even on a loaded machine.
+RECOVERY_SECONDS = 120
+# The pause between a member's messages. biboumi passes on one a second for each user.
+ROOM_PAUSE, DIRECT_PAUSE = 2.0, 0.25
+
+
+async def patiently(step: Callable[[], Awaitable[object]]) -> None:
+    """Repeats `step` until it succeeds. Raises its last error when the time for recovery is over."""
+    deadline = time.monotonic() + RECOVERY_SECONDS
+    while True:
+        try:
+            await asyncio.wait_for(step(), RECOVERY_SECONDS)
+            return
+        except (AssertionError, OSError):
+            if time.monotonic() > deadline:
+                raise
+        await asyncio.sleep(1)
+
+
+def is_running(pid: int) -> bool:
+    try:
+        return pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except OSError:
+        return False
+
+
+class Conference(Copies):
+    """Two copies of jabber-muc, as commands on the gateways' listener."""
+
+    def __init__(self, deployment: Deployment, route: str) -> None:
+        super().__init__(deployment, route, f"rooms.{ZONES[route]}")
+        self.room = f"lobby@{self.domain}"
+
+    def start(self, copy: int) -> servers.Program:
+        home = self.deployment.directory / f"{self.domain}-{copy}"
+        home.mkdir(exist_ok=True)
+        line = page.changed(connectors.command(), {
+            "irc.chat.example": self.domain,
+            "biboumi /etc/biboumi/biboumi.cfg": f"/usr/sbin/mu-conference -c {home}/muc.xml"})
+        address, port = connectors.address(self.deployment, line)
+        (home / "muc.xml").write_text(
+            rooms.CONFIG.format(domain=self.domain, address=address, port=port, secret=SECRET, home=home, node=copy))
+        return connectors.spawn(self.deployment, home.name, line)
+
+
+class World:
+    def __init__(self, deployment: Deployment, ledger: Ledger) -> None:
+        self.deployment, self.ledger = deployment, ledger
+        self.users = [User(ledger, name) for name in USERS[:3]]
+        self.bots: list[Bot] = []
+        self.gateways: dict[str, Gateway | Groups | Conference] = {}
+        self.flows: dict[Flow, list[Person]] = {}
+        self.listeners: list[asyncio.Task[None]] = []
+        self.speakers: list[asyncio.Task[None]] = []
+        # The process that should be running each gateway.
+        self.commands: dict[str, int] = {}
+
+    async def start(self) -> None:
+        deployment = self.deployment
+        await deployment.start()
+        await asyncio.gather(*(user.log_in() for user in self.users))
+        gateways = [*(Gateway(deployment, it) for it in ZONES), Groups(deployment, "uplink"),
+                    Conference(deployment, "uplink")]
+        await asyncio.gather(*map(self.add_gateway, gateways))
+        for user, node, (route, zone) in zip(self.users, NODES, ZONES.items()):
+            bot = Bot(self.ledger, f"bot.{zone}", connectors.start(deployment, f"bot.{zone}", connectors.rooms(node)))
+            await patiently(bot.connect)
+            self.bots.append(bot)
+            flow = self.add_flow(bot.member.name, [user, bot], False, route)
+            user.addresses[flow], bot.addresses[flow] = bot.endpoint.jid, f"{user.member.name}@{HOST}"
+        flow = self.add_flow("the cluster", [*self.bots], False, None)
+        for bot, other in zip(self.bots, reversed(self.bots)):
+            bot.addresses[flow] = other.endpoint.jid
+        await self.join(list(self.flows))
+        self.speakers = [asyncio.create_task(self.speak(flow)) for flow in self.flows]
+
+    def add_flow(self, name: str, people: list[Person], is_room: bool, route: str | None) -> Flow:
+        flow = Flow(name, tuple(it.member for it in people), is_room, route)
+        self.flows[flow] = people
+        return flow
+
+    async def add_gateway(self, gateway: Gateway | Groups | Conference) -> None:
+        self.gateways[gateway.domain] = gateway
+        people: list[Person] = [*self.users]
+        for copy, roles in enumerate([("active",), ("active", "standby")]):
+            gateway.connectors[copy] = gateway.start(copy)
+            await patiently(lambda roles=roles: self.deployment.instances(gateway.domain, *roles))
+        await patiently(lambda: self.find_command(gateway))
+        if isinstance(gateway, Gateway):
+            witness = IrcUser(self.ledger, "witness")
+            await witness.user.join(gateway.ircd)
+            self.listeners.append(asyncio.create_task(witness.listen()))
+            people.append(witness)
+        if isinstance(gateway, Groups):
+            for user in self.users:
+                await patiently(lambda user=user: self.register(user, gateway))
+        self.add_flow(gateway.domain, people, True, gateway.route)
+
+    async def register(self, user: User, gateway: Groups) -> None:
+        assert "Slidge has successfully started" in gateway.connectors[0].log.read_text(), "slidge has not started"
+        request = user.endpoint.post("iq", gateway.domain, REGISTRATION, type="set")
+        expect((await user.endpoint.expect_id("its registration", request)).get("type"), "result")
+
+    async def join(self, flows: list[Flow]) -> None:
+        await asyncio.gather(*(
+            patiently(lambda user=user, flow=flow: user.join(flow, self.gateways[flow.name].room))
+            for flow in flows if flow.is_room for user in self.users))
+
+    async def speak(self, flow: Flow) -> None:
+        while True:
+            for person in self.flows[flow]:
+                person.say(flow)
+                await asyncio.sleep((ROOM_PAUSE if flow.is_room else DIRECT_PAUSE) / len(flow.members))
+
+    async def find_command(self, gateway: Copies) -> None:
+        running = [(copy, pid) for copy in gateway.connectors for pid in gateway.pids(copy)[-1:] if is_running(pid)]
+        assert len(running) == 1, f"{len(running)} copies of {gateway.domain} are running"
+        [(gateway.active, self.commands[gateway.domain])] = running
+
+    async def cause(self, fault: Fault, downtime: float) -> None:
+        """Returns when the target or its replacement is running."""
+        if fault.kind == "gateway":
+            gateway, pid = self.gateways[fault.target], self.commands[fault.target]
+            if fault.is_kill:
+                os.kill(pid, signal.SIGKILL)
+            else:
+                await self.stop(gateway.connectors[gateway.active], fault)
+                gateway.connectors[gateway.active] = gateway.start(gateway.active)
+            while is_running(pid):
+                await asyncio.sleep(0.05)
+            fault.exited = time.monotonic()
+            await patiently(lambda: self.find_command(gateway))
+            await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
+            return
+        program = next(it for it in reversed(self.deployment.programs) if it.name == fault.target)
+        await self.stop(program, fault)
+        fault.exited = time.monotonic()
+        await asyncio.sleep(downtime)
+        if fault.kind == "server":
+            self.deployment.spawn(program.name, *program.process.args)
+            await asyncio.gather(*(patiently(user.log_in) for user in self.users))
+            await self.join(list(self.flows))
+        await patiently(self.deployment.start_nodes)
+
+    async def stop(self, program: servers.Program, fault: Fault) -> None:
+        self.deployment.killed.append(program)
+        program.process.send_signal(signal.SIGKILL if fault.is_kill else signal.SIGTERM)
+        deadline = time.monotonic() + RECOVERY_SECONDS
+        while program.process.poll() is None:
+            if time.monotonic() > deadline:
+                self.deployment.kill(program)
+            await asyncio.sleep(0.05)
+        if not fault.is_kill and fault.kind != "server" and program.process.returncode != 0:
+            self.ledger.fail("process", f"{program.name} ended with {program.process.returncode} after SIGTERM")
+
+    async def recover(self) -> None:
+        """Waits until every member hears every other. Stranded users rejoin by hand, so that the run can go on."""
+        since = time.monotonic()
+        while time.monotonic() < since + RECOVERY_SECONDS:
+            if not any(self.ledger.silent_pairs(flow, since) for flow in self.flows):
+                return
+            await asyncio.sleep(0.25)
+        await self.join(self.ledger.stranded(list(self.flows), since))
+
+    async def check_processes(self) -> None:
+        """Records whatever has ended without a fault, and replaces it where possible."""
+        for program in self.deployment.programs:
+            if program.process.poll() is not None and program not in self.deployment.killed:
+                self.deployment.killed.append(program)
+                self.ledger.fail("process", f"{program.name} exited with {program.process.returncode}")
+        await patiently(self.deployment.start_nodes)
+        for domain, gateway in self.gateways.items():
+            if not is_running(self.commands[domain]):
+                self.ledger.fail("process", f"the command of {domain} ended without a fault")
+                await patiently(lambda gateway=gateway: self.find_command(gateway))
+        for bot in self.bots:
+            if not bot.is_connected:
+                self.ledger.fail("process", f"the stream of {bot.member.name} ended: {bot.endpoint.ended}")
+                await patiently(bot.connect)
+        for task in self.listeners + self.speakers:
+            if task.done():
+                task.result()
+
+    def sample(self, samples: growth.Growth) -> None:
+        total = 0
+        for program in self.deployment.programs:
+            name, pid = program.name, program.process.pid
+            if program.process.poll() is not None or not (name in NODES or name.endswith("-connector")):
+                continue
+            # File-backed pages are left out: the kernel loads and evicts the program's code as it likes.
+            status = dict(line.split(":", 1) for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines())
+            memory = sum(int(status[key].split()[0]) for key in ("RssAnon", "VmSwap")) * 1024
+            descriptors = len(os.listdir(f"/proc/{pid}/fd"))
+            if name not in NODES:
+                samples.add(growth.CONNECTOR_MEMORY, name, memory, pid)
+                samples.add(growth.CONNECTOR_DESCRIPTORS, name, descriptors, pid)
+                continue
+            total += descriptors
+            samples.add(growth.NODE_MEMORY, name, memory, pid)
+            samples.add(growth.NODE_DESCRIPTORS, name, descriptors, pid)
+            files = (self.deployment.directory / name).rglob("*")
+            samples.add(growth.DATA_DIRECTORY, name, sum(it.stat().st_size for it in files))
+            with urllib.request.urlopen(f"http://{NODES[name]}:7391/metrics", timeout=RECOVERY_SECONDS) as response:
+                joins = response.read().decode().partition("\nswitchyard_room_joins ")[2].split()[0]
+            samples.add(growth.ROOM_JOINS, name, int(float(joins)))
+        samples.add(growth.CLUSTER_DESCRIPTORS, "the cluster", total)
