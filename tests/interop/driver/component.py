@@ -3,12 +3,34 @@ through expat, and comments, processing instructions and text between stanzas ar
 
 import asyncio
 import hashlib
+import re
+import socket
 import xml.etree.ElementTree as ET
 from xml.sax.saxutils import quoteattr
 
 ACCEPT = "jabber:component:accept"
 STREAMS = "http://etherx.jabber.org/streams"
 STANZAS = "urn:ietf:params:xml:ns:xmpp-stanzas"
+
+
+def handshake(stream_id: str, secret: str) -> str:
+    return f"<handshake>{hashlib.sha1((stream_id + secret).encode()).hexdigest()}</handshake>"
+
+
+def read_until(stream: socket.socket, pattern: bytes) -> re.Match[bytes]:
+    received = b""
+    while not (found := re.search(pattern, received)):
+        if not (chunk := stream.recv(65536)):
+            raise ConnectionError(f"the stream ended: {received!r}")
+        received += chunk
+    return found
+
+
+def authenticate(stream: socket.socket, domain: str, secret: str) -> None:
+    """Makes a component of a blocking socket."""
+    stream.sendall(f"<stream:stream xmlns='{ACCEPT}' xmlns:stream='{STREAMS}' to='{domain}'>".encode())
+    stream.sendall(handshake(read_until(stream, rb"""\bid=['"](.+?)['"].*?>""")[1].decode(), secret).encode())
+    read_until(stream, rb"<handshake\s*/>")
 
 
 class Component:
@@ -27,8 +49,7 @@ class Component:
         self.open_stream(f"xmlns='{ACCEPT}'")
         self.task = asyncio.create_task(self.read())
         await self.until(lambda: self.stream is not None)
-        digest = hashlib.sha1((self.stream.get("id") + secret).encode()).hexdigest()
-        self.send(f"<handshake>{digest}</handshake>")
+        self.send(handshake(self.stream.get("id"), secret))
         await self.receive(lambda element: element.tag == f"{{{ACCEPT}}}handshake")
 
     def open_stream(self, attributes):

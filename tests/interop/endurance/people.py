@@ -78,17 +78,19 @@ class User(XmppPerson):
         self.attach(client)
         client.post("presence", None)
 
-    async def join(self, flow: Flow, room: str) -> None:
-        """Makes one attempt."""
+    async def join(self, flow: Flow, room: str, suffix: str = "") -> None:
+        """After the server was killed, a room can still hold the nickname for the previous session."""
         def is_response(stanza: ET.Element) -> bool:
             is_own = stanza.get("from") == occupant or "110" in codes(stanza)
             return stanza.get("from", "").startswith(room) and bool(condition(stanza) or is_own) and (
                 stanza.get("type") != "unavailable")
 
-        occupant = f"{room}/{self.member.name}"
+        occupant = f"{room}/{self.member.name}{suffix}"
         self.endpoint.unclaimed[:] = [it for it in self.endpoint.unclaimed if not is_response(it)]
         self.endpoint.post("presence", occupant, JOIN)
         response = await asyncio.wait_for(self.endpoint.receive(is_response), JOIN_RETRY_SECONDS)
+        if condition(response) == "conflict" and len(suffix) < 3:
+            return await self.join(flow, room, f"{suffix}_")
         assert not condition(response), f"{occupant}: {condition(response)}"
         self.addresses[flow] = room
 

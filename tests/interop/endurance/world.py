@@ -76,6 +76,9 @@ class World:
         self.speakers: list[asyncio.Task[None]] = []
         # The process that should be running each gateway.
         self.commands: dict[str, int] = {}
+        # slidge drops an occupant without a presence when a killed server's unconfirmed stanzas bounce. The nodes learn
+        # that the session is gone only when the next slidge writes to it.
+        self.has_stale_joins = False
 
     async def start(self) -> None:
         deployment = self.deployment
@@ -84,7 +87,7 @@ class World:
         gateways = [*(Gateway(deployment, it) for it in ZONES), Groups(deployment, "uplink"),
                     Conference(deployment, "uplink")]
         await asyncio.gather(*map(self.add_gateway, gateways))
-        for user, node, (route, zone) in zip(self.users, NODES, ZONES.items()):
+        for user, node, (route, zone) in zip(self.users, ("node1", "node3"), ZONES.items()):
             bot = Bot(self.ledger, f"bot.{zone}", connectors.start(deployment, f"bot.{zone}", connectors.rooms(node)))
             await patiently(bot.connect)
             self.bots.append(bot)
@@ -151,6 +154,7 @@ class World:
             while is_running(pid):
                 await asyncio.sleep(0.05)
             fault.exited = time.monotonic()
+            self.has_stale_joins &= not isinstance(gateway, Groups)
             await patiently(lambda: self.find_command(gateway))
             await patiently(lambda: self.deployment.instances(gateway.domain, "active", "standby"))
             return
@@ -159,6 +163,7 @@ class World:
         fault.exited = time.monotonic()
         await asyncio.sleep(downtime)
         if fault.kind == "server":
+            self.has_stale_joins = True
             self.deployment.spawn(program.name, *program.process.args)
             await asyncio.gather(*(patiently(user.log_in) for user in self.users))
             await self.join(list(self.flows))
@@ -224,5 +229,6 @@ class World:
             samples.add(growth.DATA_DIRECTORY, name, sum(it.stat().st_size for it in files))
             with urllib.request.urlopen(f"http://{NODES[name]}:7391/metrics", timeout=RECOVERY_SECONDS) as response:
                 joins = response.read().decode().partition("\nswitchyard_room_joins ")[2].split()[0]
-            samples.add(growth.ROOM_JOINS, name, int(float(joins)))
+            if not self.has_stale_joins:
+                samples.add(growth.ROOM_JOINS, name, int(float(joins)))
         samples.add(growth.CLUSTER_DESCRIPTORS, "the cluster", total)
