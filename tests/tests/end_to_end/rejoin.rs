@@ -271,6 +271,29 @@ fn contract_j2_a_users_messages_wait_until_the_room_has_accepted_the_replayed_jo
 }
 
 #[test]
+fn contract_j1_a_join_ends_when_the_server_no_longer_has_the_users_session() -> Result<()> {
+    let host = Host::start("")?;
+    start(&host, "standby", 600_000)?.run(|cluster| {
+        let mut service = connect(cluster, 0)?;
+        for (user, condition) in [("amy", "remote-server-timeout"), ("bob", "service-unavailable")] {
+            join(&host, &mut service, user, &format!("room/{user}"))?;
+            let bounce = format!(
+                "<message type='error' from='{user}@host.test/r' to='room@{ROOMS}/zoe'><error type='cancel'>\
+                 <{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></message>"
+            );
+            host.send(ROOMS, &bounce)?;
+            ensure!(service.receive()?.attribute("type") == "error");
+        }
+        service.close()?;
+        wait_for_record(cluster, 1)?;
+        let mut service = connect(cluster, 0)?;
+        let replayed = service.receive()?;
+        ensure!(replayed.attribute("from") == "amy@host.test/r", "{replayed:?}");
+        expect_replay(&host, &mut service, &[])
+    })
+}
+
+#[test]
 fn contract_j3_occupants_are_told_when_no_instance_returns_or_a_running_one_drops_them()
 -> Result<()> {
     let host = Host::start("")?;

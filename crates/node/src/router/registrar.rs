@@ -1,6 +1,7 @@
 //! Names of this node's components (contract R3, R5, S8).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use switchyard_listener::{
@@ -109,6 +110,7 @@ impl Switch {
             }
         };
         if let Some((is_resumed, delay)) = supervised {
+            instance.runs_command.store(true, Ordering::Relaxed);
             self.open_lease(&instance, is_resumed, delay);
         }
         let domain = request.component.domain.as_str();

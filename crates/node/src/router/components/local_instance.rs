@@ -1,4 +1,5 @@
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,6 +25,8 @@ pub(crate) struct LocalInstance {
     pub(crate) hold: Duration,
     /// Present if the client asked for resumption.
     pub(crate) token: Option<Box<TokenDigest>>,
+    /// Its connector runs the component (contract C7).
+    pub(crate) runs_command: AtomicBool,
     pub(crate) state: Mutex<Instance>,
 }
 
@@ -43,6 +46,7 @@ impl LocalInstance {
             placement: Placement::default(),
             hold: Duration::ZERO,
             token: None,
+            runs_command: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }

@@ -194,6 +194,7 @@ fn member(target: &ComponentTarget) -> Member {
         },
         is_active: target.is_active,
         is_local: local.is_some(),
+        runs_command: local.is_some_and(|it| it.runs_command.load(Ordering::Relaxed)),
         rejoin: local.filter(|it| it.rejoins()).map(|it| it.hold),
     }
 }

@@ -13,7 +13,9 @@ use crate::router::uplinks::StreamId;
 
 /// How long stanzas wait for an instance that has sent their user nothing, and for one that has.
 const SILENT_WAIT: Duration = Duration::from_secs(3);
-const LONGEST_WAIT: Duration = Duration::from_secs(15);
+const ADDRESSED_WAIT: Duration = Duration::from_secs(15);
+/// A connector starts its command only after the replay, and by default gives it a minute to connect.
+const COMMAND_WAIT: Duration = Duration::from_secs(60).saturating_add(ADDRESSED_WAIT);
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 const DELIVERY_OVERHEAD: usize = 128;
 const MAX_ADDRESSED: usize = 64 * 1024;
@@ -50,9 +52,10 @@ impl Gates {
     }
 
     /// When the gate of `join` opens without the room's response, if it is closed.
-    pub(super) fn deadline(&self, join: &Join) -> Option<Instant> {
+    pub(super) fn deadline(&self, join: &Join, is_command: bool) -> Option<Instant> {
         let wait = match self.addressed.contains(join.occupant.bare_user()) {
-            true => LONGEST_WAIT,
+            _ if is_command => COMMAND_WAIT,
+            true => ADDRESSED_WAIT,
             false => SILENT_WAIT,
         };
         Some(self.closed.get(&join.id)?.0 + wait)

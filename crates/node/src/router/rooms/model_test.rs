@@ -106,6 +106,7 @@ impl World {
             is_connected: *at != node || self.copies.iter().any(|it| it.id == *id),
             is_active: policy != Policy::Standby || index == 0,
             is_local: *at == node,
+            runs_command: false,
             rejoin: (*at == node).then_some(HOLD),
         });
         let view = View {

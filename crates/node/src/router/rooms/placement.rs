@@ -123,7 +123,8 @@ impl Rooms {
             self.end(join, now);
             return None;
         }
-        let gate = self.gates.deadline(join);
+        let is_command = view.holder(&join.place).is_some_and(|it| it.runs_command);
+        let gate = self.gates.deadline(join, is_command);
         let is_here = is_connected && view.holder(&join.place).is_some_and(|it| it.is_local);
         if gate.is_some_and(|at| at <= now || !is_here) {
             self.gates.open(join, Some(join.place.stream));
@@ -131,7 +132,7 @@ impl Rooms {
         let next = (view.is_settled && join.phase != Phase::Refused)
             .then(|| self.place(join, view, now))
             .flatten();
-        let gate = self.gates.deadline(join);
+        let gate = self.gates.deadline(join, is_command);
         deadline.into_iter().chain(next).chain(gate).min()
     }
 

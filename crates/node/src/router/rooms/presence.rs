@@ -102,6 +102,9 @@ impl Request {
                 Self::available(stanza.span.of(buffer))?
             }
             (StanzaKind::Presence, "unavailable" | "error") => Self::Leave,
+            (StanzaKind::Message, "error") if is_session_gone(stanza.span.of(buffer)) => {
+                Self::Leave
+            }
             (StanzaKind::Presence, _) | (_, "error") => return None,
             _ => Self::Other,
         };
@@ -254,9 +257,19 @@ fn addresses(stanza: &Tree, names: [&str; 2]) -> String {
     format!("from='{from}' to='{to}'")
 }
 
+fn has_condition(stanza: &Tree, name: &str) -> bool {
+    let error = stanza.children.iter().find(|it| it.name() == "error");
+    error.is_some_and(|it| it.children.iter().any(|it| it.name() == name))
+}
+
+/// Whether a server has bounced a room's message because the session no longer exists, as after a crash (RFC 6121
+/// §8.5.3.2.1). Rooms then remove the occupant, and some do so without a presence.
+fn is_session_gone(message: &[u8]) -> bool {
+    Tree::read(message).is_some_and(|it| has_condition(&it, "service-unavailable"))
+}
+
 fn error_kind(presence: &Tree) -> NoticeKind {
-    let error = presence.children.iter().find(|it| it.name() == "error");
-    let has = |name: &str| error.is_some_and(|it| it.children.iter().any(|it| it.name() == name));
+    let has = |name: &str| has_condition(presence, name);
     if has("conflict") {
         NoticeKind::Conflict
     } else if [

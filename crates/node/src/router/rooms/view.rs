@@ -28,6 +28,8 @@ pub(crate) struct Member {
     pub(crate) is_connected: bool,
     pub(crate) is_active: bool,
     pub(crate) is_local: bool,
+    /// An instance on this node whose connector runs its component, which may still be starting.
+    pub(crate) runs_command: bool,
     /// The `hold` of an instance on this node whose listener has `rejoin`.
     pub(crate) rejoin: Option<Duration>,
 }

@@ -1,5 +1,8 @@
 //! When a command starts and stops, while all nodes are reachable.
 
+use std::thread;
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::{Component, PATIENCE, SECRET, eventually};
@@ -29,6 +32,40 @@ fn contract_c7_only_the_active_copy_runs_and_its_exit_promotes_the_standby() -> 
         first.connector.wait_for_log("SIGKILL")?;
         wait_for(&cluster[0], BOT, "role", &["active", "standby"])?;
         first.has_not_started_again()
+    })
+}
+
+#[test]
+fn contract_j2_messages_wait_for_the_replayed_join_while_a_command_starts_slowly() -> Result<()> {
+    const MUC: &str = "http://jabber.org/protocol/muc";
+    let (amy, room) = ("amy@user.test/r", format!("room@{BOT}"));
+    let join = format!("<presence from='{amy}' to='{room}/amy'><x xmlns='{MUC}'/></presence>");
+    let joined = format!(
+        "<presence from='{room}/amy' to='{amy}'><x xmlns='{MUC}#user'><status code='110'/></x></presence>"
+    );
+    let message =
+        |from, body| format!("<message from='{from}' to='{room}'><body>{body}</body></message>");
+    start(1, &(replicas("standby") + "\nrejoin = true"))?.run(|cluster| {
+        let mut user = cluster[0].connect("user.test")?;
+        let (mut first, mut second) = (Copy::start(cluster, &[0])?, Copy::start(cluster, &[0])?);
+        let mut service = first.activated()?;
+        user.send(&join)?;
+        service.receive()?;
+        service.send(&joined)?;
+        user.receive()?;
+        drop(service);
+        first.signal_command(Signal::KILL)?;
+        second.next_run(true)?;
+
+        user.send(&message(amy, "held"))?;
+        // Longer than stanzas wait for a silent instance that is not a command.
+        thread::sleep(Duration::from_secs(5));
+        user.send(&message("bob@user.test/r", "not an occupant"))?;
+        let mut service = second.connector.connect(BOT)?;
+        ensure!(service.receive()?.name == "presence");
+        service.receive_message("not an occupant")?;
+        service.send(&joined)?;
+        service.receive_message("held").map(drop)
     })
 }
 
