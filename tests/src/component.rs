@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
-use sha1::{Digest, Sha1};
 
 use crate::{Element, History, PATIENCE, SECRET, StreamReader, eventually};
 
@@ -279,16 +278,8 @@ impl Handshaking {
     ///
     /// When the connection is gone.
     pub fn send_digest(mut self, secret: &str) -> Result<Component> {
-        let mut hash = Sha1::new();
-        hash.update(self.header.attribute("id"));
-        hash.update(secret);
-        let digest: String = hash
-            .finalize()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        self.component
-            .send(&format!("<handshake>{digest}</handshake>"))?;
+        let handshake = crate::handshake(self.header.attribute("id"), secret);
+        self.component.send(&handshake)?;
         Ok(self.component)
     }
 }

@@ -1,4 +1,4 @@
-//! XEP-0114's handshake, for programs that measure and so have nothing between them and the socket.
+//! XEP-0114's handshake, and a login for programs that measure and so have nothing between them and the socket.
 
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,14 @@ pub struct Authenticated {
     pub registered_in: Duration,
     /// What has come behind that: stanzas that were waiting for it.
     pub rest: Vec<u8>,
+}
+
+/// The element that proves `secret` on the stream `id`.
+#[must_use]
+pub fn handshake(id: &str, secret: &str) -> String {
+    let digest = Sha1::digest(format!("{id}{secret}"));
+    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("<handshake>{hex}</handshake>")
 }
 
 /// Authenticates as `domain` with the fixture's password, over a connection that has just been made.
@@ -40,10 +48,9 @@ pub async fn authenticate(
         .and_then(|(_, rest)| rest.get(1..)?.split(['\'', '"']).next())
         .with_context(|| format!("no id in the stream header {header}"))?;
     let asked = Instant::now();
-    let digest = Sha1::digest(format!("{id}{}", crate::SECRET));
-    let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    let handshake = format!("<handshake>{digest}</handshake>");
-    stream.write_all(handshake.as_bytes()).await?;
+    stream
+        .write_all(handshake(id, crate::SECRET).as_bytes())
+        .await?;
     let answer = read_tag(stream, b"<", &mut bytes).await?;
     ensure!(
         answer.starts_with("<handshake"),

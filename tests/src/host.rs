@@ -250,11 +250,7 @@ impl State {
         );
         socket.write_all(header.as_bytes())?;
         let handshake = reader.element(PATIENCE)?.context("no handshake")?;
-        let digest: Vec<String> = Sha1::digest(format!("{id}{SECRET}"))
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        if handshake.text != digest.concat() {
+        if format!("<handshake>{}</handshake>", handshake.text) != crate::handshake(id, SECRET) {
             return refuse(&socket, "not-authorized");
         }
         let own = Arc::new(socket.try_clone()?);

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::{Component, Listener, NodeConfig, PATIENCE, cli, eventually, http};
+use crate::{Component, ConfigText, Listener, NodeConfig, PATIENCE, cli, eventually, http};
 
 /// Lines of a node's log that are shown when a test fails.
 const TAIL: usize = 60;
@@ -270,18 +270,10 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When the file cannot be written, or `edit` returns an unchanged copy, as `replace` does without a match.
-    pub fn edit(&self, edit: impl FnOnce(String) -> String) -> Result<()> {
-        let before = fs::read_to_string(&self.config_file)?;
-        let text = before.clone();
-        let buffer = text.as_ptr();
-        let after = edit(text);
-        let is_copy = after.as_ptr() != buffer;
-        ensure!(
-            !is_copy || after != before,
-            "the edit changed nothing in:\n{before}"
-        );
-        Ok(fs::write(&self.config_file, after)?)
+    /// When the file cannot be written.
+    pub fn edit<T: Into<ConfigText>>(&self, edit: impl FnOnce(ConfigText) -> T) -> Result<()> {
+        let text = edit(fs::read_to_string(&self.config_file)?.into()).into();
+        Ok(fs::write(&self.config_file, &*text)?)
     }
 
     /// Calls [`Self::edit`] and sends SIGHUP.
@@ -289,7 +281,7 @@ impl Node {
     /// # Errors
     ///
     /// When the edit fails, or the process does not run.
-    pub fn reload(&self, edit: impl FnOnce(String) -> String) -> Result<()> {
+    pub fn reload<T: Into<ConfigText>>(&self, edit: impl FnOnce(ConfigText) -> T) -> Result<()> {
         self.edit(edit)?;
         self.signal(Signal::HUP)
     }
@@ -385,15 +377,13 @@ impl Drop for Node {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Cluster, SECRET};
+    use crate::Cluster;
 
     #[test]
-    fn an_edit_that_matches_nothing_fails() {
+    #[should_panic(expected = "no \"absent\" in")]
+    fn a_replacement_that_matches_nothing_fails_although_the_file_changes() {
         let cluster = Cluster::prepare(1).unwrap();
-        let replace = |text: String| text.replace(SECRET, "other");
-        cluster[0].edit(|text| text).unwrap();
-        cluster[0].edit(replace).unwrap();
-        let error = cluster[0].edit(replace).unwrap_err();
-        assert!(error.to_string().contains("changed nothing"), "{error}");
+        let edited = cluster[0].edit(|text| text.replace("absent", "other") + "# more");
+        edited.unwrap();
     }
 }

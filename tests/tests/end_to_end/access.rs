@@ -1,7 +1,5 @@
 //! Access rules and shapers of component listeners, across processes (contract L2, L3).
 
-use std::fs;
-
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, Component, Listener, Node, PATIENCE, eventually, http};
 
@@ -21,13 +19,14 @@ max_rate = 1000
 fn start(count: usize) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
     for node in cluster.iter() {
-        let text = fs::read_to_string(node.config_file())?
-            .replace("\"kick_old\"\n", "\"kick_old\"\naccess = \"friends\"\n")
-            .replace(
-                "hidden_components = true\n",
-                "hidden_components = true\nshaper = \"slow\"\n",
-            );
-        fs::write(node.config_file(), text + RULES)?;
+        node.edit(|text| {
+            text.replace("\"kick_old\"\n", "\"kick_old\"\naccess = \"friends\"\n")
+                .replace(
+                    "hidden_components = true\n",
+                    "hidden_components = true\nshaper = \"slow\"\n",
+                )
+                + RULES
+        })?;
     }
     cluster.start_all()?;
     Ok(cluster)

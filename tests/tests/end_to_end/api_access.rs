@@ -12,7 +12,7 @@ use tonic::{Code, Request, Streaming};
 
 use crate::query::next;
 
-use super::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
+use super::node_tls::{certificates_of, cluster_tls, make_certificates};
 
 #[test]
 fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
@@ -34,7 +34,7 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
         file("node1.key"),
         file("ca.pem"),
     );
-    edit(&cluster[0], |text| text + &tls)?;
+    cluster[0].edit(|text| text + &tls)?;
     cluster.start_all()?;
     cluster.run(|cluster| {
         let node = &cluster[0];
@@ -171,7 +171,7 @@ fn contract_a2_a_watch_ends_with_the_right_to_it() -> Result<()> {
         fs::write(cluster.dir().join(name), format!("the-{name}-hunter-2\n"))?;
         tokens += &format!("\n[[api.tokens]]\nrole = \"read\"\ntoken_file = {name:?}\n");
     }
-    edit(&cluster[0], |text| text + &tokens)?;
+    cluster[0].edit(|text| text + &tokens)?;
     cluster.start_all()?;
     cluster.run(|cluster| {
         let node = &cluster[0];

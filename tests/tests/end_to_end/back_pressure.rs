@@ -197,10 +197,14 @@ fn start_without_write_timeout(count: usize) -> Result<Cluster> {
 }
 
 /// Checks that other traffic passed a backlog for `hung` that is still queued on `node`, and that the sender paused
-/// at most once per burst. `delays` are the delivery times of the other traffic.
+/// at most once per burst. `delays` are the delivery times of the other traffic, one stanza after the other.
 fn ensure_overtaken(node: &Node, hung: &str, delays: &[Duration], bursts: usize) -> Result<()> {
     /// How long a node waits before it treats a receiver as hung.
     const DETECTION: Duration = Duration::from_secs(3);
+    /// An undisturbed stanza takes about a millisecond.
+    const PROMPT: Duration = Duration::from_millis(100);
+    /// The last stanzas, which were sent when the backlog existed.
+    const SAMPLE: usize = 200;
     let listed = node.query(&["components", "--domain", hung])?;
     ensure!(
         listed["waiting"][0]["domain"] == hung,
@@ -208,6 +212,11 @@ fn ensure_overtaken(node: &Node, hung: &str, delays: &[Duration], bursts: usize)
     );
     let pauses: Vec<_> = delays.iter().filter(|it| **it >= DETECTION).collect();
     ensure!(pauses.len() <= bursts, "the sender paused for {pauses:?}");
+    // A timer in the node would delay every stanza behind the backlog. A loaded machine delays only some.
+    let mut latest = delays[delays.len() - SAMPLE..].to_vec();
+    latest.sort_unstable();
+    let quartile = latest[SAMPLE / 4];
+    ensure!(quartile < PROMPT, "three in four took {quartile:?} or more");
     Ok(())
 }
 

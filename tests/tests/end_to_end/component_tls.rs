@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use sha1::{Digest, Sha1};
 use switchyard_listener::tls::provider;
 use switchyard_tests::{Cluster, Node, PATIENCE, SECRET, cli, eventually, http};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -55,9 +54,7 @@ impl Session {
         let header = session.read_until(">")?;
         let (_, rest) = header.split_once(" id='").context("no id")?;
         let (id, _) = rest.split_once('\'').context("no id")?;
-        let digest = Sha1::digest(format!("{id}{SECRET}"));
-        let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-        session.send(&format!("<handshake>{hex}</handshake>"))?;
+        session.send(&switchyard_tests::handshake(id, SECRET))?;
         session.read_until("<handshake/>")?;
         Ok(session)
     }

@@ -1,6 +1,5 @@
 //! Several claims to one name (contract R2, R3, R5, R6, S5, S8).
 
-use std::fs;
 use std::net::SocketAddr;
 use std::thread;
 
@@ -232,13 +231,8 @@ fn has_all(
 #[test]
 fn contract_r4_a_prefix_is_one_name_with_a_domain_under_each_served_host() -> Result<()> {
     let mut cluster = Cluster::prepare(1)?;
-    let file = cluster[0].config_file().to_owned();
-    let text = fs::read_to_string(&file)?;
     let hosts = format!("hosts = [\"{SERVED_HOST}\", \"x.{SERVED_HOST}\", \"two.example\"]");
-    fs::write(
-        &file,
-        text.replace(&format!("hosts = [\"{SERVED_HOST}\"]"), &hosts),
-    )?;
+    cluster[0].edit(|text| text.replace(&format!("hosts = [\"{SERVED_HOST}\"]"), &hosts))?;
     cluster.start_all()?;
     cluster.run(|cluster| {
         let node = &cluster[0];
@@ -306,9 +300,8 @@ fn contract_r3_of_prefixes_and_domains_at_the_same_instant_exactly_one_wins() ->
 fn contract_r6_components_are_accepted_for_this_node_only_and_published_later() -> Result<()> {
     let mut cluster = Cluster::prepare(2)?;
     for node in cluster.iter() {
-        let text = fs::read_to_string(node.config_file())?;
         let option = "\n[registry]\non_no_quorum = \"accept_local\"\n";
-        fs::write(node.config_file(), text + option)?;
+        node.edit(|text| text + option)?;
     }
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -345,12 +338,10 @@ const EXCLUSIVE: Listener = Listener::Hidden;
 fn start_exclusive(count: usize) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
     for node in cluster.iter() {
-        let mut text = fs::read_to_string(node.config_file())?;
         for listener in ["hidden_components = true\n", "\"kick_old\"\n"] {
             let option = format!("{listener}conflict_scope = \"cluster\"\n");
-            text = text.replace(listener, &option);
+            node.edit(|text| text.replace(listener, &option))?;
         }
-        fs::write(node.config_file(), text)?;
     }
     cluster.start_all()?;
     Ok(cluster)

@@ -36,9 +36,7 @@ fn cluster_with(options: &str, more: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(2)?;
     let listener = "[[listen.component]]\n";
     for node in &cluster[..] {
-        super::node_tls::edit(node, |text| {
-            text.replacen(listener, &format!("{listener}{options}\n"), 1) + more
-        })?;
+        node.edit(|text| text.replacen(listener, &format!("{listener}{options}\n"), 1) + more)?;
     }
     cluster.start_all()?;
     Ok(cluster)
@@ -231,9 +229,7 @@ fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> 
 #[test]
 fn contract_a5_a_trace_says_why_a_stanza_waits_and_why_it_comes_back() -> Result<()> {
     let mut cluster = Cluster::prepare(1)?;
-    super::node_tls::edit(&cluster[0], |text| {
-        text.replace("hold = 2000", "hold = 600000")
-    })?;
+    cluster[0].edit(|text| text.replace("hold = 2000", "hold = 600000"))?;
     cluster.start_all()?;
     cluster.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;

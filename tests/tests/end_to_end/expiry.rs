@@ -3,8 +3,6 @@
 use anyhow::{Result, ensure};
 use switchyard_tests::{Authority, Cluster, Node, PATIENCE, cli, eventually, http};
 
-use crate::node_tls::edit;
-
 /// The start of these years, in seconds since 1970.
 const YEAR_2021: &str = " 1609459200";
 const YEAR_2125: &str = " 4891363200";
@@ -18,7 +16,7 @@ fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed
         let api = "[api.tls]\ncertfile = \"api.pem\"\ncacertfile = \"ca.pem\"\n";
         let listener = "[listen.component.tls]\ncertfile = \"old.pem\"\nverify_mode = \"none\"\n";
         authority.issue("api", &[&cluster[0].config().api.ip().to_string()])?;
-        edit(&cluster[0], |text| text + listener + api)?;
+        cluster[0].edit(|text| text + listener + api)?;
         cluster.start_all()?;
         let node = &cluster[0];
         let named = "subject=\"old.example\" not_after=2021-01-01T00:00:00Z";

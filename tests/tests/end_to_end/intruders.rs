@@ -8,7 +8,7 @@ use switchyard_tests::{
     CALLS, Cluster, Impostor, Intruder, Node, PATIENCE, Speaks, eventually, skipped,
 };
 
-use super::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
+use super::node_tls::{certificates_of, cluster_tls, make_certificates};
 
 /// A cluster of `count` founders with certificates, and as many more nodes as `more` names, whose
 /// certificates are there.
@@ -20,7 +20,7 @@ fn start_with_certificates(count: usize, more: &[&str]) -> Result<Cluster> {
     make_certificates(&dir, &names.chain(more.iter().copied()).collect::<Vec<_>>())?;
     for node in cluster.iter() {
         let tls = cluster_tls(&dir, node.name());
-        edit(node, |text| text + &tls)?;
+        node.edit(|text| text + &tls)?;
     }
     cluster.start_all()?;
     Ok(cluster)
@@ -30,7 +30,7 @@ fn start_with_certificates(count: usize, more: &[&str]) -> Result<Cluster> {
 fn add_with_certificate(cluster: &mut Cluster) -> Result<usize> {
     let new = cluster.add_node(&[0])?;
     let tls = cluster_tls(&certificates_of(cluster), cluster[new].name());
-    edit(&cluster[new], |text| text + &tls)?;
+    cluster[new].edit(|text| text + &tls)?;
     Ok(new)
 }
 

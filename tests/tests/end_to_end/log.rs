@@ -4,14 +4,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::Cluster;
 
-use crate::node_tls::edit;
-
 #[test]
 fn every_line_is_json_from_the_version_to_the_last_words_and_none_is_a_librarys() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
-        edit(&cluster[0], |text| {
-            text.replace("\"info\"", "\"all\"") + "[log]\nformat = \"json\"\n"
-        })?;
+        cluster[0]
+            .edit(|text| text.replace("\"info\"", "\"all\"") + "[log]\nformat = \"json\"\n")?;
         cluster.start_all()?;
         let node = &mut cluster[0];
         node.connect("a.example")?.close()?;
@@ -43,7 +40,7 @@ fn the_journal_gets_priorities_and_a_reload_changes_the_format() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let as_systemd = r#"export JOURNAL_STREAM=$(stat -Lc %d:%i /proc/$$/fd/2); exec "$@""#;
         cluster[0].run_by(["sh", "-c", as_systemd, "sh"].map(str::to_owned).into());
-        edit(&cluster[0], |text| text.replace("\"info\"", "\"warning\""))?;
+        cluster[0].edit(|text| text.replace("\"info\"", "\"warning\""))?;
         cluster.start_all()?;
         let node = &cluster[0];
         ensure!(

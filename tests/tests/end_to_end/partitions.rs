@@ -1,6 +1,5 @@
 //! Nodes that cannot hear each other (contract R5, R6, R7).
 
-use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -93,10 +92,9 @@ fn contract_r3_r6_of_those_who_were_accepted_locally_one_keeps_an_exclusive_name
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     for node in cluster.iter() {
         let option = "hidden_components = true\n";
-        let text = fs::read_to_string(node.config_file())?;
-        let text = text.replace(option, &format!("{option}conflict_scope = \"cluster\"\n"));
+        let scope = format!("{option}conflict_scope = \"cluster\"\n");
         let local = "\n[registry]\non_no_quorum = \"accept_local\"\n";
-        fs::write(node.config_file(), text + local)?;
+        node.edit(|text| text.replace(option, &scope) + local)?;
     }
     cluster.start_all()?;
     cluster.run(|cluster| {

@@ -119,7 +119,7 @@ fn break_the_file(node: &Node) -> Result<()> {
 }
 
 fn change_the_rest(node: &Node) -> Result<()> {
-    let change = |text: String| {
+    let change = |text: switchyard_tests::ConfigText| {
         text.replacen("loglevel = \"info\"", "loglevel = \"debug\"", 1)
             .replacen("data_dir = \"", "data_dir = \"/nowhere", 1)
     };

@@ -11,7 +11,7 @@ use switchyard_tests::{
     Authority, Cluster, Foreign, Host, Listener, Manner, Node, PATIENCE, SECRET, eventually, http,
 };
 
-use crate::node_tls::{cluster_tls, edit, make_certificates};
+use crate::node_tls::{cluster_tls, make_certificates};
 
 const OWN: &str = "gw.own.test";
 
@@ -66,7 +66,7 @@ fn contract_a4_every_port_renews_and_other_edits_wait_for_the_signal() -> Result
         fs::write(dir.join("secret"), SECRET)?;
         let pair = "certfile = \"data/node1.pem\"\nkeyfile = \"data/node1.key\"\n";
         let (s2s, peers) = (s2s_port(&cluster[0]), cluster_tls(&dir.join("data"), "node1"));
-        edit(&cluster[0], |text| {
+        cluster[0].edit(|text| {
             let text = text.replacen(&format!("password = \"{SECRET}\""), "password_file = \"secret\"", 1);
             format!("{text}[listen.component.tls]\n{pair}verify_mode = \"none\"\n[api.tls]\n{pair}{s2s}{pair}{peers}")
         })?;
@@ -75,7 +75,7 @@ fn contract_a4_every_port_renews_and_other_edits_wait_for_the_signal() -> Result
         let mut before = node.connect("before.example")?;
 
         fs::write(dir.join("secret"), "another secret")?;
-        edit(node, |text| text + "[unfinished")?;
+        node.edit(|text| text + "[unfinished")?;
         swap(&dir.join("data"), "2")?;
         let config = node.config();
         for port in [node.listener(Listener::Hidden), config.api, config.spare, config.peers] {
@@ -113,9 +113,7 @@ fn contract_a4_a_half_written_pair_keeps_the_old_one_and_delays_no_other() -> Re
             &dir.join("live/b"),
         )?;
         let s2s = s2s_port(&cluster[0]);
-        edit(&cluster[0], |text| {
-            text + &s2s + "[s2s]\ncertfiles = [\"live/*/*.pem\"]\n"
-        })?;
+        cluster[0].edit(|text| text + &s2s + "[s2s]\ncertfiles = [\"live/*/*.pem\"]\n")?;
         cluster.start_all()?;
         let (node, port) = (&cluster[0], cluster[0].config().spare);
         ensure!(node.cluster(&["status"])?.stdout.contains("has expired"));
@@ -153,7 +151,7 @@ fn contract_a4_outgoing_connections_use_renewed_files_and_uplinks_stay_open() ->
         let old = certificate(&ca.issue("own", &[OWN])?)?;
         let uplink = uplink.replace(plain, &host_tls.address.to_string());
         let (files, port) = ("certfile = \"own.pem\"\ncacertfile = \"ca.pem\"\n", far_tls.address.port());
-        edit(&cluster[0], |text| format!(
+        cluster[0].edit(|text| format!(
             "{text}{uplink}[uplink.tls]\n{files}[s2s.outgoing.tls]\n{files}[[s2s.outgoing.address]]\n\
              host = \"far.test\"\nip_address = \"127.0.0.1\"\nport = {port}\ntls = true\n"
         ))?;

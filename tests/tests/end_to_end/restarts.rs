@@ -1,6 +1,5 @@
 //! Restarts and faults that nobody notices (contract D4, P2), and order across them (contract D2).
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use switchyard_tests::{
     Cluster, Component, Cut, Fate, History, Links, Listener, PATIENCE, eventually, http,
 };
 
-use super::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
+use super::node_tls::{certificates_of, cluster_tls, make_certificates};
 
 pub(crate) const GATEWAY: &str = "gateway.example";
 const SENDER: &str = "sender.example";
@@ -281,7 +280,7 @@ fn contract_d1_d2_stanzas_go_round_a_broken_link_in_tls() -> Result<()> {
     let certificates = certificates_of(&cluster);
     make_certificates(&certificates, &["node1", "node2", "node3"])?;
     for node in cluster.iter() {
-        edit(node, |text| text + &cluster_tls(&certificates, node.name()))?;
+        node.edit(|text| text + &cluster_tls(&certificates, node.name()))?;
     }
     go_round(cluster)
 }
@@ -334,9 +333,7 @@ fn contract_d1_s12_a_node_that_stops_answers_for_what_waits_there() -> Result<()
     const STANZAS: usize = 5000;
     let mut cluster = Cluster::prepare(2)?;
     for node in cluster.iter() {
-        let text = fs::read_to_string(node.config_file())?;
-        let text = text.replace("\nhold = 2000\n", "\nhold = 60000\n");
-        fs::write(node.config_file(), text)?;
+        node.edit(|text| text.replace("\nhold = 2000\n", "\nhold = 60000\n"))?;
     }
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -531,9 +528,7 @@ fn contract_a3_p1_p2_what_waits_for_a_component_is_seen_and_arrives() -> Result<
 fn contract_p1_who_has_a_secret_of_its_own_is_away_and_not_unknown() -> Result<()> {
     let mut cluster = Cluster::prepare(3)?;
     for node in &cluster[1..] {
-        let text = fs::read_to_string(node.config_file())?;
-        let text = text + "\n[listen.component.passwords]\n\"sms.example\" = \"hush\"\n";
-        fs::write(node.config_file(), text)?;
+        node.edit(|text| text + "\n[listen.component.passwords]\n\"sms.example\" = \"hush\"\n")?;
     }
     cluster.start_all()?;
     cluster.run(|cluster| {

@@ -1,7 +1,5 @@
 //! A component behind an uplink has the same conversation as on a direct connection (contract U).
 
-use std::fs;
-
 use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Component, Host, PATIENCE, SHORT_LEASE, eventually, http};
 
@@ -22,11 +20,7 @@ fn start_with(nodes: usize, uplinks: &str, cluster_keys: &str) -> Result<Cluster
             uplinks.clone_into(&mut config.more);
             cluster_keys.clone_into(&mut config.cluster_keys);
         })?;
-        let text = fs::read_to_string(node.config_file())?;
-        fs::write(
-            node.config_file(),
-            text.replace("hold = ", "check_from = false\nhold = "),
-        )?;
+        node.edit(|text| text.replace("hold = ", "check_from = false\nhold = "))?;
     }
     cluster.start_all()?;
     Ok(cluster)

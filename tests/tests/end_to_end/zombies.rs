@@ -1,7 +1,6 @@
 //! A node that hangs for longer than its lease while its components connect elsewhere, and comes back
 //! (contract D1, R2, R3, R5).
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -59,12 +58,8 @@ fn start(scope: &str) -> Result<Cluster> {
     // What was sent to the zombie waits behind a relay, which nobody resets.
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     for node in cluster.iter() {
-        let text = fs::read_to_string(node.config_file())?;
         let option = format!("[[listen.component]]\nconflict_scope = \"{scope}\"");
-        fs::write(
-            node.config_file(),
-            text.replace("[[listen.component]]", &option),
-        )?;
+        node.edit(|text| text.replace("[[listen.component]]", &option))?;
     }
     cluster.start_all()?;
     Ok(cluster)

@@ -1,7 +1,6 @@
 //! What waits for components that are away costs memory in proportion (contract D4, G3). Run with `--nocapture`
 //! for the figures.
 
-use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
@@ -23,9 +22,7 @@ const TURNS: usize = 2;
 fn contract_d4_what_waits_takes_twice_its_bytes_at_most() -> Result<()> {
     let _turn = crate::undisturbed();
     let mut cluster = Cluster::prepare(1)?;
-    let file = cluster[0].config_file();
-    let text = fs::read_to_string(file)?.replace("\nhold = 2000\n", "\nhold = 60000\n");
-    fs::write(file, text)?;
+    cluster[0].edit(|text| text.replace("\nhold = 2000\n", "\nhold = 60000\n"))?;
     cluster.start_all()?;
     cluster.run(|cluster| {
         let node = &cluster[0];

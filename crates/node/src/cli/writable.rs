@@ -30,8 +30,12 @@ pub(super) fn why_not_writable(directory: &Path) -> Option<String> {
 mod tests {
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::process::CommandExt;
+    use std::process::Command;
 
     use super::why_not_writable;
+
+    const NOBODY: u32 = 65534;
 
     #[test]
     fn a_directory_or_the_one_that_it_would_be_made_in_must_be_writable() {
@@ -45,10 +49,26 @@ mod tests {
             let why = why_not_writable(&path).unwrap();
             assert_eq!(why, format!("{} is not a directory", file.display()));
         }
-        // Nothing is forbidden to root.
+    }
+
+    #[test]
+    fn a_read_only_directory_is_not_writable() {
+        // Nothing is forbidden to root, so root runs this test again as another user.
         if rustix::process::geteuid().is_root() {
+            let thread = std::thread::current();
+            // That user may have no access to the path of the executable.
+            let output = Command::new("/proc/self/exe")
+                .args(["--exact", thread.name().unwrap()])
+                .env_remove("TMPDIR")
+                .uid(NOBODY)
+                .gid(NOBODY)
+                .output()
+                .unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(text.contains("ok. 1 passed"), "{output:?}");
             return;
         }
+        let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o555)).unwrap();
         let why = why_not_writable(dir.path()).unwrap();
         assert!(why.contains("cannot be written by this user"), "{why}");

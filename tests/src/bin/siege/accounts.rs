@@ -1,9 +1,11 @@
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+
+use super::bounces::{Circumstances, Class};
 
 /// Within so many milliseconds a node has said what it has written.
 const HEARD: Moment = 1000;
@@ -31,11 +33,14 @@ struct Book {
     /// When connections of a domain ended without a word: what had been written to them was delivered, and
     /// nobody has seen it.
     broken: HashMap<String, Moment>,
+    /// By domain, when it first connected, and when one of its connections was gone since.
+    presence: HashMap<String, (Moment, Vec<RangeInclusive<Moment>>)>,
     /// What was done to nodes: nobody may have heard of what they had just written.
     troubles: Vec<Trouble>,
+    /// The flow, number, moment and class of each.
+    bounces: Vec<(usize, usize, Moment, Class)>,
     faults: Vec<String>,
     delivered: usize,
-    answered: usize,
     results: usize,
     /// Components that have connected through a connector.
     resumable: usize,
@@ -85,6 +90,8 @@ pub(crate) struct Seat {
     /// Who, where, and since when.
     pub(crate) name: String,
     pub(crate) receiver: Receiver,
+    /// When it began to leave or to drop packets.
+    pub(crate) left: Option<Moment>,
     /// The last that it has got of each flow.
     last: HashMap<usize, usize>,
 }
@@ -96,6 +103,7 @@ impl Seat {
         Self {
             name,
             receiver: Receiver { node, connection },
+            left: None,
             last: HashMap::new(),
         }
     }
@@ -193,15 +201,15 @@ impl Accounts {
     }
 
     /// A sender got an error in answer to a stanza.
-    pub(crate) fn answer(&self, flow: usize, number: usize) {
+    pub(crate) fn answer(&self, flow: usize, number: usize, class: Class) {
         let now = self.now();
         let mut book = self.book.lock();
-        book.answered += 1;
         let Some(stanza) = book.stanza(flow, number) else {
             return;
         };
         let before = stanza.answered.replace(now);
         let (sent, delivered) = (stanza.sent, stanza.delivered);
+        book.bounces.push((flow, number, now, class));
         if book.flows[flow].is_resumable && !book.has_failed(sent..=now) {
             book.note(
                 flow,
@@ -319,6 +327,51 @@ impl Accounts {
         self.book.lock().broken.insert(domain.to_owned(), now);
     }
 
+    /// `domain` has connected, in place of a connection that was gone since `left`.
+    pub(crate) fn note_connected(&self, domain: &str, left: Option<Moment>) {
+        let (now, mut book) = (self.now(), self.book.lock());
+        let presence = book.presence.entry(domain.to_owned());
+        let (_, absences) = presence.or_insert((now, Vec::new()));
+        absences.extend(left.map(|left| left..=now));
+    }
+
+    /// Counts the bounces by class and cause. One without a cause is a fault. Call this once, after the round.
+    pub(crate) fn explain_bounces(&self) -> BTreeMap<(Class, Option<&'static str>), usize> {
+        let mut book = self.book.lock();
+        let stanzas = book.flows.iter().flat_map(|flow| &flow.stanzas);
+        let (mut starts, mut ends): (Vec<_>, Vec<_>) = stanzas
+            .filter_map(|it| Some((it.sent, it.delivered.map(|it| it.0).or(it.answered)?)))
+            .unzip();
+        starts.sort_unstable();
+        ends.sort_unstable();
+        let backlog =
+            |at| starts.partition_point(|it| *it <= at) - ends.partition_point(|it| *it <= at);
+        let mut counts = BTreeMap::new();
+        for (flow, number, at, class) in book.bounces.clone() {
+            let Stanza { sent, is_spam, .. } = book.flows[flow].stanzas[number];
+            let overlaps = |it: &RangeInclusive<Moment>| {
+                *it.start() <= at + HEARD && sent <= it.end().saturating_add(HEARD)
+            };
+            let presence = book.presence.get(&book.flows[flow].to);
+            let absences = presence.into_iter().flat_map(|it| &it.1);
+            let mut restarts = book.troubles.iter().filter(|it| it.is_graceful);
+            let cause = class.cause(&Circumstances {
+                is_spam,
+                is_early: presence.is_none_or(|(first, _)| sent <= *first),
+                absences: absences.filter(|it| overlaps(it)).cloned().collect(),
+                has_node_failed: book.has_failed(sent..=at),
+                has_node_restarted: restarts.any(|it| overlaps(&it.lasts)),
+                backlog: backlog(sent).max(backlog(at)),
+            });
+            if cause.is_none() {
+                let what = format!("bounced at {at} as {class:?}, which nothing explains");
+                book.note(flow, number, &what);
+            }
+            *counts.entry((class, cause)).or_default() += 1;
+        }
+        counts
+    }
+
     /// How many stanzas have no outcome that should.
     pub(crate) fn open(&self) -> usize {
         self.book.lock().open().count()
@@ -342,7 +395,9 @@ impl Accounts {
         let resumable = resumable.count();
         format!(
             "{sent} sent, {} delivered, {} answered, {} iq results; between connectors {resumable} sent, {bounced} bounced",
-            book.delivered, book.answered, book.results
+            book.delivered,
+            book.bounces.len(),
+            book.results
         )
     }
 }
@@ -430,7 +485,7 @@ mod tests {
     fn one_outcome_each_and_in_order_is_right() {
         let right = faults(|accounts, seat, flow| {
             accounts.deliver(seat, flow, 0);
-            accounts.answer(flow, 1);
+            accounts.answer(flow, 1, Class::Away);
         });
         assert!(right.is_empty(), "{right:?}");
     }
@@ -457,11 +512,11 @@ mod tests {
         wrong("answered twice", |accounts, _, flow| {
             [0, 0]
                 .into_iter()
-                .for_each(|number| accounts.answer(flow, number));
+                .for_each(|number| accounts.answer(flow, number, Class::Away));
         });
         wrong("was answered", |accounts, seat, flow| {
             accounts.deliver(seat, flow, 0);
-            accounts.answer(flow, 0);
+            accounts.answer(flow, 0, Class::Away);
         });
         wrong("is denied", |accounts, seat, flow| {
             let spam = accounts.send(flow, true);
@@ -478,11 +533,25 @@ mod tests {
             let accounts = Accounts::new(1);
             let flow = accounts.begin_resumable("writer", "reader");
             event(&accounts, 0);
-            accounts.answer(flow, accounts.send(flow, false));
+            accounts.answer(flow, accounts.send(flow, false), Class::Away);
             accounts.faults()
         };
         assert!(bounce_after(Accounts::restart)[0].contains("nothing failed"));
         assert!(bounce_after(Accounts::disturb).is_empty());
+    }
+
+    #[test]
+    fn a_bounce_that_nothing_explains_is_a_fault() {
+        let bounce = |class| {
+            faults(|accounts, seat, flow| {
+                accounts.note_connected("reader", Some(0));
+                accounts.deliver(seat, flow, 0);
+                accounts.answer(flow, 1, class);
+                accounts.explain_bounces();
+            })
+        };
+        assert!(bounce(Class::ComponentLost).is_empty());
+        assert!(bounce(Class::PeerGone)[0].contains("nothing explains"));
     }
 
     #[test]
@@ -493,7 +562,7 @@ mod tests {
             accounts.disturb(0);
             for number in 0..2 {
                 accounts.deliver(seat, flow, number);
-                accounts.answer(flow, number);
+                accounts.answer(flow, number, Class::Away);
             }
         });
         assert!(troubled.is_empty(), "{troubled:?}");

@@ -10,11 +10,12 @@
 //! target/release/siege --balance standby --faults crash,isolate
 //! ```
 //!
-//! Ends with 1 after a round in which a stanza had no outcome, two, or the wrong order, and leaves the logs
-//! of the nodes in the directory that it names (docs/internals/testing.md).
+//! Ends with 1 after a round in which a stanza had no outcome, two, the wrong order or an unexplained bounce, and
+//! leaves the logs of the nodes in the directory that it names (docs/internals/testing.md).
 
 mod accounts;
 mod args;
+mod bounces;
 mod connectors;
 mod faults;
 mod people;
@@ -109,10 +110,7 @@ fn deny_spam(node: &Node) -> Result<()> {
         "[acl]\nspammers = [{{user = \"{SPAMMER}\"}}]\n[access]\n\
          people = [{{acl = \"spammers\", value = \"deny\"}}, {{acl = \"all\", value = \"allow\"}}]\n"
     );
-    let text = fs::read_to_string(node.config_file())?;
-    let text = text.replace("\nhold = ", "\naccess = \"people\"\nhold = ");
-    fs::write(node.config_file(), text + &rules)?;
-    Ok(())
+    node.edit(|text| text.replace("\nhold = ", "\naccess = \"people\"\nhold = ") + &rules)
 }
 
 /// One round: faults while everybody writes, then peace, until every stanza has its outcome.
@@ -159,6 +157,12 @@ fn play(
     }
     let probed = probes::check(cluster, &accounts, &crowd.replicated);
     crowd.disperse();
+    for ((class, cause), count) in accounts.explain_bounces() {
+        println!(
+            "{count:>7} bounced: {class:?}, {}",
+            cause.unwrap_or("UNEXPLAINED")
+        );
+    }
     let faults = accounts.faults();
     for fault in faults.iter().take(40) {
         println!("{fault}");

@@ -243,11 +243,14 @@ impl Person {
 
     /// Is written to, for ever.
     async fn listen(mut self, manners: Manners) {
+        let mut left = None;
         loop {
             let (ear, mouth, mut seat) = self.connect().await;
+            self.accounts.note_connected(&self.domain, left);
             if self.sit(ear, mouth, &mut seat, &manners).await.is_err() {
                 self.accounts.note_broken(&self.domain);
             }
+            left = seat.left.or_else(|| Some(self.accounts.now()));
         }
     }
 
@@ -278,6 +281,7 @@ impl Person {
                     ensure!(!manners.is_abrupt, "it leaves without a word");
                     mouth.write_all(b"</stream:stream>").await?;
                     is_leaving = true;
+                    seat.left.get_or_insert_with(|| self.accounts.now());
                     continue;
                 }
                 _ = ticks.tick(), if manners.is_shared && !is_leaving && !is_dropping => {
@@ -293,6 +297,7 @@ impl Person {
                     if signs.blackout == manners.instance {
                         wire::drop_packets(mouth.as_ref())?;
                         is_dropping = true;
+                        seat.left.get_or_insert_with(|| self.accounts.now());
                     } else if is_dropping {
                         // A dead host sends no FIN. Whatever it did not read must bounce (contract B3).
                         mouth.forget();
@@ -403,12 +408,10 @@ async fn has_to_leave(mut signs: watch::Receiver<Signs>, stays: Duration) {
 
 async fn hear_errors(mut ear: Ear, accounts: Arc<Accounts>) {
     while let Ok(Some(heard)) = ear.hear().await {
-        for it in heard
-            .messages
-            .iter()
-            .filter(|it| it.is_error && it.round == accounts.round)
-        {
-            accounts.answer(it.flow, it.number);
+        for it in heard.messages {
+            if let Some(class) = it.error.filter(|_| it.round == accounts.round) {
+                accounts.answer(it.flow, it.number, class);
+            }
         }
     }
 }

@@ -51,6 +51,7 @@ impl Resumables {
                 Err(_) => sleep(RETRY).await,
             }
         };
+        self.accounts.note_connected(domain, None);
         self.accounts.note_resumable();
         self.all_connected.wait().await;
         let ended = tokio::select! {
@@ -68,9 +69,9 @@ impl Resumables {
         let mut seat = Seat::new(format!("{domain} behind a connector"), ANY_NODE);
         while let Some(heard) = ear.hear().await? {
             for it in heard.messages {
-                match it.is_error {
-                    true => self.accounts.answer(it.flow, it.number),
-                    false => self.accounts.deliver(&mut seat, it.flow, it.number),
+                match it.error {
+                    Some(class) => self.accounts.answer(it.flow, it.number, class),
+                    None => self.accounts.deliver(&mut seat, it.flow, it.number),
                 }
             }
         }

@@ -9,6 +9,8 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
+use super::bounces::Class;
+
 const CHUNK: usize = 64 * 1024;
 
 /// What a component hears. Reads no more XML than it has to: the servers are to have the machine.
@@ -33,7 +35,7 @@ pub(crate) struct Heard {
     pub(crate) round: u64,
     pub(crate) flow: usize,
     pub(crate) number: usize,
-    pub(crate) is_error: bool,
+    pub(crate) error: Option<Class>,
 }
 
 /// Connects and is registered when it returns.
@@ -117,7 +119,7 @@ impl Heard {
             round: numbers.next()?.parse().ok()?,
             flow: numbers.next()?.parse().ok()?,
             number: numbers.next()?.parse().ok()?,
-            is_error: attribute(tag, "type") == Some("error"),
+            error: (attribute(tag, "type") == Some("error")).then(|| Class::of(message)),
         })
     }
 }

@@ -8,7 +8,6 @@ mod visitors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -50,12 +49,10 @@ fn run(nodes: usize, seed: u64, rounds: u64) -> Result<()> {
     eprintln!("{nodes} nodes: CHAOS_SEED={seed} CHAOS_ROUNDS={rounds}");
     let cluster = Cluster::prepare_linked(nodes, KEYS)?;
     for node in cluster.iter() {
-        let mut text = fs::read_to_string(node.config_file())?;
         for listener in ["hidden_components = true\n", "\"kick_old\"\n"] {
             let option = format!("{listener}conflict_scope = \"cluster\"\n");
-            text = text.replace(listener, &option);
+            node.edit(|text| text.replace(listener, &option))?;
         }
-        fs::write(node.config_file(), text)?;
     }
     cluster.run(|cluster| {
         cluster.start_all()?;

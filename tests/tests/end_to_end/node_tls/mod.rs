@@ -31,12 +31,6 @@ pub(crate) fn cluster_tls(dir: &Path, node: &str) -> String {
     )
 }
 
-/// Changes the configuration file of a node that does not run.
-pub(crate) fn edit(node: &Node, edit: impl FnOnce(String) -> String) -> Result<()> {
-    let text = fs::read_to_string(node.config_file())?;
-    Ok(fs::write(node.config_file(), edit(text))?)
-}
-
 pub(crate) fn certificates_of(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("tls")
 }
@@ -49,7 +43,7 @@ fn contract_a2_nodes_with_certificates_form_a_cluster_and_renew_them() -> Result
     for node in cluster.iter() {
         let tls = cluster_tls(&dir, node.name());
         ensure!(printed.contains(tls.trim()), "{printed}");
-        edit(node, |text| text + &tls)?;
+        node.edit(|text| text + &tls)?;
     }
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -121,8 +115,8 @@ fn contract_a2_other_certificates_and_plain_text_are_refused_on_both_sides() -> 
             let other = cluster.dir().join("other");
             make_certificates(&other, &["node2"])?;
             let tls = cluster_tls(&dir, "node1");
-            edit(&cluster[0], |text| text + &tls)?;
-            edit(&cluster[1], |text| match case {
+            cluster[0].edit(|text| text + &tls)?;
+            cluster[1].edit(|text| match case {
                 "another authority" => text + &cluster_tls(&other, "node2"),
                 // It listens where node2 should.
                 "another name" => text.replace("node2", "node9") + &cluster_tls(&dir, "node9"),
@@ -148,7 +142,7 @@ fn contract_a2_a_node_does_not_start_with_the_certificate_of_another() -> Result
     let cluster = Cluster::prepare(1)?;
     let dir = certificates_of(&cluster);
     make_certificates(&dir, &["node2"])?;
-    edit(&cluster[0], |text| text + &cluster_tls(&dir, "node2"))?;
+    cluster[0].edit(|text| text + &cluster_tls(&dir, "node2"))?;
     let file = cluster[0].config_file();
     let output = cli::run([Path::new("check-config"), Path::new("--config"), file])?;
     ensure!(

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Authority, Cluster, Node, cli};
 
 use super::status::wait_for_status;
-use crate::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
+use crate::node_tls::{certificates_of, cluster_tls, make_certificates};
 
 /// Has the command end with `code` and say `words`.
 pub(crate) fn recover(node: &Node, options: &[&str], code: i32, words: &str) -> Result<()> {
@@ -28,7 +28,7 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
         let certificates = certificates_of(cluster);
         make_certificates(&certificates, &["node1", "node2", "node3", "node4"])?;
         let with_tls =
-            |node: &Node| edit(node, |text| text + &cluster_tls(&certificates, node.name()));
+            |node: &Node| node.edit(|text| text + &cluster_tls(&certificates, node.name()));
         cluster.iter().try_for_each(with_tls)?;
         recover(&cluster[1], &["--yes"], 1, "holds no cluster data")?;
         cluster.start_all()?;
@@ -47,14 +47,14 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
             (2125, "may not be lost"),
         ] {
             let own = strange.issue_until("own", &["node2"], year)?;
-            edit(&cluster[1], |_| {
+            cluster[1].edit(|_| {
                 format!(
                     "{plain}\n[cluster.tls]\ncertfile = {own:?}\ncacertfile = \"strange.pem\"\n"
                 )
             })?;
             recover(&cluster[1], &["--yes"], 1, words)?;
         }
-        edit(&cluster[1], |_| file)?;
+        cluster[1].edit(|_| file)?;
         cluster[0].kill();
         cluster[2].kill();
         recover(&cluster[1], &[], 1, "node3: Connection refused")?;

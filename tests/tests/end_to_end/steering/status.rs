@@ -5,8 +5,6 @@ use switchyard_tests::{
     Authority, Cluster, Node, PATIENCE, SECRET, SERVED_HOST, cli, eventually, http,
 };
 
-use crate::node_tls::edit;
-
 /// Waits until the status ends with `code` and has all of `words`, wherever its lines are broken. Gives it.
 pub(crate) fn wait_for_status(node: &Node, code: i32, words: &[&str]) -> Result<String> {
     eventually(&format!("a status with {words:?}"), PATIENCE, || {
@@ -37,9 +35,7 @@ fn wait_for_differences(node: &Node, count: usize) -> Result<()> {
 fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_mended() -> Result<()>
 {
     Cluster::prepare(3)?.run(|cluster| {
-        edit(&cluster[2], |text| {
-            text.replace(SERVED_HOST, "ruoter.example")
-        })?;
+        cluster[2].edit(|text| text.replace(SERVED_HOST, "ruoter.example"))?;
         cluster.start_all()?;
         // Nobody has asked yet.
         cluster[0].wait_for_log("configuration differs in general.hosts")?;
@@ -82,7 +78,7 @@ fn contract_a6_an_expired_certificate_a_hanging_node_and_a_lost_majority_are_nam
             let file = authority.issue_until(node.name(), &["a.example"], year)?;
             let tls =
                 format!("[listen.component.tls]\ncertfile = {file:?}\nverify_mode = \"none\"\n");
-            edit(node, |text| text + &tls)?;
+            node.edit(|text| text + &tls)?;
         }
         cluster.start_all()?;
         let expired = "problem: node2: the certificate of \"a.example\" has expired at 2021-01-01";

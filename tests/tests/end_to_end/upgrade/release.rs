@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, Node, PATIENCE, eventually};
 
-use crate::node_tls::{certificates_of, cluster_tls, edit, make_certificates};
+use crate::node_tls::{certificates_of, cluster_tls, make_certificates};
 
 /// The passwords make a node write log entries that cluster version 1 cannot read.
 const PASSWORDS_AND_RULES: &str = r#"
@@ -57,7 +57,7 @@ impl Release {
         for node in cluster.iter_mut() {
             node.install(&self.binary);
             let tls = cluster_tls(&certificates, node.name());
-            edit(node, |text| {
+            node.edit(|text| {
                 let text = text.replace("\"kick_old\"\n", "\"kick_old\"\naccess = \"friends\"\n");
                 text.replace("hold = 2000", hold) + PASSWORDS_AND_RULES + &tls
             })?;
