@@ -186,13 +186,15 @@ impl Accounts {
         }
         // A connector may still hold a stanza that its previous node has bounced as uncertain.
         let is_uncertain = |at| seat.receiver.node == ANY_NODE && book.has_failed(at..=at);
-        if let Some(answered) = answered.filter(|at| !is_uncertain(*at)) {
+        let is_uncertain = answered.is_some_and(is_uncertain);
+        if let Some(answered) = answered.filter(|_| !is_uncertain) {
             let seat = &seat.name;
             let what = format!("came at {now} to {seat} and was answered at {answered}");
             book.note(flow, number, &what);
         }
         let last = seat.last.entry(flow).or_insert(number);
-        if number < *last {
+        // Contract C5: a node that was frozen or partitioned can deliver such a stanza late.
+        if number < *last && !is_uncertain {
             let newer = book.flows[flow].stanzas[*last];
             let what = format!("came at {now} behind {last} {newer:?} to {}", seat.name);
             book.note(flow, number, &what);
@@ -217,7 +219,8 @@ impl Accounts {
                 &format!("bounced at {now} although nothing failed"),
             );
         }
-        if let Some(before) = before {
+        // Contract C5: the failed node had bounced it, but not yet acknowledged it.
+        if let Some(before) = before.filter(|_| class != Class::Uncertain) {
             let what = format!("was answered twice, at {before} and at {now}");
             book.note(flow, number, &what);
         }
@@ -538,6 +541,22 @@ mod tests {
         };
         assert!(bounce_after(Accounts::restart)[0].contains("nothing failed"));
         assert!(bounce_after(Accounts::disturb).is_empty());
+    }
+
+    #[test]
+    fn contract_c5_only_an_uncertain_stanza_may_bounce_again_or_arrive_late() {
+        let late = |bounces: &[Class]| {
+            faults(|accounts, seat, flow| {
+                seat.receiver.node = ANY_NODE;
+                accounts.disturb(0);
+                bounces.iter().for_each(|it| accounts.answer(flow, 0, *it));
+                accounts.deliver(seat, flow, 1);
+                accounts.deliver(seat, flow, 0);
+            })
+        };
+        assert!(late(&[Class::NoQuorum, Class::Uncertain]).is_empty());
+        assert!(late(&[Class::NoQuorum, Class::Away])[0].contains("twice"));
+        assert!(late(&[])[0].contains("behind 1"));
     }
 
     #[test]
