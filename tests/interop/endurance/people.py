@@ -35,6 +35,7 @@ class XmppPerson(Person):
         super().__init__(ledger, name, place)
         self.endpoint: Endpoint = Endpoint(name)
         self.addresses: dict[Flow, str] = {}
+        self.removed_from: set[str] = set()
 
     @property
     def is_connected(self) -> bool:
@@ -47,6 +48,8 @@ class XmppPerson(Person):
         def take(stanza: ET.Element) -> None:
             if kind(stanza) != "message" or condition(stanza):
                 LOG.info("%s: %s", self.member.name, ET.tostring(stanza, "unicode"))
+            if stanza.get("type") == "unavailable" and "110" in codes(stanza):
+                self.removed_from.add(stanza.get("from", "").partition("/")[0])
             if kind(stanza) != "message":
                 keep(stanza)
             elif error := condition(stanza):
@@ -93,6 +96,7 @@ class User(XmppPerson):
             return await self.join(flow, room, f"{suffix}_")
         assert not condition(response), f"{occupant}: {condition(response)}"
         self.addresses[flow] = room
+        self.removed_from.discard(room)
 
 
 class Bot(XmppPerson):

@@ -167,7 +167,20 @@ class World:
             self.deployment.spawn(program.name, *program.process.args)
             await asyncio.gather(*(patiently(user.log_in) for user in self.users))
             await self.join(list(self.flows))
+            await self.outlast_old_sessions()
         await patiently(self.deployment.start_nodes)
+
+    async def outlast_old_sessions(self) -> None:
+        """When the server bounces a message for a user's old session, biboumi removes the new one too, and says so."""
+        for _ in range(2):
+            since = time.monotonic()
+            while self.is_silent(since) and time.monotonic() < since + RECOVERY_SECONDS / 2:
+                await self.join([flow for flow in self.flows for user in self.users
+                                 if user.addresses.get(flow) in user.removed_from][:1])
+                await asyncio.sleep(0.25)
+
+    def is_silent(self, since: float) -> bool:
+        return any(self.ledger.silent_pairs(flow, since) for flow in self.flows)
 
     async def stop(self, program: servers.Program, fault: Fault) -> None:
         self.deployment.killed.append(program)
@@ -184,7 +197,7 @@ class World:
         """Waits until every member hears every other. Stranded users rejoin by hand, so that the run can go on."""
         since = time.monotonic()
         while time.monotonic() < since + RECOVERY_SECONDS:
-            if not any(self.ledger.silent_pairs(flow, since) for flow in self.flows):
+            if not self.is_silent(since):
                 return
             await asyncio.sleep(0.25)
         await self.join(self.ledger.stranded(list(self.flows), since))

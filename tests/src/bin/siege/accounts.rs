@@ -219,8 +219,17 @@ impl Accounts {
                 &format!("bounced at {now} although nothing failed"),
             );
         }
-        // Contract C5: the failed node had bounced it, but not yet acknowledged it.
-        if let Some(before) = before.filter(|_| class != Class::Uncertain) {
+        // Contract C5: the node that failed and the next one may each bounce it, in either order.
+        let bounces = book.bounces.iter();
+        let classes = bounces
+            .filter(|it| (it.0, it.1) == (flow, number))
+            .map(|it| it.3 == Class::Uncertain);
+        if let Some(before) = before
+            && !matches!(
+                classes.collect::<Vec<_>>()[..],
+                [true, false] | [false, true]
+            )
+        {
             let what = format!("was answered twice, at {before} and at {now}");
             book.note(flow, number, &what);
         }
@@ -555,6 +564,8 @@ mod tests {
             })
         };
         assert!(late(&[Class::NoQuorum, Class::Uncertain]).is_empty());
+        assert!(late(&[Class::Uncertain, Class::NoQuorum]).is_empty());
+        assert!(late(&[Class::Uncertain, Class::Uncertain])[0].contains("twice"));
         assert!(late(&[Class::NoQuorum, Class::Away])[0].contains("twice"));
         assert!(late(&[])[0].contains("behind 1"));
     }
