@@ -84,10 +84,10 @@ def documented_loss(message: Message, receiver: Member, fault: Fault) -> str | N
     if fault.kind == "node" and fault.is_kill:
         if sender.place is Place.SERVER and was_under_way and not has_reached_room:
             return "a killed node had read it from the server"
-        if flow.is_room and receiver.place is Place.SERVER and message.sent <= fault.exited + LEASE:
-            # With an IRC user in the room, a message that only went missing on the way back still has a receiver.
-            if has_reached_room or all(it.place is Place.SERVER for it in flow.members):
-                return "a room's broadcast was at a killed node"
+        # With an IRC user in the room, a message that only went missing on the way back still has a receiver.
+        may_be_broadcast = has_reached_room or (flow.is_room and all(it.place is Place.SERVER for it in flow.members))
+        if may_be_broadcast and receiver.place is Place.SERVER and message.sent <= fault.exited + LEASE:
+            return "a room's broadcast was at a killed node"
     elif fault.kind == "gateway":
         if was_under_way:
             return "the gateway stopped before it had passed it on"
