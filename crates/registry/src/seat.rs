@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::{NodeId, Registration, RegistrationId};
 
-/// Names an instance on every node and is never reused. It is the key of the instance's first connection.
+/// Names an instance on every node and is never reused. It is normally the key of the instance's first connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct InstanceId(pub ConnectionKey);
 

@@ -99,7 +99,7 @@ impl Table {
                 },
                 has_inherited_rank: differs_from_version_3(&new, &version_3_rivals),
                 ..Seat::new(
-                    former.map_or_else(|| InstanceId(new.key()), |(_, seat)| seat.instance),
+                    former.map_or_else(|| self.free_id(name, new.key()), |(_, it)| it.instance),
                     request.source,
                     request.token,
                 )
@@ -158,6 +158,22 @@ impl Table {
                 has_rank: true,
             })
         })
+    }
+
+    /// The id of a new instance with the connection `key`.
+    ///
+    /// A node that was declared dead can register a connection again whose instance another one has continued. That one
+    /// keeps the id, and its own key becomes the id of the new instance.
+    fn free_id(&self, name: &Name, key: ConnectionKey) -> InstanceId {
+        let holder = |key: &ConnectionKey| {
+            let mut rows = self.known(name).map(|it| it.row);
+            let row = rows.find(|it| it.seat.is_some_and(|it| it.instance.0 == *key))?;
+            Some(row.key()).filter(|it| it != key)
+        };
+        let keys = std::iter::successors(Some(key), holder);
+        // The bound only matters if `key` is still known.
+        let last = keys.take(self.known(name).count() + 1).last();
+        InstanceId(last.unwrap_or(key))
     }
 
     /// Whether `row` lapsed as the active instance under `standby`, and another has taken its place.

@@ -205,6 +205,26 @@ fn contract_c2_an_heir_takes_no_traffic_until_its_predecessor_leaves() {
 }
 
 #[test]
+fn contract_b2_connections_that_outlive_their_nodes_lease_get_ids_of_their_own() {
+    for is_heir in [false, true] {
+        let mut world = World::new(Policy::Sender);
+        let mut keys = vec![world.connect(0, plain(1, Succession::Any)).unwrap()];
+        for node in [1, 2] {
+            let heir = plain(1, Succession::HeirTo(keys[keys.len() - 1]));
+            let heir = is_heir.then(|| world.connect(node, heir).unwrap());
+            world.restart(node - 1);
+            keys.extend(heir.or_else(|| world.connect(node, plain(1, Succession::Any))));
+        }
+        for key in [keys[0], keys[1]] {
+            assert!(world.register(key, plain(1, Succession::Any), false));
+        }
+        assert_eq!(world.ranks().len(), 3);
+        let last = world.row(keys[2]).seat.unwrap();
+        assert_eq!(last.instance, InstanceId(keys[0]));
+    }
+}
+
+#[test]
 fn contract_b1_a_copy_that_reconnects_prefers_its_share() {
     let mut world = World::new(Policy::Recipient);
     let keys = [1, 2, 3].map(|host| world.connect(0, plain(host, Succession::Any)).unwrap());

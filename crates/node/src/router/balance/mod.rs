@@ -92,6 +92,12 @@ impl Selector {
             .iter()
             .enumerate()
             .min_by_key(|(_, it)| order(it));
+        let ids = candidates.iter().map(|it| it.instance).zip(0..);
+        // An heir tags its requests with its own id until it inherits. Another instance can have that id afterwards.
+        let own_ids = candidates.iter().map(|it| InstanceId((it.node, it.id)));
+        let former_ids = own_ids
+            .zip(0_usize..)
+            .filter(|(id, index)| *id != candidates[*index].instance);
         Some(Self {
             policy,
             active: active
@@ -102,16 +108,9 @@ impl Selector {
                     seed: seed(it),
                 })
                 .collect(),
-            tags: candidates
-                .iter()
-                .enumerate()
-                .flat_map(|(index, it)| {
-                    // An heir tags its requests with its own id until it inherits.
-                    let own = Some(InstanceId((it.node, it.id))).filter(|own| *own != it.instance);
-                    own.into_iter()
-                        .chain([it.instance])
-                        .map(move |id| (Tag::new(domain, id), index))
-                })
+            tags: ids
+                .chain(former_ids)
+                .map(|(id, index)| (Tag::new(domain, id), index))
                 .collect(),
             oldest: oldest
                 .filter(|(_, it)| uses_tags && (it.is_reachable || it.is_held))

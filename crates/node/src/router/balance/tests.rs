@@ -144,3 +144,15 @@ fn contract_b1_b2_golden_choices_and_tags() {
         "<iq id='swyd-faaba128faef72f3-1'/>"
     );
 }
+
+#[test]
+fn contract_b2_an_instances_id_outranks_the_same_id_of_a_former_heir() {
+    let mut both = candidates(Policy::Sender, &[0, 2]);
+    (both[0].instance, both[1].instance) = (both[1].instance, both[0].instance);
+    let selector = Selector::new(&bot(), &both, None, true).unwrap();
+    for (index, candidate) in both.iter().enumerate() {
+        let tag = Tag::new(&bot(), candidate.instance);
+        let found = selector.tags.iter().find(|it| it.0 == tag);
+        assert_eq!(found.unwrap().1, index);
+    }
+}
