@@ -219,16 +219,13 @@ impl Accounts {
                 &format!("bounced at {now} although nothing failed"),
             );
         }
-        // Contract C5: the node that failed and the next one may each bounce it, in either order.
+        // Contract C5: each node failure can add one uncertain bounce, in any order.
         let bounces = book.bounces.iter();
-        let classes = bounces
-            .filter(|it| (it.0, it.1) == (flow, number))
-            .map(|it| it.3 == Class::Uncertain);
+        let own = bounces.filter(|it| (it.0, it.1) == (flow, number));
         if let Some(before) = before
-            && !matches!(
-                classes.collect::<Vec<_>>()[..],
-                [true, false] | [false, true]
-            )
+            && let (uncertain, others) =
+                own.partition::<Vec<&(_, _, _, Class)>, _>(|it| it.3 == Class::Uncertain)
+            && (others.len() > 1 || uncertain.len() > book.failures(sent..=now))
         {
             let what = format!("was answered twice, at {before} and at {now}");
             book.note(flow, number, &what);
@@ -452,11 +449,16 @@ impl Book {
 
     /// Whether a failure, or its aftermath, overlaps `period`. A graceful restart is no failure.
     fn has_failed(&self, period: RangeInclusive<Moment>) -> bool {
-        let mut failures = self.troubles.iter().filter(|it| !it.is_graceful);
-        failures.any(|Trouble { lasts, .. }| {
+        self.failures(period) > 0
+    }
+
+    fn failures(&self, period: RangeInclusive<Moment>) -> usize {
+        let failures = self.troubles.iter().filter(|it| !it.is_graceful);
+        let overlapping = failures.filter(|Trouble { lasts, .. }| {
             lasts.start() <= period.end()
                 && *period.start() <= lasts.end().saturating_add(AFTERMATH)
-        })
+        });
+        overlapping.count()
     }
 
     fn note(&mut self, flow: usize, number: usize, what: &str) {
