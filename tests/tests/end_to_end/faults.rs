@@ -129,7 +129,7 @@ fn everything_comes_back_after_all_nodes_were_killed_at_once() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let _a = cluster[0].connect("a.example")?;
         let _b = cluster[1].connect("b.example")?;
-        let before = cluster[2].query(&["components"])?;
+        let before = cluster[2].query(&["components", "--linearizable"])?;
         ensure!(rows(&before)?.len() == 2, "{before}");
         cluster.iter_mut().for_each(Node::kill);
         cluster.start_all()?;
