@@ -5,16 +5,15 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
-};
+use tokio_rustls::rustls::{CertificateError, DistinguishedName, Error, OtherError};
 
 use super::certificate::Certificate;
 use super::explain::explain;
 use super::identity::subject;
 use super::validity::rfc3339;
-use super::{RevocationLists, ServerTlsError, TrustAnchors, provider};
+use super::{RevocationLists, ServerTlsError, SignatureVerdict, TrustAnchors, provider};
 use crate::guard::{LogLimit, Printable};
+use crate::signature_methods;
 
 /// How the certificates of clients are verified. That a client holds the key of the certificate
 /// that it shows is verified as well, unless the certificate counts for nothing.
@@ -154,33 +153,7 @@ impl ClientCertVerifier for Verifier {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let verified = self
-            .strict
-            .verify_tls12_signature(message, certificate, signature);
-        self.accept_signature(verified)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let verified = self
-            .strict
-            .verify_tls13_signature(message, certificate, signature);
-        self.accept_signature(verified)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.strict.supported_verify_schemes()
-    }
+    signature_methods!(|this, signature| this.accept_signature(signature.verify()));
 }
 
 impl Verifier {
@@ -217,10 +190,7 @@ impl Verifier {
 
     /// The signature of a certificate that counts for nothing need not be right either: webpki
     /// reads no key in a certificate of X.509 version 1.
-    fn accept_signature(
-        &self,
-        verified: Result<HandshakeSignatureValid, Error>,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn accept_signature(&self, verified: SignatureVerdict) -> SignatureVerdict {
         match verified {
             Err(error @ Error::InvalidCertificate(_)) if self.lets_in_despite(&error) => {
                 Ok(HandshakeSignatureValid::assertion())

@@ -1,28 +1,18 @@
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-    verify_tls13_signature_with_raw_key,
-};
-use tokio_rustls::rustls::pki_types::{
-    CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
-};
+use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
-    SignatureScheme,
-};
+use tokio_rustls::rustls::{ClientConfig, DistinguishedName, Error};
 
-use super::certificate::Certificate;
 use super::client_verifier::is_valid_self_signed;
 use super::{
     CipherSuites, Identity, ServerProof, ServerTlsError, TlsVersion, check_chain_length, provider,
 };
+use crate::signature_methods;
 
 /// What is wanted of the certificate of a server that is dialled.
 #[derive(Debug, Clone)]
@@ -87,41 +77,6 @@ impl DialTls {
     }
 }
 
-/// Whoever shows a certificate has to have its key, on either side: traits of rustls ask for it in the same words.
-macro_rules! sees_the_key {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            match raw_key(certificate) {
-                Some(key) => verify_tls12_with_raw_key(message, &key, signature),
-                None => verify_tls12_signature(message, certificate, signature, &algorithms()),
-            }
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            match raw_key(certificate) {
-                Some(key) => {
-                    verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms())
-                }
-                None => verify_tls13_signature(message, certificate, signature, &algorithms()),
-            }
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            algorithms().supported_schemes()
-        }
-    };
-}
-
 /// Verifies that it is `domain` that has been dialled, whatever the server is called.
 #[derive(Debug)]
 struct Dialled {
@@ -148,7 +103,7 @@ impl ServerCertVerifier for Dialled {
         Ok(ServerCertVerified::assertion())
     }
 
-    sees_the_key!();
+    signature_methods!(|_, signature| signature.verify_leniently());
 }
 
 /// Asks servers that dial for their certificates and sees that they have the keys. Whom a certificate proves is asked
@@ -175,36 +130,5 @@ impl ClientCertVerifier for Dialling {
         Ok(ClientCertVerified::assertion())
     }
 
-    sees_the_key!();
-}
-
-/// The key of a certificate that webpki cannot parse, such as one of X.509 version 1. Such a certificate proves no domain,
-/// but it can encrypt a stream that dialback authenticates.
-fn raw_key<'a>(certificate: &'a CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'a>> {
-    webpki::EndEntityCert::try_from(certificate).err()?;
-    Some(Certificate::parse(certificate)?.public_key.into())
-}
-
-/// rustls has this for TLS 1.3 only. In TLS 1.2 a scheme does not name the curve, so it maps to several algorithms.
-fn verify_tls12_with_raw_key(
-    message: &[u8],
-    key: &SubjectPublicKeyInfoDer<'_>,
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let key =
-        webpki::RawPublicKeyEntity::try_from(key).map_err(|_| CertificateError::BadEncoding)?;
-    let schemes = algorithms().mapping.iter();
-    schemes
-        .filter(|(scheme, _)| *scheme == signed.scheme)
-        .flat_map(|(_, algorithms)| *algorithms)
-        .any(|algorithm| {
-            key.verify_signature(*algorithm, message, signed.signature())
-                .is_ok()
-        })
-        .then(HandshakeSignatureValid::assertion)
-        .ok_or_else(|| CertificateError::BadSignature.into())
-}
-
-fn algorithms() -> WebPkiSupportedAlgorithms {
-    provider().signature_verification_algorithms
+    signature_methods!(|_, signature| signature.verify_leniently());
 }

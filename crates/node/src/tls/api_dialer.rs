@@ -58,10 +58,7 @@ impl ApiDialer {
                 )
                 .build()?
             }
-            ServerTrust::Certificate(certificate) => Arc::new(PinnedVerifier {
-                certificate,
-                algorithms: provider.signature_verification_algorithms,
-            }),
+            ServerTrust::Certificate(certificate) => Arc::new(PinnedVerifier { certificate }),
         };
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?

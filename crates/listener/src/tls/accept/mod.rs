@@ -13,7 +13,7 @@ use tokio_rustls::rustls::{ProtocolVersion, ServerConfig, ServerConnection};
 use tokio_rustls::server::TlsStream;
 
 use self::turns::{Phase, Random};
-use super::p384;
+use super::provider::p384;
 use crate::guard::SourceNetwork;
 
 /// Bytes that are read at once.

@@ -28,7 +28,7 @@ pub(super) struct FallbackP384;
 struct NoteGroups(Arc<dyn ResolvesServerCert>);
 
 /// `config`, for a session that is processed on the handshake threads.
-pub(super) fn as_last_choice(config: &ServerConfig) -> Arc<ServerConfig> {
+pub(crate) fn as_last_choice(config: &ServerConfig) -> Arc<ServerConfig> {
     let mut config = config.clone();
     config.cert_resolver = Arc::new(NoteGroups(config.cert_resolver));
     Arc::new(config)

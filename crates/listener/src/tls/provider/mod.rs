@@ -1,9 +1,11 @@
+pub(super) mod p384;
+
 use std::sync::{Arc, LazyLock};
 
 use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, X25519};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
-use super::p384::FallbackP384;
+use self::p384::FallbackP384;
 
 /// The cryptography behind every connection that speaks TLS, and behind every certificate that is checked.
 #[must_use]
