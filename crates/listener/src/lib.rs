@@ -48,7 +48,7 @@ pub use outbox::{
     CloseReason, Compactor, Consignor, Delivery, Origin, Outbox, OutboxAccount, Portion, Progress,
     PushError, Receipt, Sender, Share as OutboxShare,
 };
-pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError};
+pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError, accept};
 pub use server::{
     Claim, Dial, DialbackSecret, Established, Pace, Proof, ServerRouter, StreamEnd, Verdict, Visit,
     ask, dial,

@@ -19,13 +19,11 @@ use super::login::{Authenticator, SecretSource};
 use super::relay::{Relay, close_with};
 use super::supervisor::{Candidate, Driver, Program, release};
 use crate::guard::{LogLimit, Printable, RefusalDelays};
-use crate::port::sockets;
+use crate::port::{accept, sockets};
 use crate::settings::{ListenerConfig, Secrets};
 use crate::wire::{Transport, closing};
 use crate::xmpp::{Domain, Farewell, StreamCondition, StreamId};
 
-/// The pause after a failed accept, which usually means that the process has no descriptors left.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long a stopping connector waits for its sessions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -122,24 +120,10 @@ impl Connector {
 
     /// Serves components until `stop` is cancelled, and then ends their streams.
     pub async fn serve(self, stop: CancellationToken) {
-        let (sessions, log_limit) = (TaskTracker::new(), LogLimit::default());
-        while let Some(accepted) = stop.run_until_cancelled(self.socket.accept()).await {
-            match accepted {
-                Ok((socket, peer)) => {
-                    let shared = Arc::clone(&self.shared);
-                    sessions.spawn(shared.serve(socket, peer, stop.child_token()));
-                }
-                Err(error) => {
-                    if let Some(suppressed) = log_limit.admit() {
-                        tracing::warn!(
-                            event = "accept_failed",
-                            %error, suppressed,
-                            "Cannot accept connections"
-                        );
-                    }
-                    sleep(ACCEPT_BACKOFF).await;
-                }
-            }
+        let sessions = TaskTracker::new();
+        while let Some((socket, peer)) = stop.run_until_cancelled(accept(&self.socket, || ())).await
+        {
+            sessions.spawn(Arc::clone(&self.shared).serve(socket, peer, stop.child_token()));
         }
         drop(self.socket);
         sessions.close();

@@ -1,6 +1,6 @@
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
@@ -25,7 +25,6 @@ pub(crate) struct Acceptor {
     pub(crate) places: Arc<Places>,
     pub(crate) metrics: Arc<ListenerMetrics>,
     pub(crate) stop: Stop,
-    pub(crate) log: LogLimit,
 }
 
 /// A connection that has been accepted.
@@ -44,8 +43,9 @@ impl Acceptor {
         S: Future<Output = ()> + Send + 'static,
     {
         let mut changes = self.config.subscribe();
+        let count_error = || ListenerMetrics::add(&self.metrics.accept_errors, 1);
         loop {
-            let accepted = tokio::select! {
+            let (socket, mut peer) = tokio::select! {
                 biased;
                 () = self.stop.token.cancelled() => break,
                 () = self.stop.removed.cancelled() => break,
@@ -54,35 +54,41 @@ impl Acceptor {
                     self.places.look_again();
                     continue;
                 }
-                accepted = self.socket.accept() => accepted,
+                accepted = accept(&self.socket, count_error) => accepted,
             };
-            match accepted {
-                Ok((socket, mut peer)) => {
-                    // An IPv4 address is shown as one, whatever the socket that took the connection.
-                    peer.set_ip(peer.ip().to_canonical());
-                    let guest = self.strangers.admit(peer.ip()).await;
-                    let accepted = Accepted {
-                        socket,
-                        peer,
-                        guest,
-                    };
-                    connections.spawn(serve(accepted));
+            // An IPv4 address is shown as one, whatever the socket that took the connection.
+            peer.set_ip(peer.ip().to_canonical());
+            let guest = self.strangers.admit(peer.ip()).await;
+            connections.spawn(serve(Accepted {
+                socket,
+                peer,
+                guest,
+            }));
+        }
+    }
+}
+
+/// Waits for the next connection of any port. After a failure it calls `on_error`, logs, pauses and tries again.
+pub async fn accept(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, SocketAddr) {
+    // The usual cause, a lack of descriptors, affects all ports of the process.
+    static LOG: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
+    loop {
+        match socket.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) if is_of_one_connection(&error) => {
+                tracing::debug!(%error, "Connection lost before it was accepted");
+            }
+            Err(error) => {
+                on_error();
+                if let Some(suppressed) = LOG.admit() {
+                    let listener = socket.local_addr().ok().map(tracing::field::display);
+                    tracing::warn!(
+                        event = "accept_failed",
+                        %error, listener, suppressed,
+                        "Cannot accept connections"
+                    );
                 }
-                Err(error) if is_of_one_connection(&error) => {
-                    tracing::debug!(%error, "Connection lost before it was accepted");
-                }
-                Err(error) => {
-                    ListenerMetrics::add(&self.metrics.accept_errors, 1);
-                    if let Some(suppressed) = self.log.admit() {
-                        let listener = self.places.listener;
-                        tracing::warn!(
-                            event = "accept_failed",
-                            %error, %listener, suppressed,
-                            "Cannot accept connections"
-                        );
-                    }
-                    sleep(ACCEPT_BACKOFF).await;
-                }
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }

@@ -16,7 +16,7 @@ use super::places::Places;
 use super::shared::Port;
 use super::sockets;
 use super::stop::Stop;
-use crate::guard::{Crowd, LogLimit};
+use crate::guard::Crowd;
 use crate::outbox::OutboxAccount;
 use crate::settings::{ListenerConfig, LiveConfig};
 
@@ -172,7 +172,6 @@ impl Listener {
                 places: Arc::clone(&port.places),
                 metrics: Arc::clone(&port.metrics),
                 stop: port.stop.clone(),
-                log: LogLimit::default(),
             },
             port,
             unbound: unbound.drop_guard(),

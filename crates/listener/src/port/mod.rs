@@ -20,6 +20,7 @@ pub(crate) mod sockets;
 mod stop;
 
 pub(crate) use acceptor::Accepted;
+pub use acceptor::accept;
 pub use bind_error::BindError;
 pub use handle::{ListenerHandle, ReloadError};
 pub use listener::Listener;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures::Stream;
 use switchyard_listener::tls::{self, dns_names};
-use switchyard_listener::{Crowd, Guest, LogLimit};
+use switchyard_listener::{Crowd, Guest, LogLimit, accept};
 use switchyard_registry::{Caller, PeerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -19,8 +19,6 @@ use super::{Connection, LiveServer, PortTls, Revocable, explain_with};
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// Connections that are ready and wait for the server.
 const QUEUE: usize = 16;
-/// Pause after a connection that cannot be accepted, for want of open files for example.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// How many connections a port may have at once. Beyond that, those of the source with the most of
 /// them make room for others: see [`Crowd`].
@@ -77,13 +75,8 @@ pub(crate) fn incoming(
 impl Port {
     async fn accept(&self, listener: TcpListener) {
         loop {
-            match listener.accept().await {
-                Ok((stream, address)) => self.take(stream, address).await,
-                Err(error) => {
-                    self.warn(None, &error.to_string());
-                    sleep(PAUSE).await;
-                }
-            }
+            let (stream, address) = accept(&listener, || ()).await;
+            self.take(stream, address).await;
         }
     }
 
@@ -139,7 +132,7 @@ impl Port {
                 None
             }
             Err(_) => {
-                self.warn(Some(address), "the TLS handshake timed out");
+                self.warn(address, "the TLS handshake timed out");
                 None
             }
         }
@@ -158,20 +151,19 @@ impl Port {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 tracing::debug!(%address, %error, "Connection closed during the TLS handshake");
             }
-            _ => self.warn(Some(address), &explain_with(tls.trusts_secret, error)),
+            _ => self.warn(address, &explain_with(tls.trusts_secret, error)),
         }
     }
 
-    fn warn(&self, address: Option<SocketAddr>, reason: &str) {
+    fn warn(&self, address: SocketAddr, reason: &str) {
         let Some(suppressed) = self.log.admit() else {
             return;
         };
         let Self { purpose, .. } = self;
-        let address = address.map(tracing::field::display);
         tracing::warn!(
             event = "connection_refused",
             purpose,
-            address,
+            %address,
             reason,
             suppressed,
             "Connection refused"

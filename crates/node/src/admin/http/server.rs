@@ -13,9 +13,9 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use switchyard_listener::{Crowd, LogLimit};
+use switchyard_listener::{Crowd, accept};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Readiness;
@@ -43,8 +43,6 @@ pub(crate) struct HttpServer {
 /// How long a connection may last, from the accept to the last byte of the one answer that it gets:
 /// whoever says nothing, or does not read, keeps nobody else waiting for longer.
 const CONNECTION: Duration = Duration::from_secs(10);
-/// Pause after a connection that cannot be accepted, for want of open files for example.
-const PAUSE: Duration = Duration::from_millis(50);
 
 // === impl HttpServer ===
 
@@ -99,33 +97,18 @@ impl HttpServer {
     }
 
     async fn accept(self, pages: Router, visitors: Arc<Crowd>) {
-        let log = LogLimit::default();
         loop {
-            match self.listener.accept().await {
-                Ok((stream, address)) => {
-                    let visitor = visitors.admit(address.ip()).await;
-                    let serving = serve_one(stream, address, pages.clone(), self.patience);
-                    tokio::spawn(async move {
-                        tokio::select! {
-                            // Whoever has asked is answered first.
-                            biased;
-                            () = serving => {}
-                            () = visitor.sent_away() => {}
-                        }
-                    });
+            let (stream, address) = accept(&self.listener, || ()).await;
+            let visitor = visitors.admit(address.ip()).await;
+            let serving = serve_one(stream, address, pages.clone(), self.patience);
+            tokio::spawn(async move {
+                tokio::select! {
+                    // Whoever has asked is answered first.
+                    biased;
+                    () = serving => {}
+                    () = visitor.sent_away() => {}
                 }
-                Err(error) => {
-                    if let Some(suppressed) = log.admit() {
-                        let purpose = "HTTP";
-                        tracing::warn!(
-                            event = "accept_failed",
-                            purpose, %error, suppressed,
-                            "Cannot accept connections"
-                        );
-                    }
-                    sleep(PAUSE).await;
-                }
-            }
+            });
         }
     }
 }
