@@ -17,7 +17,7 @@ use super::http::{Condition, Readiness};
 use crate::config::Config;
 use crate::router::{Sink, Switch, Uplink, UplinkState};
 use crate::telemetry::meters::Endpoints;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::Scrape;
 use crate::uplink::{Connections, LOSS};
 
 /// Follows the domains that the configuration names.
@@ -207,55 +207,33 @@ impl DomainMonitor {
         routes.with_state(Arc::clone(self))
     }
 
-    pub(crate) fn export(self: &Arc<Self>, metrics: &mut Metrics) {
-        let monitor = Arc::clone(self);
+    pub(crate) fn scrape(&self, scrape: &mut Scrape<'_>) {
         let help = "Instances of a configured domain that this node can reach, on all nodes";
-        metrics.gauges("domain_instances", help, "domain", move || {
-            let names: Vec<_> = monitor.named.lock().keys().cloned().collect();
-            let count = |name: &str| Domain::prepare(name).map_or(0, |it| monitor.instances(&it).0);
-            names
-                .into_iter()
-                .map(|it| (it.clone(), count(&it)))
-                .collect()
-        });
+        let names: Vec<_> = self.named.lock().keys().cloned().collect();
+        let count = |name: &str| Domain::prepare(name).map_or(0, |it| self.instances(&it).0);
+        let counts = names.iter().map(|it| (it, count(it)));
+        scrape.gauges("domain_instances", help, "domain", counts);
+        let groups = self.switch.uplinks().groups();
         let mut by_uplink = |name, help, test: fn(UplinkState) -> bool| {
-            let switch = self.switch.clone();
-            metrics.labelled_gauges(name, help, move || {
-                let sample = |it: &Arc<Uplink>| {
-                    let labels = vec![
-                        ("domain", it.domain.to_string()),
-                        ("server", it.server.clone()),
-                    ];
-                    (labels, u64::from(test(switch.uplink_state(it))))
-                };
-                switch
-                    .uplinks()
-                    .groups()
-                    .iter()
-                    .flat_map(|it| &it.all)
-                    .map(sample)
-                    .collect()
+            let samples = groups.iter().flat_map(|it| &it.all).map(|it| {
+                let (domain, server) = (it.domain.to_string(), it.server.clone());
+                let value = u64::from(test(self.switch.uplink_state(it)));
+                (vec![("domain", domain), ("server", server)], value)
             });
+            scrape.labelled_gauges(name, help, samples);
         };
         let help = "1 while a domain's uplink is open on any node";
         by_uplink("domain_uplink_open", help, |it| it != UplinkState::Down);
         let help = "1 while the server sends part of a domain's stanzas to a stale connection";
         by_uplink("domain_uplink_lossy", help, |it| it == UplinkState::Lossy);
-        let mut by_domain = |name, help, read: fn(&Counters) -> u64| {
-            let monitor = Arc::clone(self);
-            metrics.counters(name, help, "domain", move || {
-                let named = monitor.named.lock();
-                named
-                    .iter()
-                    .map(|(domain, it)| (domain.clone(), read(it)))
-                    .collect()
-            });
-        };
+        let named = self.named.lock();
         let help = "Instances of a configured domain that replaced an earlier one, on all nodes";
-        by_domain("domain_reconnects", help, |it| it.components.count);
+        let counts = named.iter().map(|(name, it)| (name, it.components.count));
+        scrape.counters("domain_reconnects", help, "domain", counts);
         let help =
             "Uplink connections of a configured domain that replaced an earlier one, on all nodes";
-        by_domain("domain_uplink_reconnects", help, |it| it.uplinks.count);
+        let counts = named.iter().map(|(name, it)| (name, it.uplinks.count));
+        scrape.counters("domain_uplink_reconnects", help, "domain", counts);
     }
 }
 

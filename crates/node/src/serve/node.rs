@@ -32,6 +32,7 @@ use crate::federation::{Federation, Keys};
 use crate::logging::Logging;
 use crate::peer::Peers;
 use crate::router::{Replication, Switch, follow_losses};
+use crate::telemetry::metrics::Metrics;
 use crate::uplink::Connections;
 
 /// How long the components of a stopping node may take to be flushed and closed (contract S12).
@@ -275,16 +276,19 @@ impl Node {
     }
 
     fn http_state(&self, reloads: &Arc<ReloadCounters>, security: &Security) -> HttpState {
-        let mut metrics = node_metrics::all(&self.switch, &self.registry, &self.peers);
+        let mut metrics = Metrics::new();
+        node_metrics::add_registry(&mut metrics, &self.registry);
         self.switch.meters().export(&mut metrics);
-        node_metrics::listeners(&mut metrics, &self.components);
-        node_metrics::remotes(&mut metrics, &self.federation);
-        node_metrics::uplinks(&mut metrics, &self.uplinks);
-        self.domains.export(&mut metrics);
         reloads.add_to(&mut metrics);
-        node_metrics::readiness(&mut metrics, self.state.clone());
-        node_metrics::certificates(&mut metrics, security.certificates());
-        node_metrics::api(&mut metrics, security.gate());
+        metrics.collect_from(&self.switch, node_metrics::router);
+        metrics.collect_from(&self.peers, node_metrics::links);
+        metrics.collect_from(&self.components, node_metrics::listeners);
+        metrics.collect_from(&self.federation, node_metrics::remotes);
+        metrics.collect_from(&self.uplinks, node_metrics::uplinks);
+        metrics.collect_from(&self.domains, |it, scrape| it.scrape(scrape));
+        metrics.collect_from(&self.state, node_metrics::readiness);
+        metrics.collect_from(security.certificates(), node_metrics::certificates);
+        metrics.collect_from(security.gate(), node_metrics::api);
         let state = self.state.clone();
         HttpState {
             readiness: Arc::new(move || state.readiness()),

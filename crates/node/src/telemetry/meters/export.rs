@@ -61,21 +61,17 @@ impl Meters {
     pub(crate) fn export(self: &Arc<Self>, metrics: &mut Metrics) {
         let help = "Time from reading a stanza until its write to the destination is confirmed";
         metrics.register("delivery_duration_seconds", help, self.delivery_times());
-        let tracer = Arc::clone(self.tracer());
-        metrics.gauge("traces", "Active traces on this node", move || {
-            tracer.len() as u64
+        let (meters, last) = (Arc::clone(self), Mutex::new(None::<(Instant, _)>));
+        metrics.collect(move |scrape| {
+            let traces = meters.tracer().len() as u64;
+            scrape.gauge("traces", "Active traces on this node", traces);
+            let mut last = last.lock();
+            last.take_if(|(at, _)| at.elapsed() >= FRESH);
+            let (_, all) = last.get_or_insert_with(|| (Instant::now(), meters.by_component()));
+            for ((name, help, _), values) in BY_COMPONENT.into_iter().zip(all.clone()) {
+                scrape.gauges(name, help, "domain", values);
+            }
         });
-        let last = Arc::new(Mutex::new(None::<(Instant, _)>));
-        for (index, (name, help, _)) in BY_COMPONENT.into_iter().enumerate() {
-            let (meters, last) = (Arc::clone(self), Arc::clone(&last));
-            metrics.gauges(name, help, "domain", move || {
-                let mut last = last.lock();
-                last.take_if(|(at, _)| at.elapsed() >= FRESH);
-                last.get_or_insert_with(|| (Instant::now(), meters.by_component()))
-                    .1[index]
-                    .clone()
-            });
-        }
     }
 
     fn by_component(&self) -> [Values; BY_COMPONENT.len()] {

@@ -1,9 +1,8 @@
-use std::fmt;
-use std::time::Duration;
+use std::fmt::{self, Display};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, EncodeMetric, prometheus_text, text,
+    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeMetric, prometheus_text, text,
 };
 use prometheus_client::metrics::TypedMetric;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -32,12 +31,13 @@ pub(crate) enum TextFormat {
     Prometheus,
 }
 
-/// A metric whose samples a closure gives when they are asked for.
-struct Read<F> {
-    name: &'static str,
-    help: &'static str,
-    read: F,
+/// Takes the current values of one collector. Names lack the prefix, and `_total`.
+pub(crate) struct Scrape<'a> {
+    encoder: DescriptorEncoder<'a>,
+    result: fmt::Result,
 }
+
+struct Collect<F>(F);
 
 // === impl Metrics ===
 
@@ -47,19 +47,13 @@ impl Metrics {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(Process));
         let mut metrics = Self { registry };
-        // A gauge: in OpenMetrics, an info metric would have the same family name as `switchyard_build`.
-        metrics.labelled_gauges("build_info", "Version and commit of this node", || {
-            vec![(
-                vec![
-                    ("version", VERSION.to_owned()),
-                    ("commit", COMMIT.to_owned()),
-                ],
-                1_u64,
-            )]
-        });
-        let help = "Version of this node (deprecated: use switchyard_build_info)";
-        metrics.gauges("build", help, "version", || {
-            vec![(VERSION.to_owned(), 1_u64)]
+        metrics.collect(|scrape| {
+            // A gauge: in OpenMetrics, an info metric would have the same family name as `switchyard_build`.
+            let labels = vec![("version", VERSION.into()), ("commit", COMMIT.into())];
+            let help = "Version and commit of this node";
+            scrape.labelled_gauges("build_info", help, [(labels, 1_u64)]);
+            let help = "Version of this node (deprecated: use switchyard_build_info)";
+            scrape.gauges("build", help, "version", [(VERSION, 1_u64)]);
         });
         metrics
     }
@@ -70,73 +64,19 @@ impl Metrics {
         self.prefixed().register(name, help, metric);
     }
 
-    /// Adds a counter; `name` without prefix and `_total`.
-    pub(crate) fn counter(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        read: impl Fn() -> u64 + Send + Sync + 'static,
-    ) {
-        self.add(name, help, move || {
-            vec![(Labels::new(), ConstCounter::new(read()))]
-        });
+    /// Adds the metrics of one subsystem. `read` runs at each scrape.
+    pub(crate) fn collect(&mut self, read: impl Fn(&mut Scrape<'_>) + Send + Sync + 'static) {
+        self.prefixed().register_collector(Box::new(Collect(read)));
     }
 
-    /// Adds a gauge; `name` without prefix.
-    pub(crate) fn gauge(
+    /// Like [`Self::collect`], for a function of a handle.
+    pub(crate) fn collect_from<T: Clone + Send + Sync + 'static>(
         &mut self,
-        name: &'static str,
-        help: &'static str,
-        read: impl Fn() -> u64 + Send + Sync + 'static,
+        source: &T,
+        read: fn(&T, &mut Scrape<'_>),
     ) {
-        self.labelled_gauges(name, help, move || vec![(Labels::new(), read())]);
-    }
-
-    /// Adds a counter for each value of `label` that `read` gives.
-    pub(crate) fn counters(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: &'static str,
-        read: impl Fn() -> Vec<(String, u64)> + Send + Sync + 'static,
-    ) {
-        self.add(name, help, move || {
-            samples(label, read(), ConstCounter::new)
-        });
-    }
-
-    /// Adds a gauge for each value of `label` that `read` gives.
-    pub(crate) fn gauges<V: EncodeGaugeValue>(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: &'static str,
-        read: impl Fn() -> Vec<(String, V)> + Send + Sync + 'static,
-    ) {
-        self.add(name, help, move || samples(label, read(), ConstGauge::new));
-    }
-
-    /// Adds a gauge for each set of labels that `read` gives.
-    pub(crate) fn labelled_gauges<V: EncodeGaugeValue + 'static>(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        read: impl Fn() -> Vec<(Labels, V)> + Send + Sync + 'static,
-    ) {
-        let sample = |(labels, value)| (labels, ConstGauge::new(value));
-        self.add(name, help, move || read().into_iter().map(sample).collect());
-    }
-
-    /// Adds a counter of seconds for each value of `label` that `read` gives.
-    pub(crate) fn seconds(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: &'static str,
-        read: impl Fn() -> Vec<(String, Duration)> + Send + Sync + 'static,
-    ) {
-        let seconds = |time: Duration| ConstCounter::new(time.as_secs_f64());
-        self.add(name, help, move || samples(label, read(), seconds));
+        let source = source.clone();
+        self.collect(move |scrape| read(&source, scrape));
     }
 
     /// All values as of now.
@@ -149,29 +89,75 @@ impl Metrics {
         Ok(page)
     }
 
-    fn add<M: EncodeMetric + TypedMetric>(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        read: impl Fn() -> Vec<(Labels, M)> + Send + Sync + 'static,
-    ) {
-        self.prefixed()
-            .register_collector(Box::new(Read { name, help, read }));
-    }
-
     fn prefixed(&mut self) -> &mut Registry {
         self.registry.sub_registry_with_prefix("switchyard")
     }
 }
 
-/// Makes a `metric` of each of `values`, which differ in one label.
-fn samples<V, M>(
+// === impl Scrape ===
+
+impl Scrape<'_> {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: u64) {
+        self.family(name, help, [(Labels::new(), ConstCounter::new(value))]);
+    }
+
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: u64) {
+        self.labelled_gauges(name, help, [(Labels::new(), value)]);
+    }
+
+    /// One counter for each value of `label`.
+    pub(crate) fn counters(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: impl IntoIterator<Item = (impl Display, impl EncodeCounterValue)>,
+    ) {
+        let samples = labelled(label, values).map(|(labels, it)| (labels, ConstCounter::new(it)));
+        self.family(name, help, samples);
+    }
+
+    /// One gauge for each value of `label`.
+    pub(crate) fn gauges(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: impl IntoIterator<Item = (impl Display, impl EncodeGaugeValue)>,
+    ) {
+        self.labelled_gauges(name, help, labelled(label, values));
+    }
+
+    pub(crate) fn labelled_gauges(
+        &mut self,
+        name: &str,
+        help: &str,
+        values: impl IntoIterator<Item = (Labels, impl EncodeGaugeValue)>,
+    ) {
+        let sample = |(labels, value)| (labels, ConstGauge::new(value));
+        self.family(name, help, values.into_iter().map(sample));
+    }
+
+    fn family<M: EncodeMetric + TypedMetric>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels, M)>,
+    ) {
+        self.result = self.result.and_then(|()| {
+            let mut family = self.encoder.encode_descriptor(name, help, None, M::TYPE)?;
+            let mut samples = samples.into_iter();
+            samples.try_for_each(|(labels, metric)| metric.encode(family.encode_family(&labels)?))
+        });
+    }
+}
+
+fn labelled<V>(
     label: &'static str,
-    values: Vec<(String, V)>,
-    metric: impl Fn(V) -> M,
-) -> Vec<(Labels, M)> {
-    let sample = |(which, value)| (vec![(label, which)], metric(value));
-    values.into_iter().map(sample).collect()
+    values: impl IntoIterator<Item = (impl Display, V)>,
+) -> impl Iterator<Item = (Labels, V)> {
+    let values = values.into_iter();
+    values.map(move |(which, value)| (vec![(label, which.to_string())], value))
 }
 
 // === impl TextFormat ===
@@ -207,25 +193,20 @@ impl TextFormat {
     }
 }
 
-// === impl Read ===
+// === impl Collect ===
 
-impl<M, F> Collector for Read<F>
-where
-    M: EncodeMetric + TypedMetric,
-    F: Fn() -> Vec<(Labels, M)> + Send + Sync + 'static,
-{
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut family = encoder.encode_descriptor(self.name, self.help, None, M::TYPE)?;
-        for (labels, metric) in (self.read)() {
-            metric.encode(family.encode_family(&labels)?)?;
-        }
-        Ok(())
+impl<F: Fn(&mut Scrape<'_>) + Send + Sync + 'static> Collector for Collect<F> {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let result = Ok(());
+        let mut scrape = Scrape { encoder, result };
+        (self.0)(&mut scrape);
+        scrape.result
     }
 }
 
-impl<F> fmt::Debug for Read<F> {
+impl<F> fmt::Debug for Collect<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Read").field(&self.name).finish()
+        f.write_str("Collect")
     }
 }
 
@@ -241,12 +222,11 @@ mod tests {
         let stanzas = Arc::new(AtomicU64::new(1));
         let counted = Arc::clone(&stanzas);
         let mut metrics = Metrics::new();
-        metrics.counter("stanzas", "Stanzas read", move || {
-            counted.load(Ordering::Relaxed)
-        });
-        metrics.gauge("components", "Components connected", || 7);
-        metrics.counters("dropped", "Stanzas dropped", "reason", || {
-            vec![("error".to_owned(), 2), ("result".to_owned(), 3)]
+        metrics.collect(move |scrape| {
+            scrape.counter("stanzas", "Stanzas read", counted.load(Ordering::Relaxed));
+            scrape.gauge("components", "Components connected", 7);
+            let dropped = [("error", 2_u64), ("result", 3)];
+            scrape.counters("dropped", "Stanzas dropped", "reason", dropped);
         });
         stanzas.store(41, Ordering::Relaxed);
         let page = metrics.encode(TextFormat::OpenMetrics).unwrap();

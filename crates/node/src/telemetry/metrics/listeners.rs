@@ -4,77 +4,40 @@ use std::sync::Arc;
 use strum::VariantArray;
 use switchyard_listener::{ListenerMetrics, StreamCondition};
 
-use super::Metrics;
+use super::Scrape;
 
-/// The listeners that there are now: where each listens, and what it counts.
-type Listeners = Arc<dyn Fn() -> Vec<(SocketAddr, Arc<ListenerMetrics>)> + Send + Sync>;
-
-type Read = fn(&ListenerMetrics) -> u64;
-
-/// Adds what `listeners` count, labelled with where each listens.
-pub(crate) fn add_listeners(
-    metrics: &mut Metrics,
-    listeners: impl Fn() -> Vec<(SocketAddr, Arc<ListenerMetrics>)> + Send + Sync + 'static,
+/// Writes what `listeners` count, labelled with their addresses.
+pub(crate) fn scrape_listeners(
+    scrape: &mut Scrape<'_>,
+    listeners: &[(SocketAddr, Arc<ListenerMetrics>)],
 ) {
-    let listeners: Listeners = Arc::new(listeners);
+    let all = || listeners.iter().map(|(address, it)| (address, &**it));
     for &(name, help, read) in ListenerMetrics::COUNTERS {
-        metrics.counters(name, help, "listener", read_all(&listeners, read));
+        scrape.counters(name, help, "listener", all().map(|(at, it)| (at, read(it))));
     }
     for &(name, help, read) in ListenerMetrics::GAUGES {
-        metrics.gauges(name, help, "listener", read_all(&listeners, read));
+        scrape.gauges(name, help, "listener", all().map(|(at, it)| (at, read(it))));
     }
-    let paused = Arc::clone(&listeners);
-    metrics.seconds(
-        "shaper_paused_seconds",
-        "Total time for which the shaper paused reading from connections",
-        "listener",
-        move || {
-            let listeners = paused().into_iter();
-            listeners
-                .map(|(address, counted)| (address.to_string(), counted.paused_time()))
-                .collect()
-        },
-    );
+    let help = "Total time for which the shaper paused reading from connections";
+    let paused = all().map(|(at, it)| (at, it.paused_time().as_secs_f64()));
+    scrape.counters("shaper_paused_seconds", help, "listener", paused);
     let help = "Streams that a listener closed with a stream error";
-    metrics.counters("stream_errors", help, "condition", move || {
-        let listeners = listeners();
-        let ended = |condition| {
-            listeners
-                .iter()
-                .map(move |(_, l)| l.stream_errors(condition))
-        };
-        let conditions = StreamCondition::VARIANTS.iter().copied();
-        conditions
-            .map(|condition| (condition.to_string(), ended(condition).sum()))
-            .collect()
-    });
-}
-
-fn read_all(
-    listeners: &Listeners,
-    read: Read,
-) -> impl Fn() -> Vec<(String, u64)> + Send + Sync + 'static {
-    let listeners = Arc::clone(listeners);
-    move || {
-        let values = listeners().into_iter();
-        values
-            .map(|(address, counted)| (address.to_string(), read(&counted)))
-            .collect()
-    }
+    let count = |condition| -> u64 { all().map(|(_, it)| it.stream_errors(condition)).sum() };
+    let errors = StreamCondition::VARIANTS.iter().map(|it| (it, count(*it)));
+    scrape.counters("stream_errors", help, "condition", errors);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::metrics::TextFormat;
+    use crate::telemetry::metrics::{Metrics, TextFormat};
 
     #[test]
     fn every_listener_has_its_own_values() {
         let mut metrics = Metrics::new();
         let listener = |address: &str| (address.parse().unwrap(), Arc::default());
-        add_listeners(&mut metrics, move || {
-            ["127.0.0.1:8888", "[::1]:8888"].map(listener).into()
-        });
+        let listeners = ["127.0.0.1:8888", "[::1]:8888"].map(listener);
+        metrics.collect(move |scrape| scrape_listeners(scrape, &listeners));
         let page = metrics.encode(TextFormat::OpenMetrics).unwrap();
         for line in [
             "switchyard_stanzas_in_total{listener=\"127.0.0.1:8888\"} 0",

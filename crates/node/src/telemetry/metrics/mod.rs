@@ -10,6 +10,6 @@ mod raft;
 
 pub(crate) use count::Count;
 pub(crate) use delivery_times::DeliveryTimes;
-pub(crate) use exposition::{Metrics, TextFormat};
-pub(crate) use listeners::add_listeners;
+pub(crate) use exposition::{Metrics, Scrape, TextFormat};
+pub(crate) use listeners::scrape_listeners;
 pub(crate) use raft::add_raft;
