@@ -2,8 +2,8 @@ use switchyard_listener::ListenerConfig;
 
 use super::reading::FromFiles;
 use super::{
-    Api, COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, General, Keys, Node,
-    OUTGOING_KEYS, SERVER_KEYS, ServerListener, Uplink,
+    COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, Keys, Node, OUTGOING_KEYS,
+    SERVER_KEYS, ServerListener, Uplink,
 };
 
 /// What differs between the configuration that a node runs with and a new one: names of keys,
@@ -37,37 +37,44 @@ impl Changes {
             certificates: _,
             snapshot: _,
         } = new;
-        let mut changes = Self::default();
-        changes.add_general(&old.general, general);
-        if *log != old.log {
-            changes.live.push("log.format".to_owned());
-        }
-        changes.add_node(&old.node, node);
-        for (key, is_same) in [
+        let Node {
+            name,
+            data_dir,
+            max_outbox_bytes: budget,
+        } = node;
+        let live = GENERAL_KEYS.live_changes(&old.general, general);
+        let mut changes = Self {
+            live: live.iter().map(|key| format!("general.{key}")).collect(),
+            pending: GENERAL_KEYS.pending_changes("general", &old.general, general),
+        };
+        let is_same_api = api.has_port_of(&old.api);
+        changes.pending.extend(changed([
+            ("node.name", *name != old.node.name),
+            ("node.data_dir", *data_dir != old.node.data_dir),
+            (
+                "node.max_outbox_bytes",
+                *budget != old.node.max_outbox_bytes,
+            ),
             (
                 "cluster",
-                is_same_cluster(cluster.as_ref(), old.cluster.as_ref()),
+                !is_same_cluster(cluster.as_ref(), old.cluster.as_ref()),
             ),
-            ("registry", *registry == old.registry),
-            ("api", api.has_port_of(&old.api)),
-            ("http", *http == old.http),
-            ("waiting", *waiting == old.waiting),
-        ] {
-            if !is_same {
-                changes.pending.push(key.to_owned());
-            }
-        }
-        if let (Some(old), Some(new)) = (old.cluster_tls(), new.cluster_tls()) {
-            if old.files != new.files {
-                changes.live.push("cluster.tls".to_owned());
-            }
-            if old.from_secret != new.from_secret {
-                changes
-                    .live
-                    .push("cluster secret or certificate names".to_owned());
-            }
-        }
-        changes.add_api(&old.api, api);
+            ("registry", *registry != old.registry),
+            ("api", !is_same_api),
+            ("http", *http != old.http),
+            ("waiting", *waiting != old.waiting),
+        ]));
+        let tls = old.cluster_tls().zip(new.cluster_tls());
+        let files = tls.is_some_and(|(old, new)| old.files != new.files);
+        let secret = tls.is_some_and(|(old, new)| old.from_secret != new.from_secret);
+        let tokens = api.access.tokens != old.api.access.tokens;
+        changes.live.extend(changed([
+            ("log.format", *log != old.log),
+            ("cluster.tls", files),
+            ("cluster secret or certificate names", secret),
+            ("api.tls", is_same_api && api.tls != old.api.tls),
+            ("api.tokens", is_same_api && tokens),
+        ]));
         changes.add_listeners(
             "listen.component",
             &COMPONENT_KEYS,
@@ -104,43 +111,6 @@ impl Changes {
         changes
     }
 
-    fn add_general(&mut self, old: &General, new: &General) {
-        let live = GENERAL_KEYS.live_changes(old, new);
-        self.live
-            .extend(live.iter().map(|key| format!("general.{key}")));
-        self.pending
-            .extend(GENERAL_KEYS.pending_changes("general", old, new));
-    }
-
-    fn add_api(&mut self, old: &Api, new: &Api) {
-        if !new.has_port_of(old) {
-            return;
-        }
-        if new.tls != old.tls {
-            self.live.push("api.tls".to_owned());
-        }
-        if new.access.tokens != old.access.tokens {
-            self.live.push("api.tokens".to_owned());
-        }
-    }
-
-    fn add_node(&mut self, old: &Node, new: &Node) {
-        let Node {
-            name,
-            data_dir,
-            max_outbox_bytes,
-        } = new;
-        if *name != old.name {
-            self.pending.push("node.name".to_owned());
-        }
-        if *data_dir != old.data_dir {
-            self.pending.push("node.data_dir".to_owned());
-        }
-        if *max_outbox_bytes != old.max_outbox_bytes {
-            self.pending.push("node.max_outbox_bytes".to_owned());
-        }
-    }
-
     /// Listeners are matched by address.
     fn add_listeners<L>(
         &mut self,
@@ -173,6 +143,10 @@ impl Changes {
             }
         }
     }
+}
+
+fn changed<const N: usize>(keys: [(&str, bool); N]) -> impl Iterator<Item = String> {
+    keys.into_iter().filter(|it| it.1).map(|it| it.0.to_owned())
 }
 
 /// Whether all is the same but the certificates, if there are any in both.

@@ -18,8 +18,8 @@ pub enum AccessClass {
 /// One pattern of a class: a JID matches if it is in scope and passes every test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessPattern {
-    scope: AccessScope,
-    tests: Vec<(JidPart, PartTest)>,
+    pub(super) scope: AccessScope,
+    pub(super) tests: Vec<(JidPart, PartTest)>,
 }
 
 /// What the option `match` of a pattern says.

@@ -1,6 +1,7 @@
 //! Who may send to the components of a listener (contract L2): MongooseIM's access rules and
 //! classes, decided without I/O.
 
+mod canonical;
 mod class;
 mod glob;
 mod part_test;

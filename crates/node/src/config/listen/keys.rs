@@ -26,7 +26,7 @@ const COMPONENT_ONLY: &[Key<Target>] = &[
     Key::resolved("passwords", passwords_text)
         .external()
         .cluster_wide_secret(),
-    Key::resolved("access", |it: &Target| format!("{:?}", it.access)).cluster_wide_secret(),
+    Key::resolved("access", |it: &Target| it.access.canonical_text()).cluster_wide_secret(),
     key!("disconnect_revoked", disconnect_revoked, boolean),
     key!("check_from", check_from, boolean).cluster_wide(),
     key!("strict", strict, boolean),
