@@ -1,6 +1,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use slab::Slab;
 use switchyard_registry::{Name, RegistrationId};
 use tokio::time::Instant;
 
@@ -16,10 +17,9 @@ const MAX_CONGESTED: usize = 64 * 1024;
 /// whole link, and its outbox beyond the hard limit, before its congestion notice is back.
 #[derive(Debug)]
 pub(crate) struct Flows {
-    /// By their numbers, which parcels remember. Those that are `free` have ended.
-    flows: Vec<Flow>,
-    free: Vec<usize>,
-    /// The numbers of those that have not: most names have one.
+    /// By their numbers, which parcels remember.
+    flows: Slab<Flow>,
+    /// The numbers by name. Most names have one.
     names: HashMap<Name, Vec<usize>>,
     limit: usize,
     /// The receiver asked to hold back what is for them, and how often they have taken something since.
@@ -51,8 +51,7 @@ impl Flows {
     /// `limit`: bytes of a flow under way at which further parcels are refused.
     pub(crate) fn new(limit: usize) -> Self {
         Self {
-            flows: Vec::new(),
-            free: Vec::new(),
+            flows: Slab::new(),
             names: HashMap::new(),
             limit,
             congested: HashMap::new(),
@@ -249,16 +248,7 @@ impl Flows {
             overtaken: false,
             progress: 0,
         };
-        let number = match self.free.pop() {
-            Some(number) => {
-                self.flows[number] = flow;
-                number
-            }
-            None => {
-                self.flows.push(flow);
-                self.flows.len() - 1
-            }
-        };
+        let number = self.flows.insert(flow);
         self.names.entry(to.name.clone()).or_default().push(number);
         number
     }
@@ -274,7 +264,7 @@ impl Flows {
                 self.names.remove(&flow.to.name);
             }
         }
-        self.free.push(number);
+        self.flows.remove(number);
     }
 }
 

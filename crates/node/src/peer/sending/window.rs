@@ -124,10 +124,10 @@ impl Window {
         let (overtaken, others): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_concerned);
         self.entries.extend(others);
         let overtaken: Vec<_> = overtaken.into_iter().flatten().collect();
-        self.forget_all(&overtaken);
         for flow in flows {
             self.flows.overtake(*flow);
         }
+        self.forget_all(&overtaken);
         overtaken
     }
 
