@@ -1,15 +1,18 @@
 """Lists the flags, configuration keys, exit codes, JSON fields, HTTP routes and metrics of a binary by running it."""
 
 import contextlib
-import hashlib
 import json
 import os
 import re
 import socket
 import subprocess
+import sys
 import time
 from http.client import HTTPConnection
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "interop"))
+from driver.component import authenticate, read_until
 
 CONFIG = Path(__file__).resolve().parent / "config"
 TIMEOUT = 60
@@ -166,11 +169,7 @@ class Program:
 
     def connect(self, domain):
         stream = socket.create_connection(("127.0.0.1", self.ports["COMPONENT"]), TIMEOUT)
-        namespaces = "xmlns='jabber:component:accept' xmlns:stream='http://etherx.jabber.org/streams'"
-        stream.sendall(f"<stream:stream {namespaces} to='{domain}'>".encode())
-        stream_id = read_until(stream, rb""" id=['"](.*?)['"]""")[1]
-        stream.sendall(f"<handshake>{hashlib.sha1(stream_id + b'secret').hexdigest()}</handshake>".encode())
-        read_until(stream, b"<handshake")
+        authenticate(stream, domain, "secret")
         return stream
 
     def get(self, route):
@@ -205,15 +204,6 @@ def fields(path, value):
     elif isinstance(value, list):
         for inner in value:
             yield from fields(f"{path}[]", inner)
-
-
-def read_until(stream, pattern):
-    received = b""
-    while not (match := re.search(pattern, received)):
-        if not (more := stream.recv(4096)):
-            raise ConnectionError(f"the stream ended before {pattern}: {received}")
-        received += more
-    return match
 
 
 def wait_for(what, condition):

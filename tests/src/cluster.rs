@@ -137,6 +137,21 @@ impl Cluster {
         self.nodes.iter_mut().try_for_each(Node::wait_ready)
     }
 
+    /// Ends every [`NodeFault`](crate::NodeFault), without waiting for the nodes to recover. The cluster must have links.
+    ///
+    /// # Errors
+    ///
+    /// When a node cannot be resumed or started.
+    pub fn heal(&mut self) -> Result<()> {
+        self.links().heal_all();
+        self.nodes
+            .iter_mut()
+            .try_for_each(|node| match node.is_running() {
+                true => node.resume(),
+                false => node.start(),
+            })
+    }
+
     /// Runs a test's body; if it fails, shows the end of every node's log with the error.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 //!
 //! - [`Cluster`] writes the configurations of its [`Node`]s, starts, kills and restarts them.
 //! - [`Links`] is the network between them, where a test wants to cut it.
+//! - [`FaultLog`] injects random faults for `siege` and the chaos tests, and knows when they lasted.
 //! - [`SmallDisk`] is one that can be full.
 //! - [`Component`] speaks XEP-0114 to one of them; every byte it receives goes through a strict XML
 //!   parser, so that malformed output fails the test that met it.
@@ -23,6 +24,7 @@ mod component;
 mod config_text;
 mod element;
 mod eventually;
+mod faults;
 pub mod foreign;
 mod handshake;
 mod history;
@@ -49,6 +51,7 @@ pub use component::{Component, ComponentReceiver, ComponentSender, Handshaking};
 pub use config_text::ConfigText;
 pub use element::Element;
 pub use eventually::{PATIENCE, eventually};
+pub use faults::{FaultLog, Moment, NodeFault};
 pub use foreign::{Foreign, ForeignStream, Manner};
 pub use handshake::{Authenticated, authenticate, handshake};
 pub use history::{Fate, History};

@@ -26,10 +26,18 @@ def read_until(stream: socket.socket, pattern: bytes) -> re.Match[bytes]:
     return found
 
 
+def open_stream(stream: socket.socket, domain: str) -> None:
+    stream.sendall(f"<stream:stream xmlns='{ACCEPT}' xmlns:stream='{STREAMS}' to='{domain}'>".encode())
+
+
+def send_handshake(stream: socket.socket, secret: str) -> None:
+    stream.sendall(handshake(read_until(stream, rb"""\bid=['"](.+?)['"].*?>""")[1].decode(), secret).encode())
+
+
 def authenticate(stream: socket.socket, domain: str, secret: str) -> None:
     """Makes a component of a blocking socket."""
-    stream.sendall(f"<stream:stream xmlns='{ACCEPT}' xmlns:stream='{STREAMS}' to='{domain}'>".encode())
-    stream.sendall(handshake(read_until(stream, rb"""\bid=['"](.+?)['"].*?>""")[1].decode(), secret).encode())
+    open_stream(stream, domain)
+    send_handshake(stream, secret)
     read_until(stream, rb"<handshake\s*/>")
 
 

@@ -1,15 +1,13 @@
 """Pairs of components on plain sockets, so that a receiver that does not read buffers nothing in this process."""
 
 import contextlib
-import hashlib
-import re
 import select
 import selectors
 import socket
 import threading
 import time
 
-from .component import ACCEPT, STREAMS
+from .component import open_stream, read_until, send_handshake
 
 Address = tuple[str, int]
 
@@ -17,15 +15,6 @@ TIMEOUT_SECONDS = 20
 HANDSHAKES_AT_ONCE = 100
 BURST_BYTES = 64 * 1024
 LARGE_STANZA = 200 * 1024
-
-
-def read_until(connection: socket.socket, pattern: bytes) -> re.Match[bytes]:
-    data = b""
-    while not (found := re.search(pattern, data)):
-        if not (more := connection.recv(4096)):
-            raise ConnectionError(f"the handshake failed: {data!r}")
-        data += more
-    return found
 
 
 def connect(stack: contextlib.ExitStack, address: Address, domains: list[str], buffer: int = 0) -> list[socket.socket]:
@@ -39,11 +28,10 @@ def connect(stack: contextlib.ExitStack, address: Address, domains: list[str], b
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.settimeout(TIMEOUT_SECONDS)
             connection.connect(address)
-            connection.sendall(f"<stream:stream xmlns='{ACCEPT}' xmlns:stream='{STREAMS}' to='{domain}'>".encode())
+            open_stream(connection, domain)
             connections.append(connection)
         for connection in connections[start:]:
-            stream_id = read_until(connection, rb""" id=['"](.*?)['"]""")[1]
-            connection.sendall(f"<handshake>{hashlib.sha1(stream_id + b'secret').hexdigest()}</handshake>".encode())
+            send_handshake(connection, "secret")
         for connection in connections[start:]:
             read_until(connection, b"<handshake")
     for connection in connections:

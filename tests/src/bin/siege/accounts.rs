@@ -1,10 +1,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
 use parking_lot::Mutex;
+pub(crate) use switchyard_tests::Moment;
+use switchyard_tests::{FaultLog, NodeFault};
 
+use super::NODES;
 use super::bounces::{Circumstances, Class};
 
 /// Within so many milliseconds a node has said what it has written.
@@ -20,12 +22,10 @@ pub(crate) const ANY_NODE: usize = usize::MAX;
 pub(crate) struct Accounts {
     /// What is left over from another one is not counted.
     pub(crate) round: u64,
-    since: Instant,
+    /// Its moments count from the start of the round.
+    pub(crate) log: FaultLog,
     book: Mutex<Book>,
 }
-
-/// Milliseconds since the round began.
-pub(crate) type Moment = u64;
 
 #[derive(Debug, Default)]
 struct Book {
@@ -35,8 +35,6 @@ struct Book {
     broken: HashMap<String, Moment>,
     /// By domain, when it first connected, and when one of its connections was gone since.
     presence: HashMap<String, (Moment, Vec<RangeInclusive<Moment>>)>,
-    /// What was done to nodes: nobody may have heard of what they had just written.
-    troubles: Vec<Trouble>,
     /// The flow, number, moment and class of each.
     bounces: Vec<(usize, usize, Moment, Class)>,
     faults: Vec<String>,
@@ -46,13 +44,6 @@ struct Book {
     resumable: usize,
     /// By domain and connection, when the last request was sent that got its result.
     last_results: HashMap<String, HashMap<usize, Moment>>,
-}
-
-#[derive(Debug)]
-struct Trouble {
-    node: usize,
-    lasts: RangeInclusive<Moment>,
-    is_graceful: bool,
 }
 
 /// What one connection has sent to one domain.
@@ -113,13 +104,13 @@ impl Accounts {
     pub(crate) fn new(round: u64) -> Self {
         Self {
             round,
-            since: Instant::now(),
+            log: FaultLog::default(),
             book: Mutex::default(),
         }
     }
 
     pub(crate) fn now(&self) -> Moment {
-        u64::try_from(self.since.elapsed().as_millis()).unwrap_or(Moment::MAX)
+        self.log.now()
     }
 
     /// A connection begins to write to a domain. The number of the flow.
@@ -185,7 +176,7 @@ impl Accounts {
             book.note(flow, number, &what);
         }
         // A connector may still hold a stanza that its previous node has bounced as uncertain.
-        let is_uncertain = |at| seat.receiver.node == ANY_NODE && book.has_failed(at..=at);
+        let is_uncertain = |at| seat.receiver.node == ANY_NODE && self.has_failed(at..=at);
         let is_uncertain = answered.is_some_and(is_uncertain);
         if let Some(answered) = answered.filter(|_| !is_uncertain) {
             let seat = &seat.name;
@@ -212,7 +203,7 @@ impl Accounts {
         let before = stanza.answered.replace(now);
         let (sent, delivered) = (stanza.sent, stanza.delivered);
         book.bounces.push((flow, number, now, class));
-        if book.flows[flow].is_resumable && !book.has_failed(sent..=now) {
+        if book.flows[flow].is_resumable && !self.has_failed(sent..=now) {
             book.note(
                 flow,
                 number,
@@ -225,7 +216,7 @@ impl Accounts {
         if let Some(before) = before
             && let (uncertain, others) =
                 own.partition::<Vec<&(_, _, _, Class)>, _>(|it| it.3 == Class::Uncertain)
-            && (others.len() > 1 || uncertain.len() > book.failures(sent..=now))
+            && (others.len() > 1 || uncertain.len() > self.failures(sent..=now))
         {
             let what = format!("was answered twice, at {before} and at {now}");
             book.note(flow, number, &what);
@@ -234,8 +225,8 @@ impl Accounts {
         if let Some((at, Receiver { node, .. })) = delivered
             && broken.is_none_or(|broken| broken < at)
             && !match node {
-                ANY_NODE => book.has_failed(at..=now),
-                node => book.is_troubled(node, at),
+                ANY_NODE => self.has_failed(at..=now),
+                node => self.is_troubled(node, at),
             }
         {
             let way = match node {
@@ -276,32 +267,33 @@ impl Accounts {
 
     /// Whether a node or link has failed in this round.
     pub(crate) fn is_disturbed(&self) -> bool {
-        !self.book.lock().troubles.is_empty()
+        !self.log.all().is_empty()
     }
 
-    /// A node is about to fail.
-    pub(crate) fn disturb(&self, node: usize) {
-        self.note_trouble(node, false);
+    /// Whether `node` may not have been heard when it had written something at that moment.
+    fn is_troubled(&self, node: usize, at: Moment) -> bool {
+        let faults = self.log.during(at.saturating_sub(HEARD)..=at + HEARD);
+        faults.iter().any(|it| it.strikes(node))
     }
 
-    /// A node is about to restart gracefully.
-    pub(crate) fn restart(&self, node: usize) {
-        self.note_trouble(node, true);
+    /// Whether a failure, or its aftermath, overlaps `period`. A graceful restart is no failure.
+    fn has_failed(&self, period: RangeInclusive<Moment>) -> bool {
+        self.failures(period) > 0
     }
 
-    fn note_trouble(&self, node: usize, is_graceful: bool) {
-        let lasts = self.now()..=Moment::MAX;
-        self.book.lock().troubles.push(Trouble {
-            node,
-            lasts,
-            is_graceful,
-        });
+    /// The nodes that those failures strike. A cut strikes two.
+    fn failures(&self, period: RangeInclusive<Moment>) -> usize {
+        let faults = self
+            .log
+            .during(period.start().saturating_sub(AFTERMATH)..=*period.end());
+        let nodes = |it: &NodeFault| (0..NODES).filter(|node| it.strikes(*node)).count();
+        faults.iter().filter(|it| it.is_failure()).map(nodes).sum()
     }
 
     /// Whether an earlier failure would excuse the bounce of a stanza that is sent now.
     pub(crate) fn is_recovering(&self) -> bool {
         let now = self.now();
-        self.book.lock().has_failed(now..=now)
+        self.has_failed(now..=now)
     }
 
     /// Whether a stanza between components behind connectors, sent up to `moment`, has no outcome yet.
@@ -320,14 +312,6 @@ impl Accounts {
 
     pub(crate) fn resumable(&self) -> usize {
         self.book.lock().resumable
-    }
-
-    /// That is over for all nodes.
-    pub(crate) fn calm(&self) {
-        let now = self.now();
-        for trouble in &mut self.book.lock().troubles {
-            trouble.lasts = *trouble.lasts.start()..=now.min(*trouble.lasts.end());
-        }
     }
 
     /// A connection of `domain` has ended without a word.
@@ -363,13 +347,13 @@ impl Accounts {
             };
             let presence = book.presence.get(&book.flows[flow].to);
             let absences = presence.into_iter().flat_map(|it| &it.1);
-            let mut restarts = book.troubles.iter().filter(|it| it.is_graceful);
+            let faults = self.log.during(sent.saturating_sub(HEARD)..=at + HEARD);
             let cause = class.cause(&Circumstances {
                 is_spam,
                 is_early: presence.is_none_or(|(first, _)| sent <= *first),
                 absences: absences.filter(|it| overlaps(it)).cloned().collect(),
-                has_node_failed: book.has_failed(sent..=at),
-                has_node_restarted: restarts.any(|it| overlaps(&it.lasts)),
+                has_node_failed: self.has_failed(sent..=at),
+                has_node_restarted: faults.iter().any(|it| !it.is_failure()),
                 backlog: backlog(sent).max(backlog(at)),
             });
             if cause.is_none() {
@@ -438,27 +422,6 @@ impl Book {
                 .filter(move |(_, stanza)| is_open(stanza))
                 .map(move |(at, _)| (number, at))
         })
-    }
-
-    /// Whether `node` may not have been heard when it had written something at that moment.
-    fn is_troubled(&self, node: usize, at: Moment) -> bool {
-        let of_node = self.troubles.iter().filter(|trouble| trouble.node == node);
-        let mut lasts = of_node.map(|trouble| &trouble.lasts);
-        lasts.any(|lasts| *lasts.start() <= at + HEARD && at <= lasts.end().saturating_add(HEARD))
-    }
-
-    /// Whether a failure, or its aftermath, overlaps `period`. A graceful restart is no failure.
-    fn has_failed(&self, period: RangeInclusive<Moment>) -> bool {
-        self.failures(period) > 0
-    }
-
-    fn failures(&self, period: RangeInclusive<Moment>) -> usize {
-        let failures = self.troubles.iter().filter(|it| !it.is_graceful);
-        let overlapping = failures.filter(|Trouble { lasts, .. }| {
-            lasts.start() <= period.end()
-                && *period.start() <= lasts.end().saturating_add(AFTERMATH)
-        });
-        overlapping.count()
     }
 
     fn note(&mut self, flow: usize, number: usize, what: &str) {
@@ -543,15 +506,15 @@ mod tests {
 
     #[test]
     fn only_a_failure_excuses_a_bounce_between_connectors() {
-        let bounce_after = |event: fn(&Accounts, usize)| {
+        let bounce_after = |fault| {
             let accounts = Accounts::new(1);
             let flow = accounts.begin_resumable("writer", "reader");
-            event(&accounts, 0);
+            accounts.log.record(fault);
             accounts.answer(flow, accounts.send(flow, false), Class::Away);
             accounts.faults()
         };
-        assert!(bounce_after(Accounts::restart)[0].contains("nothing failed"));
-        assert!(bounce_after(Accounts::disturb).is_empty());
+        assert!(bounce_after(NodeFault::Terminate(0))[0].contains("nothing failed"));
+        assert!(bounce_after(NodeFault::Kill(0)).is_empty());
     }
 
     #[test]
@@ -559,7 +522,7 @@ mod tests {
         let late = |bounces: &[Class]| {
             faults(|accounts, seat, flow| {
                 seat.receiver.node = ANY_NODE;
-                accounts.disturb(0);
+                accounts.log.record(NodeFault::Kill(0));
                 bounces.iter().for_each(|it| accounts.answer(flow, 0, *it));
                 accounts.deliver(seat, flow, 1);
                 accounts.deliver(seat, flow, 0);
@@ -591,7 +554,7 @@ mod tests {
         let excused = faults(|accounts, _, _| accounts.note_broken("reader"));
         assert!(excused.is_empty(), "{excused:?}");
         let troubled = faults(|accounts, seat, flow| {
-            accounts.disturb(0);
+            accounts.log.record(NodeFault::Kill(0));
             for number in 0..2 {
                 accounts.deliver(seat, flow, number);
                 accounts.answer(flow, number, Class::Away);

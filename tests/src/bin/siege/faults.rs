@@ -4,13 +4,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Cut, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Cut, NodeFault, PATIENCE, eventually};
 
 use super::accounts::Accounts;
 use super::connectors::Connectors;
 use super::people::{Crowd, INSTANCES};
 
-/// What can be done to a cluster. All but a cut are over when the next begins.
+/// What can be done to a cluster. Each is over when the next begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Fault {
     /// A node dies, and comes back.
@@ -55,73 +55,22 @@ impl Fault {
         while self == Self::Term && accounts.is_recovering() {
             thread::sleep(Duration::from_millis(100));
         }
-        let (name, at) = (cluster[node].name().to_owned(), accounts.now());
-        match self {
-            Self::Stampede | Self::Crash | Self::Blackout => {}
-            Self::Isolate => (0..cluster.len()).for_each(|node| accounts.disturb(node)),
-            Self::Outage | Self::Cut => [node, other]
-                .into_iter()
-                .for_each(|node| accounts.disturb(node)),
-            Self::Kill | Self::Pause | Self::Blink | Self::Sever => accounts.disturb(node),
-            Self::Term => accounts.restart(node),
-        }
-        match self {
-            Self::Kill => {
-                cluster[node].kill();
-                thread::sleep(moment(100..2000));
-                cluster[node].start()?;
-                cluster[node].wait_ready()?;
-            }
-            Self::Outage => {
-                let both = [node, other];
-                both.iter().for_each(|node| cluster[*node].kill());
-                thread::sleep(moment(100..2000));
-                cluster.start_all()?;
-                return Ok(format!(
-                    "{self:?} {name} and {} since {at}",
-                    cluster[other].name()
-                ));
-            }
-            Self::Term => {
-                cluster[node].terminate()?;
-                cluster[node].start()?;
-                cluster[node].wait_ready()?;
-                // Nor may the next one. The end of the round reports what stays open.
-                let end = accounts.now();
-                let _ = eventually("outcomes", PATIENCE, || {
-                    ensure!(!accounts.has_open_resumable(end));
-                    Ok(())
-                });
-            }
-            Self::Sever => {
-                connectors.sever(Some(node));
-                thread::sleep(moment(1000..8000));
-                connectors.sever(None);
-            }
-            Self::Pause | Self::Blink => {
-                let lasts = if self == Self::Pause {
-                    6000..8000
-                } else {
-                    50..1500
-                };
-                cluster[node].pause()?;
-                thread::sleep(moment(lasts));
-                cluster[node].resume()?;
-            }
-            Self::Cut => {
-                cluster.links().cut(node, other, Cut::Silent);
-                thread::sleep(moment(500..15000));
-                cluster.links().heal(node, other);
-                return Ok(format!(
-                    "{self:?} {name} to {} since {at}",
-                    cluster[other].name()
-                ));
-            }
+        let at = accounts.now();
+        let (faults, millis) = match self {
+            Self::Kill => (vec![NodeFault::Kill(node)], 100..2000),
+            Self::Outage => ([node, other].map(NodeFault::Kill).into(), 100..2000),
+            Self::Term => (vec![NodeFault::Terminate(node)], 0..1),
+            Self::Pause => (vec![NodeFault::Pause(node)], 6000..8000),
+            Self::Blink => (vec![NodeFault::Pause(node)], 50..1500),
+            Self::Cut => (vec![NodeFault::Cut(node, other, Cut::Silent)], 500..15000),
             Self::Isolate => {
-                cluster.links().isolate(node, Cut::Silent);
-                thread::sleep(moment(500..15000));
-                cluster.links().heal_all();
+                // What the others write for that node's senders goes unreported too.
+                let mut faults = vec![NodeFault::Isolate(node, Cut::Silent)];
+                let others = (0..cluster.len()).filter(|it| *it != node);
+                faults.extend(others.map(NodeFault::Other));
+                (faults, 500..15000)
             }
+            Self::Sever => (vec![NodeFault::Other(node)], 1000..8000),
             Self::Crash => {
                 crowd.crash(instance);
                 return Ok(format!("{self:?} of instance {instance}"));
@@ -136,7 +85,27 @@ impl Fault {
                 crowd.stampede();
                 return Ok(format!("{self:?}"));
             }
+        };
+        for fault in &faults {
+            accounts.log.inject(cluster, *fault)?;
         }
-        Ok(format!("{self:?} {name} since {at}"))
+        connectors.sever((self == Self::Sever).then_some(node));
+        thread::sleep(moment(millis));
+        connectors.sever(None);
+        cluster.heal()?;
+        // A node that was cut off or paused meets the next fault before it has recovered.
+        if matches!(self, Self::Kill | Self::Outage | Self::Term) {
+            cluster.start_all()?;
+        }
+        if self == Self::Term {
+            // No later failure may excuse a bounce either. The end of the round reports what stays open.
+            let end = accounts.now();
+            let _ = eventually("outcomes", PATIENCE, || {
+                ensure!(!accounts.has_open_resumable(end));
+                Ok(())
+            });
+        }
+        accounts.log.end_all();
+        Ok(format!("{self:?} since {at}: {faults:?}"))
     }
 }

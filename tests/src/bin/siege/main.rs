@@ -141,13 +141,11 @@ fn play(
     thread::sleep(Duration::from_secs(2));
     for fault in siege.faults.iter().copied() {
         let what = fault.strike(cluster, &crowd, connectors, &accounts, chance)?;
-        accounts.calm();
         println!("{:>7} {what}", accounts.now());
         // Some at once: what is mended has to get on with what comes next.
         let most = if chance.bool() { 50 } else { 2000 };
         thread::sleep(Duration::from_millis(chance.u64(..most)));
     }
-    cluster.links().heal_all();
     cluster.start_all()?;
     thread::sleep(Duration::from_secs(2));
     crowd.be_silent();

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Cut};
+use switchyard_tests::{Cluster, Cut, NodeFault};
 
 use super::LEASE;
 use super::ledger::Ledger;
@@ -61,49 +61,33 @@ impl Faults {
             cluster[node].resume()?;
             return Ok(format!("resume {name}"));
         }
-        Ok(match self.chance.u8(..10) {
-            0..3 => {
-                ledger.kill(node);
-                cluster[node].kill();
-                format!("kill {name}")
-            }
+        let faults = match self.chance.u8(..10) {
+            0..3 => vec![NodeFault::Kill(node)],
             3..5 => {
-                ledger.disturb(node);
-                cluster[node].pause()?;
                 self.paused.push(node);
-                format!("stop {name}")
+                vec![NodeFault::Pause(node)]
             }
-            5..7 => {
-                ledger.disturb(node);
-                cluster.links().isolate(node, kind);
-                format!("isolate {name}, {kind:?}")
-            }
-            7 => {
-                ledger.disturb(node);
-                ledger.disturb(other);
-                cluster.links().cut(node, other, kind);
-                format!("cut {name} to {}, {kind:?}", cluster[other].name())
-            }
-            8 => {
-                self.split(cluster, ledger, kind);
-                format!("split, {kind:?}")
-            }
+            5..7 => vec![NodeFault::Isolate(node, kind)],
+            7 => vec![NodeFault::Cut(node, other, kind)],
+            8 => self.split(cluster.len(), kind),
             _ => {
                 cluster.links().heal_all();
-                "heal all links".to_owned()
+                return Ok("heal all links".to_owned());
             }
-        })
+        };
+        for fault in &faults {
+            ledger.faults.inject(cluster, *fault)?;
+        }
+        Ok(format!("{faults:?}"))
     }
 
     /// Two halves that do not hear each other.
-    fn split(&mut self, cluster: &Cluster, ledger: &Ledger, kind: Cut) {
-        let sides: Vec<bool> = (0..cluster.len()).map(|_| self.chance.bool()).collect();
-        for (from, side) in sides.iter().enumerate() {
-            for (to, _) in sides.iter().enumerate().filter(|(_, s)| *s != side) {
-                ledger.disturb(from);
-                ledger.disturb(to);
-                cluster.links().cut(from, to, kind);
-            }
-        }
+    fn split(&mut self, nodes: usize, kind: Cut) -> Vec<NodeFault> {
+        let sides: Vec<bool> = (0..nodes).map(|_| self.chance.bool()).collect();
+        let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        pairs
+            .filter(|(from, to)| sides[*from] != sides[*to])
+            .map(|(from, to)| NodeFault::Cut(from, to, kind))
+            .collect()
     }
 }

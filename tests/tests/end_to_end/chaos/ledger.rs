@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use serde_json::Value;
-use switchyard_tests::{Node, cli};
+use switchyard_tests::{FaultLog, Node, NodeFault, cli};
 
 use super::visitors::is_exclusive;
 
@@ -13,27 +13,19 @@ use super::visitors::is_exclusive;
 pub(crate) type Incarnations = BTreeMap<String, u64>;
 
 /// What is known to be connected, and what was done to the nodes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Ledger {
+    /// The faults of a round last until the next begins.
+    pub(crate) faults: FaultLog,
     inner: Mutex<Inner>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Inner {
-    nodes: Vec<NodeRecord>,
     connections: BTreeMap<u64, Connection>,
     next: u64,
     /// When the round began.
     incarnations: Incarnations,
-}
-
-#[derive(Debug, Clone, Default)]
-struct NodeRecord {
-    /// How often it was killed so far.
-    kills: u64,
-    is_killed_in_round: bool,
-    /// It was killed, stopped, or cut off from anybody in this round.
-    is_disturbed: bool,
 }
 
 /// A component that has got its handshake.
@@ -42,8 +34,8 @@ pub(crate) struct Connection {
     pub(crate) domain: String,
     pub(crate) node: usize,
     since: Instant,
-    /// Before it began to end.
-    until: Option<Instant>,
+    /// Of its node when it connected.
+    kills: usize,
 }
 
 /// One row of `switchyard components --json`.
@@ -55,27 +47,10 @@ pub(crate) struct Row {
 }
 
 impl Ledger {
-    pub(crate) fn new(nodes: usize) -> Self {
-        let inner = Inner {
-            nodes: vec![NodeRecord::default(); nodes],
-            connections: BTreeMap::new(),
-            next: 0,
-            incarnations: Incarnations::new(),
-        };
-        Self {
-            inner: Mutex::new(inner),
-        }
-    }
-
     /// Nothing has happened to the nodes yet, whose lives are these.
     pub(crate) fn begin_round(&self, incarnations: Incarnations) {
-        let mut inner = self.inner.lock();
-        inner.incarnations = incarnations;
-        inner.connections.retain(|_, c| c.until.is_none());
-        for node in &mut inner.nodes {
-            node.is_disturbed = false;
-            node.is_killed_in_round = false;
-        }
+        self.inner.lock().incarnations = incarnations;
+        self.faults.end_all();
     }
 
     /// The life in which the node began the round.
@@ -83,54 +58,33 @@ impl Ledger {
         self.inner.lock().incarnations.get(node).copied()
     }
 
-    // === what is done to nodes: said before it is done ===
-
-    pub(crate) fn disturb(&self, node: usize) {
-        self.inner.lock().nodes[node].is_disturbed = true;
-    }
-
-    /// Its connections end.
-    pub(crate) fn kill(&self, node: usize) {
-        let mut inner = self.inner.lock();
-        let record = &mut inner.nodes[node];
-        record.kills += 1;
-        record.is_killed_in_round = true;
-        record.is_disturbed = true;
-        let now = Instant::now();
-        for connection in inner.connections.values_mut() {
-            if connection.node == node && connection.until.is_none() {
-                connection.until = Some(now);
-            }
-        }
-    }
-
+    /// Whether it was killed, stopped, or cut off from anybody in this round.
     pub(crate) fn is_disturbed(&self, node: usize) -> bool {
-        self.inner.lock().nodes[node].is_disturbed
+        self.faults.current().iter().any(|it| it.strikes(node))
     }
 
     /// In this round.
     pub(crate) fn was_killed(&self, node: usize) -> bool {
-        self.inner.lock().nodes[node].is_killed_in_round
+        self.faults.current().contains(&NodeFault::Kill(node))
     }
 
     /// How often it was killed so far: another number means another process.
-    pub(crate) fn kills(&self, node: usize) -> u64 {
-        self.inner.lock().nodes[node].kills
+    pub(crate) fn kills(&self, node: usize) -> usize {
+        let faults = self.faults.all().into_iter();
+        faults.filter(|it| *it == NodeFault::Kill(node)).count()
     }
 
     // === connections ===
 
     /// A component has got its handshake from the process that the node was after so many kills.
     /// Its number.
-    pub(crate) fn connected(&self, domain: &str, node: usize, kills: u64) -> u64 {
+    pub(crate) fn connected(&self, domain: &str, node: usize, kills: usize) -> u64 {
         let mut inner = self.inner.lock();
-        let now = Instant::now();
-        let is_over = inner.nodes[node].kills != kills;
         let connection = Connection {
             domain: domain.to_owned(),
             node,
-            since: now,
-            until: is_over.then_some(now),
+            since: Instant::now(),
+            kills,
         };
         inner.next += 1;
         let number = inner.next;
@@ -140,9 +94,7 @@ impl Ledger {
 
     /// It is about to end, or has been found to have ended.
     pub(crate) fn ends(&self, number: u64) {
-        if let Some(connection) = self.inner.lock().connections.get_mut(&number) {
-            connection.until.get_or_insert_with(Instant::now);
-        }
+        self.inner.lock().connections.remove(&number);
     }
 
     /// Those that were connected from before `from` until now to nodes that nothing has happened to,
@@ -151,8 +103,8 @@ impl Ledger {
         let inner = self.inner.lock();
         let connections = inner.connections.values();
         connections
-            .filter(|c| c.since < from && c.until.is_none())
-            .filter(|c| !inner.nodes[c.node].is_disturbed && !is_exclusive(&c.domain))
+            .filter(|c| c.since < from && c.kills == self.kills(c.node))
+            .filter(|c| !self.is_disturbed(c.node) && !is_exclusive(&c.domain))
             .cloned()
             .collect()
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use parking_lot::Mutex;
-use switchyard_tests::{Cluster, Node, Traffic, eventually};
+use switchyard_tests::{Cluster, Traffic, eventually};
 
 use self::faults::Faults;
 use self::ledger::{Incarnations, Ledger, Row, incarnations, rows};
@@ -57,7 +57,7 @@ fn run(nodes: usize, seed: u64, rounds: u64) -> Result<()> {
     cluster.run(|cluster| {
         cluster.start_all()?;
         let mut chance = Rng::with_seed(seed);
-        let ledger = Ledger::new(nodes);
+        let ledger = Ledger::default();
         let mut visitors: Vec<Visitor> = (0..VISITORS)
             .map(|number| Visitor::new(number, chance.fork(), cluster))
             .collect();
@@ -107,7 +107,7 @@ fn play(
             .map(|api| scope.spawn(|| observer::observe(*api, ledger, &is_over)))
             .collect();
         let played = faults.play(cluster, ledger);
-        let healed = heal(cluster);
+        let healed = cluster.heal().and_then(|()| cluster.start_all());
         is_over.store(true, Ordering::Relaxed);
         for thread in visiting.into_iter().chain(observing) {
             thread.join().expect("no thread panics")?;
@@ -135,19 +135,6 @@ fn with(domains: &[String], holds: impl Fn(usize) -> bool) -> Vec<&str> {
     let domains = domains.iter().enumerate();
     let domains = domains.filter(|(node, _)| holds(*node));
     domains.map(|(_, domain)| domain.as_str()).collect()
-}
-
-/// Mends everything, and waits until every node is ready. None may have ended by itself.
-fn heal(cluster: &mut Cluster) -> Result<()> {
-    cluster.links().heal_all();
-    for node in cluster.iter_mut() {
-        if node.is_running() {
-            node.resume()?;
-        } else {
-            node.start()?;
-        }
-    }
-    cluster.iter_mut().try_for_each(Node::wait_ready)
 }
 
 /// Waits until every node lists what is connected, and nothing else. The lives of the nodes then.

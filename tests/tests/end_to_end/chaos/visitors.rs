@@ -38,7 +38,7 @@ struct Connected {
     /// In the ledger.
     number: u64,
     /// Of its node when it connected.
-    kills: u64,
+    kills: usize,
 }
 
 /// What became of a message.
