@@ -71,6 +71,33 @@ impl BitOr for Matches {
     }
 }
 
+/// Finds UTF-8 sequences of two and three bytes, with one bit for each byte of the input.
+#[derive(Default)]
+pub(super) struct Sequences {
+    twos: u64,
+    threes: u64,
+    continuations: u64,
+}
+
+impl Sequences {
+    /// Adds the bytes at offset `at`. `twos` and `threes` select first bytes, within C2..DF and E1..EC: after those,
+    /// all continuation bytes are valid.
+    #[inline(always)]
+    pub(super) fn add(&mut self, lanes: Lanes, at: usize, twos: Matches, threes: Matches) {
+        self.twos |= u64::from(twos.bits()) << at;
+        self.threes |= u64::from(threes.bits()) << at;
+        self.continuations |= u64::from(lanes.within(0x80, 0xBF).bits()) << at;
+    }
+
+    /// The bytes of the complete sequences.
+    #[inline(always)]
+    pub(super) const fn complete(&self) -> u64 {
+        let twos = self.twos & self.continuations >> 1;
+        let threes = self.threes & self.continuations >> 1 & self.continuations >> 2;
+        twos | twos << 1 | threes | threes << 1 | threes << 2
+    }
+}
+
 /// The first position from `at` on whose byte `stops` the search, or the end. `stops` must match a zero byte.
 #[inline(always)]
 pub(super) fn find(bytes: &[u8], mut at: usize, stops: impl Fn(Lanes) -> Matches) -> usize {

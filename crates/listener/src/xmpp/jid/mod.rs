@@ -142,7 +142,7 @@ pub(crate) fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
 /// Like [`plain_domain`], but the localpart and the resource may be in any script.
 #[inline]
 pub(crate) fn common_domain(raw: &[u8]) -> Option<&[u8]> {
-    plain::domain_with(
+    plain::domain_with::<true>(
         raw,
         |local| Profile::Local.is_common(local),
         |resource| Profile::Resource.is_common(resource),

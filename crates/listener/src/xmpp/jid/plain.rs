@@ -3,7 +3,7 @@
 //! Tables decide about single bytes; whatever they leave open is for the preparation in full.
 
 use super::parts::{JidParts, MAX_PART_LEN};
-use crate::xmpp::lanes::{Lanes, Matches};
+use crate::xmpp::lanes::{Lanes, Matches, Sequences};
 
 /// May stand in a domainpart that is its own preparation.
 const DOMAIN: u8 = 1;
@@ -50,18 +50,19 @@ pub(super) fn check(raw: &[u8]) -> Option<JidParts<'_>> {
 /// The domain of `raw` if that is a plain JID.
 #[inline]
 pub(super) fn domain(raw: &[u8]) -> Option<&[u8]> {
-    domain_with(raw, |_| false, |_| false)
+    domain_with::<false>(raw, |_| false, |_| false)
 }
 
-/// The domain of `raw` if that domain is plain, and each other part is plain or passes its test.
+/// The domain of `raw` if that domain is plain, and each other part is plain or passes its test. With `LETTERS`,
+/// a resource of [`common_letters`] may pass without its test.
 #[inline]
-pub(super) fn domain_with(
+pub(super) fn domain_with<const LETTERS: bool>(
     raw: &[u8],
     is_local: impl FnOnce(&[u8]) -> bool,
     is_resource: impl FnOnce(&[u8]) -> bool,
 ) -> Option<&[u8]> {
     match Marks::of(raw) {
-        Some(marks) => marks.domain_with(raw, is_local, is_resource),
+        Some(marks) => marks.domain_with::<LETTERS>(raw, is_local, is_resource),
         None => bytewise_domain_with(raw, is_local, is_resource),
     }
 }
@@ -96,17 +97,8 @@ struct Marks {
 impl Marks {
     #[inline(always)]
     fn of(raw: &[u8]) -> Option<Self> {
-        let last = raw
-            .len()
-            .checked_sub(Lanes::LEN)
-            .filter(|_| raw.len() < 64)?;
-        let (mut marks, mut at) = (Self::default(), 0);
-        while at < last {
-            marks.add(Lanes::load(raw, at)?, at);
-            at += Lanes::LEN;
-        }
-        marks.add(Lanes::load(raw, last)?, last);
-        Some(marks)
+        let mut marks = Self::default();
+        each_lane(raw, |lanes, at| marks.add(lanes, at)).map(|()| marks)
     }
 
     #[inline(always)]
@@ -122,7 +114,7 @@ impl Marks {
 
     /// The same as [`bytewise_domain_with`]. No part of so short an address is too long.
     #[inline(always)]
-    fn domain_with(
+    fn domain_with<const LETTERS: bool>(
         self,
         raw: &[u8],
         is_local: impl FnOnce(&[u8]) -> bool,
@@ -150,14 +142,44 @@ impl Marks {
         {
             return None;
         }
+        let unusual = before(raw.len()) & !before(end) & !self.resource;
         if let Some(resource) = raw.get(end + 1..)
-            && (resource.is_empty() || before(raw.len()) & !before(end) & !self.resource != 0)
+            && (resource.is_empty()
+                || unusual != 0 && !(LETTERS && unusual & !common_letters(raw) == 0))
             && !is_resource(resource)
         {
             return None;
         }
         raw.get(start..end)
     }
+}
+
+/// Calls `add` with all bytes of an address of 16 to 63 bytes, and their offset. The last call overlaps.
+#[inline(always)]
+fn each_lane(raw: &[u8], mut add: impl FnMut(Lanes, usize)) -> Option<()> {
+    let last = raw
+        .len()
+        .checked_sub(Lanes::LEN)
+        .filter(|_| raw.len() < 64)?;
+    let mut at = 0;
+    while at < last {
+        add(Lanes::load(raw, at)?, at);
+        at += Lanes::LEN;
+    }
+    add(Lanes::load(raw, last)?, last);
+    Some(())
+}
+
+/// The bytes of `raw` that are Latin, Greek, Cyrillic, Armenian, Chinese or Korean characters. Resourceprep keeps each
+/// of them, and none is written from right to left.
+#[inline(always)]
+pub(super) fn common_letters(raw: &[u8]) -> u64 {
+    let mut sequences = Sequences::default();
+    each_lane(raw, |it, at| {
+        let twos = it.within(0xC3, 0xCB) | it.within(0xCE, 0xD5);
+        sequences.add(it, at, twos, it.within(0xE4, 0xEC));
+    });
+    sequences.complete()
 }
 
 fn are_plain(raw: &[u8], slash: Option<usize>, at: Option<usize>) -> bool {

@@ -218,12 +218,55 @@ fn contract_v2_the_vector_check_agrees_with_the_bytewise_one() {
             };
         }
         let (is_local, is_resource) = (random.bool(), random.bool());
-        let found = plain::domain_with(&raw, |_| is_local, |_| is_resource);
+        let found = plain::domain_with::<false>(&raw, |_| is_local, |_| is_resource);
         let expected = plain::bytewise_domain_with(&raw, |_| is_local, |_| is_resource);
         assert_eq!(found, expected, "{}", raw.escape_ascii());
         accepted += u32::from(found.is_some());
     }
     assert!(accepted > 30_000, "{accepted}");
+}
+
+#[test]
+fn contract_v2_common_letters_are_valid_in_any_resource() {
+    let mut letters = 0;
+    for letter in '\u{80}'..='\u{10000}' {
+        let raw = format!("user@domain.example/{letter}");
+        if plain::common_letters(raw.as_bytes()) != 0 {
+            letters += 1;
+            for resource in [format!("{letter}"), format!("1{letter}a")] {
+                assert!(prepared_resource(&resource).is_ok(), "{letter:?}");
+            }
+        }
+    }
+    assert!(letters > 30_000, "{letters}");
+}
+
+#[test]
+fn contract_v2_the_short_cut_accepts_only_valid_addresses() {
+    let parts = [
+        "a", "é", "Д", "田", "민", "א", "&", "\u{AD}", "\u{34F}", "\u{E000}", "/", "@",
+    ];
+    let mut accepted = 0;
+    for seed in 0..20_000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut raw = b"user@domain.example/".to_vec();
+        for _ in 0..random.u8(..5) {
+            raw.extend(random.choice(parts).unwrap().bytes());
+        }
+        if random.bool() {
+            raw.remove(random.usize(..raw.len()));
+        }
+        if common_domain(&raw).is_some() {
+            let text = std::str::from_utf8(&raw).unwrap();
+            let resource = text.split_once('/').map_or("a", |it| it.1);
+            assert!(
+                prepared_resource(resource).is_ok() && !text.contains('&'),
+                "{text}"
+            );
+            accepted += 1;
+        }
+    }
+    assert!(accepted > 3000, "{accepted}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use memchr::memchr_iter;
 use super::chars::{self, FORBIDDEN};
 use super::fault::{Fault, Stop, Wrong};
 use super::hazard::Hazard;
-use crate::xmpp::lanes;
+use crate::xmpp::lanes::{self, Lanes, Sequences};
 
 /// The first position from `at` on that character data cannot just skip: `<`, `>`, `&`, a control
 /// character, or, unless `ALL_UTF8`, a byte beyond ASCII; the end if there is none.
@@ -30,6 +30,20 @@ pub(super) fn skip_value<const ALL_UTF8: bool>(bytes: &[u8], at: usize, quote: u
     } else {
         skip(b'\'')
     }
+}
+
+/// The end of an attribute value whose rest, from `at` on, is under 32 bytes of the usual scripts without references.
+#[inline]
+pub(super) fn short_value(bytes: &[u8], at: usize, quote: u8) -> Option<usize> {
+    let (mut stops, mut sequences) = (0, Sequences::default());
+    for offset in [0, Lanes::LEN] {
+        let it = Lanes::load(bytes, at + offset)?;
+        let special = it.equal(quote) | it.equal(b'<') | it.equal(b'&') | it.unprintable::<false>();
+        stops |= u64::from(special.bits()) << offset;
+        sequences.add(it, offset, it.within(0xC2, 0xDF), it.within(0xE1, 0xEC));
+    }
+    let length = std::num::NonZero::new(stops & !sequences.complete())?.trailing_zeros();
+    Some(at + length as usize).filter(|end| bytes.get(*end) == Some(&quote))
 }
 
 /// Checks the character data from `start` on. Gives the position of the `<` that ends it.

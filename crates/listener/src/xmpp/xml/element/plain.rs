@@ -128,7 +128,8 @@ impl PlainTag {
             let mut end = text::skip_value::<false>(bytes, value, quote);
             let is_literal = bytes.get(end) == Some(&quote);
             if !is_literal {
-                end = harmless_value(bytes, value, quote)?;
+                end = text::short_value(bytes, end, quote)
+                    .or_else(|| harmless_value(bytes, value, quote))?;
             }
             // Two names with one fingerprint may be the same.
             let bit = 1 << attribute.fingerprint();

@@ -46,6 +46,11 @@ const VALUES: &[&str] = &[
     "jabber:client",
     "not a uri",
     "Zoë",
+    "Дмитрий 田中 민준",
+    "Дмитрий Дмитриевич",
+    "é<",
+    "é&",
+    "é\u{FFFE}",
     ">",
     "a&amp;b",
     "a&#10;b",
@@ -117,6 +122,25 @@ fn walk(
             return Ok(true);
         }
     }
+}
+
+#[test]
+fn contract_x2_a_short_value_gets_every_check() {
+    let bytes = b"a'\"<&\r\0\x7F\x80\x9F\xA0\xBE\xBF\xC0\xC1\xC2\xDF\xE0\xE1\xEC\xED\xEF\xF0";
+    let mut accepted = 0;
+    for seed in 0..200_000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut value = vec![b'a'; random.usize(..32)];
+        value.extend((0..random.u8(1..5)).map(|_| random.choice(bytes).unwrap()));
+        value.extend([b'\''; 32]);
+        if let Some(end) = text::short_value(&value, 0, b'\'') {
+            let mut hazard = None;
+            let expected = text::value(&value, 0, b'\'', &mut hazard).ok();
+            assert_eq!((Some(end), None), (expected, hazard), "seed {seed}");
+            accepted += u32::from(!value[..end].is_ascii());
+        }
+    }
+    assert!(accepted > 500, "{accepted}");
 }
 
 #[test]
