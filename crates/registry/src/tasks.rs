@@ -1,12 +1,26 @@
+use std::time::Duration;
+
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// What runs in the background of one node's registry, all of which ends with it.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Tasks {
     all: TaskTracker,
     stop: CancellationToken,
+    started: Instant,
+}
+
+impl Default for Tasks {
+    fn default() -> Self {
+        Self {
+            all: TaskTracker::new(),
+            stop: CancellationToken::new(),
+            started: Instant::now(),
+        }
+    }
 }
 
 impl Tasks {
@@ -20,6 +34,16 @@ impl Tasks {
         self.all.spawn(task)
     }
 
+    /// Ready at the next multiple of `period` since the start. Periodic tasks share their wake-ups that way, and those
+    /// are most of an idle node's CPU time.
+    pub(crate) async fn next_tick(&self, period: Duration) {
+        let now = Instant::now();
+        let past = (now - self.started)
+            .as_nanos()
+            .checked_rem(period.as_nanos());
+        sleep_until(now + period - Duration::from_nanos_u128(past.unwrap_or(0))).await;
+    }
+
     /// Ready once the registry ends.
     pub(crate) async fn stopped(&self) {
         self.stop.cancelled().await;
@@ -30,5 +54,25 @@ impl Tasks {
         self.stop.cancel();
         self.all.close();
         self.all.wait().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn ticks_fall_on_multiples_of_their_period() {
+        let tasks = Tasks::default();
+        for (work, period, expected) in [
+            (30, 100, 100),
+            (0, 100, 200),
+            (1, 50, 250),
+            (990, 100, 1300),
+        ] {
+            tokio::time::advance(Duration::from_millis(work)).await;
+            tasks.next_tick(Duration::from_millis(period)).await;
+            assert_eq!(tasks.started.elapsed().as_millis(), expected);
+        }
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
-use tokio::time::sleep;
 
 use super::core::Core;
 
@@ -18,7 +17,7 @@ pub(crate) async fn stand_when_wanted(core: Core) {
         let is_wanted = !core.hears_leader().await && core.is_leader_missed().await;
         let may_stand = core.may_stand.load(Ordering::Relaxed);
         core.raft.runtime_config().elect(is_wanted && may_stand);
-        sleep(timings.election_min / 5).await;
+        core.tasks.next_tick(timings.election_min / 5).await;
     }
 }
 
@@ -26,7 +25,9 @@ pub(crate) async fn stand_when_wanted(core: Core) {
 pub(crate) async fn watch_leader(core: Core) {
     loop {
         core.quorum.note_silence(core.silence_of_leader().await);
-        sleep(core.config.timings.election_min / 5).await;
+        core.tasks
+            .next_tick(core.config.timings.election_min / 5)
+            .await;
     }
 }
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::Timings;
 use crate::raft::wire::Reachability;
 use crate::raft::{Member, Raft};
+use crate::tasks::Tasks;
 
 /// Whether it is worth waiting for the cluster: lost once no leader has been known for half as long
 /// again as an election takes, or for a moment if a majority of the voters is known not to answer.
@@ -106,13 +106,10 @@ impl Quorum {
     }
 
     /// Keeps watch. Never ends.
-    pub(crate) async fn follow(self) {
+    pub(crate) async fn follow(self, tasks: Tasks) {
         // In steps: the time for which this process was stopped says nothing about the others.
         let mut without_leader = Duration::ZERO;
-        let mut ticks = interval(CHECK_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             without_leader = match self.is_fresh() {
                 true => Duration::ZERO,
                 false => without_leader + CHECK_EVERY,
@@ -120,6 +117,7 @@ impl Quorum {
             let lost = without_leader > self.longest_silence();
             self.lost
                 .send_if_modified(|present| std::mem::replace(present, lost) != lost);
+            tasks.next_tick(CHECK_EVERY).await;
         }
     }
 }

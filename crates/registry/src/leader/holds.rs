@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::ServerState;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::cluster::Core;
 use crate::table::{Command, Lapse, Table};
@@ -19,7 +19,7 @@ pub(crate) async fn end_holds(core: Core) {
     let timings = core.config.timings;
     let mut leading: Option<(u64, HoldClock)> = None;
     loop {
-        sleep(TICK).await;
+        core.tasks.next_tick(TICK).await;
         let (state, term) = {
             let metrics = core.raft.metrics();
             let metrics = metrics.borrow();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::lease::LeaseBook;
@@ -129,14 +129,12 @@ impl Liveness {
 
     /// Lets leases run out, whenever this node leads. Never ends.
     pub(crate) async fn expire_leases(self) {
-        let mut ticks = interval(self.period());
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             let expired = self.tick();
             if !expired.is_empty() {
                 self.expire(expired).await;
             }
+            self.core.tasks.next_tick(self.period()).await;
         }
     }
 

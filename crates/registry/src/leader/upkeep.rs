@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::membership::Membership;
@@ -12,11 +12,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Keeps the membership as it should be, whenever this node leads: enough voters, nobody who was
 /// removed, no change left unfinished. Never ends.
 pub(crate) async fn keep_membership(membership: Membership) {
-    let mut ticks = interval(membership.period());
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut hour = Instant::now();
     loop {
-        ticks.tick().await;
         if !membership.core.is_leader() {
             hour = Instant::now();
         } else if hour.elapsed() >= HOUR {
@@ -28,6 +25,7 @@ pub(crate) async fn keep_membership(membership: Membership) {
         {
             tracing::debug!(%status, "Membership not changed");
         }
+        membership.core.tasks.next_tick(membership.period()).await;
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::cluster::Core;
 use crate::raft::State;
@@ -33,7 +33,7 @@ pub(super) async fn repeat_during_upgrades(core: &Core, own_boot: impl Fn() -> O
     let mut announced = None;
     let mut is_due = false;
     loop {
-        sleep(timings.heartbeat).await;
+        core.tasks.next_tick(timings.heartbeat).await;
         let before = std::mem::replace(&mut older, core.replica.read(older_nodes));
         is_due |= before.difference(&older).any(|id| *id != core.id());
         let Some(boot) = own_boot() else { continue };

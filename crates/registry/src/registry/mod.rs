@@ -73,7 +73,7 @@ impl Registry {
     ) -> Result<(Self, PeerServices), OpenError> {
         let core = Core::open(config, environment).await?;
         let tasks = core.tasks.clone();
-        tasks.spawn(core.quorum.clone().follow());
+        tasks.spawn(core.quorum.clone().follow(core.tasks.clone()));
         tasks.spawn(cluster::watch_leader(core.clone()));
         tasks.spawn(cluster::stand_when_wanted(core.clone()));
         tasks.spawn(end_if_superseded(core.clone()));
