@@ -276,6 +276,18 @@ impl Accounts {
         faults.iter().any(|it| it.strikes(node))
     }
 
+    /// Whether `node` was paused or partitioned at that moment, or had not yet joined again afterwards.
+    pub(crate) fn was_cut_off(&self, node: usize, at: Moment) -> bool {
+        let faults = self.log.during(at.saturating_sub(AFTERMATH)..=at + HEARD);
+        faults.iter().any(|it| {
+            it.strikes(node)
+                && matches!(
+                    it,
+                    NodeFault::Pause(_) | NodeFault::Isolate(..) | NodeFault::Cut(..)
+                )
+        })
+    }
+
     /// Whether a failure, or its aftermath, overlaps `period`. A graceful restart is no failure.
     fn has_failed(&self, period: RangeInclusive<Moment>) -> bool {
         self.failures(period) > 0

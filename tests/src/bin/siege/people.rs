@@ -267,7 +267,7 @@ impl Person {
         let mut is_leaving = false;
         let mut is_dropping = false;
         let crashes = self.signs.borrow_and_update().crashes;
-        let mut requests = Requests::new(seat.receiver.connection);
+        let mut requests = Requests::new(seat.receiver);
         if manners.is_continued
             && (self.accounts.is_disturbed() || self.signs.borrow().has_blacked_out)
         {
@@ -311,7 +311,7 @@ impl Person {
                 return Ok(());
             };
             for iq in &heard.iqs {
-                match requests.check(iq) {
+                match requests.check(iq, |node, at| self.accounts.was_cut_off(node, at)) {
                     Ok(Some(sent)) => self.accounts.note_result(&self.domain, seat, sent),
                     Ok(None) => {}
                     Err(error) => self

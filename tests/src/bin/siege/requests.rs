@@ -4,9 +4,9 @@
 
 use std::collections::HashSet;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
-use super::accounts::Moment;
+use super::accounts::{Moment, Receiver};
 use super::wire::attribute;
 
 /// The domain that responds to every request.
@@ -15,20 +15,22 @@ pub(crate) const RESPONDER: &str = "responder.example";
 pub(crate) const PERIOD: Moment = 500;
 
 /// The requests of one connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Requests {
-    connection: usize,
+    own: Receiver,
     last: Moment,
     open: HashSet<Moment>,
-    /// Requests up to this moment may be those of an earlier connection of the same instance.
+    /// When it connected, if it may continue an instance.
     inherited: Option<Moment>,
 }
 
 impl Requests {
-    pub(crate) fn new(connection: usize) -> Self {
+    pub(crate) fn new(own: Receiver) -> Self {
         Self {
-            connection,
-            ..Self::default()
+            own,
+            last: 0,
+            open: HashSet::new(),
+            inherited: None,
         }
     }
 
@@ -39,19 +41,24 @@ impl Requests {
 
     /// The request of this period, unless it has been sent.
     pub(crate) fn due(&mut self, domain: &str, now: Moment) -> Option<String> {
-        let (id, asker) = (now - now % PERIOD, self.connection);
+        let (id, asker, node) = (now - now % PERIOD, self.own.connection, self.own.node);
         (id > self.last).then(|| {
             self.last = id;
             self.open.insert(id);
             format!(
                 "<iq type='get' id='{id}' from='{domain}' to='{RESPONDER}'>\
-                 <query xmlns='urn:example:siege' asker='{asker}' original='{id}'/></iq>"
+                 <query xmlns='urn:example:siege' asker='{node}/{asker}' original='{id}'/></iq>"
             )
         })
     }
 
     /// Checks a result or bounce. For a result of this connection's request, returns when that was sent.
-    pub(crate) fn check(&mut self, iq: &str) -> Result<Option<Moment>> {
+    /// `was_cut_off` says whether a node was unreachable at a moment.
+    pub(crate) fn check(
+        &mut self,
+        iq: &str,
+        was_cut_off: impl Fn(usize, Moment) -> bool,
+    ) -> Result<Option<Moment>> {
         let id = attribute(iq, "id").unwrap_or_default();
         let original = attribute(iq, "original").unwrap_or(id);
         ensure!(
@@ -63,12 +70,17 @@ impl Requests {
             return Ok(None);
         };
         let sent = id.parse()?;
-        if attribute(iq, "asker") != Some(&self.connection.to_string()) {
+        let asker = attribute(iq, "asker").and_then(|it| it.split_once('/'));
+        let (node, asker) = asker.context("the result names no asker")?;
+        let (node, asker): (usize, usize) = (node.parse()?, asker.parse()?);
+        if asker != self.own.connection {
+            // Contract C2: all copies have one address, so a new one continues an instance on an unreachable node. The
+            // old connection there goes on asking in that instance's name until its node is back.
+            let is_inherited = self.inherited.is_some_and(|connected| {
+                sent <= connected || asker < self.own.connection && was_cut_off(node, sent)
+            });
             // A sole instance sends unchanged ids, and their responses may reach its successor.
-            ensure!(
-                seen == original || Some(sent) <= self.inherited,
-                "another instance asked"
-            );
+            ensure!(seen == original || is_inherited, "another instance asked");
             return Ok(None);
         }
         ensure!(self.open.remove(&sent), "the result came twice");
@@ -97,17 +109,23 @@ mod tests {
 
     #[test]
     fn a_result_must_reach_its_asker_once_with_the_original_id() {
-        let [mut asker, mut other] = [1, 2].map(Requests::new);
+        let [mut asker, mut other] = [1, 2].map(|connection| {
+            Requests::new(Receiver {
+                node: 0,
+                connection,
+            })
+        });
         let [request, _] = [&mut asker, &mut other].map(|it| it.due("a.example", PERIOD).unwrap());
         let tagged = result_for(&request.replace(" id='", " id='tag-")).unwrap();
         let restored = tagged.replace(" id='tag-", " id='");
-        assert!(asker.check(&tagged).is_err());
-        assert!(other.check(&restored).is_err());
+        assert!(asker.check(&tagged, |_, _| false).is_err());
+        assert!(other.check(&restored, |_, _| false).is_err());
         other.inherit_until(PERIOD - 1);
-        assert!(other.check(&restored).is_err());
+        assert!(other.check(&restored, |_, _| false).is_err());
+        assert_eq!(other.check(&restored, |_, _| true).unwrap(), None);
         other.inherit_until(PERIOD);
-        assert_eq!(other.check(&restored).unwrap(), None);
-        assert_eq!(asker.check(&restored).unwrap(), Some(PERIOD));
-        assert!(asker.check(&restored).is_err());
+        assert_eq!(other.check(&restored, |_, _| false).unwrap(), None);
+        assert_eq!(asker.check(&restored, |_, _| false).unwrap(), Some(PERIOD));
+        assert!(asker.check(&restored, |_, _| false).is_err());
     }
 }
