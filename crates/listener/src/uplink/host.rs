@@ -9,7 +9,7 @@ use crate::component::RouteSession;
 use crate::outbox::Delivery;
 use crate::wire::{Party, ReadEnd, note_stream_error};
 use crate::xmpp::xml::Framer;
-use crate::xmpp::{Domain, Passage, SenderRule, Stanza, StanzaFault, Tree, jid};
+use crate::xmpp::{Domain, SenderRule, Stanza, Tree, jid};
 
 /// Routes what such a server sends.
 pub trait HostRouter: RouteSession {
@@ -61,8 +61,8 @@ impl<S: HostRouter> Party for Host<S> {
         ControlFlow::Break(ReadEnd::Ended)
     }
 
-    fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault> {
-        self.rule.check(buffer, stanza)
+    fn rule(&self) -> &SenderRule {
+        &self.rule
     }
 
     fn session(&mut self) -> &mut impl RouteSession {

@@ -10,7 +10,7 @@ use tokio_util::either::Either;
 
 use super::tls_halves::TlsReadHalf;
 use super::transport::ReadHalf;
-use crate::outbox::Share;
+use crate::outbox::{OutboxAccount, Share};
 
 /// The buffer of a connection that sends little.
 const MIN_SIZE: usize = 4 * 1024;
@@ -66,7 +66,8 @@ impl ReadBuffer {
         poll_fn(|cx| self.poll_read_from(cx, socket, limit)).await
     }
 
-    /// Like [`Self::read_from`], and sets `share` to what it keeps while it waits.
+    /// Like [`Self::read_from`], within what the account can afford when the input arrives. Sets `share` to what it
+    /// keeps while it waits.
     pub(crate) async fn read_counted(
         &mut self,
         socket: &mut ReadHalf,
@@ -74,6 +75,7 @@ impl ReadBuffer {
         share: &mut Share,
     ) -> io::Result<usize> {
         poll_fn(|cx| {
+            let limit = limit.min(self.affordable(share.account()));
             let polled = self.poll_read_from(cx, socket, limit);
             if polled.is_pending() {
                 share.set(self.allocated);
@@ -81,6 +83,11 @@ impl ReadBuffer {
             polled
         })
         .await
+    }
+
+    /// The limit for a read. While memory is short, input that may have to wait stays in the kernel.
+    pub(crate) fn affordable(&self, account: &OutboxAccount) -> usize {
+        account.part().max(self.bytes.len() / 4)
     }
 
     /// Like [`Self::read_from`], but returns `None` instead of waiting.
@@ -204,6 +211,24 @@ mod tests {
             let (read, allocated, _) = read(1024);
             assert_eq!((read, allocated), (1024, 1124));
         }
+    }
+
+    #[tokio::test]
+    async fn contract_g3_a_read_obeys_the_budget_of_the_moment_when_input_arrives() {
+        use tokio::io::AsyncWriteExt;
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let connecting = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
+        let (mut peer, (socket, _)) = tokio::try_join!(connecting, listener.accept()).unwrap();
+        let mut socket = Either::Left(socket.into_split().0);
+        let account = std::sync::Arc::new(OutboxAccount::default());
+        let [mut own, mut others] = [(); 2].map(|()| Share::new(account.clone()));
+        let mut buffer = ReadBuffer::default();
+        let mut reading = pin!(buffer.read_counted(&mut socket, usize::MAX, &mut own));
+        assert!(poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx).is_pending())).await);
+        others.set(OutboxAccount::DEFAULT_BYTES);
+        peer.write_all(&[b' '; MIN_SIZE]).await.unwrap();
+        assert_eq!(reading.await.unwrap(), 1024);
     }
 
     #[test]

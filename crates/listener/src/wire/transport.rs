@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::task::{Context, Waker};
 
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -152,6 +153,21 @@ pub(super) fn is_reset(half: &ReadHalf) -> bool {
     match half {
         Either::Left(half) => half.peer_addr().is_err(),
         Either::Right(half) => half.ask_tcp(TcpStream::peer_addr).is_err(),
+    }
+}
+
+/// Whether input has arrived that is not read yet.
+pub(super) fn has_input(half: &ReadHalf) -> bool {
+    match half {
+        Either::Left(half) => rustix::io::ioctl_fionread(half.as_ref()).is_ok_and(|it| it > 0),
+        Either::Right(half) => {
+            let mut found = false;
+            let _peeked = half.poll_take(&mut Context::from_waker(Waker::noop()), |arrived| {
+                found = !arrived.is_empty();
+                0
+            });
+            found
+        }
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) struct Unfinished(Option<Box<Large>>);
 struct Large {
     since: Instant,
     loan: Option<Loan>,
+    /// Reading has stopped until there is memory.
+    is_waiting: bool,
 }
 
 impl Unfinished {
@@ -30,7 +32,11 @@ impl Unfinished {
             self.0 = None;
         } else if self.0.is_none() {
             let since = Instant::now();
-            self.0 = Some(Box::new(Large { since, loan: None }));
+            self.0 = Some(Box::new(Large {
+                since,
+                loan: None,
+                is_waiting: false,
+            }));
         }
     }
 
@@ -42,9 +48,20 @@ impl Unfinished {
         {
             large.loan = account.lend_for_input(longest);
             if large.loan.is_none() {
+                large.is_waiting = true;
                 Box::pin(sleep(LOOK_AGAIN)).await;
             }
         }
+        if let Some(large) = self.0.as_mut().filter(|it| it.is_waiting) {
+            (large.is_waiting, large.since) = (false, Instant::now());
+        }
+    }
+
+    /// Starts the time limit again if the node is what delays the stanza: it waits for memory, and more
+    /// input `has_arrived`. False if the sender is too slow.
+    pub(crate) fn excuse(&mut self, has_arrived: impl FnOnce() -> bool) -> bool {
+        let waiting = self.0.as_mut().filter(|it| it.is_waiting && has_arrived());
+        waiting.map(|it| it.since = Instant::now()).is_some()
     }
 
     /// When the stanza must be complete if memory is short.
@@ -61,5 +78,36 @@ pub(crate) async fn given_up(deadline: Option<Instant>, account: &OutboxAccount)
     Box::pin(sleep_until(deadline)).await;
     while !account.is_strained() {
         Box::pin(sleep(LOOK_AGAIN)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::outbox::Share;
+
+    #[tokio::test(start_paused = true)]
+    async fn contract_d4_g3_only_the_senders_own_delay_counts() {
+        let account = Arc::new(OutboxAccount::new(8 * LARGE));
+        let mut full = Share::new(Arc::clone(&account));
+        full.set(8 * LARGE);
+        let others = account.lend_for_input(2 * LARGE);
+        let mut unfinished = Unfinished::default();
+        unfinished.note(LARGE + 1);
+        assert!(!unfinished.excuse(|| true));
+
+        let waiting = unfinished.wait_for_room(&account, LARGE);
+        assert!(timeout(PATIENCE, waiting).await.is_err());
+        assert!(!unfinished.excuse(|| false));
+        assert!(unfinished.excuse(|| true));
+        assert_eq!(unfinished.deadline(), Some(Instant::now() + PATIENCE));
+
+        sleep(PATIENCE / 2).await;
+        drop(others);
+        unfinished.wait_for_room(&account, LARGE).await;
+        assert_eq!(unfinished.deadline(), Some(Instant::now() + PATIENCE));
+        assert!(!unfinished.excuse(|| true));
     }
 }

@@ -115,6 +115,20 @@ pub(super) fn find(bytes: &[u8], mut at: usize, stops: impl Fn(Lanes) -> Matches
     at + (found >> (at - last).min(Lanes::LEN)).trailing_zeros() as usize
 }
 
+/// `one == other`, without a call for the usual length of an address.
+#[inline(always)]
+pub(super) fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    let is_equal_at = |at| {
+        let chunks = [one, other].map(|it| it.get(at..).and_then(<[u8]>::first_chunk::<16>));
+        chunks[0] == chunks[1]
+    };
+    match one.len() {
+        len if len != other.len() => false,
+        len @ 16..=48 => is_equal_at(0) & is_equal_at(len / 2 - 8) & is_equal_at(len - 16),
+        _ => one == other,
+    }
+}
+
 #[inline(always)]
 const fn splat(byte: u8) -> i8x16 {
     i8x16::splat(byte.cast_signed())
@@ -139,6 +153,19 @@ mod tests {
                 ] {
                     assert_eq!(found.bits(), u32::from(expected) << lane, "{byte}");
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn any_difference_is_found() {
+        for len in 0..70 {
+            let same = vec![b'a'; len];
+            assert!(are_equal(&same, &same) && !are_equal(&same, &vec![b'a'; len + 1]));
+            for at in 0..len {
+                let mut other = same.clone();
+                other[at] = b'b';
+                assert!(!are_equal(&same, &other), "{at} of {len}");
             }
         }
     }

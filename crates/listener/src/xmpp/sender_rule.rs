@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use super::domain::Domain;
 use super::jid::{self, JidError, JidParts};
+use super::lanes;
 use super::stanza_condition::StanzaCondition;
 use super::xml::{Span, Stanza, StanzaKind, final_dot, unescape_attribute};
 
@@ -74,6 +75,18 @@ impl SenderRule {
     /// With the first thing that is wrong with it. If it may be answered at all is not looked at.
     #[inline]
     pub fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault> {
+        self.check_after(buffer, stanza, None)
+    }
+
+    /// The same, given a stanza of `buffer` that has `passed` as it is. A burst often repeats an address: a room sends
+    /// one message to all occupants, and a history goes to one user.
+    #[inline]
+    pub(crate) fn check_after(
+        &self,
+        buffer: &[u8],
+        stanza: &Stanza,
+        passed: Option<&Stanza>,
+    ) -> Result<Passage, StanzaFault> {
         if stanza.kind == StanzaKind::Other {
             let text = "only message, presence and iq are stanzas";
             return Err(StanzaFault::bad_request(text));
@@ -81,10 +94,17 @@ impl SenderRule {
         if let Some(hazard) = stanza.hazard {
             return Err(StanzaFault::bad_request(hazard.text()));
         }
-        let passages = [
-            self.check_from(buffer, stanza.from)?,
-            check_to(buffer, stanza.to)?,
-        ];
+        let is_same = |one: Option<Span>, other: Option<Span>| {
+            one.zip(other)
+                .is_some_and(|(one, other)| lanes::are_equal(one.of(buffer), other.of(buffer)))
+        };
+        let mut passages = [Passage::AsItIs; 2];
+        if !is_same(stanza.from, passed.and_then(|it| it.from)) {
+            passages[0] = self.check_from(buffer, stanza.from)?;
+        }
+        if !is_same(stanza.to, passed.and_then(|it| it.to)) {
+            passages[1] = check_to(buffer, stanza.to)?;
+        }
         if stanza.kind == StanzaKind::Iq {
             check_type(buffer, stanza, stanza.kind_attribute)?;
         }
@@ -242,6 +262,38 @@ mod tests {
 
     fn is_from_accepted(rule: &SenderRule, from: &str) -> bool {
         check(rule, &format!("<message from='{from}' to='b'/>")).is_ok()
+    }
+
+    #[test]
+    fn contract_v2_v3_an_earlier_stanza_changes_no_verdict() {
+        let rule = rule("a.example", false, true);
+        let addresses = [
+            "someone@a.example/x",
+            "someone@b.example/x",
+            "someone@a.example./x",
+            "someone@@.example/x",
+        ];
+        let mut stanzas = vec!["<message/>".to_owned()];
+        for (from, to) in addresses
+            .iter()
+            .flat_map(|from| addresses.map(|to| (from, to)))
+        {
+            stanzas.extend(
+                ["message", "iq", "x"].map(|it| format!("<{it} from='{from}' to='{to}'/>")),
+            );
+        }
+        let (buffer, mut found) = (stanzas.concat().into_bytes(), Vec::new());
+        Framer::for_stanzas(Limits::default()).read_elements(&buffer, usize::MAX, &mut found);
+        let passed = found
+            .iter()
+            .filter(|it| rule.check(&buffer, it) == Ok(Passage::AsItIs));
+        assert_eq!(passed.clone().count(), 2);
+        for (passed, stanza) in passed.flat_map(|passed| found.iter().map(move |it| (passed, it))) {
+            assert_eq!(
+                rule.check_after(&buffer, stanza, Some(passed)),
+                rule.check(&buffer, stanza)
+            );
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use switchyard_listener::{ListenerConfig, OutboxAccount};
+use switchyard_listener::{Holdup, ListenerConfig, OutboxAccount};
 use tokio::io::AsyncWriteExt;
 
 use crate::client::{Event, message, number};
@@ -238,7 +238,8 @@ async fn contract_g3_errors_that_nobody_reads_are_bounded_in_all() {
         deaf.push((client, outbox, sending));
     }
     until("nobody is read any more", || {
-        deaf.iter().all(|(_, outbox, _)| outbox.is_overfull())
+        let mut holdups = deaf.iter().map(|(_, outbox, _)| outbox.meter().holdup());
+        holdups.all(|it| it == Some(Holdup::Replies))
     })
     .await;
     let held = account.held();

@@ -7,7 +7,7 @@ use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
 use crate::wire::{Party, ReadEnd, note_stream_error};
 use crate::xmpp::xml::Framer;
-use crate::xmpp::{Passage, SenderRule, Stanza, StanzaFault};
+use crate::xmpp::{SenderRule, Stanza};
 
 /// A component on its open stream, as one that sends.
 pub(super) struct Speaker<S> {
@@ -94,8 +94,8 @@ impl<S: RouteSession> Party for Speaker<S> {
         }
     }
 
-    fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault> {
-        self.rule.check(buffer, stanza)
+    fn rule(&self) -> &SenderRule {
+        &self.rule
     }
 
     fn session(&mut self) -> &mut impl RouteSession {

@@ -20,8 +20,8 @@ use crate::tls::{check_name, explain};
 use crate::wire::{Party, ReadEnd, note_stream_error};
 use crate::xmpp::xml::{Framer, StreamHeader};
 use crate::xmpp::{
-    Domain, Passage, SenderRule, Stanza, StanzaCondition, StanzaFault, StanzaKind, StreamCondition,
-    StreamError, StreamId, Tree, jid,
+    Domain, SenderRule, Stanza, StanzaCondition, StanzaKind, StreamCondition, StreamError,
+    StreamId, Tree, jid,
 };
 
 /// Bytes that may come before a domain is proven.
@@ -360,8 +360,8 @@ impl<F: ServerRouter> Party for Visitor<F> {
         }
     }
 
-    fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault> {
-        self.rule.check(buffer, stanza)
+    fn rule(&self) -> &SenderRule {
+        &self.rule
     }
 
     fn session(&mut self) -> &mut impl RouteSession {

@@ -45,7 +45,7 @@ impl<P: Party> Reader<P> {
         // The error carries the same addresses, so it must pass the same checks.
         if let Some(found) = found
             .pop()
-            .filter(|it| self.party.check(&error, it).is_ok())
+            .filter(|it| self.party.rule().check(&error, it).is_ok())
         {
             self.rewrite(&error.freeze(), &found);
         }

@@ -16,14 +16,14 @@ use tokio_util::sync::CancellationToken;
 use super::read_buffer::ReadBuffer;
 use super::session::RouteSession;
 use super::shaper::Shaper;
-use super::transport::{ReadHalf, is_reset};
+use super::transport::{ReadHalf, has_input, is_reset};
 use super::unfinished::{Unfinished, given_up};
 use crate::guard::is_turn_over;
 use crate::meter::Holdup;
 use crate::outbox::{Delivery, Outbox, Share};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
-use crate::xmpp::{Passage, Stanza, StanzaFault, StreamCondition, StreamError};
+use crate::xmpp::{SenderRule, Stanza, StreamCondition, StreamError};
 
 /// Bytes read at once while a header is waited for.
 const HEADER: usize = 4096;
@@ -69,8 +69,8 @@ pub(crate) trait Party: Send {
     /// Deals with such an element, which may end the stream.
     fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd>;
 
-    /// What is wrong with a stanza, if anything is.
-    fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault>;
+    /// What its stanzas must hold.
+    fn rule(&self) -> &SenderRule;
 
     /// The session that routes the party's valid stanzas.
     fn session(&mut self) -> &mut impl RouteSession;
@@ -317,7 +317,10 @@ impl<P: Party> Reader<P> {
             if left == 0 {
                 return ReadEnd::Refused(flooded());
             }
-            let portion = self.portion(left);
+            let portion = self
+                .shaper
+                .portion()
+                .min(usize::try_from(left).unwrap_or(usize::MAX));
             self.shrink();
             self.unfinished.note(self.buffer.as_slice().len());
             let is_shaped = self.shaper.wait().is_some();
@@ -327,6 +330,7 @@ impl<P: Party> Reader<P> {
                     && !stop.is_cancelled()
                     && self.skipper.is_none()
                     && std::mem::take(&mut self.has_fed);
+                let portion = portion.min(self.buffer.affordable(self.outbox.account()));
                 if may_read
                     && let Some(read) = self.buffer.try_read_from(&mut self.socket, portion).await
                 {
@@ -350,6 +354,9 @@ impl<P: Party> Reader<P> {
                 biased;
                 () = &mut stopped => return ReadEnd::Stopped,
                 () = given_up(deadline, self.outbox.account()) => {
+                    if self.unfinished.excuse(|| has_input(&self.socket)) {
+                        continue;
+                    }
                     if !P::SKIPS {
                         return ReadEnd::Xml(too_slow());
                     }
@@ -371,14 +378,6 @@ impl<P: Party> Reader<P> {
                 } => {}
             }
         }
-    }
-
-    /// The limit for the next read. While memory is short, input that may have to wait stays in the kernel.
-    fn portion(&self, left: u64) -> usize {
-        let unfinished = self.buffer.as_slice().len();
-        let affordable = self.outbox.account().part().max(unfinished / 4);
-        let left = usize::try_from(left).unwrap_or(usize::MAX);
-        self.shaper.portion().min(affordable).min(left)
     }
 
     /// The memory for received bytes.

@@ -51,7 +51,7 @@ impl<P: Party> Reader<P> {
     /// element ends the stream, what is behind it is not looked at.
     async fn forward(&mut self, chunk: &Bytes, stanzas: &[Stanza]) -> ControlFlow<ReadEnd> {
         // Those from here on are fine as they are, and wait to be routed together.
-        let mut start = 0;
+        let (mut start, mut passed) = (0, None);
         for (index, stanza) in stanzas.iter().enumerate() {
             if self.party.uncertain() == Some(0) {
                 self.route_rewritten().await;
@@ -77,8 +77,9 @@ impl<P: Party> Reader<P> {
             if !self.rewritten.stanzas.is_empty() {
                 self.route_rewritten().await;
             }
-            let checked = self.party.check(chunk, stanza);
+            let checked = self.party.rule().check_after(chunk, stanza, passed);
             if matches!(checked, Ok(Passage::AsItIs)) {
+                passed = Some(stanza);
                 continue;
             }
             self.route(chunk, &stanzas[start..index]).await;
@@ -107,7 +108,7 @@ impl<P: Party> Reader<P> {
         // What the stream header adds is paid for like what has been read (contract G3).
         let added = rewritten.span.len().saturating_sub(stanza.span.len());
         self.shaper.charge(added);
-        match self.party.check(&self.rewritten.bytes, &rewritten) {
+        match self.party.rule().check(&self.rewritten.bytes, &rewritten) {
             Ok(_) => self.rewritten.stanzas.push(rewritten),
             Err(fault) => {
                 self.answer(&self.rewritten.bytes, &rewritten, &fault);

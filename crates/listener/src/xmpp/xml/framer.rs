@@ -158,6 +158,7 @@ impl Framer {
     /// True if [`Self::rewrite`] would change `stanza`. One that is [hazardous](Stanza::is_hazardous) is
     /// not to be forwarded, so that it needs nothing.
     #[must_use]
+    #[inline]
     pub fn needs_rewrite(&self, stanza: &Stanza) -> bool {
         stanza.rewrite.is_needed() && !stanza.is_hazardous()
     }

@@ -15,6 +15,7 @@ impl Span {
 
     /// The bytes of `buffer` that it covers; empty if it lies outside.
     #[must_use]
+    #[inline]
     pub fn of(self, buffer: &[u8]) -> &[u8] {
         buffer
             .get(self.start as usize..self.end as usize)

@@ -66,6 +66,7 @@ impl Stanza {
 
     /// True for `<stream:error/>`: the peer gives up the stream (RFC 6120 §4.9).
     #[must_use]
+    #[inline]
     pub const fn is_stream_error(&self) -> bool {
         self.rewrite.has(Rewrite::STREAM_ERROR)
     }
