@@ -268,8 +268,9 @@ impl Ledger {
         (self.written.bytes - self.flushed) as usize
     }
 
-    /// Frees the read buffers that unwritten stanzas keep alive.
+    /// Frees spare capacity, and the read buffers that unwritten stanzas keep alive.
     pub(crate) fn unshare(&mut self) {
+        self.queue.shrink_to_fit();
         if std::mem::take(&mut self.has_slices) {
             let stanzas = self.queue.iter_mut().filter(|it| it.count > 0);
             stanzas.for_each(|it| unshare(&mut it.bytes));

@@ -513,9 +513,10 @@ impl Outbox {
         state.is_draining = false;
     }
 
-    /// Frees the read buffers that the queue of a stalled writer keeps alive.
+    /// Frees spare capacity, and the read buffers that the queue of a stalled writer keeps alive.
     pub(crate) fn unshare(&self) {
         let state = &mut *self.state.lock();
+        state.queue.shrink_to_fit();
         if !state.is_draining && std::mem::take(&mut state.has_slices) {
             state.queue.iter_mut().for_each(|it| unshare(&mut it.bytes));
         }

@@ -24,6 +24,8 @@ pub(super) struct Queue {
     pub(super) ended_at: Option<Instant>,
     /// The full sink that the worker last waited for.
     pub(super) blocked_on: Option<Sink>,
+    /// The worker has had to put a batch back, so [`Self::blocked_on`] tells whether the receiver is full.
+    pub(super) is_examined: bool,
     /// Wakes the worker.
     pub(super) wake: Arc<Notify>,
 }
@@ -52,6 +54,7 @@ impl Queue {
             ended: Vec::new(),
             ended_at: None,
             blocked_on: None,
+            is_examined: false,
             wake: Arc::default(),
         }
     }

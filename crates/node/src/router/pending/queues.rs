@@ -1,7 +1,7 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,13 +21,17 @@ use crate::router::route::Sink;
 const RESERVE: usize = 64 * 1024;
 /// About what the worker and the tables of a queue take.
 const QUEUE_OVERHEAD: usize = 6 * 1024;
+/// About what a stalled connection takes beyond a full outbox budget, besides one stanza. By then the queues may be
+/// full, so [`Ceiling::Low`] keeps this free in advance.
+const STALL_COST: usize = 8 * 1024;
 
 /// How much of the node's budget may be in use when a sender queues more for a full receiver. The rest stays free for
 /// domains that are away or moving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ceiling {
-    /// Three quarters.
-    Low,
+    /// Three quarters, less what the open connections would take if all stalled with stanzas of this size. One
+    /// sixteenth always remains.
+    Low(usize),
     /// Seven eighths.
     High,
     None,
@@ -42,6 +46,8 @@ pub(crate) struct PendingQueues {
     pub(crate) limits: WaitingLimits,
     /// What it holds beyond its own budget counts against a [`Ceiling`].
     pub(crate) outboxes: Arc<OutboxAccount>,
+    /// The open connections that can send.
+    pub(crate) connections: AtomicUsize,
     generation: AtomicU64,
     inner: Mutex<Inner>,
     /// Notified when there may be room again.
@@ -143,6 +149,7 @@ impl PendingQueues {
         Self {
             limits,
             outboxes,
+            connections: AtomicUsize::new(0),
             generation: AtomicU64::new(0),
             inner: Mutex::default(),
             room: Notify::new(),
@@ -181,18 +188,25 @@ impl PendingQueues {
     }
 
     fn exceeds(&self, inner: &Inner, ceiling: Ceiling) -> bool {
-        let eighths = match ceiling {
-            Ceiling::Low => 6,
-            Ceiling::High => 7,
+        let sixteenth = self.limits.node / 16;
+        let (limit, reserved) = match ceiling {
+            Ceiling::Low(stanza) => {
+                let connections = self.connections.load(Ordering::Relaxed);
+                let stalls = connections.saturating_mul(STALL_COST + stanza);
+                (12 * sixteenth, stalls.min(11 * sixteenth))
+            }
+            Ceiling::High => (14 * sixteenth, 0),
             Ceiling::None => return false,
         };
-        let used = inner.bytes + inner.blocked * QUEUE_OVERHEAD + self.outboxes.excess();
-        used >= self.limits.node / 8 * eighths
+        let queued = inner.bytes + inner.blocked * QUEUE_OVERHEAD;
+        queued + self.outboxes.excess().max(reserved) >= limit
     }
 
-    /// Above its ceiling, a sender keeps one batch in the queue of a full receiver.
+    /// Above its ceiling, a sender keeps one batch in the queue of a receiver that is or may be full.
     fn admits(&self, inner: &Inner, ceiling: Ceiling, key: &QueueKey, batch: &Batch) -> bool {
-        let is_behind = |it: &Queue| it.blocked_on.is_some() && it.lane(sender_of(batch)).is_some();
+        let is_behind = |it: &Queue| {
+            (it.blocked_on.is_some() || !it.is_examined) && it.lane(sender_of(batch)).is_some()
+        };
         inner.has_room(key, batch, self.limits)
             && !(self.exceeds(inner, ceiling) && inner.queues.get(key).is_some_and(is_behind))
     }
@@ -315,8 +329,12 @@ impl PendingQueues {
 
     /// Returns a popped batch, or a part of it. Gives the number of senders in the queue.
     pub(crate) fn put_back(&self, key: &QueueKey, batch: Batch) -> usize {
-        self.put(&mut self.inner.lock(), key, batch, Lane::put_back)
-            .senders()
+        let mut inner = self.inner.lock();
+        let queue = self.put(&mut inner, key, batch, Lane::put_back);
+        if !std::mem::replace(&mut queue.is_examined, true) && queue.blocked_on.is_none() {
+            self.room.notify_waiters();
+        }
+        queue.senders()
     }
 
     /// Ends the queue if it is empty.

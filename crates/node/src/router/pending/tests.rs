@@ -1,6 +1,7 @@
 //! Order, bounds and accounts of what waits, whatever comes back (contract D1, D2, D4, G3).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -239,10 +240,10 @@ fn contract_d4_g3_who_fills_the_room_leaves_some_to_others() {
 fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
     let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
     let mut stalled = Vec::new();
-    while !room.is_above(Ceiling::Low) {
+    while !room.is_above(Ceiling::Low(0)) {
         let (sender, to) = (new_sender(), domain(&format!("d{}.example", stalled.len())));
         let next = || batch(&to, run(&sender, 0, 1, 1000));
-        while room.push_below(Ceiling::Low, &to, next()).is_none() {
+        while room.push_below(Ceiling::Low(0), &to, next()).is_none() {
             room.note_blocked(&to, &Sink::Outbox(Arc::clone(&sender.outbox)));
         }
         stalled.push(to);
@@ -250,10 +251,14 @@ fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
     assert!(room.total().bytes <= LIMITS.node / 4 * 3);
     assert!(!room.is_above(Ceiling::High));
     let (sender, away) = (new_sender(), domain("away.example"));
-    for _ in 0..60 {
+    let is_taken = || {
         let next = batch(&away, run(&sender, 0, 1, 1000));
-        assert!(room.push_below(Ceiling::Low, &away, next).is_none());
-    }
+        room.push_below(Ceiling::Low(0), &away, next).is_none()
+    };
+    // Only the worker finds out that the receiver is not full.
+    assert_eq!([is_taken(), is_taken()], [true, false]);
+    room.put_back(&away, room.pop(&away).unwrap());
+    assert!((0..60).all(|_| is_taken()));
     for to in stalled.iter().chain([&away]) {
         while room.pop(to).is_some() {}
         assert!(room.end(to));
@@ -264,8 +269,26 @@ fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
     let full = switchyard_listener::OutboxAccount::DEFAULT_BYTES + LIMITS.node / 4 * 3;
     for (held, is_above) in [(full - 2048, false), (full, true)] {
         outboxes.set(held);
-        assert_eq!(room.is_above(Ceiling::Low), is_above);
+        assert_eq!(room.is_above(Ceiling::Low(0)), is_above);
     }
+}
+
+#[test]
+fn contract_g3_each_open_connection_keeps_room_for_its_stall() {
+    let queued = |(connections, stanza)| {
+        let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
+        room.connections.store(connections, Ordering::Relaxed);
+        let mut senders = Vec::new();
+        while !room.is_above(Ceiling::Low(stanza)) {
+            let (sender, to) = (new_sender(), domain(&format!("d{}.example", senders.len())));
+            assert!(push(&room, &to, run(&sender, 0, 1, 8192)));
+            senders.push(sender);
+        }
+        assert!(!room.is_above(Ceiling::High));
+        room.total().bytes / 1024
+    };
+    let cases = [(0, 0), (100, 0), (100, 8192), (100_000, 0)];
+    assert_eq!(cases.map(queued), [3072, 3072 - 800, 3072 - 1600, 256]);
 }
 
 #[test]

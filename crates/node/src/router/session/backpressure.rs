@@ -72,7 +72,7 @@ impl Backpressure {
         traffic: Traffic,
     ) -> Next {
         let is_crowded = || {
-            let ceiling = self.ceiling(context, traffic);
+            let ceiling = self.ceiling(context, traffic, refused.batch);
             context.dispatcher.pending.is_above(ceiling)
         };
         match (is_crowded(), traffic) {
@@ -115,7 +115,7 @@ impl Backpressure {
         traffic: Traffic,
     ) {
         let (dispatcher, pending) = (&context.dispatcher, &context.dispatcher.pending);
-        let ceiling = self.ceiling(context, traffic);
+        let ceiling = self.ceiling(context, traffic, &batch);
         while let Some(refused) = dispatcher.enqueue(&key, batch, ceiling) {
             batch = refused;
             let is_crowded = pending.is_above(ceiling);
@@ -153,10 +153,11 @@ impl Backpressure {
     }
 
     /// A sender that cannot wait instead may use the whole waiting budget.
-    fn ceiling(&self, context: &Context, traffic: Traffic) -> Ceiling {
+    fn ceiling(&self, context: &Context, traffic: Traffic, batch: &Batch) -> Ceiling {
+        let stanza = batch.len() / batch.delivery.count.max(1) as usize;
         match traffic {
             _ if context.is_stopping() => Ceiling::None,
-            Traffic::Single | Traffic::Exclusive => Ceiling::Low,
+            Traffic::Single | Traffic::Exclusive => Ceiling::Low(stanza),
             Traffic::Mixed if self.may_wait() => Ceiling::High,
             Traffic::Mixed => Ceiling::None,
         }

@@ -5,8 +5,8 @@ use switchyard_listener::Timestamp;
 /// A connection has one receiver if it has sent this much to it, and nothing to others for this long.
 const EXCLUSIVE_BYTES: usize = 256 * 1024;
 const EXCLUSIVE_TIME: Duration = Duration::from_secs(10);
-/// The same when there is no room to queue that much.
-const SINGLE_BYTES: usize = 4 * 1024;
+/// The same when there is no room to queue that much. Under a full budget, this much already fills an outbox.
+const SINGLE_BYTES: usize = 1024;
 
 /// Where a connection has been writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -77,6 +77,8 @@ pub(crate) struct Session {
 
 impl Session {
     pub(super) fn new(context: Arc<Context>, sender: Arc<Sender>) -> Self {
+        let connections = &context.dispatcher.pending.connections;
+        connections.fetch_add(1, Ordering::Relaxed);
         Self {
             cache: RouteCache::new(Arc::clone(&context.cached)),
             is_component: sender.outbox.close_reason().is_none(),
@@ -260,6 +262,14 @@ impl Session {
                     self.cache.entries[slot].is_stalled = true;
                     return dispatcher.bounce(&batch.delivery, Undeliverable::Overloaded);
                 }
+            }
+            // Other domains' queues have come and gone meanwhile. They do not change the route to a sole instance.
+            let (entry, now) = (&mut self.cache.entries[slot], dispatcher.generation());
+            if !is_uplink
+                && entry.generation.routes == now.routes
+                && !dispatcher.pending.has_backlog(&entry.envelope.to)
+            {
+                entry.generation = now;
             }
             (batch.delivery, refusal) = match self.try_send(slot, 0, batch.delivery) {
                 Ok(()) => return,
@@ -475,5 +485,7 @@ impl Drop for Session {
         self.context
             .buffered
             .fetch_sub(self.buffered, Ordering::Relaxed);
+        let connections = &self.context.dispatcher.pending.connections;
+        connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
