@@ -45,8 +45,8 @@ pub use deprecated::*;
 pub use guard::{Crowd, Guest, LogLimit, Secret, Source, SourceNetwork};
 pub use meter::{Backlog, Counts, Endpoint, HeldUp, Holdup, Meter, Observer, Timestamp};
 pub use outbox::{
-    CloseReason, Compactor, Consignor, Delivery, Origin, Outbox, OutboxAccount, Portion, Progress,
-    PushError, Receipt, Sender, Share as OutboxShare,
+    CloseReason, Compactor, Consignor, Delivery, OpenConnection, Origin, Outbox, OutboxAccount,
+    Portion, Progress, PushError, Receipt, Sender, Share as OutboxShare,
 };
 pub use port::{BindError, Listener, ListenerHandle, ListenerMetrics, ReloadError, accept};
 pub use server::{

@@ -16,6 +16,9 @@ pub(crate) const LARGE: usize = 64 * 1024;
 const LOAN_PART: usize = 8;
 /// A share reports smaller changes late, so that single stanzas touch nothing that other threads use.
 const STEP: usize = 1024;
+/// Parts leave this much for each open connection, up to half of the budget. Otherwise the first few hundred connections
+/// to stall would take everything.
+const RESERVE: usize = 4 * 1024;
 
 /// The memory that a node's connections hold for stanzas, and its budget (contract G3).
 ///
@@ -28,7 +31,12 @@ pub struct OutboxAccount {
     held: AtomicUsize,
     /// Bytes on loan, by [`Use`].
     lent: [AtomicUsize; 2],
+    connections: AtomicUsize,
 }
+
+/// Counts as an open connection of an [`OutboxAccount`] until it is dropped.
+#[derive(Debug)]
+pub struct OpenConnection(Arc<OutboxAccount>);
 
 /// The bytes that one queue or buffer has in an account. Dropping it releases them.
 #[derive(Debug)]
@@ -73,6 +81,7 @@ impl OutboxAccount {
             most,
             held: AtomicUsize::new(0),
             lent: [AtomicUsize::new(0), AtomicUsize::new(0)],
+            connections: AtomicUsize::new(0),
         }
     }
 
@@ -80,6 +89,19 @@ impl OutboxAccount {
     #[must_use]
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
+    }
+
+    /// Counts a connection that may stall.
+    #[must_use]
+    pub fn open(self: &Arc<Self>) -> OpenConnection {
+        self.connections.fetch_add(1, Ordering::Relaxed);
+        OpenConnection(Arc::clone(self))
+    }
+
+    /// How many connections are [open](Self::open).
+    #[must_use]
+    pub fn connections(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
     }
 
     /// How far [`Self::held`] exceeds the budget.
@@ -96,7 +118,8 @@ impl OutboxAccount {
     /// What one queue may hold now, and one read may bring.
     #[must_use]
     pub fn part(&self) -> usize {
-        let free = self.most.saturating_sub(self.held());
+        let reserved = (self.connections() * RESERVE).min(self.most / 2);
+        let free = (self.most - reserved).saturating_sub(self.held());
         let small = (free / SMALL_PART).clamp(MIN_PART, MIN_WINDOW);
         small.max(free.saturating_sub(self.most / 4) / PART)
     }
@@ -162,6 +185,12 @@ impl Default for OutboxAccount {
     /// 256 MiB.
     fn default() -> Self {
         Self::new(Self::DEFAULT_BYTES)
+    }
+}
+
+impl Drop for OpenConnection {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -238,6 +267,16 @@ mod tests {
         let _shares: Vec<_> = std::iter::repeat_with(take).take(1800).collect();
         assert_eq!(account.excess(), 0);
         assert_eq!((account.part(), account.window()), (MIN_PART, MIN_WINDOW));
+    }
+
+    #[test]
+    fn contract_g3_parts_leave_room_for_open_connections() {
+        let account = Arc::new(OutboxAccount::new(MOST));
+        let part_with = |count| {
+            let _open: Vec<_> = (0..count).map(|_| account.open()).collect();
+            account.part() / 1024
+        };
+        assert_eq!([0, 256, 10_000, 0].map(part_with), [384, 256, 128, 384]);
     }
 
     proptest! {

@@ -15,7 +15,7 @@ mod receipt;
 mod split;
 
 pub(crate) use account::{LARGE, Loan};
-pub use account::{OutboxAccount, Share};
+pub use account::{OpenConnection, OutboxAccount, Share};
 pub use close_reason::CloseReason;
 pub use compactor::Compactor;
 pub(crate) use ledger::{Ledger, MAX_SLICES, Revoked, Unconfirmed};

@@ -1,7 +1,7 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -46,8 +46,6 @@ pub(crate) struct PendingQueues {
     pub(crate) limits: WaitingLimits,
     /// What it holds beyond its own budget counts against a [`Ceiling`].
     pub(crate) outboxes: Arc<OutboxAccount>,
-    /// The open connections that can send.
-    pub(crate) connections: AtomicUsize,
     generation: AtomicU64,
     inner: Mutex<Inner>,
     /// Notified when there may be room again.
@@ -149,7 +147,6 @@ impl PendingQueues {
         Self {
             limits,
             outboxes,
-            connections: AtomicUsize::new(0),
             generation: AtomicU64::new(0),
             inner: Mutex::default(),
             room: Notify::new(),
@@ -191,7 +188,7 @@ impl PendingQueues {
         let sixteenth = self.limits.node / 16;
         let (limit, reserved) = match ceiling {
             Ceiling::Low(stanza) => {
-                let connections = self.connections.load(Ordering::Relaxed);
+                let connections = self.outboxes.connections();
                 let stalls = connections.saturating_mul(STALL_COST + stanza);
                 (12 * sixteenth, stalls.min(11 * sixteenth))
             }

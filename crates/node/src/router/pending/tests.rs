@@ -1,7 +1,6 @@
 //! Order, bounds and accounts of what waits, whatever comes back (contract D1, D2, D4, G3).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -277,7 +276,7 @@ fn contract_d4_g3_stalled_pairs_leave_room_for_a_domain_that_is_away() {
 fn contract_g3_each_open_connection_keeps_room_for_its_stall() {
     let queued = |(connections, stanza)| {
         let room = PendingQueues::new(LIMITS, Arc::default(), Box::new(|_, _| {}));
-        room.connections.store(connections, Ordering::Relaxed);
+        let _open: Vec<_> = (0..connections).map(|_| room.outboxes.open()).collect();
         let mut senders = Vec::new();
         while !room.is_above(Ceiling::Low(stanza)) {
             let (sender, to) = (new_sender(), domain(&format!("d{}.example", senders.len())));

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::{
-    Delivery, Origin, OutboxShare, RouteSession, Sender, Stanza, StanzaBatch, Timestamp, jid,
+    Delivery, OpenConnection, Origin, OutboxShare, RouteSession, Sender, Stanza, StanzaBatch,
+    Timestamp, jid,
 };
 use tokio::time::{Instant, timeout};
 
@@ -53,6 +54,7 @@ const UPLINK: usize = usize::MAX;
 
 pub(crate) struct Session {
     context: Arc<Context>,
+    _open: OpenConnection,
     sender: Arc<Sender>,
     cache: RouteCache,
     focus: Focus,
@@ -77,9 +79,8 @@ pub(crate) struct Session {
 
 impl Session {
     pub(super) fn new(context: Arc<Context>, sender: Arc<Sender>) -> Self {
-        let connections = &context.dispatcher.pending.connections;
-        connections.fetch_add(1, Ordering::Relaxed);
         Self {
+            _open: context.dispatcher.pending.outboxes.open(),
             cache: RouteCache::new(Arc::clone(&context.cached)),
             is_component: sender.outbox.close_reason().is_none(),
             source: None,
@@ -485,7 +486,5 @@ impl Drop for Session {
         self.context
             .buffered
             .fetch_sub(self.buffered, Ordering::Relaxed);
-        let connections = &self.context.dispatcher.pending.connections;
-        connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
