@@ -53,7 +53,8 @@ fn stall_pairs(nodes: usize) -> Result<()> {
             let growth = resident(node)?.saturating_sub(before) * 1024;
             let counted = metric(node, "switchyard_outbox_bytes")?;
             println!("{}: grew by {growth}; {counted} in outboxes", node.name());
-            ensure!(counted > OUTBOXES / 4 * 3, "the budget is not full");
+            // The open connections reserve up to half of the budget, and steps get small at three quarters of the rest.
+            ensure!(counted > OUTBOXES / 8 * 3, "the budget is not full");
             // With budgets this small, the allocator's caches and the transport weigh more than in production.
             ensure!(growth < 2 * (OUTBOXES + WAITING), "grew by {growth}");
         }
