@@ -103,7 +103,7 @@ impl HttpServer {
             let serving = serve_one(stream, address, pages.clone(), self.patience);
             tokio::spawn(async move {
                 tokio::select! {
-                    // Whoever has asked is answered first.
+                    // A pending response is sent before an eviction.
                     biased;
                     () = serving => {}
                     () = visitor.sent_away() => {}
