@@ -51,11 +51,11 @@ fn roll(order: [usize; 3]) -> Result<()> {
                     } else {
                         (last, node)
                     };
-                    wait_for_status(
-                        &cluster[upgraded],
-                        0,
-                        &["versions differ", "stay off until"],
-                    )?;
+                    let mut warnings = vec!["versions differ"];
+                    if release.cluster_version < ClusterVersion::CURRENT.0 {
+                        warnings.push("stay off until");
+                    }
+                    wait_for_status(&cluster[upgraded], 0, &warnings)?;
                     wait_for_cluster_version(&cluster[upgraded], release.cluster_version)?;
                     ask(&release, old, &cluster[upgraded])?;
                     ask(&release, new, &cluster[released])?;
