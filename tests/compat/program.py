@@ -16,12 +16,16 @@ from driver.component import authenticate, read_until
 
 CONFIG = Path(__file__).resolve().parent / "config"
 TIMEOUT = 60
+CLUSTER_SECRET = "5b1e0c7d92a84f36b7c1d0e9f8a23546"
 PORTS = ("PEERS", "API", "HTTP", "COMPONENT", "S2S", "CLOSED")
+ROUTES = ("/", "/page.json", "/healthz", "/readyz", "/readyz/a.test", "/readyz/uplink.test", "/metrics", "/unknown")
 # The keys of these JSON objects are data, not field names.
 MAPS = ("bounced", "refused", "waiting_from")
 # These run in this order against a node with the components a.test and b.test.
 COMMANDS = (
     "health --config node.toml",
+    "health --config node.toml --domain a.test",
+    "health --config node.toml --domain unknown.test",
     "cluster status --json",
     "components --json",
     "components --domain a.test --json",
@@ -53,6 +57,11 @@ COMMANDS_WITHOUT_NODE = (
     "cluster status --config missing.toml",
     "cluster status",
     "components",
+    "cluster secret",
+    "cluster ca --secret-file cluster.secret",
+    "cluster ca --secret-file missing.secret",
+    "connect --password-file secret",
+    "connect --password-file missing.secret --node 127.0.0.1:1",
 )
 
 
@@ -64,11 +73,13 @@ class Program:
             self.ports = {name: bound.getsockname()[1] for name, bound in sockets.items()}
         environment = {name: value for name, value in os.environ.items() if not name.startswith("SWITCHYARD_")}
         environment |= {"SWITCHYARD_API": f"127.0.0.1:{self.ports['API']}", "SECRET": "secret"}
+        environment["CLUSTER_SECRET"] = CLUSTER_SECRET
         self.options = {"cwd": scratch, "env": environment, "text": True, "stdin": subprocess.DEVNULL}
 
     def interfaces(self):
         self.run("cluster certs --dir . --node n1").check_returncode()
         (self.scratch / "secret").write_text("0123456789abcdef\n")
+        (self.scratch / "cluster.secret").write_text(CLUSTER_SECRET)
         (self.scratch / "both.pem").write_text("".join((self.scratch / n).read_text() for n in ("n1.pem", "n1.key")))
         config = re.sub(r"@(\w+)@", lambda name: str(self.ports[name[1]]), (CONFIG / "node.template").read_text())
         (self.scratch / "node.toml").write_text(config)
@@ -139,10 +150,10 @@ class Program:
             sender.sendall(b"<message from='a.test' to='away.test'/><message from='a.test' to='remote.test'/>")
             read_until(sender, b"<error")
             yield from self.trace(sender)
-            for route in ("/", "/page.json", "/healthz", "/readyz", "/metrics", "/unknown"):
+            for route in ROUTES:
                 status, content_type, body = self.get(route)
                 yield f"http: {route}: {status} {content_type}".strip()
-                if route == "/readyz":
+                if route.startswith("/readyz"):
                     yield from json_fields(route, body)
             yield from metrics(self.get("/metrics")[2])
             instance = json.loads(self.run("components --domain a.test --json").stdout)["components"][0]["instance"]

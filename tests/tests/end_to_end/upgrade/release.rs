@@ -32,7 +32,11 @@ impl Release {
             env::var_os("SWITCHYARD_PREVIOUS_BIN").context("no SWITCHYARD_PREVIOUS_BIN")?;
         // Each release is recognised by a command that the one before it lacks.
         let mut cluster_version = 1;
-        for (version, command) in [(2, ["cluster", "undrain"]), (3, ["components", "drain"])] {
+        for (version, command) in [
+            (2, ["cluster", "undrain"]),
+            (3, ["components", "drain"]),
+            (4, ["cluster", "secret"]),
+        ] {
             let help = Command::new(&binary).args(command).arg("--help").output()?;
             if help.status.success() {
                 cluster_version = version;
