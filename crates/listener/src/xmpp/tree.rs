@@ -1,46 +1,120 @@
-use quick_xml::XmlVersion;
+use std::sync::Arc;
+
 use quick_xml::events::{BytesStart, Event};
-use quick_xml::name::ResolveResult;
-use quick_xml::reader::NsReader;
+use quick_xml::name::PrefixDeclaration;
+use quick_xml::{Reader, XmlVersion};
 
 use super::bidi::escape_bidi;
 
-/// An element read as a whole, with what is in it: for the few and small ones by which two sides agree on a stream.
+/// A lookup takes time in proportion to this. The framer allows 128 in a stanza and 64 on its stream header.
+const MAX_PREFIXES: usize = 256;
+
+/// A parsed element with its descendants. Reading one takes time and memory in proportion to its length.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tree {
-    name: String,
-    /// Empty: that of the stream.
-    namespace: String,
-    attributes: Vec<(String, String)>,
+    name: Box<str>,
+    /// Empty: that of the stream. All elements that use one declaration share its text.
+    namespace: Arc<str>,
+    attributes: Box<[(Box<str>, Box<str>)]>,
     /// Its text, references resolved, CDATA sections included, without that of its children.
     pub text: String,
     /// What it contains besides.
     pub children: Vec<Self>,
 }
 
+/// The elements whose end tag has not been read, and the prefixes that they declare.
+#[derive(Default)]
+struct Parser {
+    open: Vec<OpenElement>,
+    prefixes: Vec<(Box<str>, Arc<str>)>,
+}
+
+struct OpenElement {
+    tree: Tree,
+    default_namespace: Arc<str>,
+    /// The number of prefixes that its ancestors declare.
+    inherited: usize,
+}
+
+impl Parser {
+    fn start(&mut self, tag: &BytesStart<'_>) -> Option<()> {
+        let parent = self.open.last();
+        let mut default_namespace =
+            parent.map_or_else(Arc::default, |it| Arc::clone(&it.default_namespace));
+        let (inherited, mut attributes) = (self.prefixes.len(), Vec::new());
+        for attribute in tag.attributes() {
+            let attribute = attribute.ok()?;
+            let value = attribute.normalized_value(XmlVersion::Implicit1_0).ok()?;
+            match attribute.key.as_namespace_binding() {
+                Some(PrefixDeclaration::Default) => default_namespace = Arc::from(&*value),
+                Some(PrefixDeclaration::Named(_)) if self.prefixes.len() == MAX_PREFIXES => {
+                    return None;
+                }
+                Some(PrefixDeclaration::Named(prefix)) => {
+                    self.prefixes.push((prefix.into(), Arc::from(&*value)));
+                }
+                None => {}
+            }
+            attributes.push((attribute.key.as_ref().into(), value.into()));
+        }
+        let (name, prefix) = tag.name().decompose();
+        let namespace = match prefix.as_ref().map(AsRef::as_ref) {
+            None => Arc::clone(&default_namespace),
+            Some("xml") => super::xml::XML.into(),
+            Some(prefix) => Arc::clone(&self.prefixes.iter().rfind(|it| &*it.0 == prefix)?.1),
+        };
+        self.open.push(OpenElement {
+            tree: Tree {
+                name: name.as_ref().into(),
+                namespace,
+                attributes: attributes.into(),
+                text: String::new(),
+                children: Vec::new(),
+            },
+            default_namespace,
+            inherited,
+        });
+        Some(())
+    }
+
+    fn end(&mut self) -> Option<Tree> {
+        let mut element = self.open.pop()?;
+        self.prefixes.truncate(element.inherited);
+        element.tree.children.shrink_to_fit();
+        Some(element.tree)
+    }
+
+    fn current(&mut self) -> Option<&mut Tree> {
+        Some(&mut self.open.last_mut()?.tree)
+    }
+}
+
 impl Tree {
     /// Reads `element`, which is well-formed and declares every prefix that it uses.
     pub fn read(element: &[u8]) -> Option<Self> {
-        let mut reader = NsReader::from_str(std::str::from_utf8(element).ok()?);
-        let mut open: Vec<Self> = Vec::new();
+        let mut reader = Reader::from_str(std::str::from_utf8(element).ok()?);
+        let mut parser = Parser::default();
         loop {
-            let complete = match reader.read_resolved_event().ok()? {
-                (namespace, Event::Start(tag)) => {
-                    open.push(Self::of_tag(&namespace, &tag)?);
+            let complete = match reader.read_event().ok()? {
+                Event::Start(tag) => {
+                    parser.start(&tag)?;
                     continue;
                 }
-                (namespace, Event::Empty(tag)) => Self::of_tag(&namespace, &tag)?,
-                (_, Event::End(_)) => open.pop()?,
-                (_, Event::Text(text)) => {
-                    open.last_mut()?.text.push_str(&text);
+                Event::Empty(tag) => {
+                    parser.start(&tag)?;
+                    parser.end()?
+                }
+                Event::End(_) => parser.end()?,
+                Event::Text(text) => {
+                    parser.current()?.text.push_str(&text);
                     continue;
                 }
-                (_, Event::CData(text)) => {
-                    open.last_mut()?.text.push_str(&text);
+                Event::CData(text) => {
+                    parser.current()?.text.push_str(&text);
                     continue;
                 }
-                (_, Event::GeneralRef(reference)) => {
-                    let text = &mut open.last_mut()?.text;
+                Event::GeneralRef(reference) => {
+                    let text = &mut parser.current()?.text;
                     match reference.resolve_char_ref().ok()? {
                         Some(character) => text.push(character),
                         None => {
@@ -53,7 +127,7 @@ impl Tree {
                 }
                 _ => return None,
             };
-            match open.last_mut() {
+            match parser.current() {
                 Some(parent) => parent.children.push(complete),
                 None => return Some(complete),
             }
@@ -62,7 +136,7 @@ impl Tree {
 
     /// Whether it has this name in this namespace.
     pub fn is(&self, name: &str, namespace: &str) -> bool {
-        self.name == name && self.namespace == namespace
+        self.name() == name && self.namespace() == namespace
     }
 
     /// Its local name.
@@ -78,12 +152,12 @@ impl Tree {
     /// The value of an attribute without a namespace.
     pub fn attribute(&self, name: &str) -> Option<&str> {
         let mut attributes = self.attributes.iter();
-        let found = attributes.find(|(key, _)| key == name);
+        let found = attributes.find(|(key, _)| &**key == name);
         found.map(|(_, value)| &**value)
     }
 
     /// Its attributes by their names as written, namespace declarations included.
-    pub(crate) fn attributes(&self) -> impl Iterator<Item = &(String, String)> {
+    pub(crate) fn attributes(&self) -> impl Iterator<Item = &(Box<str>, Box<str>)> {
         self.attributes.iter()
     }
 
@@ -113,24 +187,6 @@ impl Tree {
         escape_bidi(&plain.take(MOST).collect::<String>()).into_owned()
     }
 
-    fn of_tag(namespace: &ResolveResult<'_>, tag: &BytesStart<'_>) -> Option<Self> {
-        let mut attributes = Vec::new();
-        for attribute in tag.attributes() {
-            let attribute = attribute.ok()?;
-            let value = attribute.normalized_value(XmlVersion::Implicit1_0).ok()?;
-            attributes.push((attribute.key.as_ref().to_owned(), value.into_owned()));
-        }
-        Some(Self {
-            name: tag.local_name().as_ref().to_owned(),
-            namespace: match namespace {
-                ResolveResult::Bound(namespace) => namespace.0.to_owned(),
-                ResolveResult::Unbound => String::new(),
-                ResolveResult::Unknown(_) => return None,
-            },
-            attributes,
-            ..Self::default()
-        })
-    }
 }
 
 #[cfg(test)]
@@ -151,5 +207,24 @@ mod tests {
         assert_eq!((&*child.text, child.children.len()), ("inner", 1));
         assert!(child.child("d", "urn:a").is_some());
         assert_eq!(Tree::read(b"<a:b/>"), None);
+    }
+
+    #[test]
+    fn a_declaration_ends_with_its_element() {
+        let xml = "<p:a xmlns:p='urn:1'><b xmlns='urn:2' xmlns:p='urn:3'><p:c/><d xmlns=''/></b><p:e/><f/></p:a>";
+        let tree = Tree::read(xml.as_bytes()).unwrap();
+        let inner = tree.child("b", "urn:2").unwrap();
+        assert!(inner.child("c", "urn:3").is_some() && inner.child("d", "").is_some());
+        assert!(tree.child("e", "urn:1").is_some() && tree.child("f", "").is_some());
+        assert_eq!(Tree::read(b"<a><b xmlns:p='urn:1'/><p:c/></a>"), None);
+        let nested = "<a xmlns='urn:1'>".repeat(500) + &"</a>".repeat(500);
+        assert!(Tree::read(nested.as_bytes()).is_some());
+    }
+
+    #[test]
+    fn contract_g3_a_namespace_is_stored_once() {
+        let tree = Tree::read(b"<a xmlns='urn:1' xmlns:p='urn:2'><b/><p:c/><p:d/></a>").unwrap();
+        let [b, c, d] = [0, 1, 2].map(|it| tree.children[it].namespace());
+        assert!(std::ptr::eq(tree.namespace(), b) && std::ptr::eq(c, d));
     }
 }

@@ -101,7 +101,10 @@ impl Repeats {
             let mut hasher = self.hasher.build_hasher();
             let mut attributes: Vec<_> = element.attributes().collect();
             attributes.sort_unstable();
-            (element.name(), element.namespace(), &element.text).hash(&mut hasher);
+            // Many elements can inherit one long namespace.
+            let namespace = element.namespace().as_bytes();
+            let namespace = (namespace.len(), namespace.get(..128).unwrap_or(namespace));
+            (element.name(), namespace, &element.text).hash(&mut hasher);
             (attributes, self.hash_unordered(element.children.iter())).hash(&mut hasher);
             hasher.finish()
         });

@@ -38,6 +38,7 @@ pub use framer::{Framer, Outcome, Progress};
 pub(crate) use hazard::{Hazard, MAX_VALUE};
 pub use header::StreamHeader;
 pub use limits::Limits;
+pub(crate) use namespaces::XML;
 pub use namespaces::{COMPONENT_ACCEPT, STREAMS};
 pub(crate) use rewrite::Rewrite;
 pub(crate) use rewriting::{declarations, final_dot};

@@ -1,6 +1,8 @@
 //! Namespaces in XML 1.0: prefixes and what they are bound to.
 
 use std::borrow::Cow;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 use memchr::memchr;
 
@@ -18,7 +20,8 @@ pub const STREAMS: &str = "http://etherx.jabber.org/streams";
 /// The content namespace of a component's stream (XEP-0114).
 pub const COMPONENT_ACCEPT: &str = "jabber:component:accept";
 
-const XML: &str = "http://www.w3.org/XML/1998/namespace";
+/// The namespace of the prefix `xml`.
+pub(crate) const XML: &str = "http://www.w3.org/XML/1998/namespace";
 const XMLNS: &str = "http://www.w3.org/2000/xmlns/";
 
 /// The prefixes declared on the elements that are open within one first-level element.
@@ -34,13 +37,22 @@ struct Binding {
     prefix: Span,
     /// The namespace name as written.
     namespace: Span,
+    digest: Digest,
+}
+
+/// Stands for a namespace name in comparisons. Thousands of attributes can use one long name, so it is read only once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Digest {
+    /// Keyed, so that a sender cannot make two names collide.
+    hash: u64,
+    is_content: bool,
 }
 
 /// What a prefix is bound to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bound {
     /// A namespace name as written in the element itself.
-    Element(Span),
+    Element(Span, Digest),
     /// The prefix of that index in the stream header.
     Header(usize),
     /// The prefix `xml`.
@@ -51,7 +63,7 @@ pub(super) enum Bound {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ExpandedName<'a> {
     local: &'a [u8],
-    namespace: Cow<'a, str>,
+    namespace: Digest,
     at: usize,
 }
 
@@ -64,18 +76,39 @@ pub(super) fn is_content(namespace: &str) -> bool {
     )
 }
 
+impl Digest {
+    pub(super) fn of(namespace: &str) -> Self {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Self {
+            hash: HASHER.hash_one(namespace),
+            is_content: is_content(namespace),
+        }
+    }
+}
+
 // === impl Bound ===
 
 impl Bound {
     /// The namespace name.
     pub(super) fn namespace<'a>(self, bytes: &'a [u8], scope: &'a Scope) -> Cow<'a, str> {
         match self {
-            Self::Element(raw) => unescape_attribute(raw.of(bytes)),
+            Self::Element(raw, _) => unescape_attribute(raw.of(bytes)),
             Self::Header(index) => {
                 let prefix = scope.prefixes.get(index);
                 Cow::Borrowed(prefix.map_or("", |prefix| &prefix.namespace))
             }
             Self::Xml => Cow::Borrowed(XML),
+        }
+    }
+
+    fn digest(self, scope: &Scope) -> Digest {
+        match self {
+            Self::Element(_, digest) => digest,
+            Self::Header(index) => {
+                let prefix = scope.prefixes.get(index);
+                prefix.map_or_else(|| Digest::of(""), |prefix| prefix.digest)
+            }
+            Self::Xml => Digest::of(XML),
         }
     }
 }
@@ -118,6 +151,7 @@ impl Namespaces {
             self.bindings.push(Binding {
                 prefix,
                 namespace: attribute.value,
+                digest: Digest::of(&unescape_attribute(attribute.value.of(bytes))),
             });
             self.keys.push(key(prefix.of(bytes)));
         }
@@ -156,7 +190,7 @@ impl Namespaces {
             if let (true, Some(bound)) = (is_several, bound) {
                 names.push(ExpandedName {
                     local: attribute.name.local().of(bytes),
-                    namespace: bound.namespace(bytes, scope),
+                    namespace: bound.digest(scope),
                     at: attribute.name.span.start as usize,
                 });
             }
@@ -201,7 +235,7 @@ impl Namespaces {
             return Ok(None);
         };
         if let Some(binding) = self.latest(prefix, bytes) {
-            return Ok(Some(Bound::Element(binding.namespace)));
+            return Ok(Some(Bound::Element(binding.namespace, binding.digest)));
         }
         if prefix == b"xml" {
             return Ok(Some(Bound::Xml));
@@ -232,7 +266,7 @@ fn unique(mut names: Vec<ExpandedName<'_>>, hazard: &mut Option<Hazard>) -> Resu
         let at = pair.iter().map(|name| name.at).max();
         return Err(Wrong::AttributeTwice.at(at.unwrap_or_default()));
     }
-    names.retain(|name| is_content(&name.namespace));
+    names.retain(|name| name.namespace.is_content);
     if names.windows(2).any(is_local) {
         *hazard = Some(Hazard::TwiceInContent);
     }

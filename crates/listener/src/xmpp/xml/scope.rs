@@ -1,4 +1,5 @@
 use super::hazard::{Hazard, max_growth};
+use super::namespaces::Digest;
 use super::rewrite::Rewrite;
 
 /// What the stream header says about every first-level element behind it.
@@ -19,6 +20,7 @@ pub(super) struct Prefix {
     pub(super) name: Box<[u8]>,
     /// The namespace name, unescaped.
     pub(super) namespace: Box<str>,
+    pub(super) digest: Digest,
     /// The declaration as written, with a space before it.
     pub(super) declaration: Box<[u8]>,
     /// What speaks against writing it on a stanza.

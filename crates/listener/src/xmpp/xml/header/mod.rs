@@ -5,7 +5,7 @@ use super::escape::unescape_attribute;
 use super::fault::{Fault, Stop, Wrong};
 use super::hazard::Hazard;
 use super::name::Name;
-use super::namespaces::{self, Namespaces};
+use super::namespaces::{self, Digest, Namespaces};
 use super::scope::{Prefix, Scope};
 use super::tag::{Attribute, StartTag, TagSearch};
 use super::{Limits, chars};
@@ -178,6 +178,7 @@ fn scope(bytes: &[u8], tag: &StartTag, attributes: &[Attribute], header: &Stream
     let prefixes = prefixes.map(|declaration| Prefix {
         name: declaration.name.local().of(bytes).into(),
         namespace: unescape_attribute(declaration.value.of(bytes)).into(),
+        digest: Digest::of(&unescape_attribute(declaration.value.of(bytes))),
         declaration: as_written(bytes, declaration),
         hazard: hazard(bytes, declaration),
     });
