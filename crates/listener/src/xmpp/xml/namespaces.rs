@@ -1,8 +1,6 @@
 //! Namespaces in XML 1.0: prefixes and what they are bound to.
 
 use std::borrow::Cow;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::LazyLock;
 
 use memchr::memchr;
 
@@ -11,7 +9,7 @@ use super::escape::unescape_attribute;
 use super::fault::{Fault, Wrong};
 use super::hazard::Hazard;
 use super::name::{self, Name};
-use super::scope::Scope;
+use super::scope::{Scope, namespace_hash};
 use super::span::Span;
 use super::tag::{Attribute, StartTag};
 
@@ -43,7 +41,6 @@ struct Binding {
 /// Stands for a namespace name in comparisons. Thousands of attributes can use one long name, so it is read only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Digest {
-    /// Keyed, so that a sender cannot make two names collide.
     hash: u64,
     is_content: bool,
 }
@@ -77,10 +74,9 @@ pub(super) fn is_content(namespace: &str) -> bool {
 }
 
 impl Digest {
-    pub(super) fn of(namespace: &str) -> Self {
-        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    fn of(namespace: &str) -> Self {
         Self {
-            hash: HASHER.hash_one(namespace),
+            hash: namespace_hash(namespace),
             is_content: is_content(namespace),
         }
     }
@@ -106,7 +102,10 @@ impl Bound {
             Self::Element(_, digest) => digest,
             Self::Header(index) => {
                 let prefix = scope.prefixes.get(index);
-                prefix.map_or_else(|| Digest::of(""), |prefix| prefix.digest)
+                Digest {
+                    hash: prefix.map_or(0, |it| it.hash),
+                    is_content: prefix.is_some_and(|it| is_content(&it.namespace)),
+                }
             }
             Self::Xml => Digest::of(XML),
         }

@@ -1,5 +1,7 @@
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+
 use super::hazard::{Hazard, max_growth};
-use super::namespaces::Digest;
 use super::rewrite::Rewrite;
 
 /// What the stream header says about every first-level element behind it.
@@ -20,7 +22,8 @@ pub(super) struct Prefix {
     pub(super) name: Box<[u8]>,
     /// The namespace name, unescaped.
     pub(super) namespace: Box<str>,
-    pub(super) digest: Digest,
+    /// Its [`namespace_hash`].
+    pub(super) hash: u64,
     /// The declaration as written, with a space before it.
     pub(super) declaration: Box<[u8]>,
     /// What speaks against writing it on a stanza.
@@ -29,6 +32,12 @@ pub(super) struct Prefix {
 
 /// A content namespace that takes the place of another is longer by so much.
 const GROWTH_OF_ROOT_PREFIX: usize = "jabber:component:accept".len() - "jabber:client".len();
+
+/// Keyed, so that a sender cannot make two namespace names collide.
+pub(super) fn namespace_hash(namespace: &str) -> u64 {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(namespace)
+}
 
 // === impl Scope ===
 

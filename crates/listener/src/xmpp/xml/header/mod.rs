@@ -5,8 +5,8 @@ use super::escape::unescape_attribute;
 use super::fault::{Fault, Stop, Wrong};
 use super::hazard::Hazard;
 use super::name::Name;
-use super::namespaces::{self, Digest, Namespaces};
-use super::scope::{Prefix, Scope};
+use super::namespaces::{self, Namespaces};
+use super::scope::{Prefix, Scope, namespace_hash};
 use super::tag::{Attribute, StartTag, TagSearch};
 use super::{Limits, chars};
 
@@ -178,7 +178,7 @@ fn scope(bytes: &[u8], tag: &StartTag, attributes: &[Attribute], header: &Stream
     let prefixes = prefixes.map(|declaration| Prefix {
         name: declaration.name.local().of(bytes).into(),
         namespace: unescape_attribute(declaration.value.of(bytes)).into(),
-        digest: Digest::of(&unescape_attribute(declaration.value.of(bytes))),
+        hash: namespace_hash(&unescape_attribute(declaration.value.of(bytes))),
         declaration: as_written(bytes, declaration),
         hazard: hazard(bytes, declaration),
     });
