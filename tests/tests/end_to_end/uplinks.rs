@@ -233,3 +233,19 @@ fn contract_u1_what_is_written_while_the_server_restarts_arrives() -> Result<()>
         Ok(())
     })
 }
+
+#[test]
+fn contract_u7_a_stanza_with_the_id_of_a_probe_is_routed_both_ways() -> Result<()> {
+    let host = Host::start("")?;
+    start(1, &host)?.run(|cluster| {
+        let mut gateway = cluster[0].connect(GATEWAY)?;
+        let id = "switchyard-probe-0123456789abcdef-0";
+        let probe =
+            |from, to| format!("<message type='headline' id='{id}' from='{from}' to='{to}'/>");
+        host.send(GATEWAY, &probe(USER, GATEWAY))?;
+        ensure!(gateway.receive()?.attribute("id") == id);
+        gateway.send(&probe(GATEWAY, USER))?;
+        ensure!(host.receive()?.attribute("id") == id);
+        Ok(())
+    })
+}

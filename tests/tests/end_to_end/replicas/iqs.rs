@@ -164,3 +164,21 @@ fn contract_b1_a_delegated_iq_goes_to_the_instance_of_its_user() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn contract_b2_a_sole_component_gets_its_responses_after_its_node_was_killed() -> Result<()> {
+    Cluster::start(3)?.run(|cluster| {
+        let leader = cluster.leader()?;
+        let [first, second] = [1, 2].map(|it| (leader + it) % 3);
+        let mut peer = cluster[leader].connect("peer.test")?;
+        let mut bot = cluster[first].connect(BOT)?;
+        bot.send(&request(0, "peer.test"))?;
+        let asked = peer.receive()?;
+        cluster[first].kill();
+        // The table still lists its first connection.
+        let mut bot = cluster[second].connect(BOT)?;
+        wait_for_roles(cluster, &[leader, second], &["active"])?;
+        peer.send(&response(&asked)?)?;
+        expect_response(&mut bot, 0)
+    })
+}

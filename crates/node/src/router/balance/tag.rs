@@ -26,9 +26,11 @@ impl Tag {
 
     /// The tag at the start of the id of `stanza`.
     pub(crate) fn of(bytes: &[u8], stanza: &Stanza) -> Option<Self> {
-        let digits = stanza
-            .id?
-            .of(bytes)
+        Self::in_id(stanza.id?.of(bytes))
+    }
+
+    pub(crate) fn in_id(id: &[u8]) -> Option<Self> {
+        let digits = id
             .get(..Self::LEN)?
             .strip_prefix(PREFIX.as_bytes())?
             .strip_suffix(b"-")?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Delivery, Domain, Stanza, StanzaKind, Timestamp};
 use switchyard_registry::InstanceId;
 use tokio::time::Instant;
@@ -68,7 +69,7 @@ enum Phase {
 pub(crate) enum Requester {
     /// The request comes from a domain that the instance does not hold.
     Foreign,
-    /// It is the only instance, so it uses its tag only for an id that a departed one has left open.
+    /// It is the only instance, so it uses its tag only for an id that a departed one has left open, or that looks tagged.
     Sole(Tag),
     Tagged(Tag),
 }
@@ -135,7 +136,7 @@ impl Instance {
         is_response(bytes, stanza)
             && !self.has_own_tag(bytes, stanza)
             && (self.overlap.as_ref().zip(stanza.id))
-                .is_some_and(|(overlap, id)| !overlap.owns(digest(id.of(bytes))))
+                .is_some_and(|(overlap, id)| overlap.is_foreign(digest(id.of(bytes))))
     }
 
     /// Records the requests among `stanzas`, which its outbox has taken.
@@ -192,7 +193,9 @@ impl Instance {
             };
             match requester(stanza) {
                 Requester::Foreign => continue,
-                Requester::Sole(_) if self.overlap.as_mut().is_none_or(|it| it.claim(id)) => {}
+                Requester::Sole(tag)
+                    if !self.looks_tagged(tag, bytes, stanza)
+                        && self.overlap.as_mut().is_none_or(|it| it.claim(id)) => {}
                 Requester::Sole(tag) | Requester::Tagged(tag) => {
                     self.expect_tags([tag]);
                     copy(&stanzas[written..index], &mut out);
@@ -343,6 +346,18 @@ impl Instance {
         {
             *at = until.max(*at);
         }
+    }
+
+    /// Whether the response to `request` would be taken for a tagged one. A room forwards the ids that its users choose.
+    fn looks_tagged(&self, own: Tag, bytes: &[u8], request: &Stanza) -> bool {
+        let id = request.id.map(|it| unescape_attribute(it.of(bytes)));
+        id.and_then(|it| Tag::in_id(it.as_bytes()))
+            .is_some_and(|tag| {
+                self.tags
+                    .iter()
+                    .chain([&own])
+                    .any(|it| it.has_domain_of(tag))
+            })
     }
 
     fn has_own_tag(&self, bytes: &[u8], stanza: &Stanza) -> bool {

@@ -102,3 +102,32 @@ fn contract_b5_a_drain_waits_for_more_requests_than_its_list_holds() {
     };
     assert_eq!((0..600).find(is_closed), Some(51));
 }
+
+#[test]
+fn contract_b2_an_id_that_looks_tagged_comes_back_unchanged() {
+    let (mut tagged, now) = (Vec::new(), Instant::now());
+    let other = Tag::new(
+        &Domain::prepare("a.test").unwrap(),
+        InstanceId((NodeId(9), RegistrationId(9))),
+    );
+    let plain = b"<iq type='get' id='1'/>";
+    other.write(plain, &stanzas_in(plain)[0], &mut tagged);
+    let tagged = String::from_utf8(tagged).unwrap();
+    for request in [tagged.replace("swyd", "&#115;wyd"), tagged.clone()] {
+        let (mut instance, request) = (Instance::default(), request.as_bytes());
+        let sent = instance.send(
+            request,
+            &stanzas_in(request),
+            |_| Requester::Sole(tag()),
+            now,
+        );
+        let sent = String::from_utf8(sent.expect("it needs a tag").into()).unwrap();
+        let response = sent
+            .replace("&#115;", "s")
+            .replace("'get'", "'result'")
+            .into_bytes();
+        assert_eq!(Tag::of(&response, &stanzas_in(&response)[0]), Some(tag()));
+        let restored = instance.receive(&response, || now).unwrap();
+        assert_eq!(Tag::of(&restored, &stanzas_in(&restored)[0]), Some(other));
+    }
+}

@@ -1,6 +1,7 @@
 //! Keeps the responses to an older instance's untagged requests from a newer instance (contract B2). No I/O.
 //!
 //! Untagged responses go to the oldest instance. When that leaves, they reach one that did not ask.
+//! Only the older instance's report proves that: a newer connection may be the same component, back from a dead node.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -77,12 +78,12 @@ impl Overlap {
         if is_free && self.own.len() < MAX_IDS {
             self.own.insert(id);
         }
-        is_free && self.owns(id)
+        is_free && self.own.contains(&id)
     }
 
-    /// Whether an untagged response with this id can be for the instance.
-    pub(super) fn owns(&self, id: u64) -> bool {
-        self.own.contains(&id)
+    /// Whether an untagged response with this id is known to be for a departed instance.
+    pub(super) fn is_foreign(&self, id: u64) -> bool {
+        self.taken.as_ref().is_none_or(|it| it.contains(&id)) && !self.own.contains(&id)
     }
 }
 
@@ -93,13 +94,14 @@ mod tests {
     #[test]
     fn contract_b2_an_id_is_untagged_only_if_its_response_cannot_be_anothers() {
         let mut overlap = Overlap::new(Instant::now());
+        assert!(!overlap.is_foreign(1), "nobody has reported it");
         let left = OpenIds::Known(vec![1, u64::MAX]);
         overlap.avoid(&OpenIds::from_xml(left.to_xml().as_bytes()).unwrap());
         let claimed: Vec<_> = (0..5000).filter(|id| overlap.claim(*id)).collect();
         assert_eq!((claimed.len(), &claimed[..2]), (MAX_IDS, &[0, 2][..]));
-        assert!((0..5000).all(|id| overlap.owns(id) == claimed.binary_search(&id).is_ok()));
+        assert!((0..5000).all(|id| overlap.is_foreign(id) == (id == 1)));
         overlap.avoid(&OpenIds::from_xml(OpenIds::Any.to_xml().as_bytes()).unwrap());
-        assert!(!overlap.claim(0) && overlap.owns(0));
+        assert!(!overlap.claim(0) && !overlap.is_foreign(0) && overlap.is_foreign(4999));
         assert_eq!(OpenIds::from_xml(b"<message/>"), None);
     }
 }

@@ -9,8 +9,11 @@ use crate::router::dispatcher::Dispatcher;
 use crate::router::route::Sink;
 
 impl Dispatcher {
-    /// The connection of `instance` has ended.
-    pub(super) fn report_open_requests(&self, instance: &LocalInstance) {
+    /// The connection of `instance` has ended. A silent one reports nothing, because its component may have replaced it.
+    pub(in crate::router) fn report_open_requests(&self, instance: &LocalInstance) {
+        if instance.outbox.is_silent() {
+            return;
+        }
         let Some(ids) = instance.state.lock().open_ids(tokio::time::Instant::now()) else {
             return;
         };

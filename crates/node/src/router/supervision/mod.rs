@@ -69,6 +69,8 @@ impl Switch {
             self.leases.lock().remove(connection.0);
             return;
         };
+        // Before the table sends its responses to another instance.
+        self.dispatcher.report_open_requests(&instance);
         let lingers = self.leases.lock().linger(connection.0, Instant::now());
         let Some(until) = lingers else {
             return self.registry().unregister(name, instance.registration);
