@@ -1,9 +1,10 @@
-//! What the fuzz target `configuration` (docs/internals/testing.md) needs from the inside of this crate. It is
+//! What the fuzz targets (docs/internals/testing.md) need from the inside of this crate. It is
 //! no part of any interface: nothing else may use it, and it changes without notice.
 
 use std::path::Path;
 
 use crate::config;
+pub use crate::router::RoomsDriver;
 
 /// What somebody who starts a node gets to see of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -50,6 +50,7 @@ pub(crate) use losses::follow as follow_losses;
 pub(crate) use pending::Waiting;
 pub(crate) use rejoin::Replication;
 pub(crate) use resolver::Chain;
+pub use rooms::RoomsDriver;
 pub(crate) use route::Sink;
 pub(crate) use session::Session;
 pub(crate) use switch::{Switch, SwitchConfig};

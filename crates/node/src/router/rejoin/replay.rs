@@ -44,6 +44,7 @@ impl Dispatcher {
         let mut joins = self.rooms.state.lock();
         let before = joins.rooms.version();
         let result = change(&mut joins);
+        joins.rooms.trim(Instant::now());
         self.send_to_instances(&mut joins);
         let (unsent, rejected) = (take(&mut joins.unsent), take(&mut joins.rejected));
         let (output, len) = (joins.rooms.take_output(), joins.rooms.len());
@@ -78,7 +79,7 @@ impl Dispatcher {
                 event = "room_record_full",
                 joins = len,
                 suppressed,
-                "The record of room joins is full: further joins will not be replayed"
+                "The record of room joins is full: joins of the largest senders will not be replayed"
             );
         }
         result

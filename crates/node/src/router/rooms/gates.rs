@@ -8,7 +8,8 @@ use std::time::Duration;
 use switchyard_listener::{Delivery, Domain};
 use tokio::time::Instant;
 
-use super::record::{Join, JoinId};
+use super::join::{Join, JoinId};
+use super::shares::Shares;
 use crate::router::uplinks::StreamId;
 
 /// How long stanzas wait for an instance that has sent their user nothing, and for one that has.
@@ -26,7 +27,7 @@ pub(crate) struct Gates {
     closed: HashMap<JoinId, (Instant, Vec<Delivery>)>,
     /// The bare JIDs that instances have written to while any gate was closed.
     addressed: HashSet<Box<str>>,
-    bytes: usize,
+    held: Shares,
     released: Vec<Released>,
 }
 
@@ -64,8 +65,8 @@ impl Gates {
     /// Releases the stanzas of `join` to `stream`.
     pub(super) fn open(&mut self, join: &Join, stream: Option<StreamId>) {
         let held = self.closed.remove(&join.id).into_iter().flat_map(|it| it.1);
+        self.held.remove(join.id);
         for delivery in held {
-            self.bytes -= delivery.bytes.len() + DELIVERY_OVERHEAD;
             self.released.push(Released {
                 domain: join.occupant.domain.clone(),
                 stream,
@@ -77,15 +78,21 @@ impl Gates {
         }
     }
 
-    /// Keeps `delivery` behind the gate of `join`. At the bound, the gate opens.
+    /// Keeps `delivery` behind the gate of `join`.
     pub(super) fn hold(&mut self, join: &Join, delivery: Delivery, now: Instant) {
         let was_closed = self.is_closed(join.id);
-        self.bytes += delivery.bytes.len() + DELIVERY_OVERHEAD;
+        let size = delivery.bytes.len() + DELIVERY_OVERHEAD;
+        self.held.add(join.id, &join.occupant, size);
         let gate = self.closed.entry(join.id).or_insert((now, Vec::new()));
         gate.1.push(delivery);
-        if !was_closed || self.bytes > MAX_BYTES {
+        if !was_closed {
             self.open(join, Some(join.place.stream));
         }
+    }
+
+    /// The gate to open next, while the gates hold too much.
+    pub(super) fn excess(&self) -> Option<JoinId> {
+        self.held.newest_over(MAX_BYTES)
     }
 
     /// An instance has sent a stanza to `user`, so it is probably working on the join.

@@ -502,40 +502,103 @@ fn contract_j1_j2_j3_users_are_in_the_rooms_that_they_believe_they_are_in() {
     }
 }
 
-#[test]
-fn contract_j4_a_full_record_keeps_its_joins_and_counts_the_others() {
-    let mut world = World::new(0);
-    world.add_copy();
-    let (rooms, status) = (&mut world.nodes[0], "x".repeat(7000));
+/// Delivers a join with `padding` bytes of status, and the room's `response` unless that is empty.
+fn request_join(rooms: &mut Rooms, pair: &Pair, padding: usize, response: &str) -> Occupant {
+    let (stream, now, (user, room)) = (StreamId(1, 0), Instant::now(), pair);
     let place = Place {
         moves: 0,
-        stream: StreamId(1, 0),
+        stream,
         connection: (NodeId(0), RegistrationId(1)),
         revision: 0,
         hold: HOLD,
     };
     let xml = format!(
-        "<presence from='u@a.test/r' to='r@muc.test/n'><status>{status}</status><x xmlns='{MUC}'/></presence>"
+        "<presence from='{user}' to='{room}/n'><status>{}</status><x xmlns='{MUC}'/></presence>",
+        "x".repeat(padding)
     );
-    let Some((first, Request::Join(join))) =
-        Request::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0])
-    else {
-        panic!("not a join");
-    };
-    let occupant = |it: usize| Occupant {
-        user: format!("{it}@a.test").into(),
-        ..Occupant::clone(&first)
-    };
-    for it in 0..5000 {
-        rooms.delivered(
-            place,
-            (occupant(it).into(), Request::Join(join.clone())),
-            (world.now, 0),
+    let request = Request::parse(xml.as_bytes(), &stanzas_in(xml.as_bytes())[0]).unwrap();
+    let occupant = Occupant::clone(&request.0);
+    rooms.delivered(place, request, (now, 0));
+    rooms.trim(now);
+    if !response.is_empty() {
+        let xml = notice(pair, "n", response, "").into_bytes();
+        rooms.notice(
+            stream,
+            Notice::parse(&xml, &stanzas_in(&xml)[0]).unwrap(),
+            now,
+        );
+        rooms.trim(now);
+    }
+    occupant
+}
+
+#[test]
+fn contract_j4_g3_a_full_record_keeps_and_takes_the_joins_of_others() {
+    const CONFIRMED: &str = " ";
+    /// The user and the domain of each join.
+    type Sender = fn(usize) -> (String, &'static str);
+    let floods: [(&str, Sender); 4] = [
+        ("", |_| ("evil@a.test".to_owned(), "muc.test")),
+        ("type='error'", |it| {
+            (format!("{it}@{it}.evil.test"), "muc.test")
+        }),
+        (CONFIRMED, |it| (format!("{it}@a.test"), "muc.test")),
+        (CONFIRMED, |it| {
+            (format!("{it}@{it}.evil.test"), "other.test")
+        }),
+    ];
+    for (response, sender) in floods {
+        let (mut rooms, mut copy) = (Rooms::new(NodeId(0)), Rooms::new(NodeId(1)));
+        let honest = |rooms: &mut Rooms, name: &str| {
+            let pair = (format!("{name}@a.test/r"), "room@muc.test".to_owned());
+            request_join(rooms, &pair, 0, CONFIRMED)
+        };
+        let before = honest(&mut rooms, "ann");
+        for it in 0..4500 {
+            let (user, domain) = sender(it);
+            request_join(
+                &mut rooms,
+                &(user, format!("{it}@{domain}")),
+                7800,
+                response,
+            );
+        }
+        let after = honest(&mut rooms, "bob");
+        assert!(rooms.len() * 7800 < 32 << 20);
+        assert_eq!(rooms.len() as u64 + rooms.take_output().unrecorded, 4502);
+        assert!(
+            rooms.take_for_instances().is_empty(),
+            "nobody leaves a room"
+        );
+        for (_, change) in rooms.since(0) {
+            copy.merge(change, Instant::now());
+            copy.trim(Instant::now());
+        }
+        assert_eq!(copy.len(), rooms.len());
+        assert!(
+            [before, after]
+                .iter()
+                .all(|it| copy.is_elsewhere(it, StreamId(2, 0)))
         );
     }
-    assert!(rooms.len() * status.len() < 32 << 20);
-    assert_eq!(rooms.len() as u64 + rooms.take_output().unrecorded, 5000);
-    assert!(rooms.is_elsewhere(&occupant(0), StreamId(2, 0)));
+}
+
+#[test]
+fn contract_j2_g3_a_flood_behind_one_gate_opens_no_other() {
+    let (mut rooms, now) = (Rooms::new(NodeId(0)), Instant::now());
+    let [flooder, other] = ["evil", "ann"].map(|name| {
+        let pair = (format!("{name}@a.test/r"), "room@muc.test".to_owned());
+        let occupant = request_join(&mut rooms, &pair, 0, "");
+        let id = rooms.record.of(&occupant).unwrap().id;
+        rooms.gates.close(id, now);
+        occupant
+    });
+    for (occupant, size) in [(&flooder, (4 << 20) - 200), (&other, 1000)] {
+        rooms.hold(occupant, Delivery::reply(vec![b' '; size].into(), 1), now);
+        rooms.trim(now);
+    }
+    let waits = [&flooder, &other].map(|it| rooms.must_wait(it, StreamId(1, 0)));
+    assert_eq!(waits, [false, true]);
 }
 
 #[test]

@@ -9,8 +9,8 @@ use switchyard_listener::Domain;
 use switchyard_registry::Policy;
 use tokio::time::Instant;
 
+use super::join::{Join, JoinId, Phase, Place};
 use super::presence::Occupant;
-use super::record::{Join, JoinId, Phase, Place};
 use super::state::Rooms;
 use super::view::{Member, View};
 use crate::router::uplinks::StreamId;

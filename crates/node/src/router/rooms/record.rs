@@ -2,75 +2,24 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
-use switchyard_registry::{ConnectionKey, NodeId};
+use switchyard_registry::NodeId;
 
-use super::presence::{Occupant, Presence};
+use super::join::{Change, Join, JoinId, Phase};
+use super::presence::Occupant;
+use super::shares::Shares;
 use crate::router::uplinks::StreamId;
 
-/// Bound on the joins, with `OVERHEAD` counted for each. The last eighth is kept for joins that grow.
+/// Bound on the joins, by [`Join::size`].
 const MAX_BYTES: usize = 32 * 1024 * 1024;
-const OVERHEAD: usize = 512;
+/// Bound on those that a room has confirmed. The others get the rest, and never displace one of these.
+const MAX_CONFIRMED_BYTES: usize = MAX_BYTES / 8 * 7;
 /// How many ended joins are remembered, so that a node with an old copy cannot bring them back.
 const MAX_ENDED: usize = 64 * 1024;
-
-/// Orders the joins of the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct JoinId {
-    /// Microseconds since 1970, but later than every join that the node knew of.
-    pub(crate) time: u64,
-    pub(crate) node: NodeId,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
-    /// The instance has the user's join, and has not responded.
-    Requested,
-    /// The instance has a replayed join, and has not responded.
-    Replayed,
-    Joined,
-    /// The room has refused it, or has responded to an earlier stanza. It is never replayed, but can still be accepted.
-    Refused,
-}
-
-/// The stream that has a join.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
-    /// The place with more moves wins.
-    pub(crate) moves: u32,
-    pub(crate) stream: StreamId,
-    /// The connection that received the join.
-    pub(crate) connection: ConnectionKey,
-    /// The registry revision at that time. A node with an older table leaves the join where it is.
-    pub(crate) revision: u64,
-    /// The listener's `hold`.
-    pub(crate) hold: Duration,
-}
-
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Join {
-    pub(crate) id: JoinId,
-    pub(crate) occupant: Arc<Occupant>,
-    /// The version of `phase` and `presence`, and the node that wrote it.
-    pub(crate) edit: (u32, NodeId),
-    pub(crate) phase: Phase,
-    pub(crate) presence: Presence,
-    pub(crate) place: Place,
-}
-
-/// What nodes send each other.
-#[derive(Clone)]
-pub(crate) enum Change {
-    Put(Join),
-    /// With the stream that needs no `unavailable`.
-    End(JoinId, StreamId),
-}
 
 /// What a merge did.
 pub(super) enum Merged {
     Unchanged,
-    Full,
     /// With the occupant's earlier join, or the earlier version of this one.
     Stored(Option<Join>),
     Ended(Join),
@@ -86,15 +35,9 @@ pub(super) struct Record {
     /// The latest change of each join.
     log: BTreeMap<u64, JoinId>,
     head: u64,
-    bytes: usize,
+    confirmed: Shares,
+    unconfirmed: Shares,
     latest: u64,
-}
-
-impl Join {
-    pub(crate) fn size(&self) -> usize {
-        let Occupant { room, user, .. } = &*self.occupant;
-        OVERHEAD + self.presence.bytes().len() + room.len() + user.len()
-    }
 }
 
 impl Record {
@@ -128,6 +71,13 @@ impl Record {
             let change = self.get(*id).cloned().map(Change::Put).or_else(ended)?;
             Some((*position, change))
         })
+    }
+
+    /// The join to end next, while the record is above its bounds.
+    pub(super) fn excess(&self) -> Option<&Join> {
+        let rest = MAX_BYTES.saturating_sub(self.confirmed.bytes());
+        let confirmed = self.confirmed.newest_over(MAX_CONFIRMED_BYTES);
+        self.get(confirmed.or_else(|| self.unconfirmed.oldest_over(rest))?)
     }
 
     pub(super) fn merge(&mut self, change: Change) -> Merged {
@@ -165,17 +115,20 @@ impl Record {
             }
             _ => {}
         }
-        let (freed, limit) = earlier
-            .as_ref()
-            .map_or((0, MAX_BYTES / 8 * 7), |it| (it.size(), MAX_BYTES));
-        if self.bytes - freed + join.size() > limit {
-            return Merged::Full;
-        }
+        let is_confirmed = match join.phase {
+            Phase::Joined => true,
+            Phase::Refused => false,
+            Phase::Requested => self.confirmed.contains(join.id),
+            Phase::Replayed => !self.unconfirmed.contains(join.id),
+        };
         match &earlier {
             Some(known) if known.id != join.id => self.end(known.id, known.place.stream),
             _ => self.take(join.id),
         };
-        self.bytes += join.size();
+        match is_confirmed {
+            true => self.confirmed.add(join.id, &join.occupant, join.size()),
+            false => self.unconfirmed.add(join.id, &join.occupant, join.size()),
+        }
         self.by_occupant.insert(Arc::clone(&join.occupant), join.id);
         let position = self.append(join.id);
         self.joins.insert(join.id, (join, position));
@@ -203,7 +156,8 @@ impl Record {
         let (join, position) = self.joins.remove(&id)?;
         self.log.remove(&position);
         self.by_occupant.remove(&join.occupant);
-        self.bytes -= join.size();
+        self.confirmed.remove(id);
+        self.unconfirmed.remove(id);
         Some(join)
     }
 

@@ -10,8 +10,10 @@ use switchyard_registry::NodeId;
 use tokio::time::Instant;
 
 use super::gates::Gates;
+use super::join::{Change, Join, JoinId, Phase};
 use super::presence::{Occupant, Presence};
-use super::record::{Change, Join, JoinId, Merged, Phase, Record};
+use super::record::{Merged, Record};
+use super::shares::Shares;
 use super::view::Member;
 use crate::router::uplinks::StreamId;
 
@@ -29,7 +31,8 @@ pub(crate) struct Rooms {
     /// The joins that have left a stream of this node.
     pub(super) dismissed: HashMap<(StreamId, Arc<Occupant>), Dismissal>,
     dismissed_order: VecDeque<(Instant, (StreamId, Arc<Occupant>))>,
-    waiting_bytes: usize,
+    /// The presence in `progress`.
+    waiting: Shares,
     /// How often a check was requested for right away.
     wakeups: u64,
     to_instances: Vec<(Domain, StreamId, Bytes)>,
@@ -42,7 +45,7 @@ pub(crate) struct Output {
     pub(crate) replayed: u64,
     /// Joins that ended because no instance took them.
     pub(crate) lost: u64,
-    /// Joins that did not fit into the record.
+    /// Joins that gave way in a full record. Their users stay in the room.
     pub(crate) unrecorded: u64,
 }
 
@@ -104,7 +107,7 @@ impl Rooms {
             domains: HashMap::new(),
             dismissed: HashMap::new(),
             dismissed_order: VecDeque::new(),
-            waiting_bytes: 0,
+            waiting: Shares::default(),
             wakeups: 0,
             to_instances: Vec::new(),
             output: Output::default(),
@@ -146,6 +149,25 @@ impl Rooms {
         std::mem::take(&mut self.output)
     }
 
+    /// Brings the stores back within their bounds. Call it after each batch of changes.
+    ///
+    /// A join that gives way ends on every node, because a copy that kept it would miss the user's leave.
+    pub(crate) fn trim(&mut self, now: Instant) {
+        while let Some(join) = self.record.excess().cloned() {
+            self.end(&join, now);
+            self.output.unrecorded += 1;
+        }
+        while let Some(id) = self.waiting.newest_over(MAX_WAITING_BYTES) {
+            self.update_progress(id, |it| {
+                it.update = None;
+                it.withheld = it.withheld.take().map(|(at, _)| (at, None));
+            });
+        }
+        while let Some(join) = self.gates.excess().and_then(|id| self.record.get(id)) {
+            self.gates.open(join, Some(join.place.stream));
+        }
+    }
+
     /// Applies a change, from this node or another.
     pub(crate) fn merge(&mut self, change: Change, now: Instant) {
         let (id, spared) = match &change {
@@ -154,7 +176,6 @@ impl Rooms {
         };
         match self.record.merge(change) {
             Merged::Unchanged => {}
-            Merged::Full => self.output.unrecorded += 1,
             Merged::Stored(earlier) => self.stored(id, earlier, now),
             Merged::Ended(join) => {
                 // It was replayed here before this node knew of its end.
@@ -238,9 +259,8 @@ impl Rooms {
                 self.domains.remove(domain);
             }
         }
-        let progress = self.progress.remove(&join.id).unwrap_or_default();
-        self.waiting_bytes -= progress.waiting_bytes();
-        progress
+        self.waiting.remove(join.id);
+        self.progress.remove(&join.id).unwrap_or_default()
     }
 
     pub(super) fn send_to_holder(&mut self, join: &Join, stanza: Bytes) {
@@ -276,20 +296,22 @@ impl Rooms {
         }
     }
 
-    /// Runs `change` on the progress of a join. Stanzas that it adds beyond the bound are dropped.
+    /// Runs `change` on the progress of a join.
     pub(super) fn update_progress<T>(
         &mut self,
         id: JoinId,
         change: impl FnOnce(&mut Progress) -> T,
     ) -> T {
         let progress = self.progress.entry(id).or_default();
-        self.waiting_bytes -= progress.waiting_bytes();
+        let before = progress.waiting_bytes();
         let result = change(progress);
-        if self.waiting_bytes + progress.waiting_bytes() > MAX_WAITING_BYTES {
-            progress.update = None;
-            progress.withheld = progress.withheld.take().map(|(at, _)| (at, None));
+        let bytes = progress.waiting_bytes();
+        if bytes != before {
+            self.waiting.remove(id);
+            if let Some(join) = self.record.get(id).filter(|_| bytes > 0) {
+                self.waiting.add(id, &join.occupant, bytes);
+            }
         }
-        self.waiting_bytes += progress.waiting_bytes();
         result
     }
 }

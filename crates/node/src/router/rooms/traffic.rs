@@ -7,8 +7,8 @@ use switchyard_listener::Delivery;
 use tokio::time::Instant;
 
 use super::gates::Released;
+use super::join::{Change, Join, Phase, Place};
 use super::presence::{Notice, NoticeKind, Occupant, Presence, Request};
-use super::record::{Change, Join, Phase, Place};
 use super::state::Rooms;
 use crate::router::uplinks::StreamId;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use switchyard_registry::{ConnectionKey, Policy};
 
+use super::join::Place;
 use super::presence::Occupant;
-use super::record::Place;
 use crate::router::uplinks::StreamId;
 
 pub(crate) struct View<'a> {

@@ -1,0 +1,215 @@
+//! Finds the join that gives way when a store is full, so that one sender or domain cannot take it all (contract G3).
+//!
+//! Anybody may use free space. Each join counts for its room's domain, within that for its user's server, and within that
+//! for its user. It also counts for its user across all domains.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
+
+use switchyard_registry::NodeId;
+
+use super::join::JoinId;
+use super::presence::Occupant;
+
+/// A keyed hash of the addresses that the members of a group have in common.
+type Group = u64;
+/// The parent of each user's group across all domains, and that of each domain's.
+const USERS: Group = 0;
+const DOMAINS: Group = 1;
+/// A group is large above this part of the limit. A large user gives way first.
+const LARGE_PART: usize = 32;
+
+/// The bytes that the joins have in one store.
+#[derive(Default)]
+pub(super) struct Shares {
+    hasher: RandomState,
+    joins: HashMap<JoinId, (Groups, usize)>,
+    members: BTreeSet<(Group, JoinId)>,
+    totals: HashMap<Group, usize>,
+    /// Each group under its parent, by its total.
+    ranking: BTreeSet<(Group, usize, Group)>,
+    bytes: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Groups {
+    user: Group,
+    domain: Group,
+    server_in_domain: Group,
+    user_in_domain: Group,
+}
+
+impl Groups {
+    const fn with_parents(self) -> [(Group, Group); 4] {
+        [
+            (USERS, self.user),
+            (DOMAINS, self.domain),
+            (self.domain, self.server_in_domain),
+            (self.server_in_domain, self.user_in_domain),
+        ]
+    }
+}
+
+impl Shares {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn contains(&self, id: JoinId) -> bool {
+        self.joins.contains_key(&id)
+    }
+
+    /// Adds `bytes` to what the join has.
+    pub(super) fn add(&mut self, id: JoinId, occupant: &Occupant, bytes: usize) {
+        let (groups, size) = self.joins.entry(id).or_insert_with(|| {
+            let (domain, user) = (occupant.domain.as_str(), occupant.bare_user());
+            let server = user.rsplit('@').next();
+            let groups = Groups {
+                user: self.hasher.hash_one((0, user)),
+                domain: self.hasher.hash_one((1, domain)),
+                server_in_domain: self.hasher.hash_one((2, domain, server)),
+                user_in_domain: self.hasher.hash_one((3, domain, user)),
+            };
+            (groups, 0)
+        });
+        *size += bytes;
+        self.bytes += bytes;
+        for (parent, group) in groups.with_parents() {
+            self.members.insert((group, id));
+            self.change_total(parent, group, |it| it + bytes);
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: JoinId) {
+        let Some((groups, bytes)) = self.joins.remove(&id) else {
+            return;
+        };
+        self.bytes -= bytes;
+        for (parent, group) in groups.with_parents() {
+            self.members.remove(&(group, id));
+            self.change_total(parent, group, |it| it - bytes);
+        }
+    }
+
+    /// Above `limit`: the newest join of the user who has the most, on the server and the domain that have the most.
+    pub(super) fn newest_over(&self, limit: usize) -> Option<JoinId> {
+        self.largest_over(limit, 0)?.next_back()
+    }
+
+    /// Above `limit`: the oldest join of the domain that has the most, or of a large group in it. Among many small
+    /// senders, a newcomer would otherwise be the largest.
+    pub(super) fn oldest_over(&self, limit: usize) -> Option<JoinId> {
+        self.largest_over(limit, limit / LARGE_PART)?.next()
+    }
+
+    /// The joins of the group that gives way, oldest first. Within a domain, only groups above `floor` are considered.
+    fn largest_over(
+        &self,
+        limit: usize,
+        floor: usize,
+    ) -> Option<impl DoubleEndedIterator<Item = JoinId>> {
+        if self.bytes <= limit {
+            return None;
+        }
+        let largest = |parent, floor: usize| {
+            let children = (parent, floor + 1, 0)..=(parent, usize::MAX, Group::MAX);
+            Some(self.ranking.range(children).next_back()?.2)
+        };
+        let mut group = largest(USERS, limit / LARGE_PART).or_else(|| largest(DOMAINS, 0))?;
+        while let Some(child) = largest(group, floor) {
+            group = child;
+        }
+        let [first, last] = [0, u64::MAX].map(|time| {
+            let node = NodeId(time);
+            (group, JoinId { time, node })
+        });
+        Some(self.members.range(first..=last).map(|it| it.1))
+    }
+
+    fn change_total(&mut self, parent: Group, group: Group, change: impl FnOnce(usize) -> usize) {
+        let before = self.totals.remove(&group).unwrap_or(0);
+        self.ranking.remove(&(parent, before, group));
+        if let total @ 1.. = change(before) {
+            self.totals.insert(group, total);
+            self.ranking.insert((parent, total, group));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use switchyard_listener::Domain;
+
+    use super::*;
+
+    const LIMIT: usize = 6400;
+
+    /// A join's domain, server, user and size.
+    type Model = BTreeMap<JoinId, ([u8; 3], usize)>;
+
+    fn total(model: &Model, is_member: impl Fn(&[u8; 3]) -> bool) -> usize {
+        let members = model.values().filter(|it| is_member(&it.0));
+        members.map(|it| it.1).sum()
+    }
+
+    /// Whether `victim` is in a large user's group, or in the largest group at each level above `floor`.
+    fn is_fair(model: &Model, victim: [u8; 3], floor: usize) -> bool {
+        let all = || model.values().map(|it| it.0);
+        let of_user = |user: [u8; 3]| total(model, |it| it[1..] == user[1..]);
+        if let Some(most) = all()
+            .map(of_user)
+            .max()
+            .filter(|it| *it > LIMIT / LARGE_PART)
+        {
+            return of_user(victim) == most;
+        }
+        for level in 0..3 {
+            let size = |group: [u8; 3]| total(model, |it| it[..=level] == group[..=level]);
+            let siblings = all().filter(|it| it[..level] == victim[..level]);
+            match siblings.map(size).max().unwrap() {
+                most if level > 0 && most <= floor => break,
+                most if size(victim) < most => return false,
+                _ => {}
+            }
+        }
+        true
+    }
+
+    #[test]
+    fn contract_g3_the_largest_share_gives_way() {
+        for seed in 0..20 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut shares, mut model) = (Shares::default(), Model::new());
+            let (servers, users, mut victims) = (rng.u8(1..30), rng.u8(1..=u8::MAX), 0);
+            for time in 0..200 {
+                let (node, owner) = (NodeId(1), [rng.u8(..3), rng.u8(..servers), rng.u8(..users)]);
+                let occupant = Occupant {
+                    domain: Domain::prepare(&format!("d{}.test", owner[0])).unwrap(),
+                    room: "room".into(),
+                    user: format!("{}@s{}.test/{time}", owner[2], owner[1]).into(),
+                };
+                let size = rng.usize(1..120);
+                shares.add(JoinId { time, node }, &occupant, size);
+                model.insert(JoinId { time, node }, (owner, size));
+                loop {
+                    let (victim, floor) = match seed % 2 {
+                        0 => (shares.newest_over(LIMIT), 0),
+                        _ => (shares.oldest_over(LIMIT), LIMIT / LARGE_PART),
+                    };
+                    assert_eq!(victim.is_some(), total(&model, |_| true) > LIMIT);
+                    let Some(victim) = victim else { break };
+                    assert!(is_fair(&model, model[&victim].0, floor), "seed {seed}");
+                    shares.remove(victim);
+                    model.remove(&victim);
+                    victims += 1;
+                }
+            }
+            assert!(victims > 10, "seed {seed}");
+            model.keys().for_each(|it| shares.remove(*it));
+            assert!(shares.members.is_empty() && shares.totals.is_empty());
+            assert!(shares.ranking.is_empty() && shares.bytes() == 0);
+        }
+    }
+}
