@@ -210,7 +210,7 @@ fn contract_b6_replies_that_wait_behind_the_shaper_are_not_missing() -> Result<(
 #[test]
 fn contract_b6_c4_pings_follow_an_instance_to_its_next_node() -> Result<()> {
     // Longer than a stopping node waits for a reply.
-    let keys = format!("{}\nping_timeout = 6000", replicas("standby"));
+    let keys = format!("{}\nping_timeout = 15000", replicas("standby"));
     start(3, &keys)?.run(|cluster| {
         let connector = Connector::to(cluster, &[0, 1])?;
         let component = connector.connect_to_first(GATEWAY)?;
