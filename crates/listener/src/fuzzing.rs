@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::task::Waker;
 
 pub use crate::component::Stream;
+pub use crate::connector::ConnectorDriver;
 use crate::outbox::{Delivery, Ledger, Outbox};
 use crate::port::proxy_protocol;
 pub use crate::server::{Incoming, Offers, Outgoing, Purpose, Reaction, Step};

@@ -3,6 +3,7 @@
 
 mod doors;
 mod greed;
+mod namespaces;
 mod stalled;
 mod usage;
 mod waiting;

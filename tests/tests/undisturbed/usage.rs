@@ -5,11 +5,20 @@ use switchyard_tests::{Node, http};
 
 /// Resident memory of a node, in KiB.
 pub(super) fn resident(node: &Node) -> Result<u64> {
+    status(node, "VmRSS:")
+}
+
+/// The most that [`resident`] has been.
+pub(super) fn peak(node: &Node) -> Result<u64> {
+    status(node, "VmHWM:")
+}
+
+fn status(node: &Node, field: &str) -> Result<u64> {
     let pid = node.pid().context("it does not run")?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+    let line = status.lines().find(|line| line.starts_with(field));
     let number = line.and_then(|line| line.split_whitespace().nth(1));
-    Ok(number.context("no VmRSS")?.parse()?)
+    Ok(number.context("no such field")?.parse()?)
 }
 
 /// The value of a metric without labels.

@@ -16,7 +16,7 @@ mod router;
 mod stream;
 mod supervision;
 
-pub(crate) use connection::PingReply;
+pub(crate) use connection::{PingKey, PingReply};
 pub use connection_id::ConnectionId;
 pub(crate) use give_back::{bounce_unacknowledged, give_back};
 pub(crate) use handshake::digest;
@@ -24,5 +24,6 @@ pub use registrar::{RegisterError, RegisterRequest, Registrar};
 pub(crate) use resumption::RS;
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub use router::{RouteSession, Router};
+pub(crate) use stream::HANDSHAKE;
 pub use stream::Stream;
 pub use supervision::{Permit, Supervision};

@@ -33,6 +33,11 @@ impl ResumeToken {
         hex::encode(self.0)
     }
 
+    /// The key for the instance's pings.
+    pub(crate) fn first_half(&self) -> [u8; 16] {
+        std::array::from_fn(|index| self.0[index])
+    }
+
     /// A SHA-256 hash, which identifies the token and is safe to store.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {

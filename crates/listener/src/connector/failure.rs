@@ -4,6 +4,7 @@ use std::fmt::{self, Write};
 
 use bytes::BytesMut;
 
+use crate::component::RS;
 use crate::guard::Printable;
 use crate::xmpp::Tree;
 use crate::xmpp::xml::escape;
@@ -52,7 +53,7 @@ impl StreamFailure {
         )
     }
 
-    /// On an open stream, this means that the node has ended a hung instance.
+    /// On an open stream, this means that the node has ended an instance that is hung or does not read.
     pub(super) fn is_timeout(&self) -> bool {
         self.condition == "connection-timeout"
     }
@@ -66,6 +67,15 @@ impl StreamFailure {
         self.condition == "policy-violation"
     }
 
+    /// Tells a node that the instance ends with this error.
+    pub(super) fn to_end_element(&self) -> BytesMut {
+        let mut out = BytesMut::new();
+        let _infallible = write!(out, "<end xmlns='{RS}' condition='{}'>", self.condition);
+        self.write_text(&mut out);
+        out.extend_from_slice(b"</end>");
+        out
+    }
+
     pub(super) fn to_xml(&self) -> BytesMut {
         let mut out = BytesMut::new();
         let _infallible = write!(
@@ -73,10 +83,14 @@ impl StreamFailure {
             "<stream:error><{} xmlns='{CONDITIONS}'/><text xmlns='{CONDITIONS}' xml:lang='en'>",
             self.condition
         );
-        let is_unprintable = |it: char| it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}');
-        escape(&self.text.replace(is_unprintable, " "), &mut out);
+        self.write_text(&mut out);
         out.extend_from_slice(b"</text></stream:error>");
         out
+    }
+
+    fn write_text(&self, out: &mut BytesMut) {
+        let is_unprintable = |it: char| it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}');
+        escape(&self.text.replace(is_unprintable, " "), out);
     }
 }
 

@@ -1,6 +1,7 @@
-//! The stream header that the connector sends for a component.
+//! The stream header that the connector sends for a component, and what it learns from a node's.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
@@ -75,11 +76,30 @@ impl Header {
     }
 }
 
-/// Whether a node's header accepts the offer of resumption.
-pub(super) fn has_resumption(header: &[u8]) -> bool {
-    let tag = start_tag(header);
-    let attribute = tag.as_ref().map(|tag| tag.try_get_attribute("resumption"));
-    matches!(attribute, Some(Ok(Some(attribute))) if &*attribute.value == "1")
+/// What a node's header says about its listener (`docs/reference/resumption.md`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Terms {
+    pub(super) has_resumption: bool,
+    /// Revision 1: the node understands `<end/>`, and signs its pings.
+    pub(super) is_revised: bool,
+    pub(super) max_stanza_size: Option<u32>,
+    pub(super) write_timeout: Option<Duration>,
+}
+
+impl Terms {
+    pub(super) fn read(header: &[u8]) -> Self {
+        let tag = start_tag(header);
+        let number = |name| -> Option<u32> {
+            let attribute = tag.as_ref()?.try_get_attribute(name).ok()??;
+            attribute.value.parse().ok()
+        };
+        Self {
+            has_resumption: number("resumption") == Some(1),
+            is_revised: number("revision") >= Some(1),
+            max_stanza_size: number("max_stanza_size"),
+            write_timeout: number("write_timeout").map(|it| Duration::from_millis(it.into())),
+        }
+    }
 }
 
 fn start_tag(header: &[u8]) -> Option<BytesStart<'_>> {
@@ -112,7 +132,7 @@ mod tests {
              is_subdomain='true' resumption='1'>"
         );
         assert_eq!(header.end_tag(), "</s:stream>");
-        assert!(has_resumption(header.open().as_bytes()));
-        assert!(!has_resumption(header.open_before_tls().as_bytes()));
+        assert!(Terms::read(header.open().as_bytes()).has_resumption);
+        assert!(!Terms::read(header.open_before_tls().as_bytes()).has_resumption);
     }
 }

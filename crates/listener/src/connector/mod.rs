@@ -13,6 +13,7 @@ mod common;
 mod dial;
 mod dialler;
 mod failure;
+mod fuzzing;
 mod header;
 mod login;
 mod relay;
@@ -21,6 +22,7 @@ mod session;
 mod supervisor;
 
 pub use dial::NodeAddress;
+pub use fuzzing::ConnectorDriver;
 pub use login::SecretSource;
 pub use server::{Connector, ConnectorConfig};
 pub use supervisor::{Program, ProgramEvent};

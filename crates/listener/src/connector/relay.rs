@@ -20,8 +20,9 @@ use super::dialler::Dialler;
 use super::header::Header;
 use super::login::Login;
 use super::session::Session;
+use crate::component::HANDSHAKE;
 use crate::guard::Secret;
-use crate::wire::{Transport, closing, is_hung_up};
+use crate::wire::{Transport, closing, is_hung_up, is_reset};
 use crate::xmpp::{Domain, Farewell};
 
 const READ_SIZE: usize = 64 * 1024;
@@ -124,13 +125,14 @@ impl Relay {
         let Some(component) = &mut self.component else {
             return false;
         };
+        if !self.session.wants_component_input() && is_hung_up(&component.writing) {
+            self.session.component_hung_up(now);
+        }
+        if self.session.is_component_hung_up() && is_reset(&component.reading) {
+            self.session.component_gone(now);
+        }
         if !self.session.wants_component_input() {
-            if is_hung_up(&component.writing) {
-                self.session.component_hung_up();
-            }
-            if !self.session.wants_component_input() {
-                return false;
-            }
+            return false;
         }
         let mut buffer = ReadBuf::uninit(buffer);
         match Pin::new(&mut component.reading).poll_read(cx, &mut buffer) {
@@ -194,8 +196,11 @@ impl Relay {
         let Poll::Ready(written) = Pin::new(&mut component.writing).poll_write(cx, bytes) else {
             return false;
         };
+        if bytes == HANDSHAKE {
+            component.acknowledge_promptly();
+        }
         if written.is_err() {
-            self.session.component_hung_up();
+            self.session.component_gone(now);
         }
         // A command gets these bytes on its next connection.
         let discarded = if self.session.has_command() {
@@ -265,16 +270,17 @@ impl Relay {
             }
             io::Result::Ok(())
         };
-        // A component that is blocked in a write does not read.
+        // A component that is blocked in a write does not read. One that writes without end never will.
         let discard = async {
-            let _ended = closing::drain(&mut component.reading).await;
-            pending().await
+            if let Ok(true) = closing::drain(&mut component.reading).await {
+                pending().await
+            }
         };
-        let flushed = tokio::select! {
-            flushed = flush => flushed,
-            never = discard => never,
+        let is_flushed = tokio::select! {
+            flushed = flush => flushed.is_ok(),
+            () = discard => false,
         };
-        if flushed.is_ok() {
+        if is_flushed {
             let nothing = Farewell {
                 bytes: Bytes::new(),
                 error: None,

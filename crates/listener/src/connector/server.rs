@@ -5,27 +5,28 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use bytes::BytesMut;
+use futures::FutureExt;
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use super::common::Common;
 use super::dial::NodeAddress;
-use super::failure::StreamFailure;
-use super::login::{Authenticator, SecretSource};
-use super::relay::{Relay, close_with};
+use super::login::{Authenticator, Login, SecretSource};
+use super::relay::Relay;
 use super::supervisor::{Candidate, Driver, Program, release};
-use crate::guard::{LogLimit, Printable, RefusalDelays};
-use crate::port::{accept, sockets};
+use crate::guard::{Crowd, LogLimit, Printable};
+use crate::port::{Accepted, Listener, Place, Port};
 use crate::settings::{ListenerConfig, Secrets};
 use crate::wire::{Transport, closing};
-use crate::xmpp::{Domain, Farewell, StreamCondition, StreamId};
+use crate::xmpp::{Domain, Farewell, StreamCondition, StreamError, StreamId};
 
 /// How long a stopping connector waits for its sessions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Unauthenticated connections reach this number only with descriptors that no component needs.
+const MAX_UNAUTHENTICATED: usize = 4096;
 
 /// The settings of a [`Connector`].
 #[non_exhaustive]
@@ -63,14 +64,13 @@ impl ConnectorConfig {
 
 /// Accepts XEP-0114 components, and keeps them connected while their instances move between nodes.
 pub struct Connector {
-    socket: TcpListener,
+    listener: Listener,
     shared: Arc<Shared>,
 }
 
 struct Shared {
     common: Arc<Common>,
     authenticator: Authenticator,
-    refusal_delays: Mutex<RefusalDelays>,
     refusal_log: LogLimit,
     /// The domain of the supervised command, and where its connections go.
     command: OnceLock<(Domain, mpsc::Sender<Candidate>)>,
@@ -87,12 +87,23 @@ impl Connector {
         let shared = Arc::new(Shared {
             common: Arc::new(Common::new(config.nodes, config.timeout)),
             authenticator: authenticator.map_err(io::Error::other)?,
-            refusal_delays: Mutex::default(),
             refusal_log: LogLimit::default(),
             command: OnceLock::new(),
         });
-        let socket = sockets::listen(&ListenerConfig::new(config.listen, Secrets::default()))?;
-        Ok(Self { socket, shared })
+        let mut port = ListenerConfig::new(config.listen, Secrets::default());
+        // The session applies the node's.
+        port.write_timeout = Duration::ZERO;
+        let listener = Listener::bind(port).map_err(|error| error.source)?;
+        let (unauthenticated, components) = connection_limits(getrlimit(Resource::Nofile).current);
+        let components = Arc::new(Semaphore::new(components));
+        let pool = Crowd::sharing(
+            "components",
+            unauthenticated,
+            &components,
+            MAX_UNAUTHENTICATED,
+        );
+        let listener = listener.within(components).beside(pool);
+        Ok(Self { listener, shared })
     }
 
     /// The address of the port.
@@ -101,7 +112,7 @@ impl Connector {
     ///
     /// When the operating system does not report it.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        Ok(self.listener.local_addr())
     }
 
     /// Like [`Self::serve`], and also registers `domain` and runs `program` while that instance takes traffic. Cancelling
@@ -120,44 +131,81 @@ impl Connector {
 
     /// Serves components until `stop` is cancelled, and then ends their streams.
     pub async fn serve(self, stop: CancellationToken) {
-        let sessions = TaskTracker::new();
-        while let Some((socket, peer)) = stop.run_until_cancelled(accept(&self.socket, || ())).await
-        {
-            sessions.spawn(Arc::clone(&self.shared).serve(socket, peer, stop.child_token()));
+        let door = self.listener.open(&stop);
+        let port = Arc::clone(&door.port);
+        let serving =
+            door.run(|accepted| Arc::clone(&self.shared).serve(Arc::clone(&port), accepted));
+        tokio::select! {
+            () = serving => {}
+            () = stop.cancelled().then(|()| sleep(STOP_TIMEOUT)) => {}
         }
-        drop(self.socket);
-        sessions.close();
-        let _finished = timeout(STOP_TIMEOUT, sessions.wait()).await;
     }
 }
 
+/// Divides the limit of open files between unauthenticated connections and components, which take two each. The reserve
+/// is for the process, and for sessions that look for another node.
+fn connection_limits(open_files: Option<u64>) -> (usize, usize) {
+    let open_files = open_files.map_or(u32::MAX, |it| it.try_into().unwrap_or(u32::MAX)) as usize;
+    let share = open_files / 16;
+    let (unauthenticated, reserve) = (share.clamp(2, MAX_UNAUTHENTICATED / 4), share + 16);
+    let components = open_files.saturating_sub(unauthenticated + reserve) / 2;
+    (unauthenticated, components.clamp(1, Semaphore::MAX_PERMITS))
+}
+
 impl Shared {
-    async fn serve(self: Arc<Self>, socket: TcpStream, peer: SocketAddr, stop: CancellationToken) {
-        // No write timeout: the node applies its own.
-        let _best_effort = sockets::set_options(&socket, Duration::ZERO);
-        let mut transport = Transport::tcp(socket);
-        let Ok(id) = StreamId::random() else {
+    async fn serve(self: Arc<Self>, port: Arc<Port>, accepted: Accepted) {
+        let Some(negotiating) = port.let_in(&accepted).await else {
             return;
         };
-        match self.authenticator.log_in(&mut transport, id, &stop).await {
-            Ok(login) => match self.command.get().filter(|it| it.0 == login.domain) {
-                Some(_) if login.is_subdomain => {
-                    let text = "A connector with a command does not support is_subdomain";
-                    let mut bytes = StreamFailure::new("host-unknown", text).to_xml();
-                    bytes.extend_from_slice(b"</stream:stream>");
-                    close_with(transport, bytes);
-                }
-                Some((_, command)) => drop(command.send((transport, login)).await),
-                None => {
-                    let relay = Relay::new(transport, login, Arc::clone(&self.common));
-                    relay.run(&stop).await;
-                }
-            },
-            Err(farewell) => self.refuse(transport, peer, &farewell).await,
+        let Accepted {
+            socket,
+            peer,
+            guest,
+        } = accepted;
+        let admitted = tokio::select! {
+            biased;
+            admitted = self.admit(&port, Transport::tcp(socket), peer) => admitted,
+            () = guest.sent_away() => None,
+        };
+        drop((guest, negotiating));
+        let Some((transport, login, _place)) = admitted else {
+            return;
+        };
+        match self.command.get().filter(|it| it.0 == login.domain) {
+            Some((_, command)) => drop(command.send((transport, login)).await),
+            None => {
+                let relay = Relay::new(transport, login, Arc::clone(&self.common));
+                relay.run(&port.stop.token.child_token()).await;
+            }
         }
     }
 
-    async fn refuse(&self, transport: Transport, peer: SocketAddr, farewell: &Farewell) {
+    /// Authenticates a component and takes a place for it, or closes its connection.
+    async fn admit(
+        &self,
+        port: &Port,
+        mut transport: Transport,
+        peer: SocketAddr,
+    ) -> Option<(Transport, Login, Place)> {
+        let (id, stop) = (StreamId::random().ok()?, &port.stop.token);
+        let is_command = |login: &Login| self.command.get().is_some_and(|it| it.0 == login.domain);
+        let farewell = match self.authenticator.log_in(&mut transport, id, stop).await {
+            Ok(login) if login.is_subdomain && is_command(&login) => refusal(
+                StreamCondition::HostUnknown,
+                "A connector with a command does not support is_subdomain",
+            ),
+            Ok(login) => {
+                let limit = port.config.load().state_timeout;
+                match timeout(limit, port.places.take()).await {
+                    Ok(Some(place)) => return Some((transport, login, place)),
+                    Ok(None) | Err(_) => refusal(
+                        StreamCondition::ResourceConstraint,
+                        "The connector's limit of open files allows no further component",
+                    ),
+                }
+            }
+            Err(farewell) => farewell,
+        };
         if let Some(error) = farewell.error.as_ref().filter(|_| farewell.is_fault())
             && let Some(suppressed) = self.refusal_log.admit()
         {
@@ -168,10 +216,21 @@ impl Shared {
             );
         }
         if farewell.is(StreamCondition::NotAuthorized) {
-            let source = peer.ip().into();
-            let delay = self.refusal_delays.lock().fail(source, Instant::now());
+            let delay = port.refusals.lock().fail(peer.ip().into(), Instant::now());
             sleep(delay).await;
         }
-        closing::close(transport, farewell).await;
+        closing::close(transport, &farewell).await;
+        None
+    }
+}
+
+/// The end of a stream whose header has been sent.
+fn refusal(condition: StreamCondition, text: &'static str) -> Farewell {
+    let (error, mut bytes) = (StreamError::new(condition, text), BytesMut::new());
+    error.write(&mut bytes);
+    bytes.extend_from_slice(b"</stream:stream>");
+    Farewell {
+        bytes: bytes.freeze(),
+        error: Some(error),
     }
 }

@@ -299,7 +299,7 @@ impl HostStream {
         let close = Close {
             farewell: &farewell,
             late,
-            count_timeout: LAST_COUNT,
+            count_timeout: async { sleep(LAST_COUNT).await },
             tcp_timeout: sleep(LAST_ACK),
         };
         let is_confirmable = finished.socket.is_some();

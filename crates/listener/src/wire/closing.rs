@@ -61,15 +61,15 @@ pub(crate) async fn close_behind_alert(mut socket: TcpStream) {
     }
 }
 
-/// Reads without looking, to the end of the input or a bound.
-pub(crate) async fn drain(reading: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+/// Reads without looking, to the end of the input or a bound. True at the end of the input.
+pub(crate) async fn drain(reading: &mut (impl AsyncRead + Unpin)) -> io::Result<bool> {
     let mut scratch = vec![0; 16 * 1024];
     let mut drained = 0;
     while drained < DRAIN_BYTES {
         match reading.read(&mut scratch).await? {
-            0 => break,
+            0 => return Ok(true),
             read => drained += read,
         }
     }
-    Ok(())
+    Ok(false)
 }

@@ -43,11 +43,11 @@ pub(crate) enum LateInput {
 }
 
 /// How a stream is closed.
-pub(crate) struct Close<'a, T> {
+pub(crate) struct Close<'a, C, T> {
     pub(crate) farewell: &'a Farewell,
     pub(crate) late: LateInput,
-    /// How long the closing tag waits for a peer that acknowledges by stanza count.
-    pub(crate) count_timeout: Duration,
+    /// Completes when the closing tag has waited long enough for a peer that acknowledges by stanza count.
+    pub(crate) count_timeout: C,
     /// Completes when the peer's TCP has had enough time to acknowledge.
     pub(crate) tcp_timeout: T,
 }
@@ -156,7 +156,7 @@ pub(crate) async fn listen_during<T>(
 pub(crate) async fn close_stream<F: Future>(
     finished: Finished,
     mut input: impl Input,
-    close: Close<'_, impl Future>,
+    close: Close<'_, impl Future, impl Future>,
     report: impl FnOnce(Vec<Delivery>) -> F,
 ) -> F::Output {
     let Finished {
@@ -173,7 +173,13 @@ pub(crate) async fn close_stream<F: Future>(
         };
         match timeout(LAST_COUNT, asking).await {
             Ok(Ok(())) => {
-                let counted = timeout(close.count_timeout, outstanding.wait_for_count());
+                let counted = async {
+                    tokio::select! {
+                        biased;
+                        () = outstanding.wait_for_count() => {}
+                        _ = close.count_timeout => {}
+                    }
+                };
                 listen_during(&mut input, &ended, ended.run_until_cancelled(counted)).await;
             }
             _ => socket = None,

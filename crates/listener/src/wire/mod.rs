@@ -38,6 +38,6 @@ pub(crate) use reader::{Party, ReadEnd, Reader, note_stream_error};
 pub use session::RouteSession;
 pub(crate) use shaper::Shaper;
 pub(crate) use tls_failure::TlsFailure;
-pub(crate) use transport::{ReadHalf, Transport, WriteHalf, ask_tcp, is_hung_up};
+pub(crate) use transport::{ReadHalf, Transport, WriteHalf, ask_tcp, is_hung_up, is_reset};
 pub use when_woken::WhenWoken;
 pub(crate) use writer::{Finished, Longest, Writer};

@@ -125,6 +125,15 @@ impl Transport {
         }
     }
 
+    /// Turns off the delayed acknowledgements that a negotiation has turned on. They make Nagle's algorithm hold a
+    /// script's last stanzas back, and its kernel discards those if it closes over an unread ping.
+    pub(crate) fn acknowledge_promptly(&self) {
+        #[cfg(target_os = "linux")]
+        let _best_effort = ask_tcp(&self.writing, |tcp| {
+            socket2::SockRef::from(tcp).set_tcp_quickack(true)
+        });
+    }
+
     /// The TCP connection, unless it carries TLS.
     pub(crate) fn into_tcp(self) -> Option<TcpStream> {
         match (self.reading, self.writing) {
@@ -149,7 +158,7 @@ pub(crate) fn is_hung_up(half: &WriteHalf) -> bool {
 }
 
 /// Whether the peer has reset the connection, even if input from before the reset is still readable.
-pub(super) fn is_reset(half: &ReadHalf) -> bool {
+pub(crate) fn is_reset(half: &ReadHalf) -> bool {
     match half {
         Either::Left(half) => half.peer_addr().is_err(),
         Either::Right(half) => half.ask_tcp(TcpStream::peer_addr).is_err(),

@@ -48,6 +48,17 @@ impl StanzaFault {
         }
     }
 
+    /// What is wrong with an element, whoever sends it.
+    #[inline]
+    pub(crate) fn of_form(stanza: &Stanza) -> Option<Self> {
+        if stanza.kind == StanzaKind::Other {
+            return Some(Self::bad_request(
+                "only message, presence and iq are stanzas",
+            ));
+        }
+        Some(Self::bad_request(stanza.hazard?.text()))
+    }
+
     /// The attribute `name` holds no JID, or none that all programs read alike.
     pub(super) fn no_jid(name: &str, error: JidError) -> Self {
         Self {
@@ -87,12 +98,8 @@ impl SenderRule {
         stanza: &Stanza,
         passed: Option<&Stanza>,
     ) -> Result<Passage, StanzaFault> {
-        if stanza.kind == StanzaKind::Other {
-            let text = "only message, presence and iq are stanzas";
-            return Err(StanzaFault::bad_request(text));
-        }
-        if let Some(hazard) = stanza.hazard {
-            return Err(StanzaFault::bad_request(hazard.text()));
+        if let Some(fault) = StanzaFault::of_form(stanza) {
+            return Err(fault);
         }
         let is_same = |one: Option<Span>, other: Option<Span>| {
             one.zip(other)

@@ -186,7 +186,6 @@ impl Tree {
             .map(|it| if it.is_control() { ' ' } else { it });
         escape_bidi(&plain.take(MOST).collect::<String>()).into_owned()
     }
-
 }
 
 #[cfg(test)]

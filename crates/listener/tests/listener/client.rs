@@ -145,8 +145,12 @@ impl Client {
                 .read_elements(&self.buffer, 1, &mut self.elements);
             let bytes = self.buffer.split_to(progress.consumed);
             if let Some(element) = self.elements.first() {
-                let text = element.span.of(&bytes).to_vec();
-                return Event::Element(String::from_utf8(text).unwrap());
+                let text = String::from_utf8(element.span.of(&bytes).to_vec()).unwrap();
+                if !text.starts_with("<iq type='get' id='switchyard-ping-") {
+                    return Event::Element(text);
+                }
+                self.reply_to_ping(&text).await;
+                continue;
             }
             match progress.outcome {
                 Outcome::More | Outcome::Limit => {}
@@ -156,6 +160,15 @@ impl Client {
             if self.read().await == 0 {
                 return Event::Eof;
             }
+        }
+    }
+
+    /// A client whose write half is elsewhere ignores pings.
+    async fn reply_to_ping(&mut self, ping: &str) {
+        let id = ping.split('\'').nth(3).expect("an id");
+        if let Some(writing) = &mut self.writing {
+            let reply = format!("<iq type='result' id='{id}'/>");
+            let _stream_may_have_ended = writing.write_all(reply.as_bytes()).await;
         }
     }
 
@@ -208,6 +221,11 @@ impl Client {
             .shutdown()
             .await
             .unwrap();
+    }
+
+    /// Closes the socket as a process that exits does, without a shutdown.
+    pub(crate) fn close(self) {
+        self.writing.expect("not split off").forget();
     }
 
     /// Breaks the connection with a reset.

@@ -9,12 +9,29 @@ use switchyard_listener::{Holdup, ListenerConfig, OutboxAccount};
 use tokio::io::AsyncWriteExt;
 
 use crate::client::{Event, message, number};
-use crate::fixture::{Fixture, bounded, until};
+use crate::fixture::{Fixture, Setup, bounded, in_both_setups, until};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_d1_d2_ten_thousand_each_way_once_and_in_order() {
+in_both_setups!(
+    contract_d1_d2_ten_thousand_each_way_once_and_in_order(
+        flavor = "multi_thread",
+        worker_threads = 2
+    ),
+    contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory(
+        flavor = "multi_thread",
+        worker_threads = 2
+    ),
+    contract_d1_a_sender_that_breaks_away_has_sent_whole_stanzas_alone(
+        flavor = "multi_thread",
+        worker_threads = 2
+    ),
+    contract_g3_errors_that_nobody_reads_are_bounded_in_all,
+    contract_d4_who_does_not_read_its_errors_is_not_read,
+    contract_d4_huge_stanzas_cross_without_a_stall(flavor = "multi_thread", worker_threads = 2),
+);
+
+async fn contract_d1_d2_ten_thousand_each_way_once_and_in_order(setup: Setup) {
     const COUNT: usize = 10_000;
-    let fixture = Fixture::start().await;
+    let fixture = setup.start().await;
     let mut tasks = Vec::new();
     for (own, other) in [("a.example", "b.example"), ("b.example", "a.example")] {
         tasks.push((own, other, fixture.connect(own).await));
@@ -43,13 +60,12 @@ async fn contract_d1_d2_ten_thousand_each_way_once_and_in_order() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory() {
+async fn contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory(setup: Setup) {
     // More than the system keeps in its buffers.
     const COUNT: usize = 50_000;
     let body = "x".repeat(1000);
     let long = move |n| message("a.example", "slow.example", n).replace("Hello", &body);
-    let fixture = Fixture::start().await;
+    let fixture = setup.start().await;
     let mut slow = fixture.connect("slow.example").await;
     let outbox = fixture.switch.outbox("slow.example").unwrap();
     let mut sender = fixture.connect("a.example").await;
@@ -194,9 +210,8 @@ async fn contract_d1_each_stanza_is_written_or_answered_when_the_receiver_breaks
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_d1_a_sender_that_breaks_away_has_sent_whole_stanzas_alone() {
-    let fixture = Fixture::start().await;
+async fn contract_d1_a_sender_that_breaks_away_has_sent_whole_stanzas_alone(setup: Setup) {
+    let fixture = setup.start().await;
     let mut receiver = fixture.connect("b.example").await;
     for cut in [1, 30, 60, 90] {
         let mut sender = fixture.connect("a.example").await;
@@ -219,12 +234,11 @@ async fn contract_d1_a_sender_that_breaks_away_has_sent_whole_stanzas_alone() {
     assert_eq!(receiver.next().await, Event::End, "nothing else had come");
 }
 
-#[tokio::test]
-async fn contract_g3_errors_that_nobody_reads_are_bounded_in_all() {
+async fn contract_g3_errors_that_nobody_reads_are_bounded_in_all(setup: Setup) {
     const SENDERS: usize = 10;
     const MOST: usize = 1024 * 1024;
     let account = Arc::new(OutboxAccount::new(MOST));
-    let fixture = Fixture::accounted(&account);
+    let fixture = setup.apply(Fixture::accounted(&account));
     let mut deaf = Vec::new();
     for number in 0..SENDERS {
         let name = format!("deaf{number}.example");
@@ -252,13 +266,12 @@ async fn contract_g3_errors_that_nobody_reads_are_bounded_in_all() {
     sending.abort();
 }
 
-#[tokio::test]
-async fn contract_d4_who_does_not_read_its_errors_is_not_read() {
+async fn contract_d4_who_does_not_read_its_errors_is_not_read(setup: Setup) {
     let small = |config: &mut ListenerConfig| {
         config.outbox.soft = 16 * 1024;
         config.outbox.hard = 64 * 1024;
     };
-    let fixture = Fixture::configured(small).await;
+    let fixture = setup.configured(small).await;
     let client = fixture.connect("a.example").await;
     let outbox = fixture.switch.outbox("a.example").unwrap();
     let (mut client, mut writing) = client.split();
@@ -281,4 +294,33 @@ async fn contract_d4_who_does_not_read_its_errors_is_not_read() {
         );
     }
     bounded("the sender ends", sending).await.unwrap();
+}
+
+/// This router never breaks a deadlock with a timeout.
+async fn contract_d4_huge_stanzas_cross_without_a_stall(setup: Setup) {
+    const COUNT: usize = 6;
+    let fixture = setup.configured(|it| it.max_stanza_size = 8 << 20).await;
+    let body = "x".repeat(6 << 20);
+    let huge = |from, to, number| message(from, to, number).replace("Hello", &body);
+    let exchange = async |own, other| {
+        let (mut client, mut writing) = fixture.connect(own).await.split();
+        until("the other side", || fixture.switch.outbox(other).is_some()).await;
+        let sending = async {
+            for number in 0..COUNT {
+                let stanza = huge(own, other, number);
+                writing.write_all(stanza.as_bytes()).await.unwrap();
+            }
+        };
+        let receiving = async {
+            for number in 0..COUNT {
+                assert!(client.element().await == huge(other, own, number));
+            }
+        };
+        tokio::join!(sending, receiving);
+        (client, writing)
+    };
+    tokio::join!(
+        exchange("a.example", "b.example"),
+        exchange("b.example", "a.example")
+    );
 }

@@ -3,13 +3,26 @@
 use std::time::Duration;
 
 use switchyard_listener::{ConflictBehaviour, ListenerConfig};
+use tokio::io::AsyncWriteExt;
 
 use crate::client::{Event, SECRET, handshake, header, message, number};
-use crate::fixture::{Fixture, bounded, until};
+use crate::fixture::{Fixture, Setup, bounded, in_both_setups, until};
 
-#[tokio::test]
-async fn contract_s9_a_second_header_is_a_policy_violation() {
-    let fixture = Fixture::start().await;
+in_both_setups!(
+    contract_s9_a_second_header_is_a_policy_violation,
+    contract_s10_pending_stanzas_come_before_the_end,
+    rfc6120_4_9_a_stream_error_of_the_component_ends_its_stream_unanswered,
+    contract_x4_no_element_of_the_streams_namespace_is_sent_back,
+    a_component_that_stops_sending_still_gets_what_is_pending,
+    contract_s3_input_that_still_flows_does_not_eat_the_error,
+    contract_s11_silence_is_broken_by_white_space,
+    contract_s10_d1_bounces_precede_the_end_however_the_component_ends,
+    contract_d1_a_script_that_never_reads_loses_nothing,
+    contract_s11_a_component_that_never_reads_its_errors_is_disconnected,
+);
+
+async fn contract_s9_a_second_header_is_a_policy_violation(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     client.send(header("a.example")).await;
     client.end(Some("policy-violation")).await;
@@ -19,9 +32,8 @@ async fn contract_s9_a_second_header_is_a_policy_violation() {
     .await;
 }
 
-#[tokio::test]
-async fn contract_s10_pending_stanzas_come_before_the_end() {
-    let fixture = Fixture::start().await;
+async fn contract_s10_pending_stanzas_come_before_the_end(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     let mut text = String::new();
     for number in 0..2000 {
@@ -41,11 +53,10 @@ async fn contract_s10_pending_stanzas_come_before_the_end() {
     client.end(None).await;
 }
 
-#[tokio::test]
-async fn rfc6120_4_9_a_stream_error_of_the_component_ends_its_stream_unanswered() {
+async fn rfc6120_4_9_a_stream_error_of_the_component_ends_its_stream_unanswered(setup: Setup) {
     const ERROR: &str = "<stream:error><conflict xmlns='urn:ietf:params:xml:ns:xmpp-streams'/>\
          </stream:error>";
-    let fixture = Fixture::start().await;
+    let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     let first = message("a.example", "a.example", 1);
     let late = message("a.example", "a.example", 2);
@@ -60,9 +71,8 @@ async fn rfc6120_4_9_a_stream_error_of_the_component_ends_its_stream_unanswered(
     assert_eq!(fixture.metrics.auth_failures(), 0);
 }
 
-#[tokio::test]
-async fn contract_x4_no_element_of_the_streams_namespace_is_sent_back() {
-    let fixture = Fixture::start().await;
+async fn contract_x4_no_element_of_the_streams_namespace_is_sent_back(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     let first = message("a.example", "a.example", 1);
     client.send(format!("{first}<stream:features/>")).await;
@@ -70,9 +80,8 @@ async fn contract_x4_no_element_of_the_streams_namespace_is_sent_back() {
     client.end(Some("bad-format")).await;
 }
 
-#[tokio::test]
-async fn a_component_that_stops_sending_still_gets_what_is_pending() {
-    let fixture = Fixture::start().await;
+async fn a_component_that_stops_sending_still_gets_what_is_pending(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     client.send(message("a.example", "a.example", 1)).await;
     client.stop_sending().await;
@@ -84,9 +93,8 @@ async fn a_component_that_stops_sending_still_gets_what_is_pending() {
     .await;
 }
 
-#[tokio::test]
-async fn contract_s3_input_that_still_flows_does_not_eat_the_error() {
-    let fixture = Fixture::start().await;
+async fn contract_s3_input_that_still_flows_does_not_eat_the_error(setup: Setup) {
+    let fixture = setup.start().await;
     for _ in 0..20 {
         let mut client = fixture.connect("a.example").await;
         client.send("<!-- -->").await;
@@ -108,10 +116,11 @@ async fn contract_s3_input_that_still_flows_does_not_eat_the_error() {
     }
 }
 
-#[tokio::test]
-async fn contract_s11_silence_is_broken_by_white_space() {
+async fn contract_s11_silence_is_broken_by_white_space(setup: Setup) {
     let keepalive = Duration::from_millis(50);
-    let fixture = Fixture::configured(|config| config.keepalive = keepalive).await;
+    let fixture = setup
+        .configured(|config| config.keepalive = keepalive)
+        .await;
     let mut client = fixture.connect("a.example").await;
     while client.unread().len() < 3 {
         assert_ne!(client.read().await, 0);
@@ -209,4 +218,62 @@ async fn contract_s6_a_slow_registration_is_ended_by_a_shutdown() {
     })
     .await;
     assert!(fixture.switch.outbox("a.example").is_none());
+}
+
+async fn contract_s10_d1_bounces_precede_the_end_however_the_component_ends(setup: Setup) {
+    let fixture = setup.start().await;
+    for (number, (last, condition)) in [
+        ("</stream:stream>", None),
+        ("", None),
+        ("<a></b>", Some("not-well-formed")),
+    ]
+    .into_iter()
+    .cycle()
+    .take(12)
+    .enumerate()
+    {
+        let own = format!("c{number}.example");
+        let mut client = fixture.connect(&own).await;
+        let stanzas = message(&own, "nowhere.example", 1) + &message(&own, &own, 2);
+        client.send(stanzas + last).await;
+        client.stop_sending().await;
+        assert!(client.element().await.contains("<remote-server-not-found "));
+        assert_eq!(client.element().await, message(&own, &own, 2));
+        client.end(condition).await;
+    }
+}
+
+/// The client's socket has Nagle's algorithm on, like a script's.
+async fn contract_d1_a_script_that_never_reads_loses_nothing(setup: Setup) {
+    let fixture = setup.start().await;
+    let mut receiver = fixture.connect("b.example").await;
+    for round in 0..20 {
+        let own = format!("c{round}.example");
+        let mut script = fixture.connect(&own).await;
+        tokio::time::sleep(Duration::from_millis(round)).await;
+        // More than the kernel acknowledges at once.
+        for number in 0..50 {
+            script.send(message(&own, "b.example", number)).await;
+        }
+        script.close();
+        for number in 0..50 {
+            assert_eq!(receiver.element().await, message(&own, "b.example", number));
+        }
+    }
+}
+
+async fn contract_s11_a_component_that_never_reads_its_errors_is_disconnected(setup: Setup) {
+    let fixture = setup
+        .configured(|it| it.write_timeout = Duration::from_millis(500))
+        .await;
+    let (_client, mut writing) = fixture.connect("a.example").await.split();
+    let requests = "<r xmlns='urn:xmpp:sm:3'/>".repeat(1000);
+    let flood = async { while writing.write_all(requests.as_bytes()).await.is_ok() {} };
+    let freed = until("the name is free", || {
+        fixture.switch.outbox("a.example").is_none()
+    });
+    tokio::select! {
+        () = freed => {}
+        () = flood => assert!(fixture.switch.outbox("a.example").is_none()),
+    }
 }

@@ -3,9 +3,11 @@
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use switchyard_listener::{
-    Crowd, Domain, Listener, ListenerConfig, ListenerHandle, ListenerMetrics, OutboxAccount, Secret,
+    Connector, ConnectorConfig, Crowd, Domain, InstanceOptions, Listener, ListenerConfig,
+    ListenerHandle, ListenerMetrics, NodeAddress, OutboxAccount, Secret,
 };
 use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, yield_now};
@@ -14,7 +16,69 @@ use tokio_util::sync::CancellationToken;
 use crate::client::{Client, SECRET, message};
 use crate::switch::{Switch, SwitchRouter};
 
+/// How components reach the listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Setup {
+    Plain,
+    /// Through a connector, with `ping_timeout`.
+    Recommended,
+}
+
+/// Makes two tests of each named function, one for each [`Setup`]. Arguments after a name go to `tokio::test`.
+macro_rules! in_both_setups {
+    (@$module:ident $setup:ident $($name:ident $(($($argument:tt)*))?,)*) => {
+        mod $module {
+            $(
+                #[tokio::test($($($argument)*)?)]
+                async fn $name() {
+                    super::$name($crate::fixture::Setup::$setup).await;
+                }
+            )*
+        }
+    };
+    ($($tests:tt)*) => {
+        $crate::fixture::in_both_setups!(@plain Plain $($tests)*);
+        $crate::fixture::in_both_setups!(@recommended Recommended $($tests)*);
+    };
+}
+pub(crate) use in_both_setups;
+
+impl Setup {
+    pub(crate) async fn start(self) -> Fixture {
+        self.configured(|_| {}).await
+    }
+
+    pub(crate) async fn configured(self, configure: impl FnOnce(&mut ListenerConfig)) -> Fixture {
+        self.with(configure, Switch::new()).await
+    }
+
+    pub(crate) async fn with(
+        self,
+        configure: impl FnOnce(&mut ListenerConfig),
+        switch: Switch,
+    ) -> Fixture {
+        self.apply(Fixture::with(configure, switch).await)
+    }
+
+    pub(crate) fn apply(self, mut fixture: Fixture) -> Fixture {
+        if self == Self::Recommended {
+            let mut options = InstanceOptions::default();
+            (options.ping_timeout, options.rejoin) = (Some(Duration::from_secs(10)), true);
+            fixture.handle.set_instance_options(options);
+            let node = NodeAddress::new(fixture.address.ip().to_string(), fixture.address.port());
+            let (listen, secret) = ((Ipv4Addr::LOCALHOST, 0).into(), || Ok(Secret::new(SECRET)));
+            let connector =
+                Connector::bind(ConnectorConfig::new(listen, vec![node], Box::new(secret)));
+            let connector = connector.unwrap();
+            fixture.address = connector.local_addr().unwrap();
+            tokio::spawn(connector.serve(CancellationToken::new()));
+        }
+        fixture
+    }
+}
+
 pub(crate) struct Fixture {
+    /// Where components connect.
     pub(crate) address: SocketAddr,
     pub(crate) switch: Arc<Switch>,
     pub(crate) metrics: Arc<ListenerMetrics>,
@@ -137,7 +201,7 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 pub(crate) async fn bounded<F: Future>(what: &str, future: F) -> F::Output {
-    let limit = std::time::Duration::from_secs(60);
+    let limit = Duration::from_secs(60);
     match tokio::time::timeout(limit, future).await {
         Ok(output) => output,
         Err(_) => panic!("waited in vain: {what}"),

@@ -7,12 +7,27 @@ use switchyard_listener::{ConflictBehaviour, StreamCondition};
 use tokio::sync::Semaphore;
 
 use crate::client::{Client, Event, SECRET, handshake, header, message};
-use crate::fixture::{Fixture, bounded, until};
+use crate::fixture::{Fixture, Setup, bounded, in_both_setups, until};
 use crate::switch::Switch;
 
-#[tokio::test]
-async fn contract_s1_s7_a_header_byte_by_byte_is_answered_when_it_is_complete() {
-    let fixture = Fixture::start().await;
+in_both_setups!(
+    contract_s1_s7_a_header_byte_by_byte_is_answered_when_it_is_complete,
+    contract_s2_every_stream_has_its_own_id,
+    contract_s3_s4_errors_before_the_stream_come_with_a_header,
+    contract_s5_wrong_handshakes_of_every_length,
+    contract_s5_exotic_forms_of_a_valid_handshake,
+    contract_s5_s6_what_is_pipelined_behind_the_handshake_follows_it,
+    contract_s7_bytes_before_the_handshake_are_bounded,
+    contract_s7_not_a_byte_beyond_8_kib_is_taken_for_the_handshake,
+    contract_s8_the_newcomer_is_refused,
+    contract_s8_r1_whether_a_component_takes_a_served_host_is_the_registrars_decision,
+    contract_s8_the_old_connection_is_kicked,
+    contract_s5_v1_a_pipelined_enable_is_refused_after_the_handshake,
+    contract_s5_pipelined_stanzas_are_routed_although_their_sender_has_left,
+);
+
+async fn contract_s1_s7_a_header_byte_by_byte_is_answered_when_it_is_complete(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = Client::dial(fixture.address).await;
     for byte in header("Gateway.Example").bytes() {
         client.send([byte]).await;
@@ -31,18 +46,16 @@ async fn contract_s1_s7_a_header_byte_by_byte_is_answered_when_it_is_complete() 
     assert_eq!(client.unread(), b"", "no features");
 }
 
-#[tokio::test]
-async fn contract_s2_every_stream_has_its_own_id() {
-    let fixture = Fixture::start().await;
+async fn contract_s2_every_stream_has_its_own_id(setup: Setup) {
+    let fixture = setup.start().await;
     let mut ids = std::collections::HashSet::new();
     for _ in 0..20 {
         assert!(ids.insert(fixture.open("a.example").await.1));
     }
 }
 
-#[tokio::test]
-async fn contract_s3_s4_errors_before_the_stream_come_with_a_header() {
-    let fixture = Fixture::start().await;
+async fn contract_s3_s4_errors_before_the_stream_come_with_a_header(setup: Setup) {
+    let fixture = setup.start().await;
     for (input, condition) in [
         (
             &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..],
@@ -70,12 +83,12 @@ async fn contract_s3_s4_errors_before_the_stream_come_with_a_header() {
     let errors = fixture
         .metrics
         .stream_errors(StreamCondition::NotWellFormed);
-    assert_eq!(errors, 3);
+    // The connector refuses these itself.
+    assert_eq!(errors, if setup == Setup::Plain { 3 } else { 0 });
 }
 
-#[tokio::test]
-async fn contract_s5_wrong_handshakes_of_every_length() {
-    let fixture = Fixture::start().await;
+async fn contract_s5_wrong_handshakes_of_every_length(setup: Setup) {
+    let fixture = setup.start().await;
     // All at once: one after the other, each would be answered later than the one before.
     let mut clients = Vec::new();
     for length in 0..=44 {
@@ -88,7 +101,8 @@ async fn contract_s5_wrong_handshakes_of_every_length() {
     for mut client in clients {
         client.end(Some("not-authorized")).await;
     }
-    assert_eq!(fixture.metrics.auth_failures(), 45);
+    let failures = fixture.metrics.auth_failures();
+    assert_eq!(failures, if setup == Setup::Plain { 45 } else { 0 });
     for other in [
         "<handshake/>",
         "<foo/>",
@@ -101,9 +115,8 @@ async fn contract_s5_wrong_handshakes_of_every_length() {
     assert!(fixture.switch.outbox("a.example").is_none());
 }
 
-#[tokio::test]
-async fn contract_s5_exotic_forms_of_a_valid_handshake() {
-    let fixture = Fixture::start().await;
+async fn contract_s5_exotic_forms_of_a_valid_handshake(setup: Setup) {
+    let fixture = setup.start().await;
     type Form = fn(&str) -> String;
     let forms: [Form; 4] = [
         |digest| format!("<handshake xmlns='jabber:component:accept'>\n{digest}\t</handshake>"),
@@ -128,11 +141,10 @@ async fn contract_s5_exotic_forms_of_a_valid_handshake() {
     }
 }
 
-#[tokio::test]
-async fn contract_s5_s6_what_is_pipelined_behind_the_handshake_follows_it() {
+async fn contract_s5_s6_what_is_pipelined_behind_the_handshake_follows_it(setup: Setup) {
     let mut switch = Switch::new();
     switch.registrations = Semaphore::new(0);
-    let fixture = Fixture::with(|_| {}, switch).await;
+    let fixture = setup.with(|_| {}, switch).await;
     let (mut client, id) = fixture.open("a.example").await;
     let mut text = handshake(&id, SECRET);
     for number in 0..500 {
@@ -175,9 +187,8 @@ async fn contract_s7_dribbling_does_not_extend_the_negotiation() {
     }
 }
 
-#[tokio::test]
-async fn contract_s7_bytes_before_the_handshake_are_bounded() {
-    let fixture = Fixture::start().await;
+async fn contract_s7_bytes_before_the_handshake_are_bounded(setup: Setup) {
+    let fixture = setup.start().await;
     let long = "x".repeat(9000);
     for flood in [
         format!("<stream:stream a='{long}"),
@@ -192,9 +203,8 @@ async fn contract_s7_bytes_before_the_handshake_are_bounded() {
     }
 }
 
-#[tokio::test]
-async fn contract_s7_not_a_byte_beyond_8_kib_is_taken_for_the_handshake() {
-    let fixture = Fixture::start().await;
+async fn contract_s7_not_a_byte_beyond_8_kib_is_taken_for_the_handshake(setup: Setup) {
+    let fixture = setup.start().await;
     let negotiation = async |bytes: usize| {
         let (mut client, id) = fixture.open("a.example").await;
         let handshake = handshake(&id, SECRET);
@@ -208,9 +218,8 @@ async fn contract_s7_not_a_byte_beyond_8_kib_is_taken_for_the_handshake() {
     assert_eq!(accepted.element().await, "<handshake/>");
 }
 
-#[tokio::test]
-async fn contract_s8_the_newcomer_is_refused() {
-    let fixture = Fixture::start().await;
+async fn contract_s8_the_newcomer_is_refused(setup: Setup) {
+    let fixture = setup.start().await;
     let mut first = fixture.connect("a.example").await;
     let (mut second, id) = fixture.open("A.example").await;
     second.send(handshake(&id, SECRET)).await;
@@ -219,9 +228,10 @@ async fn contract_s8_the_newcomer_is_refused() {
     assert_eq!(first.element().await, message("a.example", "a.example", 1));
 }
 
-#[tokio::test]
-async fn contract_s8_r1_whether_a_component_takes_a_served_host_is_the_registrars_decision() {
-    let fixture = Fixture::start().await;
+async fn contract_s8_r1_whether_a_component_takes_a_served_host_is_the_registrars_decision(
+    setup: Setup,
+) {
+    let fixture = setup.start().await;
     let _first = fixture.connect("example.ORG").await;
     assert!(fixture.switch.outbox("example.org").is_some());
     let (mut second, id) = fixture.open("example.org").await;
@@ -229,12 +239,11 @@ async fn contract_s8_r1_whether_a_component_takes_a_served_host_is_the_registrar
     second.end(Some("conflict")).await;
 }
 
-#[tokio::test]
-async fn contract_s8_the_old_connection_is_kicked() {
+async fn contract_s8_the_old_connection_is_kicked(setup: Setup) {
     let kick = |config: &mut switchyard_listener::ListenerConfig| {
         config.conflict = ConflictBehaviour::KickOld;
     };
-    let fixture = Fixture::configured(kick).await;
+    let fixture = setup.configured(kick).await;
     let mut old = fixture.connect("a.example").await;
     // A wrong secret kicks nobody.
     let (mut wrong, _) = fixture.open("a.example").await;
@@ -308,4 +317,40 @@ async fn a_port_in_use_is_named() {
     // Whoever prints the causes as well says it once.
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.starts_with("Address already in use"), "{cause}");
+}
+
+async fn contract_s5_v1_a_pipelined_enable_is_refused_after_the_handshake(setup: Setup) {
+    let fixture = setup.start().await;
+    let (mut client, id) = fixture.open("a.example").await;
+    let enable = "<enable xmlns='urn:xmpp:sm:3' resume='true'/>";
+    client.send(handshake(&id, SECRET) + enable).await;
+    assert_eq!(client.element().await, "<handshake/>");
+    let refusal = client.element().await;
+    assert!(
+        refusal.starts_with("<enable ") && refusal.contains("<bad-request "),
+        "{refusal}"
+    );
+    assert!(
+        refusal.contains(">only message, presence and iq are stanzas<"),
+        "{refusal}"
+    );
+}
+
+async fn contract_s5_pipelined_stanzas_are_routed_although_their_sender_has_left(setup: Setup) {
+    let mut switch = Switch::new();
+    switch.registrations = Semaphore::new(1);
+    let fixture = setup.with(|_| {}, switch).await;
+    let mut receiver = fixture.connect("b.example").await;
+    let (mut script, id) = fixture.open("a.example").await;
+    let stanza = message("a.example", "b.example", 1);
+    script.send(handshake(&id, SECRET) + &stanza).await;
+    script.close();
+    until("the name is held", || {
+        fixture.switch.outbox("a.example").is_some()
+    })
+    .await;
+    // The listener sees the end of the input before the registration.
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    fixture.switch.registrations.add_permits(1);
+    assert_eq!(receiver.element().await, stanza);
 }

@@ -3,12 +3,25 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use crate::client::{Client, Event, SECRET, handshake, message};
-use crate::fixture::{Fixture, until};
+use switchyard_listener::StreamCondition;
 
-#[tokio::test]
-async fn contract_v1_v2_v3_bad_stanzas_are_answered_and_the_stream_stays_open() {
-    let fixture = Fixture::start().await;
+use crate::client::{Client, Event, SECRET, handshake, message};
+use crate::fixture::{Setup, in_both_setups, until};
+
+in_both_setups!(
+    contract_v1_v2_v3_bad_stanzas_are_answered_and_the_stream_stays_open,
+    contract_v5_errors_and_results_are_never_answered,
+    contract_v3_a_subdomain_component_speaks_under_served_hosts,
+    contract_x5_what_is_forwarded_stands_on_its_own_in_order,
+    contract_g3_what_a_header_adds_is_bounded_and_paid_for,
+    contract_x4_malformed_input_is_the_senders_own_affair,
+    contract_x3_an_oversized_stanza_ends_its_stream_early,
+    contract_x3_v5_an_unfinished_stanza_is_refused_as_soon_as_it_is_too_long,
+    contract_b6_a_response_that_looks_like_a_ping_reply_is_routed,
+);
+
+async fn contract_v1_v2_v3_bad_stanzas_are_answered_and_the_stream_stays_open(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     let good = message("a.example", "a.example", 7);
     for bad in [
@@ -45,9 +58,8 @@ async fn contract_v1_v2_v3_bad_stanzas_are_answered_and_the_stream_stays_open() 
     assert_eq!(fixture.metrics.stanza_errors(), 11);
 }
 
-#[tokio::test]
-async fn contract_v5_errors_and_results_are_never_answered() {
-    let fixture = Fixture::start().await;
+async fn contract_v5_errors_and_results_are_never_answered(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     for silent in [
         "<message type='error' from='evil.example' to='a.example'/>",
@@ -63,9 +75,8 @@ async fn contract_v5_errors_and_results_are_never_answered() {
     assert_eq!(client.element().await, marker);
 }
 
-#[tokio::test]
-async fn contract_v3_a_subdomain_component_speaks_under_served_hosts() {
-    let fixture = Fixture::start().await;
+async fn contract_v3_a_subdomain_component_speaks_under_served_hosts(setup: Setup) {
+    let fixture = setup.start().await;
     let mut client = Client::dial(fixture.address).await;
     client
         .send(
@@ -85,9 +96,8 @@ async fn contract_v3_a_subdomain_component_speaks_under_served_hosts() {
     assert!(client.element().await.contains("<bad-request "));
 }
 
-#[tokio::test]
-async fn contract_x5_what_is_forwarded_stands_on_its_own_in_order() {
-    let fixture = Fixture::start().await;
+async fn contract_x5_what_is_forwarded_stands_on_its_own_in_order(setup: Setup) {
+    let fixture = setup.start().await;
     let mut receiver = fixture.connect("b.example").await;
     let mut sender = Client::dial(fixture.address).await;
     sender
@@ -125,10 +135,11 @@ async fn contract_x5_what_is_forwarded_stands_on_its_own_in_order() {
     }
 }
 
-#[tokio::test]
-async fn contract_g3_what_a_header_adds_is_bounded_and_paid_for() {
+async fn contract_g3_what_a_header_adds_is_bounded_and_paid_for(setup: Setup) {
     const RATE: u64 = 20_000;
-    let fixture = Fixture::configured(|config| config.max_rate = NonZeroU64::new(RATE)).await;
+    let fixture = setup
+        .configured(|config| config.max_rate = NonZeroU64::new(RATE))
+        .await;
     let mut receiver = fixture.connect("b.example").await;
     let mut sender = Client::dial(fixture.address).await;
     let (long, longer) = ("l".repeat(100), "l".repeat(2000));
@@ -162,9 +173,8 @@ async fn contract_g3_what_a_header_adds_is_bounded_and_paid_for() {
     until("a pause", || fixture.metrics.paused_time() > Duration::ZERO).await;
 }
 
-#[tokio::test]
-async fn contract_x4_malformed_input_is_the_senders_own_affair() {
-    let fixture = Fixture::start().await;
+async fn contract_x4_malformed_input_is_the_senders_own_affair(setup: Setup) {
+    let fixture = setup.start().await;
     let mut victim = fixture.connect("victim.example").await;
     let to = "from='evil.example' to='victim.example'";
     for (poison, condition) in [
@@ -216,9 +226,10 @@ async fn contract_x4_malformed_input_is_the_senders_own_affair() {
     assert_eq!(victim.next().await, Event::End);
 }
 
-#[tokio::test]
-async fn contract_x3_an_oversized_stanza_ends_its_stream_early() {
-    let fixture = Fixture::configured(|config| config.max_stanza_size = 20_000).await;
+async fn contract_x3_an_oversized_stanza_ends_its_stream_early(setup: Setup) {
+    let fixture = setup
+        .configured(|config| config.max_stanza_size = 20_000)
+        .await;
     let mut client = fixture.connect("a.example").await;
     let fits = format!(
         "<message from='a.example' to='a.example'>{}</message>",
@@ -232,4 +243,33 @@ async fn contract_x3_an_oversized_stanza_ends_its_stream_early() {
         .await;
     client.send("x".repeat(3_000_000)).await;
     client.end(Some("policy-violation")).await;
+}
+
+async fn contract_x3_v5_an_unfinished_stanza_is_refused_as_soon_as_it_is_too_long(setup: Setup) {
+    let fixture = setup
+        .configured(|config| config.max_stanza_size = 20_000)
+        .await;
+    let mut requester = fixture.connect("b.example").await;
+    for size in [20_000, 500_000] {
+        let own = format!("c{size}.example");
+        let mut client = fixture.connect(&own).await;
+        let start = format!("<iq type='result' id='1' from='{own}' to='b.example'><a>");
+        client.send(start + &"x".repeat(size)).await;
+        client.end(Some("policy-violation")).await;
+        assert!(requester.element().await.contains("<policy-violation "));
+    }
+    assert_eq!(
+        fixture
+            .metrics
+            .stream_errors(StreamCondition::PolicyViolation),
+        2
+    );
+}
+
+async fn contract_b6_a_response_that_looks_like_a_ping_reply_is_routed(setup: Setup) {
+    let fixture = setup.start().await;
+    let mut client = fixture.connect("a.example").await;
+    let response = "<iq type='result' id='switchyard-ping-0123456789abcdef-0' from='a.example' to='a.example'/>";
+    client.send(response).await;
+    assert_eq!(client.element().await, response);
 }

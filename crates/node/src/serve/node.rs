@@ -36,8 +36,8 @@ use crate::telemetry::metrics::Metrics;
 use crate::uplink::Connections;
 
 /// How long the components of a stopping node may take to be flushed and closed (contract S12).
-/// Longer than the patience of a sender that waits for a slow destination at that moment.
-const COMPONENT_DRAIN: Duration = Duration::from_secs(15);
+/// It covers the wait for a last ping reply, and then that of a sender which a slow destination blocks.
+const COMPONENT_DRAIN: Duration = Duration::from_secs(25);
 /// How long a stopping node sends on what waits for components that are away: as long as they are waited for,
 /// and a little more.
 const WAITING_DRAIN: Duration = Duration::from_secs(6);

@@ -29,11 +29,28 @@ impl Connector {
         nodes: impl IntoIterator<Item = impl ToString>,
         options: &[&str],
     ) -> Result<Self> {
+        Self::run(Command::new(switchyard()?), nodes, options)
+    }
+
+    /// Connects to the first node, with a limit of `open_files`.
+    pub(super) fn limited(cluster: &Cluster, open_files: usize) -> Result<Self> {
+        let mut command = Command::new("prlimit");
+        command
+            .arg(format!("--nofile={open_files}:{open_files}"))
+            .arg(switchyard()?);
+        Self::run(command, [cluster[0].config().spare], &[])
+    }
+
+    fn run(
+        mut command: Command,
+        nodes: impl IntoIterator<Item = impl ToString>,
+        options: &[&str],
+    ) -> Result<Self> {
         let (dir, ports) = (tempfile::tempdir()?, PortBlock::reserve()?);
         fs::write(dir.path().join("secret"), format!("{SECRET}\r\n"))?;
         let nodes: Vec<_> = nodes.into_iter().map(|it| it.to_string()).collect();
         let log = File::create(dir.path().join("log"))?;
-        let process = Command::new(switchyard()?)
+        let process = command
             .args(["connect", "--password-file", "secret", "--listen"])
             .arg(ports.address(0).to_string())
             .args(nodes.iter().flat_map(|node| ["--node", node]))
@@ -138,6 +155,14 @@ pub(super) fn start_prepared(cluster: &mut Cluster, keys: &str) -> Result<()> {
 /// The keys of a listener for several instances. The long `hold` keeps a slow machine from ending an instance.
 pub(super) fn replicas(policy: &str) -> String {
     format!("conflict_behaviour = 'share'\nbalance = '{policy}'\nhold = 30000")
+}
+
+/// The keys that the guides recommend for a gateway.
+pub(super) fn recommended() -> String {
+    format!(
+        "{}\nping_timeout = 10000\nrejoin = true",
+        replicas("standby")
+    )
 }
 
 /// Waits until `node` lists exactly these values of `field` for the instances of `domain`. Returns the rows.

@@ -1,9 +1,11 @@
 //! `switchyard connect` between unmodified components and a real cluster.
 
 mod command;
+mod corpus;
 mod endings;
 mod fixture;
 mod instances;
+mod limits;
 mod node_events;
 mod pings;
 mod proxy;

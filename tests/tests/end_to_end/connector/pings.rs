@@ -5,9 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
 use switchyard_tests::{Cluster, Component, Element, PATIENCE, SERVED_HOST};
 
-use super::fixture::{Connector, replicas, start, wait_for};
+use super::fixture::{Connector, recommended, replicas, start, wait_for};
 
 const GATEWAY: &str = "gw.test";
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -256,6 +257,49 @@ fn contract_a4_b6_a_reload_turns_pings_off_and_on() -> Result<()> {
         gateway.expect("kept")?;
         cluster[0].reload(|text| text.replace("# no pings", &on))?;
         ensure!(gateway.wake_up()? == "connection-timeout");
+        Ok(())
+    })
+}
+
+#[test]
+fn contract_b6_c4_a_busy_instance_gets_no_bounce_when_its_node_stops() -> Result<()> {
+    start(3, &recommended())?.run(|cluster| {
+        let connector = Connector::to(cluster, &[0, 1])?;
+        let component = connector.connect_to_first(GATEWAY)?;
+        let mut gateway = Gateway::new(component, Some(connector));
+        let mut users = cluster[2].connect("users.test")?;
+        gateway.confirm(&mut users)?;
+        send_burst(&mut users, 5)?;
+        gateway.expect("0")?;
+        cluster[0].signal(Signal::TERM)?;
+        thread::sleep(Duration::from_secs(5));
+        (1..5).try_for_each(|id| gateway.expect(&id.to_string()))?;
+        // Its replies keep it connected while the node stops.
+        while !cluster[0].log().contains("Stopped") {
+            ensure!(gateway.next_within(Duration::from_millis(100))?.is_none());
+        }
+        // A bounce would precede this message.
+        gateway.component.send_message("users.test", "last")?;
+        users.receive_message("last").map(drop)
+    })
+}
+
+#[test]
+fn contract_b6_a_users_iq_cannot_arm_the_timeout() -> Result<()> {
+    start(2, &keys(""))?.run(|cluster| {
+        let connector = Connector::to(cluster, &[0, 1])?;
+        let mut gateway = connector.connect_to_first(GATEWAY)?;
+        let mut users = cluster[1].connect("users.test")?;
+        // It never replies to a ping, but its user has learnt the id of one.
+        let id = format!("{}0", gateway.receive()?.attribute("id"));
+        gateway.send(&format!(
+            "<iq type='result' id='{id}' from='{GATEWAY}' to='u@users.test'/>"
+        ))?;
+        ensure!(users.receive()?.attribute("id") == id);
+        ensure!(cluster[1].cluster(&["drain", "node1"])?.code == 0);
+        thread::sleep(TIMEOUT * 2);
+        users.send_message(GATEWAY, "kept")?;
+        while gateway.receive()?.body() != "kept" {}
         Ok(())
     })
 }

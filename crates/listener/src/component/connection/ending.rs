@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::resumable::NoSession;
@@ -46,6 +46,8 @@ pub(super) enum Cause {
     Reconfigured,
     /// The component has stopped replying to pings.
     Hung,
+    /// A resumable client has sent `<end/>`. It still acknowledges what is flushed.
+    Left,
     /// None: the reader ended, or the outbox was closed.
     Connection,
 }
@@ -66,7 +68,7 @@ impl Ending<'_> {
             // To a resumable client, `reset` would mean that the instance has ended.
             Cause::Stopping(_) if self.acks.is_some() => CloseReason::SystemShutdown,
             Cause::Stopping(reason) => reason,
-            Cause::Hung | Cause::Connection => CloseReason::Ended,
+            Cause::Hung | Cause::Left | Cause::Connection => CloseReason::Ended,
         }
     }
 
@@ -78,7 +80,7 @@ impl Ending<'_> {
             (!is_stuck || outbox.is_silent()).then_some(Suspension::Broken)
         });
         match (self.cause, ended) {
-            (Cause::Revoked | Cause::Hung, _) => return None,
+            (Cause::Revoked | Cause::Hung | Cause::Left, _) => return None,
             (_, None | Some((_, ReadEnd::Stopped))) => {}
             (_, Some((reader, end))) if reader.is_cut_off() || matches!(end, ReadEnd::Lost(_)) => {
                 return broken
@@ -107,7 +109,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         if let Some(pings) = &ending.open.pings {
             let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
-            pings.close(has_write_failed || has_input_ended);
+            pings.close(has_write_failed || has_input_ended || ending.cause == Cause::Left);
         }
         if ending.cause == Cause::Hung {
             return self.drop_hung(ending, reading).await;
@@ -116,7 +118,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             ending.writer.abandon();
         }
         let (open, suspension) = (ending.open, ending.suspension(ended.as_ref()));
-        let is_reading = ended.is_none();
+        let (is_reading, has_left) = (ended.is_none(), ending.cause == Cause::Left);
         let ended = match ended {
             Some((reader, _))
                 if suspension == Some(Suspension::Moved)
@@ -137,12 +139,21 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 None => reading.await,
             }
         };
-        let ((reader, end), finished, late) = match ending.acks {
+        let ((mut reader, end), finished, late) = match ending.acks {
             Some(_) => self.flush_resumable(ending, suspension, reading).await,
             None => {
                 self.flush_plain(ending, suspension, reading, is_reading)
                     .await
             }
+        };
+        let can_be_told = finished.socket.is_some() && suspension.is_none();
+        let end = match (end, &mut reader.party.resumable) {
+            (_, Some(it)) if has_left => it.fault.take().map_or(ReadEnd::Ended, ReadEnd::Refused),
+            (ReadEnd::Stopped, _) if finished.is_stuck && can_be_told => {
+                let text = "The component acknowledged nothing within write_timeout";
+                ReadEnd::Refused(StreamError::new(StreamCondition::ConnectionTimeout, text))
+            }
+            (end, _) => end,
         };
         let farewell = self.farewell(open, end, &finished);
         self.part(open, finished, reader, &farewell, late).await;
@@ -248,6 +259,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 outbox: speaker.outbox,
                 resumable: speaker.resumable,
                 pings: speaker.pings,
+                ping_key: speaker.ping_key,
             };
             (paused, speaker.session)
         });
@@ -282,23 +294,21 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         late: LateInput,
     ) {
         let reason = open.outbox.close_reason();
-        let (usual, longest) = (sleep(LAST_ACK), sleep(self.config.write_timeout));
+        // A component that closes its own stream may read the rest slowly (contract P2).
+        let is_orderly = reason == Some(CloseReason::Ended) && !farewell.is_fault();
+        let deadline = is_orderly.then(|| Instant::now() + self.config.write_timeout);
+        let is_stuck = finished.is_stuck;
         let close = Close {
             farewell,
             late,
-            count_timeout: match reason {
-                Some(CloseReason::Replaced) => SUCCESSION,
-                _ if finished.is_stuck => Duration::ZERO,
-                _ => LAST_COUNT,
-            },
-            tcp_timeout: async {
-                usual.await;
-                // A component that closes its own stream may read the rest slowly (contract P2).
-                if reason == Some(CloseReason::Ended) && !farewell.is_fault() {
-                    let stop = &self.shared.port.stop.token;
-                    stop.run_until_cancelled(longest).await;
+            count_timeout: async {
+                match reason {
+                    Some(CloseReason::Replaced) => sleep(SUCCESSION).await,
+                    _ if is_stuck => {}
+                    _ => self.linger(sleep(LAST_COUNT), deadline).await,
                 }
             },
+            tcp_timeout: self.linger(sleep(LAST_ACK), deadline),
         };
         let bounce = |unacknowledged| {
             let pings = open.pings.as_ref();
@@ -309,6 +319,15 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         // Closing takes seconds if the component does not respond.
         bounce(Vec::new()).await;
         close_stream(finished, input, close, bounce).await;
+    }
+
+    /// Waits for `usual`, and then until `deadline` unless the node stops.
+    async fn linger(&self, usual: Sleep, deadline: Option<Instant>) {
+        usual.await;
+        if let Some(deadline) = deadline {
+            let stop = &self.shared.port.stop.token;
+            stop.run_until_cancelled(sleep_until(deadline)).await;
+        }
     }
 
     /// Chooses the last bytes of the stream, and logs its end.
@@ -356,8 +375,8 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let said = said.as_deref().unwrap_or("closed by the component");
         let (kind, why) = match outbox.close_reason() {
             Some(CloseReason::Disconnected) => (EventKind::Disconnected, said),
-            _ if farewell.is_fault() => (EventKind::StreamFailed, said),
             _ if is_stuck => (EventKind::Stuck, "it read nothing within write_timeout"),
+            _ if farewell.is_fault() => (EventKind::StreamFailed, said),
             _ => (EventKind::Disconnected, said),
         };
         self.log(kind, Some(&component.domain), why);

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::negotiation::{Failure, Negotiation, Step};
 use self::pings::Pings;
-pub(crate) use self::pings::Reply as PingReply;
+pub(crate) use self::pings::{PingKey, PingReply};
 use super::authenticated::Authenticated;
 use super::connection_id::ConnectionId;
 use super::give_back::give_back;
@@ -67,6 +67,7 @@ struct Open {
     authenticated: Authenticated,
     outbox: Arc<Outbox>,
     admission: Admission,
+    ping_key: PingKey,
     /// Present if the listener had a `ping_timeout` when the stream opened.
     pings: Option<Arc<Pings>>,
 }
@@ -353,15 +354,18 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             // One that was refused may have had the name for a while, and stanzas for it.
             self.give_back(&outbox, outbox.finish()).await;
         }
+        let (admission, ping_key) = outcome?;
         let pings = outbox.instance_options().ping_timeout.map(|timeout| {
+            transport.acknowledge_promptly();
             let account = Arc::clone(outbox.account());
-            Pings::new(component, &self.config.hosts, timeout, account)
+            Pings::new(component, &self.config.hosts, ping_key, timeout, account)
         });
-        outcome.map(|admission| Open {
+        Ok(Open {
             pings,
             authenticated,
             outbox,
             admission,
+            ping_key,
         })
     }
 

@@ -7,10 +7,11 @@ use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
+use super::pings::PingKey;
 use crate::component::authenticated::Authenticated;
 use crate::component::connection_id::ConnectionId;
 use crate::component::registrar::{RegisterError, RegisterRequest, Registrar};
-use crate::component::resumption::{Admission, Arrival};
+use crate::component::resumption::{Admission, Arrival, Resumption};
 use crate::component::stream::{Request, Stream};
 use crate::outbox::Outbox;
 use crate::port::Stop;
@@ -123,7 +124,7 @@ impl<R: Registrar> Negotiation<'_, R> {
         component: &Component,
         request: Option<&Request>,
         outbox: &Arc<Outbox>,
-    ) -> Result<Admission, Failure> {
+    ) -> Result<(Admission, PingKey), Failure> {
         let arrival = Arrival {
             source: self.source,
             resumption: self.stream.resumption(request)?,
@@ -150,7 +151,11 @@ impl<R: Registrar> Negotiation<'_, R> {
         };
         let (admission, response) = self.stream.admitted(outcome, request, &arrival)?;
         self.write(&response).await?;
-        Ok(admission)
+        let ping_key = match &arrival.resumption {
+            Some(Resumption::Enable(token) | Resumption::Resume(token)) => PingKey::of(token),
+            _ => PingKey::random(),
+        };
+        Ok((admission, ping_key))
     }
 
     /// The first element, as it can stand alone.
@@ -177,12 +182,13 @@ impl<R: Registrar> Negotiation<'_, R> {
         }
     }
 
-    /// Waits for the registrar, and meanwhile for the component to leave.
+    /// Waits for the registrar, and meanwhile for the component to leave. One that has pipelined stanzas is registered
+    /// all the same, so that they are routed (contract S5).
     async fn watch_while(
         &mut self,
         registering: impl Future<Output = Result<Admission, RegisterError>>,
     ) -> Result<Result<Admission, RegisterError>, Failure> {
-        let mut registering = pin!(registering);
+        let (mut registering, mut is_at_end) = (pin!(registering), false);
         loop {
             let left = MAX_AHEAD.saturating_sub(self.buffer.as_slice().len());
             tokio::select! {
@@ -194,8 +200,9 @@ impl<R: Registrar> Negotiation<'_, R> {
                 () = tokio::time::sleep_until(self.deadline) => {
                     return Err(self.stream.timeout().into());
                 }
-                read = self.buffer.read_from(&mut self.transport.reading, left), if left > 0 => {
+                read = self.buffer.read_from(&mut self.transport.reading, left), if left > 0 && !is_at_end => {
                     match read? {
+                        0 if !self.buffer.as_slice().trim_ascii().is_empty() => is_at_end = true,
                         0 => return Err(self.stream.end().into()),
                         read => self.shaper.charge(read),
                     }

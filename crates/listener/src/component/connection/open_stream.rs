@@ -23,7 +23,7 @@ use crate::port::{EventKind, Gauge};
 use crate::wire::{
     AckTracker, ReadHalf, Reader, StanzaAcks, Transport, WriteHalf, Writer, WriterTask,
 };
-use crate::xmpp::{Component, SenderRule};
+use crate::xmpp::SenderRule;
 
 /// A client must respond to `<move/>` within this time after its last input.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,11 +52,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             let Transport { reading, writing } = *transport;
             let writer = self.writer(writing, open, acks.clone());
             let writer = WriterTask::spawn(writer, CancellationToken::new());
-            let mut reader = self.reader(reading, component, &open.outbox);
+            let mut reader = self.reader(reading, open);
             reader.party.resumable = acks
                 .clone()
                 .map(|it| Resumable::new(it, supervision, stop.clone()));
-            reader.party.pings.clone_from(&open.pings);
             (writer, FairShare::new(Box::pin(reader.run(stop.clone()))))
         };
         let mut is_hung = false;
@@ -79,11 +78,14 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             }
         };
         stop.cancel();
+        let resumable = ended.as_ref().and_then(|it| it.0.party.resumable.as_ref());
         let ending = Ending {
             open,
-            cause: match is_hung {
-                true => Cause::Hung,
-                false => self.cause(&open.authenticated),
+            cause: match self.cause(&open.authenticated) {
+                _ if is_hung => Cause::Hung,
+                Cause::Revoked => Cause::Revoked,
+                _ if resumable.is_some_and(|it| it.has_left()) => Cause::Left,
+                cause => cause,
             },
             writer,
             acks,
@@ -150,13 +152,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    fn reader(
-        &mut self,
-        socket: ReadHalf,
-        component: &Component,
-        outbox: &Arc<Outbox>,
-    ) -> Box<Reader<Speaker<Q::Session>>> {
-        let config = &self.config;
+    fn reader(&mut self, socket: ReadHalf, open: &Open) -> Box<Reader<Speaker<Q::Session>>> {
+        let (config, component, outbox) =
+            (&self.config, &open.authenticated.component, &open.outbox);
         let party = Speaker {
             rule: SenderRule {
                 domain: component.domain.clone(),
@@ -167,7 +165,8 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             session: self.shared.router.session(Arc::clone(outbox)),
             outbox: Arc::clone(outbox),
             resumable: None,
-            pings: None,
+            pings: open.pings.clone(),
+            ping_key: open.ping_key,
         };
         let framer = self
             .framer

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strum::VariantArray;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +25,7 @@ pub(super) const RECEIVE_BUFFER: usize = WINDOW / 2;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// For a client that withholds acknowledgements and sends them only on request.
 const REQUEST_RETRY: Duration = Duration::from_millis(100);
+const MAX_FAULT_TEXT: usize = 200;
 
 /// The acknowledgements of a resumable stream, in both directions.
 pub(super) fn stanza_acks(
@@ -63,6 +65,8 @@ pub(super) struct Resumable {
     /// How many of the next stanzas `<uncertain/>` covers.
     pub(super) uncertain: Option<u32>,
     state: State,
+    /// The fault of its component that the client has named in `<end/>`.
+    pub(super) fault: Option<StreamError>,
     supervision: Option<Arc<dyn Supervision>>,
     is_draining: bool,
     /// Stops the reader.
@@ -75,6 +79,8 @@ enum State {
     Open,
     /// The client has sent its last stanza.
     Paused,
+    /// The client has sent its last stanza, and has ended the instance.
+    Left,
     /// The client may have resumed elsewhere, or may no longer send.
     Fenced,
 }
@@ -98,6 +104,7 @@ impl Resumable {
             received: 0,
             uncertain: None,
             state: State::Open,
+            fault: None,
             supervision,
             is_draining: false,
             stop,
@@ -106,6 +113,10 @@ impl Resumable {
 
     pub(super) fn is_paused(&self) -> bool {
         self.state == State::Paused
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.state == State::Left
     }
 
     pub(super) fn fence(&mut self) {
@@ -157,6 +168,10 @@ impl Resumable {
                 self.state = State::Paused;
                 self.stop.cancel();
             }
+            (RS, "end") => {
+                (self.state, self.fault) = (State::Left, fault_in(&element));
+                self.stop.cancel();
+            }
             (_, name) => {
                 let name = name.get(..64).unwrap_or("…");
                 return Err(StreamError::new(
@@ -200,6 +215,17 @@ fn parse(buffer: &[u8], element: &Stanza) -> Option<Tree> {
     let tree =
         (element.kind == StanzaKind::Other).then(|| Tree::read(element.span.of(buffer)))??;
     matches!(tree.namespace(), SM | RS).then_some(tree)
+}
+
+/// The stream error that the client gives its component, for this node's log and metrics.
+fn fault_in(end: &Tree) -> Option<StreamError> {
+    let name = end.attribute("condition")?;
+    let mut conditions = StreamCondition::VARIANTS.iter().copied();
+    let condition = conditions.find(|it| <&str>::from(*it) == name);
+    Some(StreamError::new(
+        condition.unwrap_or(StreamCondition::PolicyViolation),
+        end.text.chars().take(MAX_FAULT_TEXT).collect::<String>(),
+    ))
 }
 
 fn number(element: &Tree, attribute: &str) -> Result<u32, StreamError> {

@@ -1,7 +1,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::pings::{Pings, Reply, is_responsive};
+use super::pings::{PingKey, Pings, is_responsive};
 use super::resumable::Resumable;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -17,13 +17,15 @@ pub(super) struct Speaker<S> {
     /// `None` on a plain XEP-0114 stream.
     pub(super) resumable: Option<Box<Resumable>>,
     pub(super) pings: Option<Arc<Pings>>,
+    /// Also recognises the replies to an earlier connection's pings while this one has none.
+    pub(super) ping_key: PingKey,
 }
 
 impl<S: RouteSession> Party for Speaker<S> {
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
         let resumable = self.resumable.as_ref();
         element.is_stream_error()
-            || Reply::of(buffer, element).is_some()
+            || self.ping_key.reply_in(buffer, element).is_some()
             || resumable.is_some_and(|it| it.claims(buffer, element))
     }
 
@@ -68,7 +70,7 @@ impl<S: RouteSession> Party for Speaker<S> {
             }
             return ControlFlow::Continue(());
         }
-        if let Some(reply) = Reply::of(buffer, element)
+        if let Some(reply) = self.ping_key.reply_in(buffer, element)
             && !self
                 .resumable
                 .as_ref()

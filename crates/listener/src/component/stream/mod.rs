@@ -344,7 +344,12 @@ impl Stream {
             escape(from.as_str(), out);
         }
         if self.knows_resumption {
-            out.put_slice(b"' resumption='1");
+            let (size, timeout) = (self.config.max_stanza_size, self.config.write_timeout);
+            let terms = format!(
+                "' resumption='1' revision='1' max_stanza_size='{size}' write_timeout='{}",
+                timeout.as_millis()
+            );
+            out.put_slice(terms.as_bytes());
         }
         out.put_slice(b"' id='");
         out.put_slice(self.id.as_str().as_bytes());

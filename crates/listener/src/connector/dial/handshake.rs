@@ -37,6 +37,7 @@ pub(in crate::connector) async fn handshake(
                 framer: conversation.framer,
                 input: conversation.buffer.as_slice().to_vec(),
                 token,
+                terms: opened.terms,
             },
         }),
         Err(AttemptError::TimedOut) => {
@@ -56,7 +57,7 @@ pub(in crate::connector) async fn release(
     let unsupported = || AttemptError::Failed("this node cannot release an instance".to_owned());
     let conversation = &mut opened.conversation;
     conversation.set_patience(until(Instant::now() + RELEASE_TIMEOUT));
-    if !opened.has_resumption {
+    if !opened.terms.has_resumption {
         return Err(unsupported());
     }
     let digest = digest(&opened.id, secret.expose());
@@ -75,7 +76,7 @@ async fn negotiate(
 ) -> Result<Option<String>, AttemptError> {
     let unexpected = || AttemptError::Failed("unexpected response to the handshake".to_owned());
     let conversation = &mut opened.conversation;
-    let request = match (&token, opened.has_resumption) {
+    let request = match (&token, opened.terms.has_resumption) {
         (None, false) => String::new(),
         (None, true) => format!("<enable xmlns='{SM}' resume='true'/>"),
         (Some(token), true) => format!("<resume xmlns='{SM}' previd='{token}' h='0'/>"),
@@ -94,7 +95,7 @@ async fn negotiate(
     if next_element(conversation).await?.name() != "handshake" {
         return Err(unexpected());
     }
-    if !opened.has_resumption {
+    if !opened.terms.has_resumption {
         return Ok(None);
     }
     let response = next_element(conversation).await?;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::node::Node;
 use crate::connector::failure::StreamFailure;
-use crate::connector::header::{Header, has_resumption};
+use crate::connector::header::{Header, Terms};
 use crate::port::sockets;
 use crate::wire::{Conversation, DialError, Patience, TlsFailure, Transport, ask_tcp};
 use crate::xmpp::Tree;
@@ -27,7 +27,7 @@ pub(in crate::connector) struct Opened {
     pub(in crate::connector) address: SocketAddr,
     pub(super) conversation: Conversation,
     pub(super) id: String,
-    pub(super) has_resumption: bool,
+    pub(super) terms: Terms,
 }
 
 #[derive(Debug)]
@@ -100,7 +100,7 @@ pub(super) async fn open(
     };
     let mut conversation = converse(transport, deadline);
     let exchanged = exchange_headers(&mut conversation, &header.open()).await;
-    let (id, has_resumption) = exchanged.map_err(|error| match error {
+    let (id, terms) = exchanged.map_err(|error| match error {
         AttemptError::Failed(cause) if node.address.tls.is_none() => {
             AttemptError::Failed(format!("{cause} (a listener with TLS needs --ca)"))
         }
@@ -111,7 +111,7 @@ pub(super) async fn open(
         address,
         conversation,
         id,
-        has_resumption,
+        terms,
     })
 }
 
@@ -196,11 +196,11 @@ pub(super) fn until(deadline: Instant) -> Patience {
     }
 }
 
-/// Returns the stream's id, and whether the node supports resumption.
+/// Returns the stream's id, and the node's terms.
 async fn exchange_headers(
     conversation: &mut Conversation,
     own: &str,
-) -> Result<(String, bool), AttemptError> {
+) -> Result<(String, Terms), AttemptError> {
     let not_a_listener = || AttemptError::Failed("this is not a component listener".to_owned());
     conversation.write(own.as_bytes()).await?;
     let header = loop {
@@ -216,5 +216,5 @@ async fn exchange_headers(
     if header.content_namespace.as_deref() != Some(COMPONENT_ACCEPT) {
         return Err(not_a_listener());
     }
-    Ok((header.id.unwrap_or_default(), has_resumption(&bytes)))
+    Ok((header.id.unwrap_or_default(), Terms::read(&bytes)))
 }

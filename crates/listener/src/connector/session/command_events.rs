@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use super::command::{Command, Permit, Socket};
 use super::elements::Elements;
 use super::inbound::Inbound;
-use super::{Intake, Phase, Session};
+use super::{Intake, Phase, Reading, Session};
+use crate::component::HANDSHAKE;
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::Header;
 use crate::xmpp::StanzaCondition;
@@ -49,8 +50,8 @@ impl Session {
     pub(in crate::connector) fn attach(&mut self, header: &Header) {
         if let Some(command) = &mut self.command {
             command.socket = Socket::Open;
-            self.input.restart(header.framer());
-            self.inbound.greet(b"<handshake/>");
+            self.input = Elements::new(header.framer());
+            self.inbound.greet(HANDSHAKE);
         }
     }
 
@@ -81,7 +82,7 @@ impl Session {
             });
         }
         self.inbound.close();
-        (self.intake, self.is_hung_up) = (Intake::Closed, true);
+        (self.intake, self.reading) = (Intake::Closed, Reading::Stopped);
         self.begin_close(now);
     }
 
@@ -101,7 +102,7 @@ impl Session {
         if let Some(command) = &mut self.command {
             (command.socket, command.parting) = (Socket::Absent, Some(parting));
         }
-        self.input.restart(self.header.framer());
+        self.input = Elements::new(self.header.framer());
         self.inbound.skip_partly_written();
     }
 

@@ -1,20 +1,22 @@
 //! Splits a stream's bytes into top-level elements.
 
+use std::borrow::Cow;
+
 use bytes::BytesMut;
 
 use super::fifo::Fifo;
 pub(super) use crate::component::RS;
-use crate::xmpp::xml::{Framer, Outcome};
-use crate::xmpp::{Stanza, StanzaCondition, StanzaKind, Tree, error_reply};
+use crate::xmpp::xml::{Framer, Outcome, XmlError, XmlErrorKind};
+use crate::xmpp::{Stanza, StanzaCondition, StanzaKind, Tree, error_in_place, error_reply};
 
 /// The namespace of XEP-0198.
 pub(in crate::connector) const SM: &str = "urn:xmpp:sm:3";
+/// The addresses of a faulty element are looked for in so many bytes.
+const MAX_START_TAG: usize = 4096;
 
 pub(super) struct Elements {
     framer: Framer,
     buffer: Fifo,
-    /// A reply to a node's ping was among them.
-    pub(super) has_ping_reply: bool,
 }
 
 /// One complete element.
@@ -31,13 +33,11 @@ impl Elements {
         Self {
             framer,
             buffer: Fifo::default(),
-            has_ping_reply: false,
         }
     }
 
-    /// Continues with another stream of the same component.
-    pub(super) fn restart(&mut self, framer: Framer) {
-        (self.framer, self.buffer) = (framer, Fifo::default());
+    pub(super) fn set_max_size(&mut self, bytes: Option<u32>) {
+        self.framer.limits.max_stanza_size = bytes.unwrap_or(u32::MAX);
     }
 
     /// Appends `bytes` and passes each complete element to `each`.
@@ -46,7 +46,6 @@ impl Elements {
         let (buffer, mut found) = (self.buffer.as_slice(), Vec::new());
         let progress = self.framer.read_elements(buffer, usize::MAX, &mut found);
         for stanza in &found {
-            self.has_ping_reply |= crate::component::PingReply::of(buffer, stanza).is_some();
             each(&Element {
                 framer: &self.framer,
                 buffer,
@@ -61,6 +60,16 @@ impl Elements {
     pub(super) fn incomplete(&self) -> &[u8] {
         self.buffer.as_slice()
     }
+
+    /// If the element that exceeds a limit is an iq response, the error that its requester gets instead (contract V5).
+    pub(super) fn substitute(&mut self, error: &XmlError) -> Option<BytesMut> {
+        let rest = Some(self.buffer.as_slice()).filter(|it| it.starts_with(b"<"));
+        let rest = rest.filter(|_| error.kind == XmlErrorKind::Policy)?;
+        let head = rest.get(..MAX_START_TAG).unwrap_or(rest);
+        let ((bytes, head), mut out) = (self.framer.without_content(head)?, BytesMut::new());
+        let condition = StanzaCondition::PolicyViolation;
+        error_in_place(&bytes, &head, condition, &error.text, &mut out).then_some(out)
+    }
 }
 
 impl Element<'_> {
@@ -68,11 +77,15 @@ impl Element<'_> {
         self.stanza.span.of(self.buffer)
     }
 
-    /// The element with the prefixes and the language that it inherits from its stream's header.
-    pub(super) fn standalone(&self) -> BytesMut {
+    /// The element with the prefixes and the language that it inherits from its stream's header. A hazardous one stays
+    /// as it is, because that could multiply its size.
+    pub(super) fn standalone(&self) -> (Cow<'_, [u8]>, Stanza) {
+        if !self.framer.needs_rewrite(self.stanza) && !self.stanza.is_stream_error() {
+            return (self.buffer.into(), *self.stanza);
+        }
         let mut alone = BytesMut::new();
-        self.framer.rewrite(self.buffer, self.stanza, &mut alone);
-        alone
+        let stanza = self.framer.rewrite(self.buffer, self.stanza, &mut alone);
+        (Vec::from(alone).into(), stanza)
     }
 
     /// The element, if it is a stream error or belongs to the resumption protocol. All others count as stanzas.
@@ -80,15 +93,15 @@ impl Element<'_> {
         if self.stanza.kind != StanzaKind::Other {
             return None;
         }
-        Tree::read(&self.standalone())
+        let (buffer, stanza) = self.standalone();
+        Tree::read(stanza.span.of(&buffer))
             .filter(|tree| self.stanza.is_stream_error() || [SM, RS].contains(&tree.namespace()))
     }
 
     /// The error reply. Empty for errors and iq results.
     pub(super) fn bounce(&self, condition: StanzaCondition, text: &str) -> BytesMut {
-        let (mut alone, mut reply) = (BytesMut::new(), BytesMut::new());
-        let stanza = self.framer.rewrite(self.buffer, self.stanza, &mut alone);
-        error_reply(&alone, &stanza, condition, Some(text), &mut reply);
+        let ((buffer, stanza), mut reply) = (self.standalone(), BytesMut::new());
+        error_reply(&buffer, &stanza, condition, Some(text), &mut reply);
         reply
     }
 }

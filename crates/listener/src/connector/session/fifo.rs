@@ -30,6 +30,11 @@ impl Fifo {
         self.bytes.extend_from_slice(bytes);
     }
 
+    /// Keeps only the first `count` bytes.
+    pub(super) fn truncate(&mut self, count: usize) {
+        self.bytes.truncate(self.start + count);
+    }
+
     /// Removes the first `count` bytes.
     pub(super) fn consume(&mut self, count: usize) {
         self.start += count.min(self.len());

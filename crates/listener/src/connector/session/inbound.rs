@@ -14,14 +14,16 @@ pub(super) struct Inbound {
     bytes: Fifo,
     /// The total written to the component.
     written: u64,
-    /// The next write ends here, if that lies ahead.
-    write_boundary: u64,
+    /// The size of the latest series of errors, and where it ends.
+    errors: (usize, u64),
     /// Where each stanza of the current connection ends that is not completely written.
     ends: VecDeque<u64>,
     /// The stanzas of the current connection that can be acknowledged, modulo 2³².
     taken: u32,
     /// No further stanza of the current connection will be acknowledged, so the node bounces them.
     is_closed: bool,
+    /// The component may have closed its socket, so written stanzas do not count yet.
+    is_in_doubt: bool,
     pub(super) repeats: Repeats,
     /// For a command, which may reconnect: the start of the first unwritten piece, followed by the end of each.
     boundaries: Option<VecDeque<u64>>,
@@ -94,10 +96,38 @@ impl Inbound {
         }
     }
 
-    /// Queues bytes that share no write with later ones.
-    pub(super) fn push_separately(&mut self, bytes: &[u8]) {
-        self.push(bytes);
-        self.write_boundary = self.end();
+    /// Queues an error, from the node or of the connector's own.
+    pub(super) fn push_error(&mut self, error: &[u8]) {
+        let (size, end) = self.errors;
+        let unread = if self.written < end { size } else { 0 };
+        self.push(error);
+        self.errors = (unread + error.len(), self.end());
+    }
+
+    /// An upper bound on the bytes of the errors that the component has not read.
+    pub(super) fn unread_errors(&self) -> usize {
+        let (size, end) = self.errors;
+        size.min(end.saturating_sub(self.written) as usize)
+    }
+
+    /// Drops the stanzas that the node bounces because they were not taken. The first may be partly written, and stays.
+    pub(super) fn drop_untaken(&mut self) {
+        if let Some(end) = self.ends.iter().find(|it| **it >= self.written)
+            && self.boundaries.is_none()
+        {
+            self.bytes.truncate((end - self.written) as usize);
+        }
+        self.close();
+    }
+
+    pub(super) fn set_in_doubt(&mut self, is_in_doubt: bool) {
+        self.is_in_doubt = is_in_doubt;
+        self.count_taken();
+    }
+
+    /// Whether the node waits for the component to take a stanza.
+    pub(super) fn has_untaken(&self) -> bool {
+        !self.ends.is_empty()
     }
 
     /// Queues a stanza from the node.
@@ -108,8 +138,10 @@ impl Inbound {
             }
             return;
         }
-        if !self.repeats.is_repeat(element.buffer, element.stanza, now) {
-            self.push(element.bytes());
+        match &*element.stanza.type_in(element.buffer) {
+            _ if self.repeats.is_repeat(element.buffer, element.stanza, now) => {}
+            "error" => self.push_error(element.bytes()),
+            _ => self.push(element.bytes()),
         }
         self.ends.push_back(self.end());
         self.count_taken();
@@ -128,13 +160,9 @@ impl Inbound {
     }
 
     pub(super) fn unwritten(&self) -> &[u8] {
-        if !self.greeting.is_empty() {
-            return self.greeting;
-        }
-        let bytes = self.bytes.as_slice();
-        match self.write_boundary.saturating_sub(self.written) {
-            0 => bytes,
-            length => &bytes[..length as usize],
+        match self.greeting {
+            [] => self.bytes.as_slice(),
+            greeting => greeting,
         }
     }
 
@@ -158,7 +186,7 @@ impl Inbound {
     }
 
     fn count_taken(&mut self) {
-        while self.ends.pop_front_if(|end| *end <= self.written).is_some() {
+        while !self.is_in_doubt && self.ends.pop_front_if(|end| *end <= self.written).is_some() {
             self.taken = self.taken.wrapping_add(1);
         }
     }

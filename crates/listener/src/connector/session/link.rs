@@ -16,9 +16,7 @@ use crate::xmpp::Tree;
 /// Further stanzas stay in the queue while this much is unwritten.
 const MAX_UNWRITTEN: usize = 64 * 1024;
 /// One stalled receiver delays all acknowledgements, so this is large enough for other traffic to continue.
-const MAX_UNACKNOWLEDGED: usize = 16 * 1024 * 1024;
-/// An incomplete stanza above this size is passed on in pieces, so that the node can apply its size limit.
-pub(super) const LARGE_STANZA: usize = 1024 * 1024;
+pub(super) const MAX_UNACKNOWLEDGED: usize = 16 * 1024 * 1024;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// An acknowledgement is sent after this delay, or once the component has taken `ACK_BYTES`.
 const ACK_DELAY: Duration = Duration::from_millis(15);
@@ -38,6 +36,8 @@ enum Stage {
     Pausing,
     /// `<paused/>` is queued.
     Paused,
+    /// `<end/>` is queued. The node flushes its stanzas, and still needs their acknowledgement.
+    Ending,
     /// The stream's end tag is queued.
     Closed,
 }
@@ -108,6 +108,11 @@ impl Link {
 
     pub(super) fn is_closed(&self) -> bool {
         self.stage == Stage::Closed
+    }
+
+    /// Whether the node has been told to end the instance.
+    pub(super) const fn is_ending(&self) -> bool {
+        matches!(self.stage, Stage::Ending | Stage::Closed)
     }
 
     pub(super) const fn is_silent(&self) -> bool {
@@ -206,7 +211,7 @@ impl Link {
         }
     }
 
-    /// Queues waiting stanzas, and then `incomplete` if it is large.
+    /// Queues waiting stanzas, and then the start of an `incomplete` one.
     pub(super) fn send_stanzas(&mut self, outbound: &mut Outbound, incomplete: &[u8]) {
         while self.unwritten.len() < MAX_UNWRITTEN && !self.is_closed() {
             let may_begin = self.stage == Stage::Open
@@ -216,7 +221,7 @@ impl Link {
                 return;
             }
             let Some(stanza) = outbound.send() else {
-                if incomplete.len() > LARGE_STANZA {
+                if incomplete.len() > self.begun {
                     self.unwritten.push(&incomplete[self.begun..]);
                     self.begun = incomplete.len();
                 }
@@ -260,9 +265,22 @@ impl Link {
         }
     }
 
-    /// Ends the instance, unless the node may still return stanzas in a move.
+    /// Ends the instance, and asks for the stanzas that are queued for it. Does nothing during a move.
+    pub(super) fn end(&mut self, fault: Option<&StreamFailure>) {
+        if self.stage == Stage::Open {
+            self.stage = Stage::Ending;
+            match fault {
+                Some(fault) => self.unwritten.push(&fault.to_end_element()),
+                None => self
+                    .unwritten
+                    .push(format!("<end xmlns='{RS}'/>").as_bytes()),
+            }
+        }
+    }
+
+    /// Ends the instance and the stream, unless the node may still return stanzas in a move.
     pub(super) fn close(&mut self, end_tag: &str, inbound: &mut Inbound, now: Instant) {
-        if self.stage != Stage::Open {
+        if !matches!(self.stage, Stage::Open | Stage::Ending) {
             return;
         }
         if self.can_send_controls() {
@@ -290,7 +308,7 @@ impl Link {
         deadlines.into_iter().flatten().min()
     }
 
-    fn can_send_controls(&self) -> bool {
+    pub(super) fn can_send_controls(&self) -> bool {
         self.is_resumable && self.begun == 0 && !self.is_closed()
     }
 

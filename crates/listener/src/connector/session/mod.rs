@@ -5,6 +5,7 @@
 
 mod command;
 mod command_events;
+mod component_events;
 mod elements;
 mod fifo;
 mod inbound;
@@ -21,17 +22,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use self::command::Command;
 pub(super) use self::command::Permit;
-use self::command::{Command, Socket};
 use self::elements::Elements;
 pub(super) use self::elements::SM;
 use self::inbound::Inbound;
-use self::link::{LARGE_STANZA, Link};
+use self::link::Link;
 use self::outbound::Outbound;
 use super::failure::StreamFailure;
-use super::header::Header;
+use super::header::{Header, Terms};
+use crate::component::PingKey;
 use crate::xmpp::StanzaCondition;
-use crate::xmpp::xml::{Framer, Outcome};
+use crate::xmpp::xml::Framer;
 
 /// The node limits unacknowledged bytes. This bounds what adds up over several connections and moves.
 const MAX_INBOUND: usize = 32 * 1024 * 1024;
@@ -41,12 +43,10 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 const PLAIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a stopping connector tries to hand the waiting stanzas to a node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long it first waits for the node's acknowledgement, which follows the bounces of the last stanzas.
+/// Without `<end/>`, how long a closing session waits for the node's acknowledgement, which follows its last bounces.
 const LAST_ACK_TIMEOUT: Duration = Duration::from_millis(500);
 /// A session without a node ends once the component's socket has shown no backlog for this long.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
-/// A read of this size indicates a backlog.
-const BACKLOG_READ: usize = 4096;
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NOT_DELIVERED: &str = "the connector has no connection to a node";
@@ -59,6 +59,7 @@ pub(super) struct Accepted {
     pub(super) input: Vec<u8>,
     /// `None` for a plain XEP-0114 stream.
     pub(super) token: Option<String>,
+    pub(super) terms: Terms,
 }
 
 /// Why the session needs a node.
@@ -75,6 +76,17 @@ enum Intake {
     Forward,
     Bounce,
     Closed,
+}
+
+/// Whether the component still reads. A socket that is closed and one that is only shut down for writing differ only
+/// in that the first responds to a write with a reset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    Open,
+    /// It has stopped writing. Without a reset by this time, it is half-closed.
+    InDoubt(Instant),
+    HalfClosed,
+    Stopped,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,12 +109,17 @@ pub(super) struct Session {
     phase: Phase,
     input: Elements,
     intake: Intake,
-    /// The component has closed its socket, so it may never read what is written to it.
-    is_hung_up: bool,
+    reading: Reading,
+    /// Since when the component has taken nothing of what waits for it.
+    stalled_since: Option<Instant>,
     inbound: Inbound,
     outbound: Outbound,
     link: Option<(Link, Elements)>,
     token: Option<String>,
+    /// Those of the latest node.
+    terms: Terms,
+    ping_key: Option<PingKey>,
+    has_replied_to_ping: bool,
     /// Why the last connection ended, or why the last attempt failed.
     cause: String,
     offline_since: Option<Instant>,
@@ -113,12 +130,12 @@ pub(super) struct Session {
     keepalive_at: Instant,
     /// The error that ends the component's stream. The first one wins.
     failure: Option<StreamFailure>,
+    /// That error is the component's fault.
+    is_at_fault: bool,
     undelivered: usize,
     /// Present if the connector runs the component.
     command: Option<Command>,
 }
-
-// === the component ===
 
 impl Session {
     /// The component has proved its secret and waits for `<handshake/>`.
@@ -129,11 +146,15 @@ impl Session {
             timeout,
             phase: Phase::Starting,
             intake: Intake::Forward,
-            is_hung_up: false,
+            reading: Reading::Open,
+            stalled_since: None,
             inbound: Inbound::default(),
             outbound: Outbound::default(),
             link: None,
             token: None,
+            terms: Terms::default(),
+            ping_key: None,
+            has_replied_to_ping: false,
             cause: "no response".to_owned(),
             offline_since: Some(now),
             close_by: None,
@@ -141,6 +162,7 @@ impl Session {
             handshakes: 0,
             keepalive_at: now + KEEPALIVE,
             failure: None,
+            is_at_fault: false,
             undelivered: 0,
             command: None,
         }
@@ -150,99 +172,9 @@ impl Session {
         self.command.is_some()
     }
 
-    /// False means backpressure.
-    pub(super) fn wants_component_input(&self) -> bool {
-        let incomplete = self.input.incomplete().len();
-        let waiting = self.outbound.waiting().len() + incomplete - self.begun();
-        let has_room = waiting <= LARGE_STANZA && self.inbound.len() < MAX_INBOUND;
-        let is_hung_up = self.is_hung_up || self.socket() == Some(Socket::HungUp);
-        self.intake != Intake::Closed && (has_room || is_hung_up)
-    }
-
-    pub(super) fn component_input(&mut self, bytes: &[u8], now: Instant) {
-        if let Phase::Bouncing { until, limit } = &mut self.phase
-            && bytes.len() >= BACKLOG_READ
-        {
-            *until = (now + BACKLOG_PAUSE).min(*limit);
-        }
-        let mut is_begun = self.is_within_stanza();
-        let may_detach = self.may_detach();
-        let outcome = self.input.read(bytes, |element| match self.intake {
-            Intake::Closed => {}
-            _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
-            _ if element.stanza.is_stream_error() => self.intake = Intake::Closed,
-            Intake::Bounce => {
-                self.undelivered += 1;
-                let condition = StanzaCondition::RemoteServerTimeout;
-                self.inbound.push(&element.bounce(condition, NOT_DELIVERED));
-            }
-            // The node would take these for the connector's.
-            Intake::Forward if element.as_control().is_some() => {
-                if self.phase == Phase::Running {
-                    let (condition, text) = (StanzaCondition::BadRequest, "this is not a stanza");
-                    self.inbound.push(&element.bounce(condition, text));
-                }
-            }
-            // The node has not seen the command's header.
-            Intake::Forward if may_detach => self.outbound.push(&element.standalone()),
-            Intake::Forward => self.outbound.push(element.bytes()),
-        });
-        let mut failure = None;
-        match outcome {
-            Outcome::More | Outcome::Limit => {}
-            Outcome::End => self.intake = Intake::Closed,
-            Outcome::Error(error) => {
-                self.intake = Intake::Closed;
-                let condition = error.kind.condition().into();
-                failure = Some(StreamFailure::new(condition, error.to_string()));
-            }
-        }
-        if may_detach && self.intake == Intake::Closed {
-            self.detach(failure, now);
-        } else if let Some(failure) = failure {
-            self.fail_with(failure);
-        }
-    }
-
-    /// The component has closed its socket. Input may still be unread.
-    pub(super) fn component_hung_up(&mut self) {
-        if let Some(command) = &mut self.command {
-            command.socket = Socket::HungUp;
-            return;
-        }
-        self.is_hung_up = true;
-        if self.token.is_some() {
-            self.inbound.close();
-        }
-        if self.phase == Phase::Starting {
-            self.end();
-        }
-    }
-
-    /// The component's input has ended.
-    pub(super) fn component_closed(&mut self, now: Instant) {
-        if self.may_detach() {
-            return self.detach(None, now);
-        }
-        self.intake = Intake::Closed;
-        self.component_hung_up();
-    }
-
-    pub(super) fn for_component(&self) -> &[u8] {
-        match self.socket() {
-            None | Some(Socket::Open) => self.inbound.unwritten(),
-            Some(Socket::Absent | Socket::HungUp) => &[],
-        }
-    }
-
-    pub(super) fn wrote_to_component(&mut self, count: usize, now: Instant) {
-        self.inbound.wrote(count);
-        self.keepalive_at = now + KEEPALIVE;
-    }
-
     /// Whether the session only has to end its instance.
     pub(super) fn is_closing(&self) -> bool {
-        self.phase == Phase::Running && (self.is_hung_up || self.intake != Intake::Forward)
+        self.is_active() && (self.reading != Reading::Open || self.intake != Intake::Forward)
     }
 
     /// The connector is shutting down.
@@ -263,11 +195,6 @@ impl Session {
         }
     }
 
-    /// Whether the end of the component's stream leaves the instance running.
-    fn may_detach(&self) -> bool {
-        self.has_command() && self.intake == Intake::Forward
-    }
-
     /// Whether the node has the start of a stanza whose end has not arrived.
     fn is_within_stanza(&self) -> bool {
         self.begun() > 0 && self.outbound.waiting().is_empty()
@@ -285,6 +212,7 @@ impl Session {
     pub(super) fn advance(&mut self, now: Instant) {
         self.await_ack_until.take_if(|until| now >= *until);
         self.acknowledge_waiting();
+        self.check_reading(now);
         self.advance_link(now);
         let is_offline = matches!(self.need(), Some(Need::Disconnected | Need::Silent));
         self.offline_since = is_offline.then(|| self.offline_since.unwrap_or(now));
@@ -308,22 +236,35 @@ impl Session {
     }
 
     fn advance_link(&mut self, now: Instant) {
-        let is_reading = self.wants_node_input();
+        let (is_reading, max_buffered) = (self.wants_node_input(), self.max_buffered());
         let Some((link, _)) = &mut self.link else {
             return;
         };
-        if !is_reading {
+        // A node that only waits for the last acknowledgement sends no heartbeats.
+        if !is_reading || link.is_ending() && self.inbound.has_untaken() {
             link.heard(now);
         }
         link.expire(now);
-        let incomplete = match self.intake {
-            Intake::Forward => self.input.incomplete(),
-            Intake::Bounce | Intake::Closed => &[],
+        let incomplete = match self.input.incomplete() {
+            start if self.intake == Intake::Forward && start.len() > max_buffered => start,
+            _ => &[],
         };
         link.send_stanzas(&mut self.outbound, incomplete);
-        let awaits_ack = self.await_ack_until.is_some() && self.outbound.sent_count() > 0;
-        if self.intake != Intake::Forward && self.outbound.waiting().is_empty() && !awaits_ack {
-            link.close(&self.header.end_tag(), &mut self.inbound, now);
+        if self.intake != Intake::Forward && self.outbound.waiting().is_empty() {
+            let can_flush = self.terms.is_revised && link.can_send_controls();
+            let fault = self.failure.as_ref().filter(|_| self.is_at_fault);
+            let awaits_ack = self.await_ack_until.is_some() && self.outbound.sent_count() > 0;
+            match self.reading {
+                Reading::InDoubt(_) if link.is_resumable => {}
+                Reading::Open | Reading::HalfClosed if can_flush => link.end(fault),
+                _ if awaits_ack => {}
+                _ => {
+                    if can_flush && fault.is_some() {
+                        link.end(fault);
+                    }
+                    link.close(&self.header.end_tag(), &mut self.inbound, now);
+                }
+            }
         }
         link.send_controls(&mut self.inbound, now);
         if let Some(limit) = self.command.as_ref().and_then(|it| it.drain) {
@@ -341,7 +282,8 @@ impl Session {
             Phase::Starting | Phase::Ended => None,
         };
         let link = self.link.as_ref().and_then(|(link, _)| link.deadline());
-        [own, link, self.await_ack_until, self.give_up_at()]
+        let (reading, give_up) = (self.reading_deadline(), self.give_up_at());
+        [own, link, reading, self.await_ack_until, give_up]
             .into_iter()
             .flatten()
             .min()
@@ -412,7 +354,7 @@ impl Session {
         match self.phase {
             Phase::Ended => return,
             // Nothing may precede `<handshake/>`.
-            Phase::Starting => {}
+            Phase::Starting => self.inbound = Inbound::default(),
             Phase::Running | Phase::Bouncing { .. } => self.bounce_outbound(),
         }
         self.phase = Phase::Ended;

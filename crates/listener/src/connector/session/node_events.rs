@@ -2,9 +2,11 @@
 
 use tokio::time::Instant;
 
+use super::component_events::{MAX_ERRORS, ROUND_TRIP};
 use super::elements::{Elements, RS};
 use super::link::Link;
-use super::{Accepted, Intake, MAX_INBOUND, Need, Phase, Session};
+use super::{Accepted, Intake, MAX_INBOUND, Need, Phase, Reading, Session};
+use crate::component::{HANDSHAKE, PingKey, ResumeToken};
 use crate::connector::failure::StreamFailure;
 use crate::xmpp::xml::Outcome;
 
@@ -45,24 +47,34 @@ impl Session {
     pub(in crate::connector) fn accepted(&mut self, accepted: Accepted, now: Instant) {
         match self.phase {
             Phase::Starting if self.has_command() => {}
-            Phase::Starting => self.inbound.push_separately(b"<handshake/>"),
+            Phase::Starting => {
+                self.inbound.greet(HANDSHAKE);
+                self.close_by = None;
+                if let Reading::InDoubt(until) = &mut self.reading {
+                    *until = now + ROUND_TRIP;
+                }
+            }
             Phase::Running => self.inbound.repeats.expect(now),
             Phase::Bouncing { .. } | Phase::Ended => return,
         }
         let is_resumption = self.token.is_some();
         self.phase = Phase::Running;
-        self.token = accepted.token;
+        (self.token, self.terms) = (accepted.token, accepted.terms);
+        let token = self.token.as_deref().and_then(ResumeToken::from_hex);
+        self.ping_key = token.as_ref().map(PingKey::of);
         self.inbound.restart();
-        if self.is_hung_up {
+        if self.reading == Reading::Stopped {
             self.inbound.close();
         }
         let mut link = Link::new(self.token.is_some(), &self.outbound, now);
-        if self.input.has_ping_reply && link.is_resumable {
+        if self.has_replied_to_ping && link.is_resumable {
             let responsive = format!("<responsive xmlns='{RS}'/>");
             link.unwritten.push(responsive.as_bytes());
         }
         link.may_be_fenced = std::mem::take(&mut self.handshakes) > 1 && is_resumption;
         self.link = Some((link, Elements::new(accepted.framer)));
+        // The start of a stanza may already exceed this node's limit.
+        self.component_input(&[], now);
         self.node_input(&accepted.input, now);
         if self.has_command() && self.token.is_none() && self.is_active() {
             let text = "A command needs cluster version 4 and a quorum";
@@ -84,9 +96,13 @@ impl Session {
         self.link.is_some()
     }
 
-    pub(in crate::connector) const fn wants_node_input(&self) -> bool {
+    pub(in crate::connector) fn wants_node_input(&self) -> bool {
         match self.token {
-            Some(_) => self.inbound.len() < MAX_INBOUND,
+            _ if self.reading == Reading::Stopped => true,
+            // A node does not hold back bounces for their acknowledgement.
+            Some(_) => {
+                self.inbound.len() < MAX_INBOUND && self.inbound.unread_errors() <= MAX_ERRORS
+            }
             None => self.inbound.len() < MAX_PLAIN_INBOUND,
         }
     }
@@ -111,6 +127,9 @@ impl Session {
         match (failure, outcome) {
             (Some(failure), _) => {
                 let is_fence = failure.is_conflict() && link.may_be_fenced;
+                if failure.is_timeout() && link.is_resumable {
+                    self.inbound.drop_untaken();
+                }
                 if link.is_resumable
                     && (failure.is_temporary() || is_fence)
                     && !failure.is_timeout()
@@ -120,7 +139,7 @@ impl Session {
                 self.fail_with(failure);
                 self.node_ended();
             }
-            (None, Outcome::End) if link.is_closed() || !link.is_resumable => self.node_ended(),
+            (None, Outcome::End) if link.is_ending() || !link.is_resumable => self.node_ended(),
             (None, Outcome::End) => self.node_lost("the node ended the stream".to_owned(), now),
             (None, Outcome::Error(error)) => self.node_lost(format!("invalid XML: {error}"), now),
             (None, Outcome::More | Outcome::Limit) => {}

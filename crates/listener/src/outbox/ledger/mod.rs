@@ -376,6 +376,11 @@ impl Ledger {
         }
     }
 
+    /// Stops waiting for the acknowledgement of the written replies, which cannot bounce. True if there were any.
+    pub(crate) fn forget_replies(&mut self) -> bool {
+        self.retained.as_mut().is_some_and(|it| it.forget_replies())
+    }
+
     /// True if no completely written delivery awaits an acknowledgement.
     pub(crate) fn is_acknowledged(&self) -> bool {
         self.retained_size() == 0
@@ -384,6 +389,11 @@ impl Ledger {
     /// The bytes that are charged to the account.
     pub(crate) fn retained_size(&self) -> usize {
         self.retained.as_ref().map_or(0, |it| it.size())
+    }
+
+    /// The size of the largest retained delivery. It looks at each.
+    pub(crate) fn largest_retained(&self) -> usize {
+        self.retained.as_ref().map_or(0, |it| it.largest())
     }
 
     /// True if another node waits for the acknowledgement of written bytes.

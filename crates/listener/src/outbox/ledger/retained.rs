@@ -73,6 +73,11 @@ impl Retained {
         self.size
     }
 
+    /// The size of the largest delivery. It looks at each.
+    pub(super) fn largest(&self) -> usize {
+        self.entries.iter().map(Entry::size).max().unwrap_or(0)
+    }
+
     pub(super) const fn has_receipts(&self) -> bool {
         self.receipts > 0
     }
@@ -110,6 +115,21 @@ impl Retained {
             }
         }
         self.copies.drain(..copied);
+        self.share.set(self.size);
+        self.size < before
+    }
+
+    /// Drops the replies. True if there were any.
+    pub(super) fn forget_replies(&mut self) -> bool {
+        let (before, mut copies) = (self.size, std::mem::take(&mut self.copies));
+        self.entries.retain(|entry| {
+            let copy = copies.drain(..entry.copied);
+            match entry.delivery.is_reply() {
+                true => self.size -= entry.size(),
+                false => self.copies.extend(copy),
+            }
+            !entry.delivery.is_reply()
+        });
         self.share.set(self.size);
         self.size < before
     }

@@ -239,7 +239,7 @@ impl<F: ServerRouter> Connection<F> {
             let close = Close {
                 farewell: &farewell,
                 late,
-                count_timeout: Duration::ZERO,
+                count_timeout: ready(()),
                 tcp_timeout: ready(()),
             };
             close_stream(finished, reader, close, ready).await;

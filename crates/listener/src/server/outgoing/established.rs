@@ -262,7 +262,7 @@ impl Listening {
                 Some(_) => LateInput::Discard,
                 None => LateInput::Route,
             },
-            count_timeout: LAST_COUNT,
+            count_timeout: async { sleep(LAST_COUNT).await },
             tcp_timeout: abandon.run_until_cancelled(sleep(LAST_ACK)),
         };
         StreamEnd {

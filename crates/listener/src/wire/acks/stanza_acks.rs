@@ -23,6 +23,8 @@ const STALL: Duration = Duration::from_secs(1);
 const BEHIND: Duration = Duration::from_millis(100);
 /// The window is this many times larger then. Otherwise two clients that block each other would deadlock.
 const WINDOW_WHEN_BEHIND: usize = 4;
+/// Only a single stanza makes a delivery larger than this.
+const HUGE: usize = 512 * 1024;
 
 pub(crate) fn request_element() -> Bytes {
     Bytes::from_static(b"<r xmlns='urn:xmpp:sm:3'/>")
@@ -264,17 +266,23 @@ impl StanzaAcks {
             }
             turn.wake_at(state.requests.due(&state.policy, written, now));
         }
-        let mut window = state.policy.window;
+        let (retained, budget) = (ledger.retained_size(), outbox.account().window());
+        let mut window = state.policy.window.min(budget);
         if state.is_reader_behind(now) {
-            window *= WINDOW_WHEN_BEHIND;
+            window = (state.policy.window * WINDOW_WHEN_BEHIND).min(budget);
+            // Acknowledgements wait behind whole stanzas, so the window must hold several, whatever their size.
+            let largest = (retained >= window).then(|| ledger.largest_retained());
+            if let Some(largest) = largest.filter(|it| *it > HUGE) {
+                window = (state.policy.window + largest) * WINDOW_WHEN_BEHIND;
+            }
             // A client that blocks the reader by ignoring its bounces has no excuse.
             if !outbox.is_overfull() {
                 state.requests.excuse(now);
             }
-        } else if ledger.retained_size() >= window && state.client.is_some() {
-            turn.wake_at(Some(now + BEHIND));
+        } else if retained >= state.policy.window && state.client.is_some() {
+            turn.wake_at(Some(state.busy_since.unwrap_or(now) + BEHIND));
         }
-        turn.is_window_full = ledger.retained_size() >= window.min(outbox.account().window());
+        turn.is_window_full = retained >= window;
         let deadline = state.requests.deadline(&state.policy);
         state.is_overdue |= deadline.is_some_and(|deadline| deadline <= now);
         turn.is_overdue = state.is_overdue;

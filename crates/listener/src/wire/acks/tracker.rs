@@ -16,6 +16,7 @@ use super::sampler::{Peer, Sampler};
 use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
 use super::window;
+use crate::meter::Holdup;
 use crate::outbox::{Delivery, Ledger, Outbox, Share, Sink};
 use crate::wire::transport::{WriteHalf, ask_tcp, bytes_taken};
 
@@ -272,6 +273,13 @@ impl AckTracker {
             counted.is_window_full = turn.is_window_full;
             if !turn.output.is_empty() {
                 ledger.push(Delivery::reply(turn.output.into(), 0));
+            }
+            // The reader waits for these replies to drain, so it cannot reach their acknowledgement.
+            if turn.is_window_full
+                && outbox.meter().holdup() == Some(Holdup::Replies)
+                && ledger.forget_replies()
+            {
+                continue;
             }
             if self.active.is_none() && ledger.is_acknowledged() {
                 ledger.shrink();

@@ -127,8 +127,14 @@ async fn invalid_protocol_elements_end_the_instance() {
 async fn a_client_that_acknowledges_nothing_is_stuck() {
     let fixture = Fixture::configured(|it| it.write_timeout = Duration::from_millis(700)).await;
     let mut sender = fixture.connect("a.example").await;
-    let _client = fixture.enable("b.example").await;
+    let mut client = fixture.enable("b.example").await;
     sender.send(message("a.example", "b.example", 7)).await;
+    assert_eq!(number(&client.significant().await), 7);
+    let error = client.significant().await;
+    assert!(
+        error.contains("<connection-timeout ") && error.contains("write_timeout"),
+        "{error}"
+    );
     let bounce = sender.element().await;
     assert!(number(&bounce) == 7 && bounce.contains("remote-server-timeout"));
     assert_eq!(fixture.released("b.example").await, None);

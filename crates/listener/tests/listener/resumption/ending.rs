@@ -3,7 +3,7 @@ use std::sync::Arc;
 use switchyard_listener::{CloseReason, Secret, Secrets};
 
 use super::*;
-use crate::client::{message, number};
+use crate::client::{Event, message, number};
 
 #[tokio::test]
 async fn the_cause_of_the_end_decides_whether_the_instance_is_kept() {
@@ -171,4 +171,35 @@ async fn a_client_that_does_not_pause_gets_no_final_acknowledgement() {
     };
     assert!(error.contains("system-shutdown"), "{error}");
     assert_eq!(fixture.released("a.example").await, Some(Suspension::Moved));
+}
+
+#[tokio::test]
+async fn contract_s10_after_end_the_role_passes_on_and_the_queue_is_flushed() {
+    let fixture = Fixture::start().await;
+    for (end, error) in [
+        (format!("<end {RS}/>"), None),
+        (
+            format!("<end {RS} condition='bad-format'>why</end>"),
+            Some("bad-format"),
+        ),
+    ] {
+        let own = format!("c{}.example", end.len());
+        let mut client = fixture.enable(&own).await;
+        let [before, after] = [1, 2].map(|it| message(&own, &own, it));
+        client.send(format!("{before}{end}{after}")).await;
+        assert_eq!(fixture.released(&own).await, None);
+        assert_eq!(client.significant().await, before);
+        client.send(ack(1)).await;
+        if let Some(condition) = error {
+            client.expect_error(condition).await;
+            continue;
+        }
+        while let Event::Element(element) = client.next().await {
+            assert!(
+                element == REQUEST || count_of(&element).is_some(),
+                "{element}"
+            );
+        }
+    }
+    assert_eq!(fixture.metrics.undelivered(), 0);
 }

@@ -1,8 +1,10 @@
 //! Pings (XEP-0199) that find a hung instance (contract B6).
 //!
 //! A component handles its stream in order, so a reply shows that it has handled all earlier stanzas. The reader passes
-//! replies to [`Pings`], `writing` puts pings between the stanzas, and `watchdog` measures the silence.
+//! replies to [`Pings`], `writing` puts pings between the stanzas, and `watchdog` measures the silence. `id` tells replies
+//! from other responses.
 
+mod id;
 mod schedule;
 mod watchdog;
 mod writing;
@@ -18,35 +20,11 @@ use memchr::memmem;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub(crate) use self::id::{PingKey, PingReply};
 use self::schedule::{Position, Schedule};
 use crate::outbox::{Delivery, OutboxAccount, Unconfirmed};
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
-
-const ID_PREFIX: &str = "switchyard-ping-";
-
-/// The ping that a stanza replies to.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Reply {
-    connection: u64,
-    number: u64,
-}
-
-impl Reply {
-    /// Recognises replies to the pings of any connection, because an instance can resume before it replies.
-    #[inline]
-    pub(crate) fn of(buffer: &[u8], stanza: &Stanza) -> Option<Self> {
-        let id = stanza.id.filter(|_| stanza.kind == StanzaKind::Iq)?;
-        let id = id.of(buffer).strip_prefix(ID_PREFIX.as_bytes())?;
-        let (connection, number) = str::from_utf8(id).ok()?.split_once('-')?;
-        let is_response = matches!(&*stanza.type_in(buffer), "result" | "error");
-        Some(Self {
-            connection: u64::from_str_radix(connection, 16).ok()?,
-            number: number.parse().ok()?,
-        })
-        .filter(|_| is_response && connection.len() == 16)
-    }
-}
 
 /// Whether a resumed client says that its component has replied to a ping.
 pub(super) fn is_responsive(buffer: &[u8], element: &Stanza) -> bool {
@@ -58,8 +36,9 @@ pub(super) fn is_responsive(buffer: &[u8], element: &Stanza) -> bool {
 
 /// The pings of one connection.
 pub(super) struct Pings {
-    /// A random number in the id of each ping.
-    connection: u64,
+    key: PingKey,
+    /// The number in the id of the first ping. It is random, so that the instance's other connections use other ids.
+    first: u64,
     /// What follows the id.
     tail: String,
     state: Mutex<State>,
@@ -76,6 +55,8 @@ struct State {
     is_off: bool,
     /// Replies may be waiting where the node does not read them.
     is_blocked: bool,
+    /// The node is stopping, and the instance has not failed its last check.
+    is_excused: bool,
     writer: Option<Waker>,
 }
 
@@ -85,6 +66,7 @@ impl Pings {
     pub(super) fn new(
         component: &Component,
         hosts: &[Domain],
+        key: PingKey,
         timeout: Duration,
         account: Arc<OutboxAccount>,
     ) -> Arc<Self> {
@@ -100,13 +82,15 @@ impl Pings {
             String::from_utf8_lossy(&escaped).into_owned()
         });
         Arc::new(Self {
-            connection: RandomState::new().hash_one(&to),
+            key,
+            first: RandomState::new().hash_one(&to) >> 16,
             tail: format!("' from='{from}' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"),
             state: Mutex::new(State {
-                schedule: Schedule::new(timeout),
+                schedule: Schedule::new(timeout, Instant::now()),
                 position: Position::default(),
                 is_off: false,
                 is_blocked: false,
+                is_excused: false,
                 writer: None,
             }),
             unconfirmed: Arc::new(Unconfirmed::new(account)),
@@ -114,8 +98,8 @@ impl Pings {
         })
     }
 
-    pub(super) fn receive(&self, reply: Reply) {
-        self.note_reply((reply.connection == self.connection).then_some(reply.number));
+    pub(super) fn receive(&self, reply: PingReply) {
+        self.note_reply(reply.number.checked_sub(self.first));
     }
 
     /// The instance has replied on an earlier connection.
@@ -141,7 +125,8 @@ impl Pings {
         self.change(|state| {
             let schedule = &state.schedule;
             let is_behind = has_left && schedule.is_behind(Instant::now());
-            let must_bounce = !state.is_off && (is_behind || schedule.is_stalled());
+            let is_stalled = schedule.is_hung() || !state.is_excused && schedule.is_stalled();
+            let must_bounce = !state.is_off && (is_behind || is_stalled);
             state.is_off = true;
             self.unconfirmed.set_enabled(must_bounce);
         });
@@ -167,8 +152,8 @@ impl Pings {
         schedule.due_at(position, now).filter(|at| *at <= now)?;
         let number = schedule.send(position, now);
         self.unconfirmed.set_enabled(!schedule.is_ignored());
-        let (connection, tail) = (self.connection, &self.tail);
-        let ping = format!("<iq type='get' id='{ID_PREFIX}{connection:016x}-{number}{tail}");
+        let (id, tail) = (self.key.id(self.first + number), &self.tail);
+        let ping = format!("<iq type='get' id='{id}{tail}");
         Some(Delivery::reply(ping.into(), 0))
     }
 }

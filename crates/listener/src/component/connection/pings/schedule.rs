@@ -56,6 +56,10 @@ pub(super) struct Schedule {
     pub(super) timeout: Duration,
     /// The next ping is due at once.
     pub(super) is_urgent: bool,
+    /// Until the first ping is due: the time from which a pause in the instance's output makes it due.
+    ///
+    /// A script that closes its socket over an unread ping resets the connection, and its kernel discards its last stanzas.
+    deferred_until: Option<Instant>,
     /// The number of the next ping.
     sent: u64,
     last: Option<Ping>,
@@ -74,10 +78,11 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(timeout: Duration) -> Self {
+    pub(super) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
             timeout,
             is_urgent: false,
+            deferred_until: Some(now + idle_interval(timeout)),
             sent: 0,
             last: None,
             pending: VecDeque::new(),
@@ -97,6 +102,20 @@ impl Schedule {
         self.confirmed
     }
 
+    pub(super) const fn has_sent(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// Makes the first ping due, because the instance has something to read anyway.
+    pub(super) const fn start(&mut self) {
+        self.deferred_until = None;
+    }
+
+    /// The instance has sent nothing for a moment.
+    pub(super) fn note_pause(&mut self, now: Instant) {
+        self.deferred_until.take_if(|until| *until <= now);
+    }
+
     /// Whether the instance has had its chance to reply for the first time.
     pub(super) fn is_ignored(&self) -> bool {
         self.replied_at.is_none() && self.pending.len() >= TRIES
@@ -104,14 +123,14 @@ impl Schedule {
 
     /// When a ping is due at `position`. `None`: not before more stanzas or a reply.
     pub(super) fn due_at(&self, position: Position, now: Instant) -> Option<Instant> {
-        if self.pending.len() >= MAX_PENDING {
+        if self.pending.len() >= MAX_PENDING || self.deferred_until.is_some() {
             return None;
         }
         let Some(last) = self.last.filter(|_| !self.is_urgent) else {
             return Some(now);
         };
         let gap = position.since(last.position);
-        let interval = (self.timeout / 4).min(MAX_IDLE_INTERVAL);
+        let interval = idle_interval(self.timeout);
         match gap.stanzas {
             0 if self.replied_at.is_some() => Some(last.at + interval),
             0 => (self.sent < IDLE_TRIES).then(|| last.at + interval * (1 << self.sent)),
@@ -143,6 +162,7 @@ impl Schedule {
 
     /// Notes a reply. `number` is `None` for a ping of an earlier connection.
     pub(super) fn receive(&mut self, number: Option<u64>, now: Instant) {
+        self.start();
         let previous = self.replied_at.replace(now);
         self.silence = Duration::ZERO;
         let oldest = self.sent - self.pending.len() as u64;
@@ -203,6 +223,10 @@ impl Schedule {
     }
 }
 
+fn idle_interval(timeout: Duration) -> Duration {
+    (timeout / 4).min(MAX_IDLE_INTERVAL)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -223,7 +247,7 @@ mod tests {
     /// Returns the tick at which the instance is declared hung, and the schedule.
     fn run(seed: u64, model: &Model) -> (Option<u32>, Schedule) {
         let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
-        let (mut schedule, mut position) = (Schedule::new(TIMEOUT), Position::default());
+        let (mut schedule, mut position) = (Schedule::new(TIMEOUT, start), Position::default());
         // A ping's number, or `None` for a stanza.
         let mut stream = VecDeque::new();
         let (mut handled, mut busy_until) = (0, model.starts_at);
@@ -235,6 +259,7 @@ mod tests {
             };
             for is_stanza in (0..=burst).map(|it| it > 0) {
                 if is_stanza {
+                    schedule.start();
                     stream.push_back(None);
                     position.stanzas += 1;
                     position.bytes += 200;
@@ -258,6 +283,7 @@ mod tests {
                     None => break,
                 }
             }
+            schedule.note_pause(now);
             schedule.listened(TICK, now);
             if schedule.is_hung() {
                 return (Some(tick), schedule);
@@ -312,8 +338,25 @@ mod tests {
     }
 
     #[test]
+    fn contract_b6_the_first_ping_waits_for_a_stanza_a_reply_or_a_late_pause() {
+        let now = Instant::now();
+        let causes: [&dyn Fn(&mut Schedule); 3] =
+            [&Schedule::start, &|it| it.receive(None, now), &|it| {
+                it.note_pause(now + TIMEOUT / 4)
+            }];
+        for cause in causes {
+            let mut schedule = Schedule::new(TIMEOUT, now);
+            schedule.note_pause(now + TIMEOUT / 5);
+            assert_eq!(schedule.due_at(Position::default(), now + TIMEOUT), None);
+            cause(&mut schedule);
+            assert_eq!(schedule.due_at(Position::default(), now), Some(now));
+        }
+    }
+
+    #[test]
     fn a_reply_with_an_unknown_number_confirms_nothing() {
-        let (mut schedule, now) = (Schedule::new(TIMEOUT), Instant::now());
+        let now = Instant::now();
+        let mut schedule = Schedule::new(TIMEOUT, now);
         let (stanzas, bytes) = (3, 30);
         schedule.send(Position { stanzas, bytes }, now);
         for number in [None, Some(1), Some(u64::MAX)] {

@@ -14,8 +14,8 @@ use crate::wire::StanzaAcks;
 const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
 /// A resumable client may stop reading its component when so many bytes await the node's acknowledgement.
 const CLIENT_WINDOW: u64 = 1024 * 1024;
-/// How long a stopping node waits for a last reply.
-const LAST_REPLY: Duration = Duration::from_secs(3);
+/// How long a stopping node waits for a last reply. The recommended `ping_timeout` of 10 s ends the wait sooner.
+const LAST_REPLY: Duration = Duration::from_secs(12);
 
 impl Pings {
     /// Returns when the instance is hung. Must run in the reader's task, so that it sees the reader only while that waits.
@@ -24,16 +24,21 @@ impl Pings {
         outbox: &Outbox,
         acks: Option<&StanzaAcks>,
     ) {
-        let mut input = UnacknowledgedInput::default();
+        let (mut input, mut bytes_in) = (UnacknowledgedInput::default(), 0);
         loop {
             let tick = (self.state.lock().schedule.timeout / 10).clamp(TICK.0, TICK.1);
             sleep(tick).await;
-            let bytes_in = outbox.meter().counts().bytes_in;
+            let before = std::mem::replace(&mut bytes_in, outbox.meter().counts().bytes_in);
             let is_blocked = !self.is_reader_idle.load(Ordering::Relaxed)
                 || acks.is_some_and(|it| input.note(it.input_counts(), bytes_in) >= CLIENT_WINDOW);
             let timeout = outbox.instance_options().ping_timeout;
             let is_hung = self.change(|state| {
-                (state.is_off, state.is_blocked) = (timeout.is_none(), is_blocked);
+                if bytes_in == before && !is_blocked {
+                    state.schedule.note_pause(Instant::now());
+                }
+                // A reload does not cancel the first ping, so that the instance is judged once pings are on again.
+                state.is_off = timeout.is_none() && state.schedule.has_sent();
+                state.is_blocked = is_blocked;
                 let Some(timeout) = timeout else {
                     self.unconfirmed.set_enabled(false);
                     return false;
@@ -50,10 +55,11 @@ impl Pings {
         }
     }
 
-    /// Waits briefly for one more reply. The next node cannot bounce what this one has written to a hung instance.
+    /// Waits for one more reply, which tells a busy instance from a hung one. The next node cannot bounce what this one
+    /// has written.
     pub(in crate::component::connection) async fn check_once_more(&self) {
         let began = Instant::now();
-        self.change(|state| state.schedule.is_urgent = true);
+        self.change(|state| state.schedule.is_urgent = state.schedule.replied_at().is_some());
         let is_waiting = || {
             let state = self.state.lock();
             let has_no_news = state.schedule.replied_at().is_some_and(|at| at < began);
@@ -64,7 +70,8 @@ impl Pings {
                 sleep(TICK.0).await;
             }
         };
-        let _stalled = timeout(LAST_REPLY, replied).await;
+        let has_passed = timeout(LAST_REPLY, replied).await.is_ok();
+        self.state.lock().is_excused = has_passed;
     }
 }
 

@@ -54,6 +54,7 @@ impl Prober for Writing {
             state.position = end;
             return ledger.push(delivery);
         }
+        state.schedule.start();
         // The ping in front of each part, and the size of each part except the last.
         let (mut pings, mut sizes) = (vec![self.pings.next(state, now)], Vec::new());
         let mut part = Progress::default();

@@ -1,7 +1,8 @@
-//! Single situations. `model` combines faults at random.
+//! Single situations, with a node of 0.2.0. `revised` has those with later nodes, and `model` combines faults at random.
 
 mod command;
 mod model;
+mod revised;
 
 use std::time::Duration;
 
@@ -27,6 +28,10 @@ fn accepted(token: Option<&str>) -> Accepted {
         framer,
         input: Vec::new(),
         token: token.map(str::to_owned),
+        terms: Terms {
+            has_resumption: token.is_some(),
+            ..Terms::default()
+        },
     }
 }
 
@@ -149,6 +154,7 @@ fn a_component_that_dies_during_a_resumption_still_ends_its_instance() {
     let mut it = Fixture::new();
     it.lose_node();
     it.component_writes(&(message(1) + "<message><bo"));
+    it.session.component_gone(it.now);
     it.session.component_closed(it.now);
     it.resume();
     let output = it.node_reads();
@@ -166,6 +172,8 @@ fn stanzas_for_a_dead_component_are_not_acknowledged() {
     it.component_reads();
     it.node_writes(&message(2));
     it.session.component_closed(it.now);
+    it.component_reads();
+    it.session.component_gone(it.now);
     it.node_writes(&message(3));
     assert_eq!(it.node_reads(), format!("<a xmlns='{SM}' h='1'/>{END}"));
 }
@@ -277,6 +285,7 @@ fn a_component_cannot_send_protocol_elements() {
 fn malformed_input_ends_the_instance_after_the_earlier_stanzas() {
     let mut it = Fixture::new();
     it.component_writes(&(message(1) + "<a></b>"));
+    it.node_writes(&format!("<a xmlns='{SM}' h='1'/>"));
     let output = it.node_reads();
     assert!(output.starts_with(&message(1)) && output.ends_with(END));
     it.node_writes(END);

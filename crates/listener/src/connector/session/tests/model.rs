@@ -51,6 +51,7 @@ enum Stage {
     Open,
     Moving,
     Paused,
+    Ending,
     Closed,
 }
 
@@ -85,7 +86,10 @@ impl Node {
 
     fn read(&mut self, element: &Element<'_>, inbound: &Flow) {
         let Some(control) = element.as_control() else {
-            assert!(self.stage != Stage::Paused, "a stanza after <paused/>");
+            assert!(
+                matches!(self.stage, Stage::Open | Stage::Moving),
+                "a stanza after the last"
+            );
             self.received += 1;
             let number = number_of(element);
             if self.uncertain == 0 {
@@ -100,6 +104,7 @@ impl Node {
             "r" => self.requested = self.received,
             "uncertain" => self.uncertain = number("count"),
             "paused" => self.stage = Stage::Paused,
+            "end" => self.stage = Stage::Ending,
             "a" => {
                 for _ in std::mem::replace(&mut self.acknowledged, number("h"))..number("h") {
                     let stanza = self.unacknowledged.pop_front().expect("h is too high");
@@ -188,7 +193,9 @@ impl World {
             unacknowledged: VecDeque::new(),
             acknowledged: 0,
         });
-        self.session.accepted(accepted(Some("token")), self.now);
+        let mut accepted = accepted(Some("token"));
+        accepted.terms.is_revised = self.rng.bool();
+        self.session.accepted(accepted, self.now);
     }
 
     /// One event on a socket of the connector. False if there was none.
@@ -246,7 +253,8 @@ impl World {
                 let outcome = input.read(&bytes, |element| node.read(element, &self.inbound));
                 node.input = input;
                 assert!(!matches!(outcome, Outcome::Error(_)), "{outcome:?}");
-                if outcome == Outcome::End {
+                let is_flushed = node.stage == Stage::Ending && node.unacknowledged.is_empty();
+                if outcome == Outcome::End || is_flushed {
                     node.waiting
                         .drain(..)
                         .for_each(|it| self.outbound.deliver(it));
