@@ -46,7 +46,7 @@ fuzz_target!(|input: &str| {
 
 fn wait(rooms: &mut RoomsDriver, seconds: u64) {
     for stanza in rooms.wait(Duration::from_secs(seconds)) {
-        let lengths: Vec<_> = valid(&stanza).map(|it| it.span.len()).collect();
+        let lengths: Vec<_> = valid(&stanza).map(|it| it.span.of(&stanza).len()).collect();
         assert_eq!(lengths, [stanza.len()], "{stanza:?}");
     }
     let [own, copy] = rooms.joins();
