@@ -251,6 +251,11 @@ async fn contract_d1_a_script_that_never_reads_loses_nothing(setup: Setup) {
         let own = format!("c{round}.example");
         let mut script = fixture.connect(&own).await;
         tokio::time::sleep(Duration::from_millis(round)).await;
+        assert_eq!(
+            script.unread(),
+            b"",
+            "a script would leave this in its socket"
+        );
         // More than the kernel acknowledges at once.
         for number in 0..50 {
             script.send(message(&own, "b.example", number)).await;
