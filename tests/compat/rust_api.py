@@ -4,6 +4,8 @@ Rustdoc's JSON output needs a nightly compiler; the HTML is built in CI anyway."
 
 import html
 import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 CRATES = ("switchyard_listener", "switchyard_registry")
 # Everything from these headings on describes other types or other crates.
@@ -12,26 +14,79 @@ FOREIGN = r'<h2 id="(?:blanket-implementations|implementors|foreign-impls|aliase
 IGNORED_TRAITS = r"\b(Freeze|UnsafeUnpin|(Ref)?UnwindSafe|StructuralPartialEq|TrivialClone) for|!\w+ for"
 
 
-def interfaces(docs, crates=CRATES):
+def items(docs: Path, crates: Iterable[str]) -> Iterator[tuple[str, str, str]]:
+    """The path, the kind and the page of each item. Rustdoc omits `#[doc(hidden)]` modules, such as `internal`."""
     for crate in crates:
         # The index, unlike the directory, has no leftovers from earlier builds.
         index = (docs / crate / "all.html").read_text()
         for file, kind, name in re.findall(r'<li[^>]*><a href="((?:\w+/)*(\w+)\.\w+\.html)">(.*?)</a>', index):
-            path = f"{crate.removeprefix('switchyard_')}::{text(name)}"
-            yield f"{path}: {kind}"
-            page = (docs / crate / file).read_text()
-            if is_generated(page):
-                # Messages and clients follow from proto/, which tests/golden/protocols.txt guards. A server trait
-                # also names Rust types, which can change while the protocol stays compatible.
-                if kind != "trait":
-                    continue
-                page = with_exported_names(page)
-            yield from (f"{path}: {line}" for line in members(kind, page))
+            yield f"{crate.removeprefix('switchyard_')}::{text(name)}", kind, (docs / crate / file).read_text()
+
+
+def missing(released: set[str], docs: Path, crates: Iterable[str] = CRATES) -> set[str]:
+    """The released lines that hold neither as written nor with renamed items under their current names."""
+    current, aliases = set(interfaces(docs, crates)), renamed(docs, crates)
+
+    def updated(line: str) -> str:
+        path, _, member = line.partition(": ")
+        crate = path.split("::")[0]
+        names = {last(old): last(new) for old, new in aliases.items() if old.startswith(f"{crate}::")}
+        member = re.sub(r"\w+", lambda word: names.get(word[0], word[0]), member)
+        return f"{aliases.get(path, path)}: {member}"
+
+    return {line for line in released - current if updated(line) not in current}
+
+
+def renamed(docs: Path, crates: Iterable[str]) -> dict[str, str]:
+    """For each path that is an alias, the other path of its item. An alias must work wherever the item does."""
+    pages = {path: (kind, page) for path, kind, page in items(docs, crates)}
+    aliases = {}
+    for path, (kind, page) in pages.items():
+        module = path.removesuffix(last(path))
+        if kind == "type":
+            alias = re.fullmatch(r"pub type \w+(<.*?>)? = (\w+)(<.*>)?;", declaration_in(page))
+            if not alias or alias[1] != alias[3] or module + alias[2] not in pages:
+                continue
+            # A type alias has no constructor function, and `use Alias::*` imports no variants.
+            target = declaration_in(pages[module + alias[2]][1])
+            if re.match(r"(#\[\w+] ?)?pub struct [^(;]*(\{|\(/\* private)", target):
+                aliases[path] = module + alias[2]
+        elif kind in ("struct", "enum", "trait") and source(page) and not is_generated(page):
+            # `pub use New as Old` gets a page of its own, with the source of `New`.
+            for other, (other_kind, other_page) in pages.items():
+                if other == module + last(other) != path and (other_kind, source(other_page)) == (kind, source(page)):
+                    aliases[path] = other
+    return aliases
+
+
+def last(path: str) -> str:
+    return path.rpartition("::")[2]
+
+
+def source(page: str) -> str:
+    link = re.search(r'<a class="src[^"]*" href="([^"]*)"', page)
+    return link[1] if link else ""
+
+
+def declaration_in(page: str) -> str:
+    found = re.search(r'<pre class="rust item-decl">(.*?)</pre>', page, re.DOTALL)
+    return text(found[1]) if found else ""
+
+
+def interfaces(docs, crates=CRATES):
+    for path, kind, page in items(docs, crates):
+        yield f"{path}: {kind}"
+        if is_generated(page):
+            # Messages and clients follow from proto/, which tests/golden/protocols.txt guards. A server trait
+            # also names Rust types, which can change while the protocol stays compatible.
+            if kind != "trait":
+                continue
+            page = with_exported_names(page)
+        yield from (f"{path}: {line}" for line in members(kind, page))
 
 
 def is_generated(page):
-    source = re.search(r'<a class="src[^"]*" href="([^"]*)"', page)
-    return bool(source and re.search(r"/out/[^/]+\.rs\.html", source[1]))
+    return bool(re.search(r"/out/[^/]+\.rs\.html", source(page)))
 
 
 def with_exported_names(page):
@@ -41,7 +96,7 @@ def with_exported_names(page):
 
 def members(kind, page):
     page = re.split(FOREIGN, page)[0]
-    declaration = text(re.search(r'<pre class="rust item-decl">(.*?)</pre>', page, re.DOTALL)[1])
+    declaration = declaration_in(page)
     # An exhaustive enum is listed whole, because a new variant breaks a caller's `match`.
     is_open = declaration.startswith("#[non_exhaustive]")
     is_whole = kind == "enum" and not is_open
