@@ -3,14 +3,7 @@
 //! Reader and writer count once for each batch. Everything else is noted only when something waits or fails.
 
 mod backlog;
-mod counts;
-mod instrument;
-mod observer;
-mod stopwatch;
-mod timestamp;
+mod counters;
 
-pub use backlog::Backlog;
-pub use counts::Counts;
-pub use instrument::{Endpoint, HeldUp, Holdup, Meter};
-pub use observer::Observer;
-pub use timestamp::Timestamp;
+pub use backlog::{Backlog, Timestamp};
+pub use counters::{Counts, Endpoint, HeldUp, Holdup, Meter, Observer};

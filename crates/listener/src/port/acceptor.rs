@@ -3,15 +3,18 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::metrics::ListenerMetrics;
-use super::places::Places;
+use super::peer_log::PeerLog;
+use super::slots::{Negotiating, Places};
 use super::sockets;
-use super::stop::Stop;
-use crate::guard::{Crowd, Guest, LogLimit};
+use crate::guard::{Crowd, Guest, LogLimit, RefusalDelays};
+use crate::outbox::{CloseReason, OutboxAccount};
 use crate::settings::LiveConfig;
 
 /// Pause after the system failed to accept: for want of file descriptors, say.
@@ -107,4 +110,57 @@ fn is_of_one_connection(error: &io::Error) -> bool {
             | io::ErrorKind::NetworkDown
             | io::ErrorKind::NetworkUnreachable
     )
+}
+
+/// What the connections of one listener share, whatever is spoken on them.
+pub(crate) struct Port {
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) metrics: Arc<ListenerMetrics>,
+    pub(crate) places: Arc<Places>,
+    /// Servers that have shown who they are: where there are too many, the address with the most loses its oldest.
+    pub(crate) known: Arc<Crowd>,
+    pub(crate) log: PeerLog,
+    pub(crate) refusals: Mutex<RefusalDelays>,
+    /// What waits to be written to them.
+    pub(crate) outboxes: Arc<OutboxAccount>,
+    pub(crate) stop: Stop,
+}
+
+impl Port {
+    /// Waits until a connection that was accepted may negotiate; until then nothing is read from it. None if it has
+    /// to end before.
+    pub(crate) async fn let_in(&self, accepted: &Accepted) -> Option<Negotiating> {
+        let peer = accepted.peer;
+        if let Err(error) = sockets::set_options(&accepted.socket, self.config.load().write_timeout)
+        {
+            tracing::debug!(%error, %peer, "Socket options not set");
+        }
+        let negotiating = tokio::select! {
+            biased;
+            () = self.stop.token.cancelled() => return None,
+            negotiating = self.places.enter() => negotiating,
+            () = accepted.guest.sent_away() => return None,
+        };
+        ListenerMetrics::add(&self.metrics.accepted, 1);
+        Some(negotiating)
+    }
+}
+
+/// Tells the connections of a listener to end, and why.
+#[derive(Debug, Clone)]
+pub(crate) struct Stop {
+    /// Cancelled when they are to end.
+    pub(crate) token: CancellationToken,
+    /// Cancelled before, if it is this listener alone that ends and not the node.
+    pub(crate) removed: CancellationToken,
+}
+
+impl Stop {
+    /// Why the connections end.
+    pub(crate) fn reason(&self) -> CloseReason {
+        match self.removed.is_cancelled() {
+            true => CloseReason::Reset,
+            false => CloseReason::SystemShutdown,
+        }
+    }
 }

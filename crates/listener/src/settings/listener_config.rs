@@ -3,13 +3,12 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strum::{Display, EnumString, VariantNames};
+
 use super::access::AccessRule;
-use super::conflict::{Balance, ConflictBehaviour, ConflictScope};
 use super::domain_patterns::DomainPatterns;
-use super::outbox_limits::OutboxLimits;
 use super::secrets::Secrets;
-use super::server_rules::ServerRules;
-use crate::tls::ListenerTls;
+use crate::tls::{Certificates, ListenerTls, ServerProof};
 use crate::xmpp::Domain;
 
 /// How one listener serves its components (contract L). [`ListenerConfig::new`] fills in the
@@ -138,4 +137,74 @@ impl ListenerConfig {
             outbox: OutboxLimits::default(),
         }
     }
+}
+
+/// What happens when a name is taken already (contract S8).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum ConflictBehaviour {
+    /// The newcomer gets `conflict`.
+    #[default]
+    Disconnect,
+    /// The connection that holds the name gets `conflict`, the newcomer is accepted.
+    KickOld,
+}
+
+/// Where a name may be taken once (contract R3).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum ConflictScope {
+    /// Once on each node.
+    #[default]
+    Node,
+    /// Once in the cluster.
+    Cluster,
+}
+
+/// Which of a component's instances receives a stanza (contract B1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub enum Balance {
+    /// The routing modules decide. By default they prefer the node where the stanza enters.
+    #[default]
+    Local,
+    /// A hash of the sender's bare JID.
+    Sender,
+    /// A hash of the recipient's bare JID.
+    Recipient,
+    /// The oldest instance.
+    Standby,
+}
+
+/// How much an outbox holds, in bytes of stanzas.
+///
+/// A delivery is accepted as long as the bound is not reached yet, so that each may be exceeded by
+/// one delivery: a stanza larger than the bound can still be sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OutboxLimits {
+    /// From here on senders of the same node wait.
+    pub soft: usize,
+    /// From here on deliveries of other nodes are refused.
+    pub hard: usize,
+}
+
+impl Default for OutboxLimits {
+    /// 1 MiB and 5 MiB.
+    fn default() -> Self {
+        Self {
+            soft: 1024 * 1024,
+            hard: 5 * 1024 * 1024,
+        }
+    }
+}
+
+/// How servers show for which domains they speak (contract F3).
+#[derive(Debug, Clone)]
+pub struct ServerRules {
+    /// What a certificate has to be like that proves a domain.
+    pub proof: ServerProof,
+    /// Whether dialback proves what a certificate does not.
+    pub dialback: bool,
+    /// Who the port is: the one is shown that the other side asks for.
+    pub certificates: Certificates,
 }

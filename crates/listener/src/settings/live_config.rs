@@ -1,9 +1,9 @@
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use tokio::sync::watch;
 
-use super::instance_options::InstanceOptions;
 use super::listener_config::ListenerConfig;
 
 /// The configuration of a listener that may be serving: replaced as a whole, read without a lock.
@@ -63,4 +63,15 @@ impl LiveConfig {
         self.current.store(Arc::new(config));
         self.changes.send_replace(());
     }
+}
+
+/// How a listener supervises its instances. It complements [`ListenerConfig`](crate::ListenerConfig), which cannot gain
+/// fields. Set it with [`ListenerHandle::set_instance_options`](crate::ListenerHandle::set_instance_options).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InstanceOptions {
+    /// An instance that stops replying to pings for this long is disconnected. Default: `None`, no pings.
+    pub ping_timeout: Option<Duration>,
+    /// Whether room joins are replayed to the instance that replaces another. Default: false.
+    pub rejoin: bool,
 }

@@ -7,10 +7,9 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{CertificateError, DistinguishedName, Error, OtherError};
 
-use super::certificate::Certificate;
-use super::explain::explain;
+use super::error::explain;
 use super::identity::subject;
-use super::validity::rfc3339;
+use super::x509::{Certificate, rfc3339};
 use super::{RevocationLists, ServerTlsError, SignatureVerdict, TrustAnchors, provider};
 use crate::guard::{LogLimit, Printable};
 use crate::signature_methods;

@@ -8,24 +8,18 @@
 //! [`DialTls`] dials them, and [`ServerProof`] says which domain a certificate proves.
 
 mod accept;
-mod certificate;
-mod certificates;
 mod cipher_suites;
 mod client_verifier;
-mod dial;
-mod explain;
+mod error;
 mod identity;
-mod listener_tls;
 mod pem;
 mod private_key;
 mod provider;
+mod s2s;
 mod server;
-mod server_proof;
-mod server_tls_error;
 mod signature;
 mod trust;
-mod validity;
-mod version;
+mod x509;
 
 #[cfg(test)]
 mod tests;
@@ -33,21 +27,18 @@ mod tests;
 pub use tokio_rustls::rustls;
 
 pub use accept::accept;
-pub use certificates::Certificates;
-pub use cipher_suites::{CipherError, CipherSuites};
+pub use cipher_suites::{CipherError, CipherSuites, TlsVersion};
 pub use client_verifier::{ClientVerification, check_chain_length};
-pub use dial::{DialTls, Wanted};
-pub use explain::explain;
-pub use identity::{CertificateChain, CertificateError, Identity, IdentityError, dns_names};
-pub use listener_tls::{ListenerTls, TlsMode};
+pub use error::{ServerTlsError, explain};
+pub use identity::{
+    CertificateChain, CertificateError, Certificates, Identity, IdentityError, dns_names,
+};
 pub use private_key::{KeyError, PrivateKey};
 pub use provider::provider;
-pub use server::ServerTls;
-pub(crate) use server_proof::check_name;
-pub use server_proof::{ServerProof, server_name};
-pub use server_tls_error::ServerTlsError;
+pub(crate) use s2s::check_name;
+pub use s2s::{DialTls, ServerProof, Wanted};
+pub use server::{ListenerTls, ServerTls, TlsMode};
 #[doc(hidden)]
 pub use signature::{Signature, SignatureVerdict};
 pub use trust::{RevocationLists, TrustAnchors, TrustError};
-pub use validity::{Validity, rfc3339};
-pub use version::TlsVersion;
+pub use x509::{Validity, rfc3339, server_name};

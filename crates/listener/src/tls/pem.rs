@@ -1,7 +1,5 @@
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 
-use crate::guard::text_file;
-
 /// Every section of the kind `T` in `text`, PEM; sections of other kinds are skipped.
 ///
 /// # Errors
@@ -19,10 +17,18 @@ pub(super) fn sections<T: PemObject>(text: &[u8]) -> Result<Vec<T>, String> {
 
 /// Puts each BEGIN and END marker at the start of its own line. The parser silently skips a section otherwise.
 pub(super) fn normalize(contents: &[u8]) -> Vec<u8> {
-    let text = text_file::ascii(contents);
+    let text = ascii(contents);
     let lines = text.split(['\r', '\n']).flat_map(split_after_end_marker);
     let lines = lines.filter(|line| !line.is_empty());
     lines.flat_map(|line| line.bytes().chain(*b"\n")).collect()
+}
+
+/// The ASCII characters of one file, or of several that were concatenated. Each may have a byte order mark or be UTF-16.
+fn ascii(contents: &[u8]) -> String {
+    let bytes = contents
+        .iter()
+        .filter(|byte| byte.is_ascii() && **byte != 0);
+    bytes.copied().map(char::from).collect()
 }
 
 fn split_after_end_marker(line: &str) -> [&str; 2] {

@@ -7,8 +7,8 @@ use tokio_rustls::rustls::crypto::{
 use tokio_rustls::rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error};
 
-use super::certificate::Certificate;
 use super::provider;
+use super::x509::Certificate;
 
 /// A peer's signature of the handshake.
 #[derive(Debug)]

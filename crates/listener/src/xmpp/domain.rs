@@ -5,8 +5,8 @@ use std::sync::Arc;
 use idna::AsciiDenyList;
 use idna::uts46::{DnsLength, Hyphens, Uts46};
 
-use super::folding;
-use super::stringprep_profiles::{self, Unreadable};
+use super::stringprep_profiles;
+use super::stringprep_profiles::Unreadable;
 
 /// Longest domainpart in octets (RFC 7622 §3.2).
 const MAX_DOMAIN_LEN: usize = 1023;
@@ -162,7 +162,7 @@ fn prepare_idna(name: &str, rules: Rules) -> Result<Domain, DomainError> {
 /// Whether nameprep and UTS 46 read `name` as the same domain.
 fn is_unambiguous(name: &str) -> bool {
     let (unicode, _) = Uts46::new().to_unicode(name.as_bytes(), DENIED, Hyphens::Allow);
-    folding::fold(name, true) == unicode && folding::is_valid_bidi(&unicode)
+    stringprep_profiles::fold(name, true) == unicode && stringprep_profiles::is_valid_bidi(&unicode)
 }
 
 fn to_ascii(name: &str, hyphens: Hyphens) -> Result<Cow<'_, str>, DomainError> {

@@ -9,35 +9,27 @@
 //! - `stanza_error`, `stream_error`: what is answered otherwise; `farewell`: the last words of a stream
 
 mod bidi;
-mod component;
 mod domain;
-mod farewell;
 pub mod filter;
-mod folding;
 pub mod jid;
-mod lanes;
 mod sender_rule;
-mod stanza_batch;
+mod simd;
 mod stanza_condition;
 mod stanza_error;
+mod stream;
 mod stream_condition;
-mod stream_error;
-mod stream_id;
 mod stringprep_profiles;
 mod tree;
 pub mod xml;
 
 pub use bidi::{escape_bidi, is_bidi_control};
-pub use component::Component;
 pub use domain::{Domain, DomainError};
-pub use farewell::Farewell;
-pub(crate) use folding::fold;
-pub use sender_rule::{Passage, SenderRule, StanzaFault};
-pub use stanza_batch::StanzaBatch;
+pub use sender_rule::{Component, Passage, SenderRule, StanzaFault};
 pub use stanza_condition::StanzaCondition;
 pub use stanza_error::{error_in_place, error_reply, may_be_answered};
+pub use stream::{Farewell, StreamError, StreamId};
 pub use stream_condition::StreamCondition;
-pub use stream_error::StreamError;
-pub use stream_id::StreamId;
+pub(crate) use stringprep_profiles::fold;
 pub use tree::Tree;
+pub use xml::stanza::StanzaBatch;
 pub use xml::{Span, Stanza, StanzaKind};

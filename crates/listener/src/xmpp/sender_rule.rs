@@ -2,10 +2,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::domain::Domain;
-use super::jid::{self, JidError, JidParts};
-use super::lanes;
+use super::jid::{JidError, JidParts};
 use super::stanza_condition::StanzaCondition;
 use super::xml::{Span, Stanza, StanzaKind, final_dot, unescape_attribute};
+use super::{jid, simd};
 
 /// Whom a component may speak for, and what every stanza of it must hold (contract V1 to V4).
 #[derive(Debug, Clone)]
@@ -103,7 +103,7 @@ impl SenderRule {
         }
         let is_same = |one: Option<Span>, other: Option<Span>| {
             one.zip(other)
-                .is_some_and(|(one, other)| lanes::are_equal(one.of(buffer), other.of(buffer)))
+                .is_some_and(|(one, other)| simd::are_equal(one.of(buffer), other.of(buffer)))
         };
         let mut passages = [Passage::AsItIs; 2];
         if !is_same(stanza.from, passed.and_then(|it| it.from)) {
@@ -239,6 +239,17 @@ pub(super) fn check_type(
     } else {
         Err(StanzaFault::bad_request(text))
     }
+}
+
+/// Who is at the other end of an authenticated stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Component {
+    /// The domain it serves; its prefix under every served host if `is_subdomain`.
+    pub domain: Domain,
+    /// Asked for with `is_subdomain="true"` on the stream header (contract R4).
+    pub is_subdomain: bool,
+    /// Connected through a listener with `hidden_components` (contract H2).
+    pub hidden: bool,
 }
 
 #[cfg(test)]

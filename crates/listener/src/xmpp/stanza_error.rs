@@ -5,8 +5,8 @@ use memchr::{memchr, memmem, memrchr};
 use quick_xml::events::Event;
 
 use super::stanza_condition::StanzaCondition;
-use super::xml::{self, MAX_VALUE, declarations, escape, unescape_attribute};
-use super::xml::{Span, Stanza, StanzaKind};
+use super::xml;
+use super::xml::{MAX_VALUE, Span, Stanza, StanzaKind, declarations, escape, unescape_attribute};
 
 /// An error reply carries the original children, and the namespace declarations that they may
 /// need, while they are not longer than this, in bytes, and the stanza is not

@@ -4,10 +4,13 @@
 //! These programs know the characters of Unicode 3.2, and differ among themselves about what came
 //! later. Whatever they do not all read alike is an error here: an address must mean the same to
 //! everybody (contract G2). `docs/reference/limits.md` says which programs these are.
+//!
+//! Stringprep (RFC 3454) with unassigned code points allowed, as Prosody applies it to routed addresses.
 
 use std::borrow::Cow;
 
 use stringprep::tables;
+use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::{canonical_combining_class, compose};
 
 /// A character for which some programs do not read the text around it, or not like others.
@@ -109,4 +112,44 @@ fn culprit(text: &str, profile: Profile) -> char {
     let is_forbidden = |c: &char| profile(c.encode_utf8(&mut [0; 4])).is_err();
     let culprit = from_right.or_else(|| text.chars().find(is_forbidden));
     culprit.unwrap_or(char::REPLACEMENT_CHARACTER)
+}
+
+/// Maps and normalises `text`, so that equivalent spellings are equal. Characters newer than Unicode 3.2 stay
+/// unchanged: servers treat `ᵃdmin` and `admin` as two accounts.
+pub(crate) fn fold(text: &str, ignore_case: bool) -> String {
+    let mut folded = String::with_capacity(text.len());
+    for run in text.split_inclusive(tables::unassigned_code_point) {
+        let assigned = run.trim_end_matches(tables::unassigned_code_point);
+        let kept = assigned
+            .chars()
+            .filter(|&c| !tables::commonly_mapped_to_nothing(c));
+        if ignore_case {
+            folded.extend(kept.flat_map(tables::case_fold_for_nfkc).nfkc());
+        } else {
+            folded.extend(kept.nfkc());
+        }
+        folded.push_str(&run[assigned.len()..]);
+    }
+    folded
+}
+
+/// Whether stringprep prohibits `c` in every part of an address.
+pub(super) fn is_prohibited(c: char) -> bool {
+    tables::ascii_control_character(c)
+        || tables::non_ascii_space_character(c)
+        || tables::non_ascii_control_character(c)
+        || tables::private_use(c)
+        || tables::non_character_code_point(c)
+        || tables::inappropriate_for_plain_text(c)
+        || tables::inappropriate_for_canonical_representation(c)
+        || tables::change_display_properties_or_deprecated(c)
+        || tables::tagging_character(c)
+}
+
+/// RFC 3454 §6: right-to-left text starts and ends with a right-to-left letter and has no left-to-right letter.
+pub(super) fn is_valid_bidi(text: &str) -> bool {
+    !text.contains(tables::bidi_r_or_al)
+        || text.starts_with(tables::bidi_r_or_al)
+            && text.ends_with(tables::bidi_r_or_al)
+            && !text.contains(tables::bidi_l)
 }

@@ -1,5 +1,5 @@
-mod turns;
-mod workshop;
+mod fair_queue;
+mod pool;
 
 use std::io;
 use std::net::IpAddr;
@@ -12,9 +12,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::{ProtocolVersion, ServerConfig, ServerConnection};
 use tokio_rustls::server::TlsStream;
 
-use self::turns::{Phase, Random};
-use super::provider::p384;
+use super::provider;
 use crate::guard::SourceNetwork;
+use fair_queue::{Phase, Random};
 
 /// Bytes that are read at once.
 const INPUT: usize = 4096;
@@ -57,12 +57,13 @@ async fn shake_hands<IO>(
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let session = ServerConnection::new(p384::as_last_choice(config)).map_err(io::Error::other)?;
+    let session =
+        ServerConnection::new(provider::as_last_choice(config)).map_err(io::Error::other)?;
     let mut session = Box::new(session);
     let mut input = BytesMut::with_capacity(INPUT);
     read(io, &mut input).await?;
     // Whoever does not greet in one piece, as everybody does, comes last as well.
-    let greeting = random(&input).map_or(Phase::Replay, workshop::greeted_with);
+    let greeting = random(&input).map_or(Phase::Replay, pool::greeted_with);
     let mut records = Records::default();
     // What was sent behind the handshake and has arrived with it is processed with it.
     while session.is_handshaking() || !input.is_empty() {
@@ -77,7 +78,7 @@ where
             true => Phase::Ending,
             false => greeting,
         };
-        let mut processing = pin!(workshop::process(session, source, phase));
+        let mut processing = pin!(pool::process(session, source, phase));
         let processed = loop {
             tokio::select! {
                 biased;

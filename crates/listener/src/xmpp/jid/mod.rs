@@ -4,25 +4,24 @@
 //! `&amp;` are resolved where there are any. Values without them, in ASCII and with a domain in
 //! lower case, which are nearly all, cost no allocation.
 
-mod error;
 mod parts;
 mod plain;
-mod prepared;
 mod profile;
 pub mod strict;
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memchr;
 
-pub use self::error::JidError;
-pub use self::parts::{JidParts, MAX_PART_LEN};
-pub use self::prepared::PreparedJid;
-use self::profile::Profile;
 use super::domain::Domain;
-use super::lanes;
+use super::simd;
 use super::xml::{escape, unescape_attribute};
+use profile::Profile;
+
+pub use parts::{JidError, JidParts, MAX_PART_LEN};
 
 /// Splits `raw` into the parts of a JID and checks each.
 ///
@@ -100,7 +99,7 @@ pub fn domain_bytes(raw: &[u8]) -> &[u8] {
 pub fn domain_of(raw: &[u8]) -> &[u8] {
     let mut start = 0;
     loop {
-        let at = lanes::find(raw, start, |it| {
+        let at = simd::find(raw, start, |it| {
             it.equal(b'@') | it.equal(b'/') | it.equal(b'&') | it.equal(0)
         });
         match raw.get(at) {
@@ -192,5 +191,53 @@ pub fn prepared_resource(resource: &str) -> Result<Cow<'_, str>, JidError> {
     Profile::Resource.prepare(resource).map(Cow::Owned)
 }
 
-#[cfg(test)]
-mod tests;
+/// The parts of a JID, prepared (RFC 7622 §3): the same for every spelling of one address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PreparedJid<'a> {
+    local: Cow<'a, str>,
+    domain: Cow<'a, str>,
+    resource: Cow<'a, str>,
+}
+
+impl<'a> PreparedJid<'a> {
+    /// Prepares each part.
+    ///
+    /// # Errors
+    ///
+    /// When one of them is not what it should be.
+    pub fn prepare(parts: &'a JidParts<'_>) -> Result<Self, JidError> {
+        let domain = parts.domain();
+        Ok(Self {
+            local: match parts.local() {
+                Some(local) => prepared_local(local)?,
+                None => Cow::Borrowed(""),
+            },
+            domain: match Domain::is_plainly_prepared(domain) {
+                true => Cow::Borrowed(domain),
+                false => Cow::Owned(Domain::of_address(domain)?.as_str().to_owned()),
+            },
+            resource: match parts.resource() {
+                Some(resource) => prepared_resource(resource)?,
+                None => Cow::Borrowed(""),
+            },
+        })
+    }
+
+    /// The localpart; empty if there is none.
+    #[must_use]
+    pub fn local(&self) -> &str {
+        &self.local
+    }
+
+    /// The domain.
+    #[must_use]
+    pub fn domain(&self) -> &str {
+        &self.domain
+    }
+
+    /// The resourcepart; empty if there is none.
+    #[must_use]
+    pub fn resource(&self) -> &str {
+        &self.resource
+    }
+}

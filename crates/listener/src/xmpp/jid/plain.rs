@@ -3,7 +3,7 @@
 //! Tables decide about single bytes; whatever they leave open is for the preparation in full.
 
 use super::parts::{JidParts, MAX_PART_LEN};
-use crate::xmpp::lanes::{Lanes, Matches, Sequences};
+use crate::xmpp::simd::{Lanes, Matches, Sequences};
 
 /// May stand in a domainpart that is its own preparation.
 const DOMAIN: u8 = 1;

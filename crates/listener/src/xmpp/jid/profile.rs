@@ -4,9 +4,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use stringprep::tables;
 
-use super::error::JidError;
-use super::parts::MAX_PART_LEN;
-use crate::xmpp::folding::{fold, is_prohibited, is_valid_bidi};
+use super::parts::{JidError, MAX_PART_LEN};
+use crate::xmpp::stringprep_profiles::{fold, is_prohibited, is_valid_bidi};
 
 /// A stringprep profile of RFC 6122.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

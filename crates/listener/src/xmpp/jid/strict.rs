@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use precis_profiles::precis_core::profile::{PrecisFastInvocation, stabilize};
 use precis_profiles::{OpaqueString, UsernameCaseMapped};
 
-use super::error::JidError;
-use super::parts::{JidParts, MAX_PART_LEN};
+use super::parts::{JidError, JidParts, MAX_PART_LEN};
 use super::plain;
 use crate::xmpp::domain::Domain;
-use crate::xmpp::stringprep_profiles::{self, Unreadable};
+use crate::xmpp::stringprep_profiles;
+use crate::xmpp::stringprep_profiles::Unreadable;
 use crate::xmpp::xml::unescape_attribute;
 
 /// Checks each part of the JID `raw`.

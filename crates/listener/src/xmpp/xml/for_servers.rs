@@ -1,9 +1,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memmem;
 
-use super::escape::unescape_attribute;
 use super::namespaces::COMPONENT_ACCEPT;
 use super::tag::StartTag;
+use super::text::unescape_attribute;
 use super::{Framer, Limits};
 
 /// The content namespace of a stream between servers.

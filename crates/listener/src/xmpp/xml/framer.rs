@@ -3,16 +3,15 @@ use std::borrow::Cow;
 use bytes::BytesMut;
 use memchr::memchr2;
 
-use super::chars::{self, FORBIDDEN};
+use super::chars::FORBIDDEN;
 use super::element::Element;
-use super::error::XmlError;
-use super::fault::{Fault, Wrong};
+use super::error::{Fault, Wrong, XmlError};
 use super::header::{HeaderReader, StreamHeader};
-use super::name::{self, Name};
+use super::name::Name;
 use super::scope::Scope;
 use super::stanza::Stanza;
 use super::tag::StartTag;
-use super::{Limits, rewriting};
+use super::{Limits, chars, name, rewrite};
 
 /// Finds the first-level elements in the bytes of a stream and checks them (contract X1 to X3),
 /// in whatever pieces they arrive.
@@ -167,7 +166,7 @@ impl Framer {
     /// namespace-equal and with its language (contract X5). Gives it in its new place. Unless it is
     /// [hazardous](Stanza::is_hazardous), it is at most three times as long there (contract G3).
     pub fn rewrite(&self, buffer: &[u8], stanza: &Stanza, out: &mut BytesMut) -> Stanza {
-        rewriting::rewrite(&self.scope, buffer, stanza, out)
+        rewrite::rewrite(&self.scope, buffer, stanza, out)
     }
 
     /// The element that begins `buffer`, which is in error, with what an answer to it needs and nothing else. Nothing

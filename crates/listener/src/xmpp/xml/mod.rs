@@ -13,8 +13,6 @@
 mod chars;
 mod element;
 mod error;
-mod escape;
-mod fault;
 mod for_servers;
 mod framer;
 mod hazard;
@@ -23,16 +21,13 @@ mod limits;
 mod name;
 mod namespaces;
 mod rewrite;
-mod rewriting;
 mod scope;
 mod skipper;
-mod span;
-mod stanza;
+pub(super) mod stanza;
 mod tag;
 mod text;
 
 pub use error::{Protocol, XmlError, XmlErrorKind};
-pub use escape::{escape, unescape_attribute};
 pub use for_servers::for_servers;
 pub use framer::{Framer, Outcome, Progress};
 pub(crate) use hazard::{Hazard, MAX_VALUE};
@@ -40,11 +35,11 @@ pub use header::StreamHeader;
 pub use limits::Limits;
 pub(crate) use namespaces::XML;
 pub use namespaces::{COMPONENT_ACCEPT, STREAMS};
-pub(crate) use rewrite::Rewrite;
-pub(crate) use rewriting::{declarations, final_dot};
+pub(crate) use rewrite::{declarations, final_dot};
+pub(crate) use scope::Rewrite;
 pub(crate) use skipper::Skipper;
-pub use span::Span;
-pub use stanza::{Stanza, StanzaKind};
+pub use stanza::{Span, Stanza, StanzaKind};
+pub use text::{escape, unescape_attribute};
 
 #[cfg(test)]
 mod tests;

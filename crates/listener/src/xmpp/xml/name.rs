@@ -1,10 +1,11 @@
 //! Names with and without a prefix.
 
-use super::chars::{self, NAME, NAME_START};
-use super::fault::{Fault, Stop, Wrong};
+use super::chars;
+use super::chars::{NAME, NAME_START};
+use super::error::{Fault, Stop, Wrong};
 use super::hazard::Hazard;
-use super::span::Span;
-use crate::xmpp::lanes::Lanes;
+use super::stanza::Span;
+use crate::xmpp::simd::Lanes;
 
 /// A qualified name as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,14 +4,15 @@ use std::borrow::Cow;
 
 use memchr::memchr;
 
-use super::chars::{self, URI};
-use super::escape::unescape_attribute;
-use super::fault::{Fault, Wrong};
+use super::chars::URI;
+use super::error::{Fault, Wrong};
 use super::hazard::Hazard;
-use super::name::{self, Name};
+use super::name::Name;
 use super::scope::{Scope, namespace_hash};
-use super::span::Span;
+use super::stanza::Span;
 use super::tag::{Attribute, StartTag};
+use super::text::unescape_attribute;
+use super::{chars, name};
 
 /// The namespace of `stream` and its errors.
 pub const STREAMS: &str = "http://etherx.jabber.org/streams";

@@ -1,7 +1,9 @@
 use std::borrow::Cow;
 
-use super::escape::unescape_attribute;
-use super::{Hazard, Rewrite, Span};
+use bytes::Bytes;
+
+use super::text::unescape_attribute;
+use super::{Hazard, Rewrite};
 
 /// The name of a first-level element in the stream's content namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,4 +100,38 @@ impl Stanza {
             hazard: self.hazard,
         }
     }
+}
+
+/// A range of bytes in the buffer that a [`Stanza`](super::Stanza) was found in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Span {
+    /// First byte.
+    pub start: u32,
+    /// One past the last byte.
+    pub end: u32,
+}
+
+impl Span {
+    /// How many bytes it covers.
+    pub(crate) const fn len(self) -> usize {
+        self.end.saturating_sub(self.start) as usize
+    }
+
+    /// The bytes of `buffer` that it covers; empty if it lies outside.
+    #[must_use]
+    #[inline]
+    pub fn of(self, buffer: &[u8]) -> &[u8] {
+        buffer
+            .get(self.start as usize..self.end as usize)
+            .unwrap_or_default()
+    }
+}
+
+/// Whole, valid stanzas of one connection, in the order in which they were read.
+#[derive(Debug, Clone, Copy)]
+pub struct StanzaBatch<'a> {
+    /// The bytes into which the spans of `stanzas` point.
+    pub bytes: &'a Bytes,
+    /// Ascending and not overlapping. Neighbours are often, not always, adjacent in `bytes`.
+    pub stanzas: &'a [Stanza],
 }

@@ -2,12 +2,12 @@
 
 use memchr::memchr2;
 
-use super::chars::{self, SPACE, TAG_DELIMITER};
-use super::fault::{Fault, Stop, Wrong};
+use super::chars::{SPACE, TAG_DELIMITER};
+use super::error::{Fault, Stop, Wrong};
 use super::hazard::Hazard;
-use super::name::{self, Name};
-use super::span::Span;
-use super::text;
+use super::name::Name;
+use super::stanza::Span;
+use super::{chars, name, text};
 
 /// An attribute as written, or a namespace declaration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,17 +6,15 @@ use std::borrow::Cow;
 
 use memchr::{memchr, memchr2, memmem};
 
-use super::escape::unescape_attribute;
-use super::fault::{Fault, Stop, Wrong};
+use super::error::{Fault, Stop, Wrong};
 use super::hazard::{Hazard, MAX_VALUE};
-use super::name::{self, Name, span};
-use super::namespaces::{self, COMPONENT_ACCEPT, Namespaces, STREAMS, is_content};
-use super::rewrite::Rewrite;
-use super::scope::Scope;
-use super::span::Span;
-use super::stanza::{Stanza, StanzaKind};
+use super::name::{Name, span};
+use super::namespaces::{COMPONENT_ACCEPT, Namespaces, STREAMS, is_content};
+use super::scope::{Rewrite, Scope};
+use super::stanza::{Span, Stanza, StanzaKind};
 use super::tag::{Attribute, StartTag, TagSearch};
-use super::{Limits, text};
+use super::text::unescape_attribute;
+use super::{Limits, name, namespaces, text};
 
 /// Walks through one first-level element, token by token, and checks each token once when it has
 /// arrived completely. All positions count from the element's first byte.

@@ -3,11 +3,10 @@
 
 use super::{Element, OpenTag, TO_SEND_BACK, UNKNOWN, kind_of};
 use crate::xmpp::xml::hazard::MAX_VALUE;
-use crate::xmpp::xml::name::{self, Name, span};
-use crate::xmpp::xml::rewrite::Rewrite;
-use crate::xmpp::xml::scope::Scope;
-use crate::xmpp::xml::span::Span;
-use crate::xmpp::xml::{Limits, namespaces, text};
+use crate::xmpp::xml::name::{Name, span};
+use crate::xmpp::xml::scope::{Rewrite, Scope};
+use crate::xmpp::xml::stanza::Span;
+use crate::xmpp::xml::{Limits, name, namespaces, text};
 
 struct PlainTag {
     name: Name,

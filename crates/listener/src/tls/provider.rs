@@ -6,13 +6,29 @@
 //! whether it is usable. A thread-local flag carries the decision from the one to the other.
 
 use std::cell::Cell;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use tokio_rustls::rustls::crypto::ring::kx_group::SECP384R1;
-use tokio_rustls::rustls::crypto::{ActiveKeyExchange, SupportedKxGroup};
+use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use tokio_rustls::rustls::crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup, ring};
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{Error, NamedGroup, ProtocolVersion, ServerConfig};
+
+/// The cryptography behind every connection that speaks TLS, and behind every certificate that is checked.
+#[must_use]
+pub fn provider() -> &'static Arc<CryptoProvider> {
+    &PROVIDER
+}
+
+// *ring* needs a C compiler alone and links into a static binary. It has no key exchange that withstands
+// quantum computers, which is why rustls calls it deprecated.
+#[expect(deprecated)]
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    Arc::new(CryptoProvider {
+        kx_groups: vec![X25519, SECP256R1, &FallbackP384],
+        ..ring::default_provider()
+    })
+});
 
 thread_local! {
     /// Set only on the threads that process incoming handshakes, so outgoing connections always offer P-384.
@@ -21,14 +37,14 @@ thread_local! {
 
 /// P-384, unless the client being served offers a faster group.
 #[derive(Debug)]
-pub(super) struct FallbackP384;
+struct FallbackP384;
 
 /// Notes the client's groups, then lets the inner resolver choose the certificate.
 #[derive(Debug)]
 struct NoteGroups(Arc<dyn ResolvesServerCert>);
 
 /// `config`, for a session that is processed on the handshake threads.
-pub(crate) fn as_last_choice(config: &ServerConfig) -> Arc<ServerConfig> {
+pub(super) fn as_last_choice(config: &ServerConfig) -> Arc<ServerConfig> {
     let mut config = config.clone();
     config.cert_resolver = Arc::new(NoteGroups(config.cert_resolver));
     Arc::new(config)

@@ -5,9 +5,10 @@ use std::thread;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio_rustls::rustls::{self, ServerConnection};
+use tokio_rustls::rustls;
+use tokio_rustls::rustls::ServerConnection;
 
-use super::turns::{Greetings, Phase, Random, Turns};
+use super::fair_queue::{Greetings, Phase, Random, Turns};
 use crate::guard::SourceNetwork;
 
 /// How much less the threads get than those that route, where both want the processor

@@ -1,13 +1,13 @@
+use std::fmt::Debug;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::counts::Counts;
-use super::observer::Observer;
-use super::stopwatch::Stopwatch;
-use crate::xmpp::Domain;
+use crate::xmpp::{Domain, Stanza, StanzaBatch, StanzaFault, StreamCondition};
 
 /// Counts what one connection carries, and notes what goes wrong with it.
 #[derive(Debug, Default)]
@@ -202,4 +202,68 @@ impl Meter {
     pub(crate) fn observer(&self) -> Option<&dyn Observer> {
         self.observer.get().map(|observer| &**observer)
     }
+}
+
+/// The figures of a [`Meter`](super::Meter) that only grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Counts {
+    /// Stanzas that were read, invalid ones included.
+    pub stanzas_in: u64,
+    /// Bytes that were read.
+    pub bytes_in: u64,
+    /// Whole stanzas that were written.
+    pub stanzas_out: u64,
+    /// Bytes that were written.
+    pub bytes_out: u64,
+    /// Stanzas that were read and not delivered.
+    pub refused: u64,
+    /// For how long the connection was not read.
+    pub held: Duration,
+    /// For how long it had no room for its senders.
+    pub full: Duration,
+}
+
+/// Adds up stretches of time, and can be read in the midst of one.
+#[derive(Debug, Default)]
+struct Stopwatch {
+    past: Duration,
+    started: Option<Instant>,
+}
+
+impl Stopwatch {
+    fn set_running(&mut self, is_running: bool) {
+        if is_running {
+            self.started.get_or_insert_with(Instant::now);
+        } else if let Some(started) = self.started.take() {
+            self.past += started.elapsed();
+        }
+    }
+
+    fn total(&self) -> Duration {
+        self.past + self.started.map_or(Duration::ZERO, |it| it.elapsed())
+    }
+}
+
+/// Is shown the stanzas of one connection. Implemented by the node; no call may block.
+pub trait Observer: Debug + Send + Sync {
+    /// What operators call the connection.
+    fn name(&self) -> &str;
+
+    /// These were read, and are about to be routed.
+    fn received(&self, batch: StanzaBatch<'_>);
+
+    /// `stanza` of `buffer` was read, and goes no further.
+    fn invalid(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault);
+
+    /// The stanza of which `buffer` has the head ends its stream with `condition` (contract X1 to X3).
+    fn fatal(&self, buffer: &[u8], head: &Stanza, condition: StreamCondition);
+
+    /// The component at `peer` is gone.
+    fn ended(&self, peer: SocketAddr, why: &str);
+
+    /// These runs of stanzas, each with its length in stanzas, were written. The last may be cut off.
+    fn written(&self, runs: &mut dyn Iterator<Item = (&[u8], u32)>);
+
+    /// So many stanzas that were read here were written to their destination so much later.
+    fn delivered(&self, stanzas: u64, after: Duration);
 }

@@ -1,6 +1,6 @@
 use std::borrow::Cow;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::stream_condition::StreamCondition;
 use super::xml::escape;
@@ -44,6 +44,53 @@ fn is_unprintable(character: char) -> bool {
     matches!(character, '\0'..='\u{1f}' | '\u{fffe}' | '\u{ffff}')
 }
 
+/// The last bytes of a stream (contract S3, S10).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Farewell {
+    /// The header if there was none yet, the error if there is one, `</stream:stream>`. Empty
+    /// before the stream began.
+    pub bytes: Bytes,
+    /// The error in `bytes`.
+    pub error: Option<StreamError>,
+}
+
+impl Farewell {
+    /// Whether it is a stream error of `condition`.
+    pub(crate) fn is(&self, condition: StreamCondition) -> bool {
+        self.error
+            .as_ref()
+            .is_some_and(|error| error.condition == condition)
+    }
+
+    /// Whether it is a stream error that is the component's own doing.
+    pub(crate) fn is_fault(&self) -> bool {
+        use StreamCondition::{Conflict, Reset, SystemShutdown};
+        let error = self.error.as_ref();
+        error.is_some_and(|error| !matches!(error.condition, Conflict | Reset | SystemShutdown))
+    }
+}
+
+/// The id of a stream: 128 bits from the system's random source in hexadecimal (contract S2).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StreamId(pub(crate) String);
+
+impl StreamId {
+    /// A fresh id.
+    ///
+    /// # Errors
+    ///
+    /// When the system gives no randomness.
+    pub fn random() -> Result<Self, getrandom::Error> {
+        let mut bytes = [0; 16];
+        getrandom::fill(&mut bytes)?;
+        Ok(Self(hex::encode(bytes)))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -59,5 +106,12 @@ mod tests {
              <text xmlns='urn:ietf:params:xml:ns:xmpp-streams' xml:lang='en'>\
              got &lt;a b=&apos;c&apos;&gt;&amp;\u{fffd}]]&gt;&quot;</text></stream:error>"
         );
+    }
+
+    #[test]
+    fn contract_s2_ids_are_fresh_and_long() {
+        let (one, other) = (StreamId::random().unwrap(), StreamId::random().unwrap());
+        assert_ne!(one, other);
+        assert_eq!(one.0.len(), 32);
     }
 }
