@@ -22,7 +22,7 @@ fn read(framer: &mut Framer, chunk: &[u8], stanzas: &mut Vec<Stanza>) {
 }
 
 /// The same bytes, `size` at a time.
-fn read_dribbled(framer: &mut Framer, chunk: &[u8], size: usize, stanzas: &mut Vec<Stanza>) {
+fn read_in_pieces(framer: &mut Framer, chunk: &[u8], size: usize, stanzas: &mut Vec<Stanza>) {
     stanzas.clear();
     let mut start = 0;
     for end in (size..chunk.len()).step_by(size).chain([chunk.len()]) {
@@ -49,7 +49,7 @@ fn framing(c: &mut Criterion) {
     for size in [1460, 100, 1] {
         let (mut framer, mut found) = (framer(), Vec::new());
         group.bench_function(BenchmarkId::new("10kB_in_pieces_of", size), |b| {
-            b.iter(|| read_dribbled(&mut framer, &chunk, size, &mut found));
+            b.iter(|| read_in_pieces(&mut framer, &chunk, size, &mut found));
         });
     }
     group.finish();

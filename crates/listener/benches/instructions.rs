@@ -52,9 +52,9 @@ fn count(name: &str, rounds: u64) -> Result<u64> {
         .args([name, &rounds.to_string()])
         .output()
         .context("valgrind does not start: install the package `valgrind`")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "valgrind failed:\n{said}");
-    let collected = said
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "valgrind failed:\n{stderr}");
+    let collected = stderr
         .lines()
         .find_map(|line| line.split_once("Collected :"))
         .context("valgrind did not say what it collected")?;

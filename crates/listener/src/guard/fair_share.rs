@@ -12,24 +12,24 @@ use tokio::time::Instant;
 /// How long a task works before it lets others go.
 const TURN: Duration = Duration::from_micros(250);
 /// Of a processor's time, each connection has one part in so many for itself.
-const PART: u32 = 16;
+const SHARE_DIVISOR: u32 = 16;
 /// What a connection may use at once beyond that.
 const CREDIT: Duration = Duration::from_millis(2);
-/// However much it has used, after [`PART`] times as long nothing is left of it.
-const MOST: Duration = Duration::from_millis(20);
+/// However much it has used, after [`SHARE_DIVISOR`] times as long nothing is left of it.
+const MAX_DEBT: Duration = Duration::from_millis(20);
 
 /// Turns that connections which use more than their part may have at once, for each processor: everybody else
 /// waits for so many at most. With fewer, processors would stand idle while the next one wakes up.
-const TURNS: usize = 4;
+const TURNS_PER_CPU: usize = 4;
 
-static BUSY: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
+static BUSY_TURNS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
-    Arc::new(Semaphore::new(TURNS * processors))
+    Arc::new(Semaphore::new(TURNS_PER_CPU * processors))
 });
 
 thread_local! {
     /// When the turn of the task that runs on this thread began.
-    static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+    static TURN_START: Cell<Option<Instant>> = const { Cell::new(None) };
     /// What busy connections have used of this thread.
     static BUSY_TIME: RefCell<Usage> = RefCell::new(Usage::new());
 }
@@ -43,12 +43,12 @@ pub(crate) struct FairShare<F> {
     work: F,
     usage: Usage,
     /// Its place among the busy, while it waits there.
-    waiting: Option<Waiting>,
+    waiting: Option<AcquireTurn>,
     /// Its turn, from when it was given until the runtime comes to it.
     turn: Option<OwnedSemaphorePermit>,
 }
 
-type Waiting = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
+type AcquireTurn = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
 
 /// Processor time that a connection has used beyond its part.
 #[derive(Debug)]
@@ -59,7 +59,9 @@ struct Usage {
 
 /// True when the task that asks has had its turn, and should yield.
 pub(crate) fn is_turn_over() -> bool {
-    BEGAN.get().is_some_and(|began| began.elapsed() >= TURN)
+    TURN_START
+        .get()
+        .is_some_and(|began| began.elapsed() >= TURN)
 }
 
 // === impl FairShare ===
@@ -87,17 +89,19 @@ impl<F> FairShare<F> {
         }
         if self.waiting.is_none() {
             // While the busy leave half of the thread free, nobody waits for them, and a turn would only cost a wake-up.
-            if !self.usage.is_much(now) || !BUSY_TIME.with_borrow_mut(|it| it.is_over_half(now)) {
+            if !self.usage.is_over_share(now)
+                || !BUSY_TIME.with_borrow_mut(|it| it.is_over_half(now))
+            {
                 return Poll::Ready(None);
             }
             // Fails as well while others wait: it comes behind them.
-            if let Ok(turn) = Arc::clone(&BUSY).try_acquire_owned() {
+            if let Ok(turn) = Arc::clone(&BUSY_TURNS).try_acquire_owned() {
                 self.turn = Some(turn);
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
         }
-        let turn = || Box::pin(Arc::clone(&BUSY).acquire_owned()) as Waiting;
+        let turn = || Box::pin(Arc::clone(&BUSY_TURNS).acquire_owned()) as AcquireTurn;
         let turn = ready!(self.waiting.get_or_insert_with(turn).as_mut().poll(cx));
         self.waiting = None;
         // It is never closed.
@@ -111,13 +115,13 @@ impl<F: Future + Unpin> Future for FairShare<F> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let began = Instant::now();
         let turn = ready!(self.poll_turn(cx, began));
-        BEGAN.set(Some(began));
+        TURN_START.set(Some(began));
         let polled = Pin::new(&mut self.work).poll(cx);
-        BEGAN.set(None);
+        TURN_START.set(None);
         let used = began.elapsed();
         if turn.is_some() || self.usage.debt > CREDIT {
             BUSY_TIME.with_borrow_mut(|it| {
-                it.pay(2, began);
+                it.decay(2, began);
                 it.add(used);
             });
         }
@@ -137,22 +141,22 @@ impl Usage {
     }
 
     fn add(&mut self, used: Duration) {
-        self.debt = MOST.min(self.debt + used);
+        self.debt = MAX_DEBT.min(self.debt + used);
     }
 
-    fn is_much(&mut self, now: Instant) -> bool {
-        self.pay(PART, now);
+    fn is_over_share(&mut self, now: Instant) -> bool {
+        self.decay(SHARE_DIVISOR, now);
         self.debt > CREDIT
     }
 
     fn is_over_half(&mut self, now: Instant) -> bool {
-        self.pay(2, now);
+        self.decay(2, now);
         self.debt > TURN
     }
 
-    /// Deducts one in `part` of the time that has passed.
-    fn pay(&mut self, part: u32, now: Instant) {
-        let earned = now.saturating_duration_since(self.at) / part;
+    /// Deducts one in `divisor` of the time that has passed.
+    fn decay(&mut self, divisor: u32, now: Instant) {
+        let earned = now.saturating_duration_since(self.at) / divisor;
         self.debt = self.debt.saturating_sub(earned);
         self.at = now;
     }
@@ -163,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contract_g3_who_uses_more_than_its_part_is_busy_until_that_is_paid_for() {
+    fn contract_g3_a_task_over_its_share_is_busy_until_its_debt_decays() {
         let start = Instant::now();
         let mut usage = Usage {
             debt: Duration::ZERO,
@@ -173,28 +177,28 @@ mod tests {
         // A part of the time, for ever.
         let mut now = start;
         for _ in 0..10_000 {
-            now += each * PART;
-            assert!(!usage.is_much(now));
+            now += each * SHARE_DIVISOR;
+            assert!(!usage.is_over_share(now));
             usage.add(each);
         }
         // All of it: busy soon.
         let turns = (0..1000).take_while(|_| {
             now += each;
             usage.add(each);
-            !usage.is_much(now)
+            !usage.is_over_share(now)
         });
         assert!((30..60).contains(&turns.count()));
         usage.add(Duration::from_secs(60));
-        assert!(usage.is_much(now + MOST));
-        assert!(!usage.is_much(now + MOST * PART));
+        assert!(usage.is_over_share(now + MAX_DEBT));
+        assert!(!usage.is_over_share(now + MAX_DEBT * SHARE_DIVISOR));
     }
 
     /// Busy tasks, more than there are processors, and one that does little: it never waits for all of them.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn contract_g3_the_busy_wait_for_each_other() {
-        const BUSY_ONES: usize = 50;
+    async fn contract_g3_busy_tasks_wait_for_each_other() {
+        const BUSY_TASKS: usize = 50;
         let turns = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-        let busy = (0..BUSY_ONES).map(|_| {
+        let busy = (0..BUSY_TASKS).map(|_| {
             let turns = Arc::clone(&turns);
             tokio::spawn(FairShare::new(Box::pin(async move {
                 loop {
@@ -208,7 +212,7 @@ mod tests {
         });
         let busy: Vec<tokio::task::JoinHandle<()>> = busy.collect();
         let count = || turns.load(std::sync::atomic::Ordering::Relaxed);
-        while count() < 20 * BUSY_ONES {
+        while count() < 20 * BUSY_TASKS {
             tokio::task::yield_now().await;
         }
         let mut waited: Vec<usize> = Vec::new();
@@ -220,7 +224,7 @@ mod tests {
         busy.iter().for_each(tokio::task::JoinHandle::abort);
         waited.sort_unstable();
         assert!(
-            waited[100] <= BUSY.available_permits().max(TURNS * 2),
+            waited[100] <= BUSY_TURNS.available_permits().max(TURNS_PER_CPU * 2),
             "{waited:?}"
         );
     }

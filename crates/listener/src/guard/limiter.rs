@@ -12,9 +12,9 @@ use super::source_network::SourceNetwork;
 
 /// One place in so many is for guests who have been told to go and have not gone yet. When all of
 /// these are taken, newcomers wait for the moment that it takes: each guest holds an open file.
-const LEAVING: usize = 8;
+const CLOSING_DIVISOR: usize = 8;
 /// Bits of the IPv6 network that one customer has.
-const SITE: u32 = 48;
+const SITE_PREFIX_LEN: u32 = 48;
 
 /// Connections none of which has a right to its place: those of strangers, before they have shown
 /// who they are. Whoever comes is let in; when there are too many, the source with the most of them
@@ -26,25 +26,25 @@ const SITE: u32 = 48;
 pub struct Crowd<S: Source = SourceNetwork> {
     /// For log lines.
     purpose: &'static str,
-    most: usize,
-    leaving: usize,
+    max: usize,
+    max_closing: usize,
     /// Places that others do not need now, and that there may be more guests for, up to a bound.
     spare: Option<(Arc<Semaphore>, usize)>,
-    guests: Mutex<Guests<S>>,
-    left: Notify,
+    permits: Mutex<PermitTable<S>>,
+    closed: Notify,
     log: LogLimit,
 }
 
 /// A place in a [`Crowd`], free again when this is dropped.
 pub struct Guest<S: Source = SourceNetwork> {
-    place: Mutex<Place<S>>,
-    sent_away: CancellationToken,
+    entry: Mutex<PermitEntry<S>>,
+    evicted: CancellationToken,
 }
 
-struct Place<S: Source> {
-    crowd: Arc<Crowd<S>>,
+struct PermitEntry<S: Source> {
+    limiter: Arc<Crowd<S>>,
     source: S,
-    number: u64,
+    sequence: u64,
 }
 
 /// For what somebody is in a [`Crowd`]: who has the most of them there has to make room.
@@ -56,106 +56,106 @@ pub trait Source: Ord + Clone + fmt::Display + Send + Sync + 'static {
 
 impl Source for SourceNetwork {
     fn site(&self) -> Self {
-        self.within(SITE)
+        self.within(SITE_PREFIX_LEN)
     }
 }
 
 /// Who is there; decides who has to go.
-struct Guests<S> {
+struct PermitTable<S> {
     /// What tells each to go, by the number in which they came.
     sources: BTreeMap<S, BTreeMap<u64, CancellationToken>>,
     count: usize,
-    last: u64,
-    leaving: usize,
+    last_sequence: u64,
+    closing: usize,
 }
 
 // === impl Crowd ===
 
 impl Crowd {
-    /// Of at most `most` connections, two at least.
+    /// Of at most `max` connections, two at least.
     #[must_use]
-    pub fn new(purpose: &'static str, most: usize) -> Arc<Self> {
-        Self::of(purpose, most)
+    pub fn new(purpose: &'static str, max: usize) -> Arc<Self> {
+        Self::of(purpose, max)
     }
 
-    /// Of at most `most` connections, and more while `spare` has permits: one for each of them, up
+    /// Of at most `max` connections, and more while `spare` has permits: one for each of them, up
     /// to `bound` in all.
     #[must_use]
     pub fn sharing(
         purpose: &'static str,
-        most: usize,
+        max: usize,
         spare: &Arc<Semaphore>,
         bound: usize,
     ) -> Arc<Self> {
-        Self::with_spare(purpose, most, Some((Arc::clone(spare), bound)))
+        Self::build(purpose, max, Some((Arc::clone(spare), bound)))
     }
 }
 
 impl<S: Source> Crowd<S> {
-    /// Of at most `most`, two at least, whatever it is that crowds.
+    /// Of at most `max`, two at least, whatever it is that crowds.
     #[must_use]
-    pub fn of(purpose: &'static str, most: usize) -> Arc<Self> {
-        Self::with_spare(purpose, most, None)
+    pub fn of(purpose: &'static str, max: usize) -> Arc<Self> {
+        Self::build(purpose, max, None)
     }
 
-    fn with_spare(
+    fn build(
         purpose: &'static str,
-        most: usize,
+        max: usize,
         spare: Option<(Arc<Semaphore>, usize)>,
     ) -> Arc<Self> {
-        let leaving = (most / LEAVING).max(1);
+        let max_closing = (max / CLOSING_DIVISOR).max(1);
         Arc::new(Self {
             purpose,
-            most: most.saturating_sub(leaving).max(1),
-            leaving,
+            max: max.saturating_sub(max_closing).max(1),
+            max_closing,
             spare,
-            guests: Mutex::new(Guests::new()),
-            left: Notify::new(),
+            permits: Mutex::new(PermitTable::new()),
+            closed: Notify::new(),
             log: LogLimit::default(),
         })
     }
 
     /// Lets one from `source` in; somebody else may have to go for it.
     pub async fn admit(self: &Arc<Self>, source: impl Into<S>) -> Guest<S> {
-        while self.guests.lock().leaving >= self.leaving {
+        while self.permits.lock().closing >= self.max_closing {
             // One that leaves wakes one that waits. It may do so between the look and this: then it is remembered.
-            self.left.notified().await;
+            self.closed.notified().await;
         }
         // There may be room for more of those that wait.
-        self.left.notify_one();
-        let sent_away = CancellationToken::new();
+        self.closed.notify_one();
+        let evicted = CancellationToken::new();
         Guest {
-            place: Mutex::new(self.place(source.into(), sent_away.clone())),
-            sent_away,
+            entry: Mutex::new(self.register(source.into(), evicted.clone())),
+            evicted,
         }
     }
 
-    fn place(self: &Arc<Self>, source: S, sent_away: CancellationToken) -> Place<S> {
-        let most = self.most();
-        let mut guests = self.guests.lock();
-        let number = guests.enter(source.clone(), sent_away);
-        let crowded_out = guests.make_room(most);
-        drop(guests);
-        if let Some(crowded_out) = crowded_out {
-            self.note(crowded_out, most);
+    fn register(self: &Arc<Self>, source: S, evicted: CancellationToken) -> PermitEntry<S> {
+        let max = self.current_max();
+        let mut permits = self.permits.lock();
+        let sequence = permits.insert(source.clone(), evicted);
+        let evicted_source = permits.evict_excess(max);
+        drop(permits);
+        if let Some(evicted_source) = evicted_source {
+            self.log_eviction(evicted_source, max);
         }
-        Place {
-            crowd: Arc::clone(self),
+        PermitEntry {
+            limiter: Arc::clone(self),
             source,
-            number,
+            sequence,
         }
     }
 
-    fn most(&self) -> usize {
+    fn current_max(&self) -> usize {
         let spare = self.spare.as_ref().map_or(0, |(spare, bound)| {
             spare
                 .available_permits()
-                .min(bound.saturating_sub(self.most))
+                .min(bound.saturating_sub(self.max))
         });
-        self.most.saturating_add(spare)
+        self.max.saturating_add(spare)
     }
 
-    fn note(&self, source: S, connections: usize) {
+    fn log_eviction(&self, source: S, connections: usize) {
         if let Some(suppressed) = self.log.admit() {
             let purpose = self.purpose;
             tracing::warn!(
@@ -172,11 +172,11 @@ impl<S: Source> Crowd<S> {
 
 impl<S: Source> fmt::Debug for Crowd<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut crowd = f.debug_struct("Crowd");
-        crowd
+        let mut debug = f.debug_struct("Crowd");
+        debug
             .field("purpose", &self.purpose)
-            .field("most", &self.most);
-        crowd.finish_non_exhaustive()
+            .field("most", &self.max);
+        debug.finish_non_exhaustive()
     }
 }
 
@@ -185,58 +185,62 @@ impl<S: Source> fmt::Debug for Crowd<S> {
 impl<S: Source> Guest<S> {
     /// Ready when the connection must be closed, to make room for another.
     pub fn sent_away(&self) -> WaitForCancellationFuture<'_> {
-        self.sent_away.cancelled()
+        self.evicted.cancelled()
     }
 
     /// The same, for whoever cannot borrow.
     #[must_use]
     pub fn token(&self) -> CancellationToken {
-        self.sent_away.clone()
+        self.evicted.clone()
     }
 
     /// Says where the connection comes from, where a proxy has told it.
     pub fn comes_from(&self, source: impl Into<S>) {
-        let mut place = self.place.lock();
+        let mut entry = self.entry.lock();
         let source = source.into();
-        if place.source != source {
-            let crowd = Arc::clone(&place.crowd);
-            self.move_to(&mut place, &crowd, source);
+        if entry.source != source {
+            let limiter = Arc::clone(&entry.limiter);
+            self.move_to(&mut entry, &limiter, source);
         }
     }
 
-    /// Leaves its crowd for `crowd`, where others are like it. Too late if it has been sent away.
-    pub fn join(&self, crowd: &Arc<Crowd<S>>) {
-        let mut place = self.place.lock();
-        if !Arc::ptr_eq(&place.crowd, crowd) {
-            let source = place.source.clone();
-            self.move_to(&mut place, crowd, source);
+    /// Leaves its crowd for `limiter`, where others are like it. Too late if it has been sent away.
+    pub fn join(&self, limiter: &Arc<Crowd<S>>) {
+        let mut entry = self.entry.lock();
+        if !Arc::ptr_eq(&entry.limiter, limiter) {
+            let source = entry.source.clone();
+            self.move_to(&mut entry, limiter, source);
         }
     }
 
-    /// Whether it counts, or counted last, in `crowd`.
-    pub(crate) fn is_in(&self, crowd: &Arc<Crowd<S>>) -> bool {
-        Arc::ptr_eq(&self.place.lock().crowd, crowd)
+    /// Whether it counts, or counted last, in `limiter`.
+    pub(crate) fn is_in(&self, limiter: &Arc<Crowd<S>>) -> bool {
+        Arc::ptr_eq(&self.entry.lock().limiter, limiter)
     }
 
-    fn move_to(&self, place: &mut Place<S>, crowd: &Arc<Crowd<S>>, source: S) {
-        let left = place.crowd.guests.lock().leave(&place.source, place.number);
-        if left {
-            *place = crowd.place(source, self.sent_away.clone());
+    fn move_to(&self, entry: &mut PermitEntry<S>, limiter: &Arc<Crowd<S>>, source: S) {
+        let was_active = entry
+            .limiter
+            .permits
+            .lock()
+            .remove(&entry.source, entry.sequence);
+        if was_active {
+            *entry = limiter.register(source, self.evicted.clone());
         }
     }
 }
 
 impl<S: Source> Drop for Guest<S> {
     fn drop(&mut self) {
-        let Place {
-            crowd,
+        let PermitEntry {
+            limiter,
             source,
-            number,
-        } = self.place.get_mut();
-        let mut guests = crowd.guests.lock();
-        if !guests.leave(source, *number) {
-            guests.leaving -= 1;
-            crowd.left.notify_one();
+            sequence,
+        } = self.entry.get_mut();
+        let mut permits = limiter.permits.lock();
+        if !permits.remove(source, *sequence) {
+            permits.closing -= 1;
+            limiter.closed.notify_one();
         }
     }
 }
@@ -249,64 +253,64 @@ impl<S: Source> fmt::Debug for Guest<S> {
 
 // === impl Guests ===
 
-impl<S: Source> Guests<S> {
+impl<S: Source> PermitTable<S> {
     const fn new() -> Self {
         Self {
             sources: BTreeMap::new(),
             count: 0,
-            last: 0,
-            leaving: 0,
+            last_sequence: 0,
+            closing: 0,
         }
     }
 
-    fn enter(&mut self, source: S, sent_away: CancellationToken) -> u64 {
-        self.last += 1;
+    fn insert(&mut self, source: S, evicted: CancellationToken) -> u64 {
+        self.last_sequence += 1;
         self.count += 1;
-        let guests = self.sources.entry(source).or_default();
-        guests.insert(self.last, sent_away);
-        self.last
+        let permits = self.sources.entry(source).or_default();
+        permits.insert(self.last_sequence, evicted);
+        self.last_sequence
     }
 
     /// Whether it was still there, and not told to go.
-    fn leave(&mut self, source: &S, number: u64) -> bool {
-        self.take(source, number).is_some()
+    fn remove(&mut self, source: &S, sequence: u64) -> bool {
+        self.take(source, sequence).is_some()
     }
 
-    fn take(&mut self, source: &S, number: u64) -> Option<CancellationToken> {
-        let guests = self.sources.get_mut(source)?;
-        let taken = guests.remove(&number)?;
-        if guests.is_empty() {
+    fn take(&mut self, source: &S, sequence: u64) -> Option<CancellationToken> {
+        let permits = self.sources.get_mut(source)?;
+        let taken = permits.remove(&sequence)?;
+        if permits.is_empty() {
             self.sources.remove(source);
         }
         self.count -= 1;
         Some(taken)
     }
 
-    /// Tells guests to go until there are no more than `most`; gives the last one's source.
-    fn make_room(&mut self, most: usize) -> Option<S> {
-        let mut crowded_out = None;
-        while self.count > most {
-            let (source, number) = self.next_to_go()?;
-            self.take(&source, number)?.cancel();
-            self.leaving += 1;
-            crowded_out = Some(source);
+    /// Tells guests to go until there are no more than `max`; gives the last one's source.
+    fn evict_excess(&mut self, max: usize) -> Option<S> {
+        let mut evicted_source = None;
+        while self.count > max {
+            let (source, sequence) = self.next_to_evict()?;
+            self.take(&source, sequence)?.cancel();
+            self.closing += 1;
+            evicted_source = Some(source);
         }
-        crowded_out
+        evicted_source
     }
 
     /// The oldest of the source with the most guests, on the site with the most; of several such sources, the oldest
     /// of all.
-    fn next_to_go(&self) -> Option<(S, u64)> {
-        let sources = self.sources.iter().filter_map(|(source, guests)| {
-            let (oldest, _) = guests.first_key_value()?;
-            Some((source, guests.len(), Reverse(*oldest)))
+    fn next_to_evict(&self) -> Option<(S, u64)> {
+        let sources = self.sources.iter().filter_map(|(source, permits)| {
+            let (oldest, _) = permits.first_key_value()?;
+            Some((source, permits.len(), Reverse(*oldest)))
         });
         // Sorted, so that those of one site stand together.
         let sources: Vec<_> = sources.collect();
         let sites = sources.chunk_by(|(a, ..), (b, ..)| a.site() == b.site());
         let ranked = sites.flat_map(|site| {
-            let of_site: usize = site.iter().map(|(_, guests, _)| guests).sum();
-            let rank = move |&(source, guests, oldest)| (of_site, guests, oldest, source);
+            let site_total: usize = site.iter().map(|(_, permits, _)| permits).sum();
+            let rank = move |&(source, permits, oldest)| (site_total, permits, oldest, source);
             site.iter().map(rank)
         });
         let (_, _, Reverse(oldest), source) = ranked.max()?;
@@ -326,101 +330,101 @@ mod tests {
         [192, 0, 2, last].into()
     }
 
-    async fn admit(crowd: &Arc<Crowd>, from: u8) -> Guest {
-        crowd.admit(ip(from)).await
+    async fn admit(limiter: &Arc<Crowd>, from: u8) -> Guest {
+        limiter.admit(ip(from)).await
     }
 
-    fn is_sent_away(guest: &Guest) -> bool {
-        guest.sent_away().now_or_never().is_some()
+    fn is_evicted(permit: &Guest) -> bool {
+        permit.sent_away().now_or_never().is_some()
     }
 
     #[test]
-    fn contract_g4_the_source_with_the_most_guests_loses_its_oldest() {
-        let mut guests = Guests::<SourceNetwork>::new();
-        let mut enter = |from: u8| {
-            let sent_away = CancellationToken::new();
-            guests.enter(ip(from).into(), sent_away.clone());
-            guests.make_room(4);
-            assert!(guests.count <= 4);
-            sent_away
+    fn contract_g4_the_source_with_the_most_connections_loses_its_oldest() {
+        let mut permits = PermitTable::<SourceNetwork>::new();
+        let mut insert = |from: u8| {
+            let evicted = CancellationToken::new();
+            permits.insert(ip(from).into(), evicted.clone());
+            permits.evict_excess(4);
+            assert!(permits.count <= 4);
+            evicted
         };
-        let honest = enter(1);
-        let flood: Vec<_> = (0..100).map(|_| enter(2)).collect();
+        let honest = insert(1);
+        let flood: Vec<_> = (0..100).map(|_| insert(2)).collect();
         assert!(!honest.is_cancelled());
         let (gone, left) = flood.split_at(97);
         assert!(gone.iter().all(CancellationToken::is_cancelled));
         assert!(!left.iter().any(CancellationToken::is_cancelled));
         // Everybody from somewhere else, in the end: the oldest of all.
-        let others: Vec<_> = (3..7).map(enter).collect();
+        let others: Vec<_> = (3..7).map(insert).collect();
         assert!(honest.is_cancelled());
         assert!(!others.iter().any(CancellationToken::is_cancelled));
     }
 
     #[test]
     fn contract_g4_many_networks_of_one_site_are_one_source() {
-        let mut guests = Guests::<SourceNetwork>::new();
-        let mut enter = |address: [u16; 8]| {
-            let sent_away = CancellationToken::new();
-            guests.enter(IpAddr::from(address).into(), sent_away.clone());
-            guests.make_room(4);
-            sent_away
+        let mut permits = PermitTable::<SourceNetwork>::new();
+        let mut insert = |address: [u16; 8]| {
+            let evicted = CancellationToken::new();
+            permits.insert(IpAddr::from(address).into(), evicted.clone());
+            permits.evict_excess(4);
+            evicted
         };
-        let honest = enter([0x2001, 0xdb8, 1, 0, 0, 0, 0, 1]);
+        let honest = insert([0x2001, 0xdb8, 1, 0, 0, 0, 0, 1]);
         for network in 0..100 {
-            enter([0x2001, 0xdb8, 2, network, 0, 0, 0, 1]);
+            insert([0x2001, 0xdb8, 2, network, 0, 0, 0, 1]);
         }
         assert!(!honest.is_cancelled());
     }
 
     #[tokio::test]
-    async fn contract_g4_who_has_joined_others_is_out_of_the_reach_of_strangers() {
-        let strangers = Crowd::new("strangers", 2);
-        let known = Crowd::new("known", 2);
-        let guest = admit(&strangers, 1).await;
-        guest.join(&known);
-        guest.join(&known);
-        let late = admit(&strangers, 1).await;
-        let newcomer = admit(&strangers, 1).await;
-        assert!(!is_sent_away(&guest) && is_sent_away(&late) && !is_sent_away(&newcomer));
+    async fn contract_g4_unauthenticated_clients_cannot_evict_authenticated_ones() {
+        let unauthenticated = Crowd::new("strangers", 2);
+        let authenticated = Crowd::new("known", 2);
+        let permit = admit(&unauthenticated, 1).await;
+        permit.join(&authenticated);
+        permit.join(&authenticated);
+        let late = admit(&unauthenticated, 1).await;
+        let newcomer = admit(&unauthenticated, 1).await;
+        assert!(!is_evicted(&permit) && is_evicted(&late) && !is_evicted(&newcomer));
         // Whoever has been sent away cannot change his mind.
-        late.join(&known);
-        assert_eq!(known.guests.lock().count, 1);
-        drop((guest, late));
-        assert_eq!(known.guests.lock().count, 0);
-        assert_eq!(strangers.guests.lock().leaving, 0);
+        late.join(&authenticated);
+        assert_eq!(authenticated.permits.lock().count, 1);
+        drop((permit, late));
+        assert_eq!(authenticated.permits.lock().count, 0);
+        assert_eq!(unauthenticated.permits.lock().closing, 0);
     }
 
     #[tokio::test]
-    async fn contract_g4_who_comes_through_a_proxy_counts_where_he_comes_from() {
-        let crowd = Crowd::new("test", 4);
-        let honest = admit(&crowd, 1).await;
+    async fn contract_g4_a_proxied_connection_counts_against_its_real_source() {
+        let limiter = Crowd::new("test", 4);
+        let honest = admit(&limiter, 1).await;
         honest.comes_from(ip(2));
         let flood = [
-            admit(&crowd, 1).await,
-            admit(&crowd, 1).await,
-            admit(&crowd, 1).await,
+            admit(&limiter, 1).await,
+            admit(&limiter, 1).await,
+            admit(&limiter, 1).await,
         ];
-        assert!(!is_sent_away(&honest) && is_sent_away(&flood[0]));
+        assert!(!is_evicted(&honest) && is_evicted(&flood[0]));
     }
 
     #[tokio::test]
-    async fn who_does_not_go_holds_up_newcomers_before_files_run_out() {
-        let crowd = Crowd::new("test", 16);
-        let mut guests = Vec::new();
+    async fn evicted_connections_that_stay_open_block_admission() {
+        let limiter = Crowd::new("test", 16);
+        let mut permits = Vec::new();
         for _ in 0..16 {
-            guests.push(admit(&crowd, 1).await);
+            permits.push(admit(&limiter, 1).await);
         }
-        assert!(crowd.admit(ip(2)).now_or_never().is_none());
-        drop(guests.remove(0));
-        assert!(crowd.admit(ip(2)).now_or_never().is_some());
+        assert!(limiter.admit(ip(2)).now_or_never().is_none());
+        drop(permits.remove(0));
+        assert!(limiter.admit(ip(2)).now_or_never().is_some());
     }
 
     #[tokio::test]
-    async fn places_that_nobody_needs_are_lent() {
+    async fn spare_permits_raise_the_limit() {
         let spare = Arc::new(Semaphore::new(3));
-        let crowd = Crowd::sharing("test", 2, &spare, 3);
-        assert_eq!(crowd.most(), 3);
+        let limiter = Crowd::sharing("test", 2, &spare, 3);
+        assert_eq!(limiter.current_max(), 3);
         let _taken = spare.try_acquire_many(2).unwrap();
-        assert_eq!(crowd.most(), 2);
+        assert_eq!(limiter.current_max(), 2);
     }
 }

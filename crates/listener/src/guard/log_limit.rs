@@ -17,14 +17,14 @@ struct State {
     suppressed: u64,
 }
 
-const EVERY: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(10);
 
 impl LogLimit {
     /// Whether to write the line now, and how many were not written since the last one.
     #[must_use]
     pub fn admit(&self) -> Option<u64> {
         let mut state = self.state.lock();
-        if state.last.is_some_and(|last| last.elapsed() < EVERY) {
+        if state.last.is_some_and(|last| last.elapsed() < INTERVAL) {
             state.suppressed += 1;
             return None;
         }
@@ -34,7 +34,7 @@ impl LogLimit {
 }
 
 /// Characters of a peer's text that a log line shows.
-const SHOWN: usize = 200;
+const MAX_CHARS: usize = 200;
 
 /// Text that a peer had a say in, as a log may show it: on one line, in visible characters, and
 /// not too much of it, so that nobody can forge a line, hide one or fill the disk.
@@ -43,7 +43,7 @@ pub(crate) struct Printable<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Printable<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for character in self.0.chars().take(SHOWN) {
+        for character in self.0.chars().take(MAX_CHARS) {
             match character {
                 '"' | '\'' | '\\' => f.write_char(character)?,
                 // Escapes what does not print: control characters, line and paragraph separators,
@@ -51,7 +51,7 @@ impl fmt::Display for Printable<'_> {
                 other => write!(f, "{}", other.escape_debug())?,
             }
         }
-        if self.0.chars().nth(SHOWN).is_some() {
+        if self.0.chars().nth(MAX_CHARS).is_some() {
             f.write_char('…')?;
         }
         Ok(())
@@ -63,15 +63,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_peer_says_stays_on_its_line() {
+    fn peer_text_is_escaped_and_truncated() {
         let text = "a \"b\" \r\n2026 ERROR x\u{1b}[31m\u{85}\u{2028}\u{202e}é";
         assert_eq!(
             Printable(text).to_string(),
             "a \"b\" \\r\\n2026 ERROR x\\u{1b}[31m\\u{85}\\u{2028}\\u{202e}é"
         );
-        let long = Printable(&"é".repeat(SHOWN + 1)).to_string();
-        assert_eq!(long, "é".repeat(SHOWN) + "…");
-        let fits = Printable(&"é".repeat(SHOWN)).to_string();
-        assert_eq!(fits, "é".repeat(SHOWN));
+        let long = Printable(&"é".repeat(MAX_CHARS + 1)).to_string();
+        assert_eq!(long, "é".repeat(MAX_CHARS) + "…");
+        let fits = Printable(&"é".repeat(MAX_CHARS)).to_string();
+        assert_eq!(fits, "é".repeat(MAX_CHARS));
     }
 }

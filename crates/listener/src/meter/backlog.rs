@@ -39,7 +39,7 @@ impl Sum for Backlog {
 }
 
 /// A tick is two to the power of this many nanoseconds.
-const TICK: u32 = 15;
+const TICK_SHIFT: u32 = 15;
 
 /// A moment of the last 39 hours, exact to 33 µs. An `Instant` would make each delivery a fifth larger; this fits into
 /// its padding.
@@ -51,13 +51,13 @@ impl Timestamp {
     #[must_use]
     pub fn now() -> Self {
         static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
-        Self((EPOCH.elapsed().as_nanos() >> TICK) as u32)
+        Self((EPOCH.elapsed().as_nanos() >> TICK_SHIFT) as u32)
     }
 
     /// The time from this moment until a `later` one.
     #[must_use]
     pub fn until(self, later: Self) -> Duration {
-        Duration::from_nanos(u64::from(later.0.wrapping_sub(self.0)) << TICK)
+        Duration::from_nanos(u64::from(later.0.wrapping_sub(self.0)) << TICK_SHIFT)
     }
 
     /// The time since this moment.
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_and_distance_hold_where_the_count_begins_anew() {
+    fn order_and_distance_survive_wraparound() {
         let (before, after) = (Timestamp(u32::MAX), Timestamp(30_517));
         assert_eq!(before.until(after).as_millis(), 1000);
         assert_eq!([before.earlier(after), after.earlier(before)], [before; 2]);

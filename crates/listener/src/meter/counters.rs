@@ -19,14 +19,14 @@ pub struct Meter {
     observer: OnceLock<Arc<dyn Observer>>,
     endpoint: Mutex<Option<Endpoint>>,
     /// Most connections never have any, and keep no room for them.
-    troubles: Mutex<Option<Box<Troubles>>>,
+    faults: Mutex<Option<Box<FaultStats>>>,
 }
 
 #[derive(Debug, Default)]
-struct Troubles {
+struct FaultStats {
     refused: Vec<(&'static str, u64)>,
-    held: Stopwatch,
-    holdup: Option<Holdup>,
+    blocked: Stopwatch,
+    block_reason: Option<Holdup>,
     full: Stopwatch,
 }
 
@@ -56,7 +56,7 @@ pub enum Holdup {
 #[derive(Debug)]
 pub struct HeldUp(Arc<Meter>);
 
-// === what is noted ===
+// === recording ===
 
 impl Meter {
     /// The connection is open from now on, to `address` and with this version of TLS.
@@ -94,8 +94,8 @@ impl Meter {
 
     /// Counts stanzas from this connection that are not delivered.
     pub fn count_refused(&self, reason: &'static str, stanzas: u64) {
-        let mut troubles = self.troubles.lock();
-        let refused = &mut troubles.get_or_insert_default().refused;
+        let mut faults = self.faults.lock();
+        let refused = &mut faults.get_or_insert_default().refused;
         match refused.iter_mut().find(|(known, _)| *known == reason) {
             Some((_, count)) => *count += stanzas,
             None => refused.push((reason, stanzas)),
@@ -104,18 +104,18 @@ impl Meter {
 
     /// The connection is not read for a while.
     #[must_use]
-    pub fn hold_up(self: &Arc<Self>, why: Holdup) -> HeldUp {
-        let mut troubles = self.troubles.lock();
-        let troubles = troubles.get_or_insert_default();
-        troubles.holdup = Some(why);
-        troubles.held.set_running(true);
+    pub fn hold_up(self: &Arc<Self>, reason: Holdup) -> HeldUp {
+        let mut faults = self.faults.lock();
+        let faults = faults.get_or_insert_default();
+        faults.block_reason = Some(reason);
+        faults.blocked.set_running(true);
         HeldUp(Arc::clone(self))
     }
 
     /// Those who write to this connection find no room from now on, or find it again.
     pub fn set_full(&self, is_full: bool) {
-        let mut troubles = self.troubles.lock();
-        troubles.get_or_insert_default().full.set_running(is_full);
+        let mut faults = self.faults.lock();
+        faults.get_or_insert_default().full.set_running(is_full);
     }
 }
 
@@ -128,13 +128,13 @@ fn add(count: &AtomicU64, more: u64) {
 
 impl Drop for HeldUp {
     fn drop(&mut self) {
-        if let Some(troubles) = &mut *self.0.troubles.lock() {
-            troubles.held.set_running(false);
+        if let Some(faults) = &mut *self.0.faults.lock() {
+            faults.blocked.set_running(false);
         }
     }
 }
 
-// === what is read ===
+// === reading ===
 
 impl Meter {
     pub(crate) fn stanzas_in(&self) -> u64 {
@@ -163,10 +163,10 @@ impl Meter {
             bytes_out: self.bytes_out(),
             ..Counts::default()
         };
-        if let Some(troubles) = &*self.troubles.lock() {
-            counts.refused = troubles.refused.iter().map(|(_, count)| count).sum();
-            counts.held = troubles.held.total();
-            counts.full = troubles.full.total();
+        if let Some(faults) = &*self.faults.lock() {
+            counts.refused = faults.refused.iter().map(|(_, count)| count).sum();
+            counts.held = faults.blocked.total();
+            counts.full = faults.full.total();
         }
         counts
     }
@@ -174,8 +174,8 @@ impl Meter {
     /// [`Counts::refused`] by reason.
     #[must_use]
     pub fn refused(&self) -> Vec<(&'static str, u64)> {
-        let troubles = self.troubles.lock();
-        troubles
+        let faults = self.faults.lock();
+        faults
             .as_ref()
             .map_or_else(Vec::new, |it| it.refused.clone())
     }
@@ -183,7 +183,7 @@ impl Meter {
     /// Why the connection was held up last.
     #[must_use]
     pub fn holdup(&self) -> Option<Holdup> {
-        self.troubles.lock().as_ref()?.holdup.clone()
+        self.faults.lock().as_ref()?.block_reason.clone()
     }
 
     /// The other end; `None`: it is not connected.
@@ -259,7 +259,7 @@ pub trait Observer: Debug + Send + Sync {
     fn fatal(&self, buffer: &[u8], head: &Stanza, condition: StreamCondition);
 
     /// The component at `peer` is gone.
-    fn ended(&self, peer: SocketAddr, why: &str);
+    fn ended(&self, peer: SocketAddr, reason: &str);
 
     /// These runs of stanzas, each with its length in stanzas, were written. The last may be cut off.
     fn written(&self, runs: &mut dyn Iterator<Item = (&[u8], u32)>);

@@ -11,7 +11,7 @@ use tokio_util::task::TaskTracker;
 
 use super::metrics::ListenerMetrics;
 use super::peer_log::PeerLog;
-use super::slots::{Negotiating, Places};
+use super::slots::{Negotiating, SlotPool};
 use super::sockets;
 use crate::guard::{Crowd, Guest, LogLimit, RefusalDelays};
 use crate::outbox::{CloseReason, OutboxAccount};
@@ -24,8 +24,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub(crate) struct Acceptor {
     pub(crate) socket: TcpListener,
     pub(crate) config: Arc<LiveConfig>,
-    pub(crate) strangers: Arc<Crowd>,
-    pub(crate) places: Arc<Places>,
+    pub(crate) unauthenticated: Arc<Crowd>,
+    pub(crate) slots: Arc<SlotPool>,
     pub(crate) metrics: Arc<ListenerMetrics>,
     pub(crate) stop: Stop,
 }
@@ -54,14 +54,14 @@ impl Acceptor {
                 () = self.stop.removed.cancelled() => break,
                 _ = changes.changed() => {
                     sockets::set_backlog(&self.socket, self.config.load().backlog);
-                    self.places.look_again();
+                    self.slots.notify_limit_changed();
                     continue;
                 }
                 accepted = accept(&self.socket, count_error) => accepted,
             };
             // An IPv4 address is shown as one, whatever the socket that took the connection.
             peer.set_ip(peer.ip().to_canonical());
-            let guest = self.strangers.admit(peer.ip()).await;
+            let guest = self.unauthenticated.admit(peer.ip()).await;
             connections.spawn(serve(Accepted {
                 socket,
                 peer,
@@ -78,7 +78,7 @@ pub async fn accept(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, So
     loop {
         match socket.accept().await {
             Ok(accepted) => return accepted,
-            Err(error) if is_of_one_connection(&error) => {
+            Err(error) if is_per_connection(&error) => {
                 tracing::debug!(%error, "Connection lost before it was accepted");
             }
             Err(error) => {
@@ -99,7 +99,7 @@ pub async fn accept(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, So
 
 /// An error of a connection that had gone when it was accepted, or of the network that it came from
 /// (accept(2)); the next is not affected.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_per_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -116,7 +116,7 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 pub(crate) struct Port {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) metrics: Arc<ListenerMetrics>,
-    pub(crate) places: Arc<Places>,
+    pub(crate) places: Arc<SlotPool>,
     /// Servers that have shown who they are: where there are too many, the address with the most loses its oldest.
     pub(crate) known: Arc<Crowd>,
     pub(crate) log: PeerLog,

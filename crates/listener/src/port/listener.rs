@@ -11,14 +11,14 @@ use tokio_util::task::TaskTracker;
 use super::acceptor::{Accepted, Acceptor, Port, Stop};
 use super::metrics::ListenerMetrics;
 use super::peer_log::PeerLog;
-use super::slots::Places;
+use super::slots::SlotPool;
 use super::sockets;
 use crate::guard::Crowd;
 use crate::outbox::OutboxAccount;
 use crate::settings::{InstanceOptions, ListenerConfig, LiveConfig};
 
 /// Connections that are not authenticated, at the same time on one listener.
-const STRANGERS: usize = 1024;
+const DEFAULT_CONNECTION_LIMIT: usize = 1024;
 
 /// A port where components connect, or servers.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub struct Listener {
     /// What may be shared with other listeners: see [`Self::within`].
     budget: Arc<Semaphore>,
     /// Likewise: see [`Self::beside`].
-    strangers: Arc<Crowd>,
+    unauthenticated: Arc<Crowd>,
     /// Servers that have shown who they are: see [`Self::knowing`].
-    known: Arc<Crowd>,
+    servers: Arc<Crowd>,
     /// The same: see [`Self::accounted`].
     outboxes: Arc<OutboxAccount>,
 }
@@ -69,8 +69,8 @@ impl Listener {
                 unbound: CancellationToken::new(),
             },
             budget: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-            strangers: Crowd::new("components", STRANGERS),
-            known: Crowd::new("servers", STRANGERS),
+            unauthenticated: Crowd::new("components", DEFAULT_CONNECTION_LIMIT),
+            servers: Crowd::new("servers", DEFAULT_CONNECTION_LIMIT),
             outboxes: Arc::default(),
         })
     }
@@ -80,10 +80,10 @@ impl Listener {
     /// # Errors
     ///
     /// As [`Self::bind`].
-    pub fn bind_again(former: &ListenerHandle) -> Result<Self, BindError> {
-        let mut listener = Self::bind(ListenerConfig::clone(&former.config.load()))?;
-        listener.handle.config = Arc::clone(&former.config);
-        listener.handle.metrics = former.metrics();
+    pub fn bind_again(previous: &ListenerHandle) -> Result<Self, BindError> {
+        let mut listener = Self::bind(ListenerConfig::clone(&previous.config.load()))?;
+        listener.handle.config = Arc::clone(&previous.config);
+        listener.handle.metrics = previous.metrics();
         Ok(listener)
     }
 
@@ -96,17 +96,20 @@ impl Listener {
     }
 
     /// Bounds the connections that are not authenticated, on all listeners that are given the same
-    /// `strangers`. Default: 1024 on each listener.
+    /// `unauthenticated`. Default: 1024 on each listener.
     #[must_use]
-    pub fn beside(self, strangers: Arc<Crowd>) -> Self {
-        Self { strangers, ..self }
+    pub fn beside(self, unauthenticated: Arc<Crowd>) -> Self {
+        Self {
+            unauthenticated,
+            ..self
+        }
     }
 
     /// Bounds the servers that have shown who they are, on all listeners that are given the same `known`. Default: 1024
     /// on each listener.
     #[must_use]
-    pub fn knowing(self, known: Arc<Crowd>) -> Self {
-        Self { known, ..self }
+    pub fn knowing(self, servers: Arc<Crowd>) -> Self {
+        Self { servers, ..self }
     }
 
     /// Bounds what waits for the components of all listeners that are given the same account.
@@ -134,7 +137,7 @@ impl Listener {
     }
 
     /// Begins to serve, until `shutdown` is cancelled.
-    pub(crate) fn open(self, shutdown: &CancellationToken) -> Door {
+    pub(crate) fn open(self, shutdown: &CancellationToken) -> OpenListener {
         let ListenerHandle {
             local_addr,
             config,
@@ -142,7 +145,7 @@ impl Listener {
             removed,
             unbound,
         } = self.handle;
-        let places = Places::new(
+        let slots = SlotPool::new(
             local_addr,
             Arc::clone(&config),
             self.budget,
@@ -151,8 +154,8 @@ impl Listener {
         let port = Arc::new(Port {
             config,
             metrics,
-            places,
-            known: self.known,
+            places: slots,
+            known: self.servers,
             log: PeerLog::new(local_addr),
             refusals: Mutex::default(),
             outboxes: self.outboxes,
@@ -161,12 +164,12 @@ impl Listener {
                 removed,
             },
         });
-        Door {
+        OpenListener {
             acceptor: Acceptor {
                 socket: self.socket,
                 config: Arc::clone(&port.config),
-                strangers: self.strangers,
-                places: Arc::clone(&port.places),
+                unauthenticated: self.unauthenticated,
+                slots: Arc::clone(&port.places),
                 metrics: Arc::clone(&port.metrics),
                 stop: port.stop.clone(),
             },
@@ -177,13 +180,13 @@ impl Listener {
 }
 
 /// A listener that accepts connections.
-pub(crate) struct Door {
+pub(crate) struct OpenListener {
     acceptor: Acceptor,
     pub(crate) port: Arc<Port>,
     unbound: DropGuard,
 }
 
-impl Door {
+impl OpenListener {
     /// Has each connection served by `serve`. Returns when the listener has stopped and all of them have ended.
     pub(crate) async fn run<S>(self, serve: impl Fn(Accepted) -> S)
     where

@@ -90,8 +90,13 @@ fn read_v1(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyFault> {
 fn v1_source(line: &[u8]) -> Result<Option<SocketAddr>, ProxyFault> {
     let header = v1::Header::try_from(line).map_err(|_| ProxyFault::V1)?;
     Ok(match header.addresses {
-        v1::Addresses::Tcp4(of) => Some(SocketAddr::from((of.source_address, of.source_port))),
-        v1::Addresses::Tcp6(of) => Some(canonical((of.source_address, of.source_port))),
+        v1::Addresses::Tcp4(addresses) => Some(SocketAddr::from((
+            addresses.source_address,
+            addresses.source_port,
+        ))),
+        v1::Addresses::Tcp6(addresses) => {
+            Some(canonical((addresses.source_address, addresses.source_port)))
+        }
         v1::Addresses::Unknown => None,
     })
 }
@@ -123,8 +128,13 @@ fn read_v2(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyFault> {
 fn v2_source(header: &v2::Header<'_>) -> Option<SocketAddr> {
     match header.addresses {
         _ if header.protocol != v2::Protocol::Stream => None,
-        v2::Addresses::IPv4(of) => Some(SocketAddr::from((of.source_address, of.source_port))),
-        v2::Addresses::IPv6(of) => Some(canonical((of.source_address, of.source_port))),
+        v2::Addresses::IPv4(addresses) => Some(SocketAddr::from((
+            addresses.source_address,
+            addresses.source_port,
+        ))),
+        v2::Addresses::IPv6(addresses) => {
+            Some(canonical((addresses.source_address, addresses.source_port)))
+        }
         v2::Addresses::Unix(_) | v2::Addresses::Unspecified => None,
     }
 }
@@ -199,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_l_both_versions_are_read_and_what_is_behind_them_is_left() {
+    fn contract_l_both_versions_are_parsed_without_consuming_later_bytes() {
         for (header, source) in valid() {
             let source = source.map(|source| source.parse().unwrap());
             let expected = ProxyHeader {

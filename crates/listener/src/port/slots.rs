@@ -11,51 +11,51 @@ use crate::guard::LogLimit;
 use crate::settings::LiveConfig;
 
 /// How long a stranger may keep a place that another waits for.
-const MOMENT: Duration = Duration::from_millis(250);
+const NEGOTIATION_WAIT: Duration = Duration::from_millis(250);
 
 /// The places of a listener: `max_connections` for components, exactly (contract L), within a budget
 /// that all listeners may share. Whoever negotiates counts for a moment, so that those who come all at
 /// once get in one after the other, and then no longer: strangers keep nobody out (contract G4). How
 /// many of them there may be says a [`Crowd`](crate::Crowd).
-pub(crate) struct Places {
+pub(crate) struct SlotPool {
     pub(crate) listener: SocketAddr,
     config: Arc<LiveConfig>,
     /// What the process can bear, a permit for each component.
     budget: Arc<Semaphore>,
     metrics: Arc<ListenerMetrics>,
-    taken: Mutex<Taken>,
+    counts: Mutex<SlotCounts>,
     /// There may be room.
     changed: Notify,
     log: LogLimit,
 }
 
 #[derive(Default)]
-struct Taken {
+struct SlotCounts {
     components: usize,
     negotiations: usize,
 }
 
 /// What keeps a connection waiting.
-enum Full {
-    OfComponents,
-    OfNegotiations,
+enum WaitReason {
+    Components,
+    Negotiations,
 }
 
 /// The place of one component, free again when this is dropped.
 pub(crate) struct Place {
-    _slot: Slot,
+    _slot: ListenerSlot,
     _permit: OwnedSemaphorePermit,
 }
 
 /// A place within `max_connections`.
-struct Slot(Arc<Places>);
+struct ListenerSlot(Arc<SlotPool>);
 
 /// A connection that negotiates for as long as it has this.
-pub(crate) struct Negotiating(Arc<Places>);
+pub(crate) struct Negotiating(Arc<SlotPool>);
 
-// === impl Places ===
+// === impl SlotPool ===
 
-impl Places {
+impl SlotPool {
     pub(crate) fn new(
         listener: SocketAddr,
         config: Arc<LiveConfig>,
@@ -67,7 +67,7 @@ impl Places {
             config,
             budget,
             metrics,
-            taken: Mutex::default(),
+            counts: Mutex::default(),
             changed: Notify::new(),
             log: LogLimit::default(),
         })
@@ -77,23 +77,23 @@ impl Places {
     pub(crate) async fn enter(self: &Arc<Self>) -> Negotiating {
         // Given back at once: it is for components.
         drop(self.permit().await);
-        let mut is_noted = false;
-        let mut patience = None;
+        let mut is_logged = false;
+        let mut deadline = None;
         loop {
             let changed = self.changed.notified();
             let now = Instant::now();
-            let full = match self.try_enter(patience.is_some_and(|until| until <= now)) {
+            let full = match self.try_enter(deadline.is_some_and(|until| until <= now)) {
                 Ok(negotiating) => return negotiating,
                 Err(full) => full,
             };
-            if !std::mem::replace(&mut is_noted, true) {
-                self.note_full();
+            if !std::mem::replace(&mut is_logged, true) {
+                self.log_full();
             }
-            patience = match full {
-                Full::OfComponents => None,
-                Full::OfNegotiations => patience.or(Some(now + MOMENT)),
+            deadline = match full {
+                WaitReason::Components => None,
+                WaitReason::Negotiations => deadline.or(Some(now + NEGOTIATION_WAIT)),
             };
-            match patience {
+            match deadline {
                 None => changed.await,
                 // Either is a reason to look again.
                 Some(until) => drop(timeout_at(until, changed).await),
@@ -117,7 +117,7 @@ impl Places {
     }
 
     /// Tells those who wait that `max_connections` may have changed.
-    pub(crate) fn look_again(&self) {
+    pub(crate) fn notify_limit_changed(&self) {
         self.changed.notify_waiters();
     }
 
@@ -125,25 +125,25 @@ impl Places {
         self.config.load().max_connections.unwrap_or(usize::MAX)
     }
 
-    fn try_enter(self: &Arc<Self>, is_out_of_patience: bool) -> Result<Negotiating, Full> {
+    fn try_enter(self: &Arc<Self>, is_timed_out: bool) -> Result<Negotiating, WaitReason> {
         let limit = self.limit();
-        let mut taken = self.taken.lock();
-        if taken.components >= limit {
-            return Err(Full::OfComponents);
+        let mut counts = self.counts.lock();
+        if counts.components >= limit {
+            return Err(WaitReason::Components);
         }
-        if taken.components + taken.negotiations >= limit && !is_out_of_patience {
-            return Err(Full::OfNegotiations);
+        if counts.components + counts.negotiations >= limit && !is_timed_out {
+            return Err(WaitReason::Negotiations);
         }
-        taken.negotiations += 1;
+        counts.negotiations += 1;
         Ok(Negotiating(Arc::clone(self)))
     }
 
-    fn slot(self: &Arc<Self>) -> Option<Slot> {
+    fn slot(self: &Arc<Self>) -> Option<ListenerSlot> {
         let limit = self.limit();
-        let mut taken = self.taken.lock();
-        (taken.components < limit).then(|| {
-            taken.components += 1;
-            Slot(Arc::clone(self))
+        let mut counts = self.counts.lock();
+        (counts.components < limit).then(|| {
+            counts.components += 1;
+            ListenerSlot(Arc::clone(self))
         })
     }
 
@@ -151,14 +151,14 @@ impl Places {
         if let Ok(permit) = Arc::clone(&self.budget).try_acquire_owned() {
             return Some(permit);
         }
-        self.note_exhausted();
+        self.log_exhausted();
         Arc::clone(&self.budget).acquire_owned().await.ok()
     }
 
-    fn note_full(&self) {
+    fn log_full(&self) {
         ListenerMetrics::add(&self.metrics.full, 1);
         if let Some(suppressed) = self.log.admit() {
-            let (listener, components) = (self.listener, self.taken.lock().components);
+            let (listener, components) = (self.listener, self.counts.lock().components);
             tracing::warn!(
                 event = "max_connections_reached",
                 %listener,
@@ -169,10 +169,10 @@ impl Places {
         }
     }
 
-    fn note_exhausted(&self) {
+    fn log_exhausted(&self) {
         ListenerMetrics::add(&self.metrics.full, 1);
         if let Some(suppressed) = self.log.admit() {
-            let (listener, components) = (self.listener, self.taken.lock().components);
+            let (listener, components) = (self.listener, self.counts.lock().components);
             tracing::warn!(
                 event = "file_limit_reached",
                 %listener,
@@ -184,11 +184,11 @@ impl Places {
     }
 }
 
-// === impl Slot ===
+// === impl ListenerSlot ===
 
-impl Drop for Slot {
+impl Drop for ListenerSlot {
     fn drop(&mut self) {
-        self.0.taken.lock().components -= 1;
+        self.0.counts.lock().components -= 1;
         self.0.changed.notify_waiters();
     }
 }
@@ -197,7 +197,7 @@ impl Drop for Slot {
 
 impl Drop for Negotiating {
     fn drop(&mut self) {
-        self.0.taken.lock().negotiations -= 1;
+        self.0.counts.lock().negotiations -= 1;
         // To one alone: the others look again in a moment anyway, and strangers may come and go by
         // the thousand.
         self.0.changed.notify_one();

@@ -14,7 +14,7 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 /// a component that does not read, and all of that counts as written; 128 KiB is far more than the
 /// time until the next write needs to keep a fast link busy.
 #[cfg(target_os = "linux")]
-const NOT_SENT: u32 = 128 * 1024;
+const MAX_UNSENT: u32 = 128 * 1024;
 
 /// A socket that listens where `config` says.
 pub(crate) fn listen(config: &ListenerConfig) -> io::Result<TcpListener> {
@@ -33,14 +33,14 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<TcpListener> {
         socket.set_reuse_port(true)?;
     }
     socket.bind(&config.address.into())?;
-    socket.listen(length(config.backlog))?;
+    socket.listen(backlog_len(config.backlog))?;
     socket.set_nonblocking(true)?;
     TcpListener::from_std(socket.into())
 }
 
 /// A socket that listens already may be told another length.
 pub(crate) fn set_backlog(socket: &TcpListener, backlog: u32) {
-    if let Err(error) = SockRef::from(socket).listen(length(backlog)) {
+    if let Err(error) = SockRef::from(socket).listen(backlog_len(backlog)) {
         tracing::warn!(
             event = "backlog_change_failed",
             %error, backlog,
@@ -70,12 +70,12 @@ pub(crate) fn set_options(socket: &TcpStream, write_timeout: Duration) -> io::Re
 /// Sets how many unsent bytes the kernel takes. `None` is the usual limit.
 pub(crate) fn limit_unsent(socket: &TcpStream, bytes: Option<u32>) -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    SockRef::from(socket).set_tcp_notsent_lowat(bytes.unwrap_or(NOT_SENT))?;
+    SockRef::from(socket).set_tcp_notsent_lowat(bytes.unwrap_or(MAX_UNSENT))?;
     #[cfg(not(target_os = "linux"))]
     let _ = (socket, bytes);
     Ok(())
 }
 
-fn length(backlog: u32) -> i32 {
+fn backlog_len(backlog: u32) -> i32 {
     i32::try_from(backlog).unwrap_or(i32::MAX)
 }

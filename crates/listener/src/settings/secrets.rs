@@ -97,7 +97,7 @@ impl Secrets {
         };
         let mut others = domains
             .iter()
-            .flat_map(|domain| self.entries_of(domain, hosts));
+            .flat_map(|domain| self.entries_for(domain, hosts));
         // The prefix of a whole name speaks for it.
         let first = match component.is_subdomain {
             true => own,
@@ -111,7 +111,7 @@ impl Secrets {
     }
 
     /// The entries of all names that stand for `domain`.
-    fn entries_of<'a>(
+    fn entries_for<'a>(
         &'a self,
         domain: &'a Domain,
         hosts: &'a [Domain],
@@ -183,7 +183,7 @@ mod tests {
     }
 
     /// The secrets that open `name`; a name in brackets is a prefix.
-    fn opening(name: &str, shared: Option<&str>, table: &[(&str, &str)]) -> String {
+    fn valid_secrets(name: &str, shared: Option<&str>, table: &[(&str, &str)]) -> String {
         let hosts = ["example.org", "sub.example.org", "other.example"]
             .map(|host| Domain::prepare(host).unwrap());
         let domain = |name| Domain::prepare(name).unwrap();
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_of_one_name_opens_that_name_alone() {
+    fn a_per_name_secret_authenticates_only_that_name() {
         let table = [("a.example", "alpha"), ("b.example", "beta old")];
         for (name, shared, expected) in [
             ("a.example", Some("common"), "alpha"),
@@ -222,12 +222,12 @@ mod tests {
             ("a.example", None, "alpha"),
             ("c.example", None, ""),
         ] {
-            assert_eq!(opening(name, shared, &table), expected, "{name}");
+            assert_eq!(valid_secrets(name, shared, &table), expected, "{name}");
         }
     }
 
     #[test]
-    fn neither_a_prefix_nor_the_whole_name_is_a_way_around_the_others_entry() {
+    fn neither_a_prefix_nor_the_full_name_bypasses_the_others_entry() {
         let shared = Some("common");
         for (name, table, expected) in [
             ("[chat]", &[("chat", "alpha")][..], "alpha"),
@@ -260,7 +260,11 @@ mod tests {
             ("[x.sub]", &[("x", "alpha")], ""),
             ("x.sub.example.org", &[("x", "alpha")], "alpha"),
         ] {
-            assert_eq!(opening(name, shared, table), expected, "{name} {table:?}");
+            assert_eq!(
+                valid_secrets(name, shared, table),
+                expected,
+                "{name} {table:?}"
+            );
         }
     }
 }

@@ -158,10 +158,14 @@ impl CipherSuites {
     }
 
     /// Whether any of them can be negotiated in `versions` with a key for `algorithm`.
-    pub(super) fn suit(&self, versions: &[TlsVersion], algorithm: SignatureAlgorithm) -> bool {
+    pub(super) fn is_usable_with(
+        &self,
+        versions: &[TlsVersion],
+        algorithm: SignatureAlgorithm,
+    ) -> bool {
         self.0.iter().any(|suite| {
-            let spoken = |version: &TlsVersion| suite.version() == version.supported();
-            versions.iter().any(spoken) && suite.usable_for_signature_algorithm(algorithm)
+            let is_enabled = |version: &TlsVersion| suite.version() == version.supported();
+            versions.iter().any(is_enabled) && suite.usable_for_signature_algorithm(algorithm)
         })
     }
 

@@ -35,11 +35,11 @@ pub struct ClientVerification {
 
 /// Certificates between that of the other side and its authority's, at most. webpki tries every way through them, and
 /// through forty that could all have issued each other it would search for seconds (contract G3).
-const MOST_INTERMEDIATES: usize = 4;
+const MAX_INTERMEDIATES: usize = 4;
 
-/// More certificates than [`MOST_INTERMEDIATES`].
+/// More certificates than [`MAX_INTERMEDIATES`].
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("the peer sent {0} intermediate certificates; the limit is {MOST_INTERMEDIATES}")]
+#[error("the peer sent {0} intermediate certificates; the limit is {MAX_INTERMEDIATES}")]
 struct LongChain(usize);
 
 /// Refuses to look for a way through `intermediates` if they are very many. For every verifier of ours, before it
@@ -50,7 +50,7 @@ struct LongChain(usize);
 /// When they are.
 pub fn check_chain_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
     match intermediates.len() {
-        ..=MOST_INTERMEDIATES => Ok(()),
+        ..=MAX_INTERMEDIATES => Ok(()),
         many => {
             let error = OtherError(Arc::new(LongChain(many)));
             Err(CertificateError::Other(error).into())
@@ -60,10 +60,10 @@ pub fn check_chain_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Er
 
 /// A verifier that knows the ways in which a client may be let in that webpki refuses.
 #[derive(Debug)]
-struct Verifier {
+struct ClientVerifier {
     strict: Arc<dyn ClientCertVerifier>,
     /// Those that are fine although webpki takes them for no client's.
-    listed: Option<TrustAnchors>,
+    pinned: Option<TrustAnchors>,
     accept_self_signed: bool,
     disconnect_on_failure: bool,
     expired: LogLimit,
@@ -78,16 +78,16 @@ impl ClientVerification {
     ///
     /// When the parts do not fit together.
     pub fn verifier(self) -> Result<Arc<dyn ClientCertVerifier>, ServerTlsError> {
-        self.verifier_of(provider())
+        self.verifier_with(provider())
     }
 
-    pub(super) fn verifier_of(
+    pub(super) fn verifier_with(
         self,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<dyn ClientCertVerifier>, ServerTlsError> {
         let roots = Arc::clone(self.anchors.roots());
         // Nothing here could say whether one that is listed is revoked.
-        let listed = match self.revoked.lists() {
+        let pinned = match self.revoked.lists() {
             [] => Some(self.anchors),
             _ => None,
         };
@@ -101,9 +101,9 @@ impl ClientVerification {
         let strict = strict
             .build()
             .map_err(|error| ServerTlsError::Clients(error.to_string()))?;
-        Ok(Arc::new(Verifier {
+        Ok(Arc::new(ClientVerifier {
             strict,
-            listed,
+            pinned,
             accept_self_signed: self.accept_self_signed,
             disconnect_on_failure: self.disconnect_on_failure,
             expired: LogLimit::default(),
@@ -111,9 +111,9 @@ impl ClientVerification {
     }
 }
 
-// === impl Verifier ===
+// === impl ClientVerifier ===
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for ClientVerifier {
     fn offer_client_auth(&self) -> bool {
         true
     }
@@ -144,10 +144,10 @@ impl ClientCertVerifier for Verifier {
             Err(_) if self.accept_self_signed && is_valid_self_signed(end_entity, now) => {
                 Ok(ClientCertVerified::assertion())
             }
-            Err(error) if is_for_want_of_an_issuer(&error) && self.lists(end_entity) => {
+            Err(error) if lacks_only_issuer(&error) && self.is_pinned(end_entity) => {
                 Ok(ClientCertVerified::assertion())
             }
-            Err(error) if self.lets_in_despite(&error) => Ok(ClientCertVerified::assertion()),
+            Err(error) if self.tolerates(&error) => Ok(ClientCertVerified::assertion()),
             verified => verified.inspect_err(|error| self.log_if_expired(end_entity, error)),
         }
     }
@@ -155,11 +155,11 @@ impl ClientCertVerifier for Verifier {
     signature_methods!(|this, signature| this.accept_signature(signature.verify()));
 }
 
-impl Verifier {
+impl ClientVerifier {
     /// Whether `certificate` is one of those that are trusted.
-    fn lists(&self, certificate: &CertificateDer<'_>) -> bool {
-        let listed = self.listed.as_ref();
-        listed.is_some_and(|listed| listed.contains(certificate))
+    fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
+        let pinned = self.pinned.as_ref();
+        pinned.is_some_and(|pinned| pinned.contains(certificate))
     }
 
     /// Says whose certificate has expired. The line about its connection has an address alone: the client is refused
@@ -179,7 +179,7 @@ impl Verifier {
     }
 
     /// Whether a client is let in although `error` was found in its certificate.
-    fn lets_in_despite(&self, error: &Error) -> bool {
+    fn tolerates(&self, error: &Error) -> bool {
         if !self.disconnect_on_failure {
             let reason = explain(error);
             tracing::debug!(reason, "Client certificate not verified");
@@ -191,7 +191,7 @@ impl Verifier {
     /// reads no key in a certificate of X.509 version 1.
     fn accept_signature(&self, verified: SignatureVerdict) -> SignatureVerdict {
         match verified {
-            Err(error @ Error::InvalidCertificate(_)) if self.lets_in_despite(&error) => {
+            Err(error @ Error::InvalidCertificate(_)) if self.tolerates(&error) => {
                 Ok(HandshakeSignatureValid::assertion())
             }
             verified => verified,
@@ -202,7 +202,7 @@ impl Verifier {
 /// Whether webpki has found no fault in a certificate but that it is an authority's, as those are
 /// that `openssl req -x509` makes, or that its issuer is not there: one that has expired is found to
 /// have expired before.
-pub(super) fn is_for_want_of_an_issuer(error: &Error) -> bool {
+pub(super) fn lacks_only_issuer(error: &Error) -> bool {
     let Error::InvalidCertificate(error) = error else {
         return false;
     };

@@ -27,7 +27,7 @@ pub fn explain(error: &Error) -> String {
             other.0.to_string()
         }
         Error::InvalidCertificate(error) => {
-            format!("the peer's certificate {}", fault_by_rustls(error))
+            format!("the peer's certificate {}", describe_certificate_error(error))
         }
         Error::InvalidCertRevocationList(_) => {
             "the CRL in crl_files for the peer's certificate cannot be verified".to_owned()
@@ -45,7 +45,7 @@ pub fn explain(error: &Error) -> String {
 }
 
 /// What is wrong with a certificate, to be said behind "the certificate".
-pub(super) const fn fault_of_certificate(error: &webpki::Error) -> &'static str {
+pub(super) const fn describe_webpki_error(error: &webpki::Error) -> &'static str {
     match error {
         webpki::Error::UnsupportedCertVersion => {
             "is of X.509 version 1, which is not supported: issue version 3 \
@@ -68,7 +68,7 @@ pub(super) const fn fault_of_certificate(error: &webpki::Error) -> &'static str 
     }
 }
 
-fn fault_by_rustls(error: &CertificateError) -> &'static str {
+fn describe_certificate_error(error: &CertificateError) -> &'static str {
     match error {
         CertificateError::UnknownIssuer => {
             "was issued by a CA that is not trusted here: see cacertfile"
@@ -99,7 +99,7 @@ fn fault_by_rustls(error: &CertificateError) -> &'static str {
              a client, and serverAuth for a server"
         }
         CertificateError::UnhandledCriticalExtension => {
-            fault_of_certificate(&webpki::Error::UnsupportedCriticalExtension)
+            describe_webpki_error(&webpki::Error::UnsupportedCriticalExtension)
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
@@ -108,7 +108,7 @@ fn fault_by_rustls(error: &CertificateError) -> &'static str {
         }
         CertificateError::BadEncoding => "is malformed",
         CertificateError::Other(other) => match other.0.downcast_ref() {
-            Some(error) => fault_of_certificate(error),
+            Some(error) => describe_webpki_error(error),
             None => "is refused",
         },
         _ => "cannot be verified (openssl x509 -text shows it)",
@@ -116,7 +116,7 @@ fn fault_by_rustls(error: &CertificateError) -> &'static str {
 }
 
 fn explain_alert(alert: AlertDescription) -> String {
-    let words = match alert {
+    let message = match alert {
         AlertDescription::UnknownCA => "the peer does not trust the CA of our certificate",
         AlertDescription::CertificateRequired => {
             "the peer requires a client certificate, and none was sent"
@@ -139,5 +139,5 @@ fn explain_alert(alert: AlertDescription) -> String {
         }
         other => return format!("the peer aborted the TLS handshake: {other:?}"),
     };
-    words.to_owned()
+    message.to_owned()
 }

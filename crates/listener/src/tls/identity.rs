@@ -5,7 +5,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-use super::error::fault_of_certificate;
+use super::error::describe_webpki_error;
 use super::x509::Certificate;
 use super::{PrivateKey, Validity, pem, provider, server_name};
 
@@ -27,7 +27,7 @@ pub enum CertificateError {
     #[error("the file contains no certificate: expected a PEM section CERTIFICATE")]
     Missing,
     /// The own one is of a version before 3. OpenSSL makes and takes such, rustls does not.
-    #[error("the certificate {}", fault_of_certificate(&webpki::Error::UnsupportedCertVersion))]
+    #[error("the certificate {}", describe_webpki_error(&webpki::Error::UnsupportedCertVersion))]
     Version,
     /// Those who verify the own one as this program does would refuse it.
     #[error("the certificate {0}")]
@@ -79,11 +79,11 @@ impl CertificateChain {
     ///
     /// Says what is wrong with it, and what to do.
     pub fn check(&self) -> Result<(), CertificateError> {
-        let own = self.0.first().ok_or(CertificateError::Missing)?;
-        match webpki::EndEntityCert::try_from(own) {
+        let leaf = self.0.first().ok_or(CertificateError::Missing)?;
+        match webpki::EndEntityCert::try_from(leaf) {
             Ok(_) => Ok(()),
             Err(webpki::Error::UnsupportedCertVersion) => Err(CertificateError::Version),
-            Err(error) => Err(CertificateError::Unusable(fault_of_certificate(&error))),
+            Err(error) => Err(CertificateError::Unusable(describe_webpki_error(&error))),
         }
     }
 
@@ -133,10 +133,10 @@ impl Identity {
             .key_provider
             .load_private_key(key.into_der())
             .map_err(|_| IdentityError::UnsupportedKey)?;
-        let own = chain.0.first().and_then(|own| Certificate::parse(own));
-        let fits = key
-            .public_key()
-            .is_none_or(|public_key| own.is_some_and(|own| own.public_key == public_key.as_ref()));
+        let leaf = chain.0.first().and_then(|leaf| Certificate::parse(leaf));
+        let fits = key.public_key().is_none_or(|public_key| {
+            leaf.is_some_and(|leaf| leaf.public_key == public_key.as_ref())
+        });
         if !fits {
             return Err(IdentityError::Mismatch);
         }
@@ -154,22 +154,22 @@ impl Identity {
         let chain = self.0.cert.iter();
         let mut valid =
             chain.map(|it| Certificate::parse(it).is_some_and(|it| it.validity.includes(now)));
-        let own = valid.next().unwrap_or(false);
-        (own, own && valid.all(|is_valid| is_valid))
+        let leaf = valid.next().unwrap_or(false);
+        (leaf, leaf && valid.all(|is_valid| is_valid))
     }
 
     /// What an operator should be told about the key: that a handshake costs this side much more
     /// than it has to, and much more than whoever asks for one.
     #[must_use]
     pub fn concern(&self) -> Option<String> {
-        const ENOUGH: usize = 2048;
-        let own = Certificate::parse(self.0.cert.first()?)?;
-        let bits = own.rsa_bits().filter(|bits| *bits > ENOUGH)?;
+        const BASELINE_BITS: usize = 2048;
+        let leaf = Certificate::parse(self.0.cert.first()?)?;
+        let bits = leaf.rsa_bits().filter(|bits| *bits > BASELINE_BITS)?;
         // The time of a signature grows with the cube of the length.
-        let times = (bits as f64 / ENOUGH as f64).powi(3).round();
+        let times = (bits as f64 / BASELINE_BITS as f64).powi(3).round();
         Some(format!(
             "the key is RSA of {bits} bits: each TLS handshake takes the processor about {times} \
-             times as long as with {ENOUGH}, and anybody can ask for one; prefer an ECDSA key on \
+             times as long as with {BASELINE_BITS}, and anybody can ask for one; prefer an ECDSA key on \
              P-256, which is faster than either"
         ))
     }
@@ -193,10 +193,10 @@ pub struct Certificates(Arc<[Identity]>);
 
 /// What is shown to a client that names no server, or one that no certificate is for.
 #[derive(Debug)]
-struct Choice {
+struct CertificateResolver {
     certificates: Certificates,
     /// The name that it has asked for before TLS.
-    asked: Option<String>,
+    requested: Option<String>,
 }
 
 // === impl Certificates ===
@@ -231,17 +231,17 @@ impl Certificates {
     pub fn for_domain(&self, domain: &str) -> Option<&Identity> {
         let name = server_name(domain)?;
         prefer_valid(self.0.iter().filter(|identity| {
-            let own = identity.certified_key().cert.first();
-            let own = own.and_then(|own| webpki::EndEntityCert::try_from(own).ok());
-            own.is_some_and(|own| own.verify_is_valid_for_subject_name(&name).is_ok())
+            let leaf = identity.certified_key().cert.first();
+            let leaf = leaf.and_then(|leaf| webpki::EndEntityCert::try_from(leaf).ok());
+            leaf.is_some_and(|leaf| leaf.verify_is_valid_for_subject_name(&name).is_ok())
         }))
     }
 
-    /// Chooses for a client that has `asked` for a domain before TLS.
-    pub(crate) fn choice(&self, asked: Option<String>) -> Arc<dyn ResolvesServerCert> {
-        Arc::new(Choice {
+    /// Chooses for a client that has `requested` for a domain before TLS.
+    pub(crate) fn choice(&self, requested: Option<String>) -> Arc<dyn ResolvesServerCert> {
+        Arc::new(CertificateResolver {
             certificates: self.clone(),
-            asked,
+            requested,
         })
     }
 }
@@ -266,9 +266,12 @@ impl fmt::Debug for Certificates {
     }
 }
 
-impl ResolvesServerCert for Choice {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let names = hello.server_name().into_iter().chain(self.asked.as_deref());
+        let names = hello
+            .server_name()
+            .into_iter()
+            .chain(self.requested.as_deref());
         let fitting = names
             .filter_map(|name| self.certificates.for_domain(name))
             .next();

@@ -41,16 +41,16 @@ struct FallbackP384;
 
 /// Notes the client's groups, then lets the inner resolver choose the certificate.
 #[derive(Debug)]
-struct NoteGroups(Arc<dyn ResolvesServerCert>);
+struct GroupRecorder(Arc<dyn ResolvesServerCert>);
 
 /// `config`, for a session that is processed on the handshake threads.
-pub(super) fn as_last_choice(config: &ServerConfig) -> Arc<ServerConfig> {
+pub(super) fn with_p384_fallback(config: &ServerConfig) -> Arc<ServerConfig> {
     let mut config = config.clone();
-    config.cert_resolver = Arc::new(NoteGroups(config.cert_resolver));
+    config.cert_resolver = Arc::new(GroupRecorder(config.cert_resolver));
     Arc::new(config)
 }
 
-impl ResolvesServerCert for NoteGroups {
+impl ResolvesServerCert for GroupRecorder {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let mut groups = hello.named_groups().unwrap_or_default().iter();
         HAS_FASTER_GROUP

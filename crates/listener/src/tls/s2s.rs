@@ -9,7 +9,7 @@ use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifie
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, DistinguishedName, Error, OtherError};
 
-use super::client_verifier::{is_for_want_of_an_issuer, is_valid_self_signed};
+use super::client_verifier::{is_valid_self_signed, lacks_only_issuer};
 use super::x509::{Certificate, server_name};
 use super::{
     CipherSuites, Identity, RevocationLists, ServerTlsError, TlsVersion, TrustAnchors,
@@ -58,7 +58,7 @@ impl DialTls {
             ..CryptoProvider::clone(provider())
         });
         let versions: Vec<_> = self.versions.iter().map(|v| v.supported()).collect();
-        let verifier = Dialled {
+        let verifier = OutgoingVerifier {
             domain: domain.to_owned(),
             wanted: self.wanted.clone(),
         };
@@ -82,25 +82,25 @@ impl DialTls {
 
 /// Verifies that it is `domain` that has been dialled, whatever the server is called.
 #[derive(Debug)]
-struct Dialled {
+struct OutgoingVerifier {
     domain: String,
     wanted: Wanted,
 }
 
-impl ServerCertVerifier for Dialled {
+impl ServerCertVerifier for OutgoingVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain = || [std::slice::from_ref(own), intermediates].concat();
+        let chain = || [std::slice::from_ref(leaf), intermediates].concat();
         match &self.wanted {
             Wanted::Any => check_chain_length(intermediates)?,
             Wanted::Proof(proof) => proof.check(&chain(), &self.domain)?,
-            Wanted::ProofOrSelfSigned(_) if is_valid_self_signed(own, now) => {}
+            Wanted::ProofOrSelfSigned(_) if is_valid_self_signed(leaf, now) => {}
             Wanted::ProofOrSelfSigned(proof) => proof.check(&chain(), &self.domain)?,
         }
         Ok(ServerCertVerified::assertion())
@@ -112,9 +112,9 @@ impl ServerCertVerifier for Dialled {
 /// Asks servers that dial for their certificates and sees that they have the keys. Whom a certificate proves is asked
 /// for each domain that they speak for: [`ServerProof`].
 #[derive(Debug)]
-pub(super) struct Dialling;
+pub(super) struct IncomingVerifier;
 
-impl ClientCertVerifier for Dialling {
+impl ClientCertVerifier for IncomingVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -143,7 +143,7 @@ pub struct ServerProof {
     /// `None`: nobody may issue any.
     verifier: Option<Arc<WebPkiServerVerifier>>,
     /// Those that are fine although nobody has issued them.
-    listed: Option<TrustAnchors>,
+    pinned: Option<TrustAnchors>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +169,7 @@ impl ServerProof {
             .map_err(|error| ServerTlsError::Clients(error.to_string()))?;
         Ok(Self {
             verifier: Some(verifier),
-            listed: revoked.lists().is_empty().then_some(anchors),
+            pinned: revoked.lists().is_empty().then_some(anchors),
         })
     }
 
@@ -178,7 +178,7 @@ impl ServerProof {
     pub const fn nobody() -> Self {
         Self {
             verifier: None,
-            listed: None,
+            pinned: None,
         }
     }
 
@@ -200,7 +200,7 @@ impl ServerProof {
 
     /// Checks `chain` for any domain. It is work of which a stranger may cause some milliseconds.
     pub(crate) fn check_chain(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
-        let Some((own, intermediates)) = chain.split_first() else {
+        let Some((leaf, intermediates)) = chain.split_first() else {
             return Err(Error::NoCertificatesPresented);
         };
         check_chain_length(intermediates)?;
@@ -212,33 +212,33 @@ impl ServerProof {
         // The name is looked at last.
         let any =
             ServerName::try_from("any.invalid").map_err(|_| CertificateError::NotValidForName)?;
-        match verifier.verify_server_cert(own, intermediates, &any, &[], now) {
+        match verifier.verify_server_cert(leaf, intermediates, &any, &[], now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(()),
-            Err(error) if is_for_want_of_an_issuer(&error) && self.lists(own, now) => Ok(()),
+            Err(error) if lacks_only_issuer(&error) && self.is_pinned(leaf, now) => Ok(()),
             verified => verified.map(drop),
         }
     }
 
-    fn lists(&self, own: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let listed = self.listed.as_ref();
-        listed.is_some_and(|listed| listed.contains(own)) && is_valid(own, now)
+    fn is_pinned(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> bool {
+        let pinned = self.pinned.as_ref();
+        pinned.is_some_and(|pinned| pinned.contains(leaf)) && is_valid(leaf, now)
     }
 }
 
 /// Whether the first certificate of `chain`, which has been checked, perhaps some time ago, holds now and for `domain`.
 pub(crate) fn check_name(chain: &[CertificateDer<'_>], domain: &str) -> Result<(), Error> {
-    let own = chain.first().ok_or(Error::NoCertificatesPresented)?;
-    if !is_valid(own, UnixTime::now()) {
+    let leaf = chain.first().ok_or(Error::NoCertificatesPresented)?;
+    if !is_valid(leaf, UnixTime::now()) {
         return Err(CertificateError::Expired.into());
     }
     let name = server_name(domain).ok_or(CertificateError::NotValidForName)?;
-    verify_server_name(&ParsedCertificate::try_from(own)?, &name)
+    verify_server_name(&ParsedCertificate::try_from(leaf)?, &name)
 }
 
-fn is_valid(own: &CertificateDer<'_>, now: UnixTime) -> bool {
-    Certificate::parse(own).is_some_and(|own| own.validity.includes(now))
+fn is_valid(leaf: &CertificateDer<'_>, now: UnixTime) -> bool {
+    Certificate::parse(leaf).is_some_and(|leaf| leaf.validity.includes(now))
 }
 
 #[cfg(test)]
@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+    fn ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn contract_f3_f5_a_certificate_proves_the_domains_that_it_names() {
-        let (ours, theirs) = (authority("ours"), authority("theirs"));
+        let (ours, theirs) = (ca("ours"), ca("theirs"));
         let anchors = TrustAnchors::from_pem(ours.pem().as_bytes()).unwrap();
         let proof = ServerProof::new(anchors, &RevocationLists::default()).unwrap();
         let key = KeyPair::generate().unwrap();
@@ -313,9 +313,9 @@ mod tests {
             !check(&by_common_name, &ours, "a.test"),
             "the common name is no name (RFC 9525)"
         );
-        let own = params(&["a.test"]).self_signed(&key).unwrap();
+        let leaf = params(&["a.test"]).self_signed(&key).unwrap();
         assert!(
-            proof.check(&[own.der().clone()], "a.test").is_err(),
+            proof.check(&[leaf.der().clone()], "a.test").is_err(),
             "self-signed"
         );
         assert!(proof.check(&[], "a.test").is_err());

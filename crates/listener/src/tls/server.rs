@@ -8,7 +8,7 @@ use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier}
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{KeyLogFile, ServerConfig};
 
-use super::s2s::Dialling;
+use super::s2s::IncomingVerifier;
 use super::{CipherSuites, ClientVerification, Identity, ServerTlsError, TlsVersion, provider};
 
 /// How a port speaks TLS.
@@ -49,7 +49,7 @@ impl ServerTls {
     ///
     /// As [`Self::build`].
     pub fn build_for_servers(self) -> Result<Arc<ServerConfig>, ServerTlsError> {
-        self.build_for(Some(Arc::new(Dialling)))
+        self.build_for(Some(Arc::new(IncomingVerifier)))
     }
 
     fn build_for(
@@ -58,7 +58,7 @@ impl ServerTls {
     ) -> Result<Arc<ServerConfig>, ServerTlsError> {
         let key = Arc::clone(self.identity.certified_key());
         let algorithm = key.key.algorithm();
-        if !self.ciphers.suit(&self.versions, algorithm) {
+        if !self.ciphers.is_usable_with(&self.versions, algorithm) {
             let name = format!("{algorithm:?}");
             return Err(ServerTlsError::NoUsableCipher(name));
         }
@@ -68,7 +68,7 @@ impl ServerTls {
         });
         let clients = match (servers, self.clients) {
             (Some(servers), _) => servers,
-            (None, Some(clients)) => clients.verifier_of(&provider)?,
+            (None, Some(clients)) => clients.verifier_with(&provider)?,
             (None, None) => WebPkiClientVerifier::no_client_auth(),
         };
         let versions: Vec<_> = self.versions.iter().map(|v| v.supported()).collect();

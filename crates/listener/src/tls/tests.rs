@@ -85,7 +85,7 @@ fn contract_l_a_key_that_cannot_be_used_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn a_certificate_of_x509_version_1_makes_an_identity_and_is_spoken_of() {
+fn an_x509_version_1_certificate_makes_an_identity_but_fails_the_check() {
     let chain = || CertificateChain::from_pem(VERSION_1).unwrap();
     let key = |text| PrivateKey::from_pem(text, None).unwrap();
     Identity::new(chain(), key(PKCS8)).unwrap();
@@ -99,7 +99,7 @@ fn a_certificate_of_x509_version_1_makes_an_identity_and_is_spoken_of() {
 
 /// webpki would try every way through them.
 #[test]
-fn contract_g3_a_long_chain_is_not_looked_at() {
+fn contract_g3_a_long_chain_is_rejected_before_path_building() {
     use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
     let certificate = CertificateDer::from_pem_slice(CERTIFICATE).unwrap();
     let clients = ClientVerification {
@@ -131,7 +131,7 @@ fn contract_g3_a_long_chain_is_not_looked_at() {
 }
 
 #[test]
-fn what_is_wrong_with_a_clients_certificate_is_said_in_words() {
+fn certificate_errors_have_readable_messages() {
     use rustls::{AlertDescription, CertificateError, Error, OtherError};
     use std::sync::Arc;
     let by_webpki = |error: webpki::Error| {
@@ -159,11 +159,11 @@ fn what_is_wrong_with_a_clients_certificate_is_said_in_words() {
             "does not trust",
         ),
     ] {
-        let words = explain(&error);
-        assert!(words.starts_with("the peer"), "{words}");
-        assert!(words.contains(expected), "{words}");
+        let message = explain(&error);
+        assert!(message.starts_with("the peer"), "{message}");
+        assert!(message.contains(expected), "{message}");
         let is_debug_text = |word: &&str| format!("{error:?}").contains(*word) && word.len() > 5;
-        assert_eq!(words.split(' ').find(is_debug_text), None, "{words}");
+        assert_eq!(message.split(' ').find(is_debug_text), None, "{message}");
     }
 }
 
@@ -236,7 +236,7 @@ fn contract_l_suites_of_which_none_fits_the_key_are_refused() {
 }
 
 #[test]
-fn a_certificate_that_expires_is_spoken_of_in_time() {
+fn an_expiring_certificate_causes_a_warning() {
     use rustls::pki_types::UnixTime;
     use std::time::Duration;
     let (_, validity) = CertificateChain::from_pem(CERTIFICATE)

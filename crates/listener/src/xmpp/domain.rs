@@ -54,7 +54,7 @@ pub enum DomainError {
 
 /// Which domains are accepted. Both rules reject look-alikes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rules {
+enum DomainRules {
     /// Names that every library can parse.
     Name,
     /// Also names that only servers parse: hyphens anywhere, and characters newer than Unicode 3.2.
@@ -68,15 +68,15 @@ impl Domain {
     ///
     /// When `input` cannot be a domainpart.
     pub fn prepare(input: &str) -> Result<Self, DomainError> {
-        Self::prepare_by(input, Rules::Name)
+        Self::prepare_by(input, DomainRules::Name)
     }
 
-    /// Prepares the domain of a routed address, see [`Rules::Address`].
+    /// Prepares the domain of a routed address, see [`DomainRules::Address`].
     pub(crate) fn of_address(input: &str) -> Result<Self, DomainError> {
-        Self::prepare_by(input, Rules::Address)
+        Self::prepare_by(input, DomainRules::Address)
     }
 
-    fn prepare_by(input: &str, rules: Rules) -> Result<Self, DomainError> {
+    fn prepare_by(input: &str, rules: DomainRules) -> Result<Self, DomainError> {
         let name = input.strip_suffix('.').unwrap_or(input);
         if name.is_empty() {
             return Err(DomainError::Empty);
@@ -141,10 +141,10 @@ fn ipv6_literal(name: &str) -> Option<String> {
 // mistaken for another part of a JID or for markup.
 const DENIED: AsciiDenyList = AsciiDenyList::new(true, "\"#%&'()*+,/:;<=>?@[\\]^`{|}~!$");
 
-fn prepare_idna(name: &str, rules: Rules) -> Result<Domain, DomainError> {
+fn prepare_idna(name: &str, rules: DomainRules) -> Result<Domain, DomainError> {
     let hyphens = match rules {
-        Rules::Name => Hyphens::Check,
-        Rules::Address => Hyphens::Allow,
+        DomainRules::Name => Hyphens::Check,
+        DomainRules::Address => Hyphens::Allow,
     };
     let ascii = to_ascii(name, hyphens)?;
     if ascii.len() > MAX_DNS_LEN {
@@ -153,7 +153,10 @@ fn prepare_idna(name: &str, rules: Rules) -> Result<Domain, DomainError> {
     let labels: Result<Vec<_>, _> = ascii.split('.').map(prepare_label).collect();
     let prepared = labels?.join(".");
     // What is written must be read as that, too. Of ASCII, and of what is prepared, that is known.
-    if !name.is_ascii() && name != prepared && !(rules == Rules::Address && is_unambiguous(name)) {
+    if !name.is_ascii()
+        && name != prepared
+        && !(rules == DomainRules::Address && is_unambiguous(name))
+    {
         stringprep_profiles::nameprep(name).map_err(|Unreadable(c)| DomainError::Unreadable(c))?;
     }
     Ok(Domain(prepared.into()))
@@ -268,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_domain_is_refused() {
+    fn invalid_domains_are_rejected() {
         assert_eq!(prepared(""), Err(DomainError::Empty));
         assert_eq!(prepared("."), Err(DomainError::Empty));
         assert_eq!(prepared(&"a".repeat(1024)), Err(DomainError::TooLong));
@@ -295,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_g2_a_name_that_some_take_for_another_is_refused() {
+    fn contract_g2_ambiguous_names_are_rejected() {
         for (name, replaced) in [
             ("ba\u{1806}nk.example", '\u{1806}'),
             ("Straße.example", 'ß'),
@@ -310,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_g2_a_label_that_some_cannot_read_is_in_ascii() {
+    fn contract_g2_labels_that_some_libraries_reject_stay_in_ascii() {
         for (unicode, unreadable, ascii) in [
             ("😀.example", '😀', "xn--e28h.example"),
             ("שלום.example", 'ש', "xn--9dbne9b.example"),

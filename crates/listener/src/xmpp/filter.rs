@@ -41,7 +41,8 @@ pub fn check_strict(buffer: &[u8], stanza: &Stanza) -> Result<(), StanzaFault> {
     }
     for (name, address) in [("from", stanza.from), ("to", stanza.to)] {
         if let Some(address) = address {
-            strict::check(address.of(buffer)).map_err(|error| StanzaFault::no_jid(name, error))?;
+            strict::check(address.of(buffer))
+                .map_err(|error| StanzaFault::invalid_jid(name, error))?;
         }
     }
     if stanza.kind_attribute.is_some() {

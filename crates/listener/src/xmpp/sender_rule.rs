@@ -60,7 +60,7 @@ impl StanzaFault {
     }
 
     /// The attribute `name` holds no JID, or none that all programs read alike.
-    pub(super) fn no_jid(name: &str, error: JidError) -> Self {
+    pub(super) fn invalid_jid(name: &str, error: JidError) -> Self {
         Self {
             condition: StanzaCondition::BadRequest,
             text: Cow::Owned(format!("the \"{name}\" is not a JID: {error}")),
@@ -105,17 +105,17 @@ impl SenderRule {
             one.zip(other)
                 .is_some_and(|(one, other)| simd::are_equal(one.of(buffer), other.of(buffer)))
         };
-        let mut passages = [Passage::AsItIs; 2];
+        let mut forwardings = [Passage::AsItIs; 2];
         if !is_same(stanza.from, passed.and_then(|it| it.from)) {
-            passages[0] = self.check_from(buffer, stanza.from)?;
+            forwardings[0] = self.check_from(buffer, stanza.from)?;
         }
         if !is_same(stanza.to, passed.and_then(|it| it.to)) {
-            passages[1] = check_to(buffer, stanza.to)?;
+            forwardings[1] = check_to(buffer, stanza.to)?;
         }
         if stanza.kind == StanzaKind::Iq {
             check_type(buffer, stanza, stanza.kind_attribute)?;
         }
-        match passages {
+        match forwardings {
             [Passage::AsItIs, Passage::AsItIs] => Ok(Passage::AsItIs),
             _ => Ok(Passage::WithoutDots),
         }
@@ -131,9 +131,9 @@ impl SenderRule {
         {
             return Ok(Passage::AsItIs);
         }
-        let (parts, passage) = check_address("from", raw)?;
+        let (parts, forwarding) = check_address("from", raw)?;
         if !self.check_from || self.is_own(parts.domain()) {
-            return Ok(passage);
+            return Ok(forwarding);
         }
         let text = "the \"from\" does not belong to this component";
         Err(StanzaFault::bad_request(text))
@@ -166,8 +166,8 @@ fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage
             "an address has a character reference that 16-bit parsers read as \"@\" or \"/\": write the character in UTF-8",
         ));
     }
-    let parts = jid::check(raw).map_err(|error| StanzaFault::no_jid(name, error))?;
-    let passage = match (parts.domain().ends_with('.'), final_dot(raw)) {
+    let parts = jid::check(raw).map_err(|error| StanzaFault::invalid_jid(name, error))?;
+    let forwarding = match (parts.domain().ends_with('.'), final_dot(raw)) {
         (false, _) => Passage::AsItIs,
         (true, Some(_)) => Passage::WithoutDots,
         (true, None) => {
@@ -176,7 +176,7 @@ fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage
             ));
         }
     };
-    Ok((parts, passage))
+    Ok((parts, forwarding))
 }
 
 /// XPP3 truncates a character reference to 16 bits. Before the resource, `&#x20040;` would then forge a domain.
@@ -193,7 +193,7 @@ fn check_to(buffer: &[u8], to: Option<Span>) -> Result<Passage, StanzaFault> {
     let raw = to.of(buffer);
     match jid::common_domain(raw) {
         Some(_) => Ok(Passage::AsItIs),
-        None => check_address("to", raw).map(|(_, passage)| passage),
+        None => check_address("to", raw).map(|(_, forwarding)| forwarding),
     }
 }
 
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_x4_an_address_that_some_cannot_read_is_refused_with_the_reason() {
+    fn contract_x4_unportable_addresses_are_rejected_with_the_reason() {
         let rule = rule("a.example", false, false);
         for (bad, text) in [
             ("b.example/a\tb", "a tab"),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_g2_what_a_receiver_may_take_for_another_sender_is_refused() {
+    fn contract_g2_look_alike_routing_attributes_are_rejected() {
         let rule = rule("a.example", false, true);
         let message = |more: &str| {
             check(
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stanza_has_a_type_that_its_kind_knows() {
+    fn only_an_iq_needs_an_id_and_a_known_type() {
         let rule = rule("a.example", false, true);
         let check = |stanza: &str| check(&rule, &format!("<{stanza} from='a.example' to='b'/>"));
         for fine in [
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_v3_a_subdomain_component_speaks_for_its_prefix_under_served_hosts() {
+    fn contract_v3_a_subdomain_component_may_send_from_its_prefix_under_served_hosts() {
         let rule = rule("pubsub", true, true);
         for own in [
             "pubsub.host.example",

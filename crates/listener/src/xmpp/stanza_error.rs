@@ -100,12 +100,12 @@ fn name_and_payload<'a>(
     let (declarations, inherits) = declarations(buffer, stanza);
     let size: usize = declarations.iter().map(|span| span.of(buffer).len()).sum();
     let name = stanza.name.of(buffer);
-    let is_sound = !stanza.is_hazardous();
+    let is_safe = !stanza.is_hazardous();
     let is_short = size + children.len() <= MAX_PAYLOAD;
-    let keeps_children = is_sound && is_short && !has_error(children);
+    let keeps_children = is_safe && is_short && !has_error(children);
     out.put_u8(b'<');
     // What is no stanza must not become one: its name goes with its namespace, however long.
-    if keeps_children || is_sound && stanza.kind == StanzaKind::Other {
+    if keeps_children || is_safe && stanza.kind == StanzaKind::Other {
         out.put_slice(name);
         for declaration in declarations {
             out.put_slice(declaration.of(buffer));
@@ -128,13 +128,13 @@ fn name_and_payload<'a>(
 
 /// What stands between the start tag and the end tag.
 fn children<'a>(buffer: &'a [u8], stanza: &Stanza) -> &'a [u8] {
-    let behind = Span {
+    let rest = Span {
         start: stanza.start_tag.end,
         end: stanza.span.end,
     };
-    let behind = behind.of(buffer);
+    let rest = rest.of(buffer);
     // The last `<` is that of the end tag.
-    &behind[..memrchr(b'<', behind).unwrap_or(0)]
+    &rest[..memrchr(b'<', rest).unwrap_or(0)]
 }
 
 /// Whether one of these elements is called `error`: beside the reply's own, a client could take it
@@ -239,8 +239,8 @@ mod tests {
     }
 
     #[test]
-    fn contract_v5_errors_and_results_are_not_answered() {
-        for silent in [
+    fn contract_v5_errors_and_results_are_not_bounced() {
+        for never_bounced in [
             "<message type='error'/>",
             "<iq type='error'/>",
             "<iq type='result'/>",
@@ -248,10 +248,10 @@ mod tests {
             "<presence type=\"error\"/>",
             "<foo type='error'/>",
         ] {
-            assert_eq!(reply(silent), None, "{silent}");
+            assert_eq!(reply(never_bounced), None, "{never_bounced}");
         }
-        for loud in ["<message type='result'/>", "<iq/>", "<foo type='result'/>"] {
-            assert!(reply(loud).is_some(), "{loud}");
+        for bounced in ["<message type='result'/>", "<iq/>", "<foo type='result'/>"] {
+            assert!(reply(bounced).is_some(), "{bounced}");
         }
     }
 
@@ -296,20 +296,20 @@ mod tests {
     #[test]
     fn contract_v6_there_is_one_error_in_a_reply() {
         let start = "<iq from='a@a.example' to='b@b.example' id='1' type='get'>";
-        let answer = "<iq from='b@b.example' to='a@a.example' id='1' type='error'>";
+        let response = "<iq from='b@b.example' to='a@a.example' id='1' type='error'>";
         for (children, kept) in [
             ("<error type='wait'/>", false),
             ("<x/><e:error xmlns:e='urn:e'><y/></e:error>", false),
             ("<x><error/></x><![CDATA[<error/>]]>error", true),
         ] {
-            let expected = format!("{answer}{}{ERROR}</iq>", if kept { children } else { "" });
+            let expected = format!("{response}{}{ERROR}</iq>", if kept { children } else { "" });
             let found = reply(&format!("{start}{children}</iq>"));
             assert_eq!(found.as_deref(), Some(&*expected), "{children}");
         }
     }
 
     #[test]
-    fn contract_v6_what_is_no_stanza_does_not_become_one() {
+    fn contract_v6_the_bounce_of_a_non_stanza_is_not_a_stanza() {
         let long = "x".repeat(MAX_PAYLOAD);
         for (tag, child) in [
             ("x:message xmlns:x='urn:x'", "<error/>"),
@@ -341,7 +341,7 @@ mod tests {
         let start = "from='a@a.example' to='b@b.example' id='1'";
         let rest = format!("from='b@b.example' to='a@a.example' id='1' type='error'>{ERROR}");
         let long = "x".repeat(MAX_VALUE + 1);
-        for (name, more, answer) in [
+        for (name, more, response) in [
             ("iq", "xmlns:from='c@c.example'", "iq"),
             ("iq", "xml:from='c@c.example'", "iq"),
             ("c:iq", "xmlns:c='jabber:client' c:from='c@c.example'", "iq"),
@@ -350,15 +350,15 @@ mod tests {
             let reply = reply(&format!("<{name} {more} {start}><q/></{name}>"));
             assert_eq!(
                 reply,
-                Some(format!("<{answer} {rest}</{answer}>")),
+                Some(format!("<{response} {rest}</{response}>")),
                 "{more}"
             );
         }
         // No stanza, and not to become one.
-        let answer = reply("<x:iq xmlns:x='urn:x' x:from='c@c.example'/>").unwrap();
-        assert!(answer.starts_with("<unknown xmlns='' type='error'><error xmlns="));
-        let answer = reply("<iq id='a\rb\r\nc'/>").unwrap();
-        assert!(answer.starts_with("<iq id='a b\r\nc'"), "{answer}");
+        let response = reply("<x:iq xmlns:x='urn:x' x:from='c@c.example'/>").unwrap();
+        assert!(response.starts_with("<unknown xmlns='' type='error'><error xmlns="));
+        let response = reply("<iq id='a\rb\r\nc'/>").unwrap();
+        assert!(response.starts_with("<iq id='a b\r\nc'"), "{response}");
     }
 
     #[test]

@@ -17,7 +17,7 @@ use unicode_normalization::char::{canonical_combining_class, compose};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unreadable(pub(crate) char);
 
-type Profile = fn(&str) -> Result<Cow<'_, str>, stringprep::Error>;
+type PrepFn = fn(&str) -> Result<Cow<'_, str>, stringprep::Error>;
 
 /// Reads a domain as it is written. Labels in Punycode, and dots of other scripts, stay.
 ///
@@ -58,7 +58,7 @@ pub(crate) fn replaced(name: &str) -> Option<char> {
     replaced.or_else(|| composed_across_marks(name))
 }
 
-fn read(text: &str, profile: Profile) -> Result<Cow<'_, str>, Unreadable> {
+fn read(text: &str, profile: PrepFn) -> Result<Cow<'_, str>, Unreadable> {
     if let Some(newer) = text.chars().find(|&c| is_newer(c)) {
         return Err(Unreadable(newer));
     }
@@ -107,10 +107,10 @@ fn composed_across_marks(normalised: &str) -> Option<char> {
 
 /// What `profile` has refused `text` for: a letter that is written from right to left, among others that
 /// are not; or else a character that it forbids.
-fn culprit(text: &str, profile: Profile) -> char {
-    let from_right = text.chars().find(|&c| tables::bidi_r_or_al(c));
+fn culprit(text: &str, profile: PrepFn) -> char {
+    let rtl = text.chars().find(|&c| tables::bidi_r_or_al(c));
     let is_forbidden = |c: &char| profile(c.encode_utf8(&mut [0; 4])).is_err();
-    let culprit = from_right.or_else(|| text.chars().find(is_forbidden));
+    let culprit = rtl.or_else(|| text.chars().find(is_forbidden));
     culprit.unwrap_or(char::REPLACEMENT_CHARACTER)
 }
 

@@ -24,7 +24,7 @@ pub struct Tree {
 
 /// The elements whose end tag has not been read, and the prefixes that they declare.
 #[derive(Default)]
-struct Parser {
+struct TreeBuilder {
     open: Vec<OpenElement>,
     prefixes: Vec<(Box<str>, Arc<str>)>,
 }
@@ -36,7 +36,7 @@ struct OpenElement {
     inherited: usize,
 }
 
-impl Parser {
+impl TreeBuilder {
     fn start(&mut self, tag: &BytesStart<'_>) -> Option<()> {
         let parent = self.open.last();
         let mut default_namespace =
@@ -93,28 +93,28 @@ impl Tree {
     /// Reads `element`, which is well-formed and declares every prefix that it uses.
     pub fn read(element: &[u8]) -> Option<Self> {
         let mut reader = Reader::from_str(std::str::from_utf8(element).ok()?);
-        let mut parser = Parser::default();
+        let mut builder = TreeBuilder::default();
         loop {
             let complete = match reader.read_event().ok()? {
                 Event::Start(tag) => {
-                    parser.start(&tag)?;
+                    builder.start(&tag)?;
                     continue;
                 }
                 Event::Empty(tag) => {
-                    parser.start(&tag)?;
-                    parser.end()?
+                    builder.start(&tag)?;
+                    builder.end()?
                 }
-                Event::End(_) => parser.end()?,
+                Event::End(_) => builder.end()?,
                 Event::Text(text) => {
-                    parser.current()?.text.push_str(&text);
+                    builder.current()?.text.push_str(&text);
                     continue;
                 }
                 Event::CData(text) => {
-                    parser.current()?.text.push_str(&text);
+                    builder.current()?.text.push_str(&text);
                     continue;
                 }
                 Event::GeneralRef(reference) => {
-                    let text = &mut parser.current()?.text;
+                    let text = &mut builder.current()?.text;
                     match reference.resolve_char_ref().ok()? {
                         Some(character) => text.push(character),
                         None => {
@@ -127,7 +127,7 @@ impl Tree {
                 }
                 _ => return None,
             };
-            match parser.current() {
+            match builder.current() {
                 Some(parent) => parent.children.push(complete),
                 None => return Some(complete),
             }
@@ -168,7 +168,7 @@ impl Tree {
 
     /// The condition and the text of an error, or of the one in a stanza, for people. What the other side says is cut.
     pub fn error_words(&self) -> String {
-        const MOST: usize = 200;
+        const MAX_CHARS: usize = 200;
         let error = self.child("error", "").unwrap_or(self);
         let texts = error.children.iter().filter(|child| child.name() == "text");
         let text = texts
@@ -176,15 +176,15 @@ impl Tree {
             .find(|text| !text.is_empty());
         let mut conditions = error.children.iter().map(Self::name);
         let condition = conditions.find(|name| *name != "text").unwrap_or("error");
-        let words = match text {
+        let summary = match text {
             Some(text) => format!("{condition}: {text}"),
             None => condition.to_owned(),
         };
         // They go into log lines.
-        let plain = words
+        let plain = summary
             .chars()
             .map(|it| if it.is_control() { ' ' } else { it });
-        escape_bidi(&plain.take(MOST).collect::<String>()).into_owned()
+        escape_bidi(&plain.take(MAX_CHARS).collect::<String>()).into_owned()
     }
 }
 

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_events_are_said_at_once_and_the_last_is_the_example() {
+    fn the_first_events_are_logged_at_once_and_the_last_is_the_example() {
         let mut limit = EventLimit::new(2);
         let now = Instant::now();
         assert_eq!(limit.summary(now), None);

@@ -17,9 +17,9 @@ use crate::guard::Printable;
 use crate::xmpp::Domain;
 
 /// Lines per kind and interval about what goes wrong.
-const FAULTS: u32 = 3;
+const FAULT_BURST: u32 = 3;
 /// Lines per kind and interval about components that come and go: all of a usual deployment.
-const COMPONENTS: u32 = 50;
+const ROUTINE_BURST: u32 = 50;
 
 /// Kinds of events, each with a limit of its own: a flood of one hides no other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray)]
@@ -106,17 +106,17 @@ impl EventKind {
     /// Whether an operator may have to do something about it: all but the usual coming and going.
     /// MongooseIM's default `loglevel` shows warnings alone.
     const fn is_warning(self) -> bool {
-        !self.is_usual()
+        !self.is_routine()
     }
 
     const fn burst(self) -> u32 {
         match self {
-            _ if self.is_usual() => COMPONENTS,
-            _ => FAULTS,
+            _ if self.is_routine() => ROUTINE_BURST,
+            _ => FAULT_BURST,
         }
     }
 
-    const fn is_usual(self) -> bool {
+    const fn is_routine(self) -> bool {
         matches!(
             self,
             Self::Connected | Self::Disconnected | Self::ServerConnected | Self::ServerDisconnected
@@ -187,16 +187,16 @@ impl PeerLog {
         loop {
             sleep(INTERVAL).await;
             let now = Instant::now();
-            self.say(|limit| limit.summary(now));
+            self.log_summaries(|limit| limit.summary(now));
         }
     }
 
     /// Logs every summary: nothing follows.
     pub(crate) fn finish(&self) {
-        self.say(EventLimit::take);
+        self.log_summaries(EventLimit::take);
     }
 
-    fn say(&self, take: impl Fn(&mut EventLimit) -> Option<limit::Suppressed>) {
+    fn log_summaries(&self, take: impl Fn(&mut EventLimit) -> Option<limit::Suppressed>) {
         let Self { listener, .. } = self;
         for &kind in EventKind::VARIANTS {
             let Some(suppressed) = take(&mut self.limits[kind as usize].lock()) else {
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_one_line_whatever_the_peer_says() {
+    fn peer_text_cannot_split_an_event_line() {
         let domain = Domain::prepare("a.example").unwrap();
         let event = Event {
             kind: EventKind::StreamRefused,

@@ -83,7 +83,7 @@ impl PartTest {
     pub fn regexp(expression: &str) -> Result<Self, RegexpError> {
         Regex::new(expression)
             .map(Self::Regexp)
-            .map_err(|error| RegexpError(in_one_line(&error)))
+            .map_err(|error| RegexpError(one_line_message(&error)))
     }
 
     /// A shell pattern for `part`: `*` any text, `?` any character, `[a-z]` and `[!a-z]` one
@@ -94,13 +94,13 @@ impl PartTest {
     /// When a `[` is not closed, or a range ends before it begins.
     pub fn glob(part: JidPart, pattern: &str) -> Result<Self, RegexpError> {
         Self::regexp(&match part {
-            JidPart::User => expression(pattern, |text| fold(text, true)),
-            JidPart::Server => expression(pattern, |text| fold(text, true).replace('。', ".")),
-            JidPart::Resource => expression(pattern, |text| fold(text, false)),
+            JidPart::User => glob_to_regex(pattern, |text| fold(text, true)),
+            JidPart::Server => glob_to_regex(pattern, |text| fold(text, true).replace('。', ".")),
+            JidPart::Resource => glob_to_regex(pattern, |text| fold(text, false)),
         })
     }
 
-    pub(super) fn passes(&self, part: &str) -> bool {
+    pub(super) fn matches_part(&self, part: &str) -> bool {
         match self {
             Self::Is(value) => **value == *part,
             Self::Regexp(expression) => expression.is_match(part),
@@ -122,7 +122,7 @@ impl PartialEq for PartTest {
 impl Eq for PartTest {}
 
 /// What is wrong, without the picture of where that syntax errors come with.
-fn in_one_line(error: &regex::Error) -> String {
+fn one_line_message(error: &regex::Error) -> String {
     let message = error.to_string();
     let last = message.lines().last().unwrap_or_default();
     last.strip_prefix("error: ").unwrap_or(last).to_owned()
@@ -134,7 +134,7 @@ fn is_precis_local(value: &str) -> bool {
 }
 
 /// The regular expression that matches what `pattern` does: all of a text. `fold` prepares its literal text.
-fn expression(pattern: &str, fold: fn(&str) -> String) -> String {
+fn glob_to_regex(pattern: &str, fold: fn(&str) -> String) -> String {
     let mut expression = "(?s)^".to_owned();
     let mut rest = pattern.chars().peekable();
     while let Some(character) = rest.next() {

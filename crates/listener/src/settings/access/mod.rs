@@ -79,7 +79,10 @@ impl AccessRule {
         let Ok(sender) = PreparedJid::prepare(&parts) else {
             return Decision::Deny;
         };
-        let clause = self.clauses.iter().find(|clause| clause.class.has(&sender));
+        let clause = self
+            .clauses
+            .iter()
+            .find(|clause| clause.class.contains(&sender));
         clause.map_or(Decision::Deny, |clause| clause.decision)
     }
 }
@@ -125,7 +128,7 @@ pub enum AccessScope {
 
 impl AccessClass {
     /// Whether `jid` belongs to it.
-    pub(super) fn has(&self, jid: &PreparedJid<'_>) -> bool {
+    pub(super) fn contains(&self, jid: &PreparedJid<'_>) -> bool {
         match self {
             Self::All => true,
             Self::None => false,
@@ -144,18 +147,18 @@ impl AccessPattern {
     }
 
     fn matches(&self, jid: &PreparedJid<'_>) -> bool {
-        self.scope.has(jid.domain())
+        self.scope.contains(jid.domain())
             && self
                 .tests
                 .iter()
-                .all(|(part, test)| test.passes(part.of(jid)))
+                .all(|(part, test)| test.matches_part(part.of(jid)))
     }
 }
 
 // === impl AccessScope ===
 
 impl AccessScope {
-    fn has(&self, domain: &str) -> bool {
+    fn contains(&self, domain: &str) -> bool {
         match self {
             Self::All => true,
             Self::Hosted(hosts) => hosts.iter().any(|host| host.as_str() == domain),

@@ -212,7 +212,7 @@ fn contract_l2_shell_patterns_are_those_of_mongooseim() {
         let glob = PartTest::glob(JidPart::User, pattern).unwrap();
         for (texts, expected) in [(matching, true), (others, false)] {
             for text in texts.split_whitespace() {
-                assert_eq!(glob.passes(text), expected, "{pattern} {text}");
+                assert_eq!(glob.matches_part(text), expected, "{pattern} {text}");
             }
         }
     }
@@ -220,8 +220,8 @@ fn contract_l2_shell_patterns_are_those_of_mongooseim() {
 }
 
 #[test]
-fn what_cannot_be_a_condition_is_refused_in_words() {
-    for (expression, said) in [
+fn invalid_conditions_are_rejected_with_a_message() {
+    for (expression, message) in [
         (r"(a)\1", "backreferences are not supported"),
         (
             "(?=a)",
@@ -230,7 +230,7 @@ fn what_cannot_be_a_condition_is_refused_in_words() {
         ("(", "unclosed group"),
     ] {
         let error = PartTest::regexp(expression).unwrap_err();
-        assert_eq!(error.to_string(), said, "{expression}");
+        assert_eq!(error.to_string(), message, "{expression}");
     }
     for (part, value) in [
         (JidPart::User, "a@b"),

@@ -14,13 +14,13 @@ use tokio_rustls::server::TlsStream;
 
 use super::provider;
 use crate::guard::SourceNetwork;
-use fair_queue::{Phase, Random};
+use fair_queue::{ClientRandom, HandshakePriority};
 
 /// Bytes that are read at once.
-const INPUT: usize = 4096;
+const MAX_INPUT: usize = 4096;
 /// Where the random number of a `ClientHello` is: behind the header of the record, that of the
 /// message, and a version (RFC 8446 §5.1, §4, §4.1.2).
-const RANDOM: std::ops::Range<usize> = 11..43;
+const RANDOM_RANGE: std::ops::Range<usize> = 11..43;
 
 /// Negotiates TLS with a client at `source`, as [`TlsAcceptor`] does, but leaves the threads of the
 /// runtime alone: what costs processor time is done elsewhere, a little at a time, in fair turns
@@ -37,8 +37,8 @@ pub async fn accept<IO>(
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let shaken = shake_hands(config, source.into(), &mut io).await;
-    match shaken {
+    let result = handshake(config, source.into(), &mut io).await;
+    match result {
         Ok(session) => {
             // It has nothing left to negotiate: tokio-rustls takes it as it is.
             let accepting =
@@ -49,7 +49,7 @@ where
     }
 }
 
-async fn shake_hands<IO>(
+async fn handshake<IO>(
     config: &Arc<ServerConfig>,
     source: SourceNetwork,
     io: &mut IO,
@@ -58,39 +58,39 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
     let session =
-        ServerConnection::new(provider::as_last_choice(config)).map_err(io::Error::other)?;
+        ServerConnection::new(provider::with_p384_fallback(config)).map_err(io::Error::other)?;
     let mut session = Box::new(session);
-    let mut input = BytesMut::with_capacity(INPUT);
+    let mut input = BytesMut::with_capacity(MAX_INPUT);
     read(io, &mut input).await?;
     // Whoever does not greet in one piece, as everybody does, comes last as well.
-    let greeting = random(&input).map_or(Phase::Replay, pool::greeted_with);
-    let mut records = Records::default();
+    let hello_priority = random(&input).map_or(HandshakePriority::Replay, pool::classify_hello);
+    let mut records = RecordScanner::default();
     // What was sent behind the handshake and has arrived with it is processed with it.
     while session.is_handshaking() || !input.is_empty() {
         if input.is_empty() {
             read(io, &mut input).await?;
         }
         let taken = session.read_tls(&mut &*input)?;
-        let has_whole = records.end_in(&input.split_to(taken));
-        let phase = match is_signed(&session) {
+        let has_record_end = records.scan(&input.split_to(taken));
+        let priority = match is_signed(&session) {
             // Whoever sends the end byte by byte asks for no work with each.
-            true if !has_whole => continue,
-            true => Phase::Ending,
-            false => greeting,
+            true if !has_record_end => continue,
+            true => HandshakePriority::Finish,
+            false => hello_priority,
         };
-        let mut processing = pin!(pool::process(session, source, phase));
+        let mut processing = pin!(pool::process(session, source, priority));
         let processed = loop {
             tokio::select! {
                 biased;
                 processed = &mut processing => break processed,
                 // No signature is made for a client that has left. It may do so later on: once it
                 // has finished, it may have sent all that it has to say.
-                more = read(io, &mut input), if phase != Phase::Ending && input.len() < INPUT => more?,
+                more = read(io, &mut input), if priority != HandshakePriority::Finish && input.len() < MAX_INPUT => more?,
             }
         };
-        let (given_back, outcome) =
+        let (returned, outcome) =
             processed.ok_or_else(|| io::Error::other("the TLS session is lost"))?;
-        session = given_back;
+        session = returned;
         write(io, &mut session).await?;
         outcome.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     }
@@ -99,16 +99,16 @@ where
 
 /// Tells where TLS records end (RFC 8446 §5.1).
 #[derive(Debug, Default)]
-struct Records {
+struct RecordScanner {
     /// Bytes of the current one that have arrived.
     arrived: usize,
     /// Bytes that it has behind its header.
     length: usize,
 }
 
-impl Records {
+impl RecordScanner {
     /// Whether one ends in `bytes`, which follow those of the call before.
-    fn end_in(&mut self, bytes: &[u8]) -> bool {
+    fn scan(&mut self, bytes: &[u8]) -> bool {
         const HEADER: usize = 5;
         let mut has_end = false;
         for &byte in bytes {
@@ -134,9 +134,9 @@ fn is_signed(session: &ServerConnection) -> bool {
     }
 }
 
-/// Reads some more, but no more than [`INPUT`] bytes that are not looked at.
+/// Reads some more, but no more than [`MAX_INPUT`] bytes that are not looked at.
 async fn read(io: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> io::Result<()> {
-    let left = INPUT.saturating_sub(input.len());
+    let left = MAX_INPUT.saturating_sub(input.len());
     match io.read_buf(&mut input.limit(left)).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
         _ => Ok(()),
@@ -157,8 +157,8 @@ async fn write(
 }
 
 /// The random number of the `ClientHello` that `input` begins with.
-fn random(input: &[u8]) -> Option<Random> {
-    input.get(RANDOM)?.try_into().ok()
+fn random(input: &[u8]) -> Option<ClientRandom> {
+    input.get(RANDOM_RANGE)?.try_into().ok()
 }
 
 #[cfg(test)]
@@ -166,22 +166,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contract_g3_records_end_where_they_say_however_they_arrive() {
+    fn contract_g3_record_ends_are_found_in_any_chunking() {
         let records = [
             &[22, 3, 3, 0, 2, 0, 0][..],
             &[20, 3, 3, 0, 0],
             &[23, 3, 3, 1, 0],
         ]
         .concat();
-        let mut reading = Records::default();
-        let ends = records.iter().map(|&byte| reading.end_in(&[byte]));
+        let mut reading = RecordScanner::default();
+        let ends = records.iter().map(|&byte| reading.scan(&[byte]));
         let ends: Vec<usize> = ends
             .enumerate()
             .filter(|(_, end)| *end)
             .map(|(at, _)| at)
             .collect();
         assert_eq!(ends, [6, 11]);
-        assert!(!reading.end_in(&[0; 255]) && reading.end_in(&[0]));
-        assert!(reading.end_in(&records) && !reading.end_in(&[0; 200]));
+        assert!(!reading.scan(&[0; 255]) && reading.scan(&[0]));
+        assert!(reading.scan(&records) && !reading.scan(&[0; 200]));
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::ServerConnection;
 
-use super::fair_queue::{Greetings, Phase, Random, Turns};
+use super::fair_queue::{ClientRandom, FairQueue, HandshakePriority, ReplayFilter};
 use crate::guard::SourceNetwork;
 
 /// How much less the threads get than those that route, where both want the processor
@@ -19,39 +19,39 @@ const NICE: i32 = 10;
 /// Where the dear part of every TLS handshake of the process is done: by few threads, of low
 /// priority, in fair turns. A signature by an RSA key of 4096 bits takes milliseconds, and anybody
 /// can ask for one with a few hundred bytes.
-static WORKSHOP: LazyLock<Workshop> = LazyLock::new(Workshop::open);
+static POOL: LazyLock<HandshakePool> = LazyLock::new(HandshakePool::start);
 
-struct Workshop {
+struct HandshakePool {
     /// For threads of the runtime alone. One of low priority that held the lock when it has to give
     /// way would hold up all the others.
-    desk: Mutex<Desk>,
-    work: mpsc::Sender<Work>,
+    scheduler: Mutex<Scheduler>,
+    work: mpsc::Sender<HandshakeJob>,
 }
 
-struct Desk {
-    turns: Turns<oneshot::Sender<Turn>>,
+struct Scheduler {
+    queue: FairQueue<oneshot::Sender<WorkerPermit>>,
     /// Threads that have nothing to do.
-    free: usize,
-    greetings: Greetings,
+    idle: usize,
+    replays: ReplayFilter,
 }
 
 /// The right to one thread. Whoever is next gets it when this is dropped.
-struct Turn {
-    is_mine: bool,
+struct WorkerPermit {
+    is_held: bool,
 }
 
 /// A session with input that has not been looked at.
-struct Work {
+struct HandshakeJob {
     session: Box<ServerConnection>,
-    done: oneshot::Sender<Done>,
+    done: oneshot::Sender<JobResult>,
 }
 
 /// A session, and what has come of its input.
-type Done = (Box<ServerConnection>, Result<(), rustls::Error>);
+type JobResult = (Box<ServerConnection>, Result<(), rustls::Error>);
 
 /// What a greeting with this random number begins.
-pub(super) fn greeted_with(random: Random) -> Phase {
-    WORKSHOP.desk.lock().greetings.phase(random)
+pub(super) fn classify_hello(random: ClientRandom) -> HandshakePriority {
+    POOL.scheduler.lock().replays.classify(random)
 }
 
 /// Processes what `session` has read, when it is the turn of `source`. `None` if that fails in a way
@@ -59,19 +59,19 @@ pub(super) fn greeted_with(random: Random) -> Phase {
 pub(super) async fn process(
     session: Box<ServerConnection>,
     source: SourceNetwork,
-    phase: Phase,
-) -> Option<Done> {
-    let _turn = WORKSHOP.ask(source, phase).await.ok()?;
+    priority: HandshakePriority,
+) -> Option<JobResult> {
+    let _permit = POOL.acquire(source, priority).await.ok()?;
     let (done, processed) = oneshot::channel();
-    WORKSHOP.work.send(Work { session, done }).ok()?;
+    POOL.work.send(HandshakeJob { session, done }).ok()?;
     processed.await.ok()
 }
 
-// === impl Workshop ===
+// === impl HandshakePool ===
 
-impl Workshop {
+impl HandshakePool {
     /// With threads for half of the processors: whatever comes, the others are for what is there.
-    fn open() -> Self {
+    fn start() -> Self {
         let (work, waiting) = mpsc::channel();
         let waiting = Arc::new(Mutex::new(waiting));
         let processors = thread::available_parallelism().map_or(1, NonZero::get);
@@ -88,51 +88,53 @@ impl Workshop {
             }
         }
         Self {
-            desk: Mutex::new(Desk {
-                turns: Turns::default(),
-                free: threads,
-                greetings: Greetings::default(),
+            scheduler: Mutex::new(Scheduler {
+                queue: FairQueue::default(),
+                idle: threads,
+                replays: ReplayFilter::default(),
             }),
             work,
         }
     }
 
     /// Where the turn of somebody at `source` will be, or is.
-    fn ask(&self, source: SourceNetwork, phase: Phase) -> oneshot::Receiver<Turn> {
+    fn acquire(
+        &self,
+        source: SourceNetwork,
+        priority: HandshakePriority,
+    ) -> oneshot::Receiver<WorkerPermit> {
         let (grant, granted) = oneshot::channel();
-        let mut desk = self.desk.lock();
-        if desk.free == 0 {
-            let is_given_up = oneshot::Sender::is_closed;
-            desk.turns.push(source, phase, grant, is_given_up);
+        let mut scheduler = self.scheduler.lock();
+        if scheduler.idle == 0 {
+            let is_cancelled = oneshot::Sender::is_closed;
+            scheduler.queue.push(source, priority, grant, is_cancelled);
         } else {
-            desk.free -= 1;
+            scheduler.idle -= 1;
             // `granted` is still here.
-            let _ = grant.send(Turn { is_mine: true });
+            let _ = grant.send(WorkerPermit { is_held: true });
         }
         granted
     }
 
-    fn next(&self) -> Option<oneshot::Sender<Turn>> {
-        let mut desk = self.desk.lock();
-        let next = desk.turns.pop();
+    fn next(&self) -> Option<oneshot::Sender<WorkerPermit>> {
+        let mut scheduler = self.scheduler.lock();
+        let next = scheduler.queue.pop();
         if next.is_none() {
-            desk.free += 1;
+            scheduler.idle += 1;
         }
         next
     }
 }
 
-// === impl Turn ===
+// === impl WorkerPermit ===
 
-impl Drop for Turn {
+impl Drop for WorkerPermit {
     fn drop(&mut self) {
-        while self.is_mine {
-            let refused = WORKSHOP
-                .next()
-                .map(|next| next.send(Self { is_mine: true }));
-            self.is_mine = match refused {
+        while self.is_held {
+            let refused = POOL.next().map(|next| next.send(Self { is_held: true }));
+            self.is_held = match refused {
                 // Whoever waited has given up.
-                Some(Err(mut turn)) => std::mem::take(&mut turn.is_mine),
+                Some(Err(mut permit)) => std::mem::take(&mut permit.is_held),
                 Some(Ok(())) | None => false,
             };
         }
@@ -140,13 +142,13 @@ impl Drop for Turn {
 }
 
 /// Does the work of one thread.
-fn run(waiting: &Mutex<mpsc::Receiver<Work>>) {
+fn run(waiting: &Mutex<mpsc::Receiver<HandshakeJob>>) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
         tracing::debug!(%error, "TLS handshakes have the priority of everything else");
     }
     let next = || waiting.lock().recv();
-    while let Ok(Work { mut session, done }) = next() {
+    while let Ok(HandshakeJob { mut session, done }) = next() {
         if done.is_closed() {
             continue;
         }

@@ -19,7 +19,7 @@ use memchr::memchr;
 use super::domain::Domain;
 use super::simd;
 use super::xml::{escape, unescape_attribute};
-use profile::Profile;
+use profile::PrepProfile;
 
 pub use parts::{JidError, JidParts, MAX_PART_LEN};
 
@@ -34,13 +34,13 @@ pub fn check(raw: &[u8]) -> Result<JidParts<'_>, JidError> {
     }
     let parts = JidParts::split(unescape_attribute(raw));
     if let Some(local) = parts.local() {
-        Profile::Local.check(local)?;
+        PrepProfile::Local.check(local)?;
     }
     if !Domain::is_plainly_prepared(parts.domain()) {
         Domain::of_address(parts.domain())?;
     }
     if let Some(resource) = parts.resource() {
-        Profile::Resource.check(resource)?;
+        PrepProfile::Resource.check(resource)?;
     }
     Ok(parts)
 }
@@ -143,8 +143,8 @@ pub(crate) fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
 pub(crate) fn common_domain(raw: &[u8]) -> Option<&[u8]> {
     plain::domain_with::<true>(
         raw,
-        |local| Profile::Local.is_common(local),
-        |resource| Profile::Resource.is_common(resource),
+        |local| PrepProfile::Local.is_common(local),
+        |resource| PrepProfile::Resource.is_common(resource),
     )
 }
 
@@ -176,7 +176,7 @@ pub fn prepared_local(local: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_prepared_local(local) {
         return Ok(Cow::Borrowed(local));
     }
-    Profile::Local.prepare(local).map(Cow::Owned)
+    PrepProfile::Local.prepare(local).map(Cow::Owned)
 }
 
 /// Prepares a resourcepart with resourceprep, as Prosody does.
@@ -188,7 +188,7 @@ pub fn prepared_resource(resource: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_resource(resource) {
         return Ok(Cow::Borrowed(resource));
     }
-    Profile::Resource.prepare(resource).map(Cow::Owned)
+    PrepProfile::Resource.prepare(resource).map(Cow::Owned)
 }
 
 /// The parts of a JID, prepared (RFC 7622 §3): the same for every spelling of one address.

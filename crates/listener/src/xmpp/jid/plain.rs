@@ -61,8 +61,8 @@ pub(super) fn domain_with<const LETTERS: bool>(
     is_local: impl FnOnce(&[u8]) -> bool,
     is_resource: impl FnOnce(&[u8]) -> bool,
 ) -> Option<&[u8]> {
-    match Marks::of(raw) {
-        Some(marks) => marks.domain_with::<LETTERS>(raw, is_local, is_resource),
+    match ByteMasks::of(raw) {
+        Some(masks) => masks.domain_with::<LETTERS>(raw, is_local, is_resource),
         None => bytewise_domain_with(raw, is_local, is_resource),
     }
 }
@@ -83,7 +83,7 @@ pub(super) fn bytewise_domain_with(
 
 /// The kinds of bytes in an address of 16 to 63 bytes, with one bit for each byte.
 #[derive(Default)]
-struct Marks {
+struct ByteMasks {
     slashes: u64,
     ats: u64,
     /// Dots and hyphens.
@@ -94,11 +94,11 @@ struct Marks {
     resource: u64,
 }
 
-impl Marks {
+impl ByteMasks {
     #[inline(always)]
     fn of(raw: &[u8]) -> Option<Self> {
-        let mut marks = Self::default();
-        each_lane(raw, |lanes, at| marks.add(lanes, at)).map(|()| marks)
+        let mut masks = Self::default();
+        each_lane(raw, |lanes, at| masks.add(lanes, at)).map(|()| masks)
     }
 
     #[inline(always)]

@@ -9,7 +9,7 @@ use crate::xmpp::stringprep_profiles::{fold, is_prohibited, is_valid_bidi};
 
 /// A stringprep profile of RFC 6122.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Profile {
+pub(super) enum PrepProfile {
     Local,
     Resource,
 }
@@ -31,7 +31,7 @@ const CACHED: usize = 0x4_0000;
 /// Character classes by profile, filled on first use. Untouched pages take no memory.
 static CLASSES: [[AtomicU8; CACHED]; 2] = [const { [const { AtomicU8::new(0) }; CACHED] }; 2];
 
-impl Profile {
+impl PrepProfile {
     pub(super) fn prepare(self, part: &str) -> Result<String, JidError> {
         use JidError::*;
         let (empty, too_long, malformed) = match self {
@@ -118,7 +118,7 @@ mod tests {
         let alphabet =
             "a1 <ßאب🌻＠\u{AD}\u{A0}\u{338}\u{5B0}\u{653}\u{200E}\u{E000}\u{FB1D}\u{FDFA}\u{FE0F}";
         let mut accepted = 0;
-        for profile in [Profile::Local, Profile::Resource] {
+        for profile in [PrepProfile::Local, PrepProfile::Resource] {
             for (a, b) in alphabet
                 .chars()
                 .flat_map(|a| alphabet.chars().map(move |b| (a, b)))
@@ -133,7 +133,7 @@ mod tests {
         }
         assert!(accepted > 1000, "{accepted}");
         assert_eq!(
-            Profile::Resource.check(&"㍿".repeat(100)),
+            PrepProfile::Resource.check(&"㍿".repeat(100)),
             Err(JidError::ResourceTooLong)
         );
     }

@@ -37,10 +37,10 @@ pub fn prepared_local(local: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_prepared_local(local) {
         return Ok(Cow::Borrowed(local));
     }
-    local_in_full(local)
+    prepare_local_slow(local)
 }
 
-fn local_in_full(local: &str) -> Result<Cow<'_, str>, JidError> {
+fn prepare_local_slow(local: &str) -> Result<Cow<'_, str>, JidError> {
     if local.is_empty() {
         return Err(JidError::LocalEmpty);
     }
@@ -78,10 +78,10 @@ pub fn prepared_resource(resource: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_resource(resource) {
         return Ok(Cow::Borrowed(resource));
     }
-    resource_in_full(resource)
+    prepare_resource_slow(resource)
 }
 
-fn resource_in_full(resource: &str) -> Result<Cow<'_, str>, JidError> {
+fn prepare_resource_slow(resource: &str) -> Result<Cow<'_, str>, JidError> {
     if resource.is_empty() {
         return Err(JidError::ResourceEmpty);
     }

@@ -41,7 +41,7 @@ fn contract_v2_jids_of_all_sorts_are_accepted() {
 }
 
 #[test]
-fn contract_v2_what_is_no_jid_is_refused() {
+fn contract_v2_invalid_jids_are_rejected() {
     use JidError::*;
     let long = "x".repeat(1024);
     for (bad, error) in [
@@ -138,16 +138,16 @@ fn references_cannot_hide_where_a_domain_is() {
 
 /// What [`check`], [`bare_prepared`] and [`PreparedJid`] would do without the short cut: the bare
 /// JID and the resource.
-fn in_full(raw: &str) -> Result<(String, String), JidError> {
+fn slow_path(raw: &str) -> Result<(String, String), JidError> {
     let parts = JidParts::split(Cow::Borrowed(raw));
     let local = parts
         .local()
-        .map(|it| Profile::Local.prepare(it))
+        .map(|it| PrepProfile::Local.prepare(it))
         .transpose()?;
     let domain = Domain::of_address(parts.domain())?;
     let resource = parts
         .resource()
-        .map(|it| Profile::Resource.prepare(it))
+        .map(|it| PrepProfile::Resource.prepare(it))
         .transpose()?;
     let bare = local.map_or_else(|| domain.to_string(), |local| format!("{local}@{domain}"));
     Ok((bare, resource.unwrap_or_default()))
@@ -155,10 +155,10 @@ fn in_full(raw: &str) -> Result<(String, String), JidError> {
 
 proptest! {
     #[test]
-    fn the_short_cut_decides_as_the_preparation_does(
+    fn the_fast_path_agrees_with_full_preparation(
         raw in "([ -%'-~]{0,4}@)?[a-zA-Z0-9._-]{0,12}(/[ -%'-~]{0,4})?"
     ) {
-        let full = in_full(&raw);
+        let full = slow_path(&raw);
         prop_assert_eq!(check(raw.as_bytes()).map(|_| ()), full.clone().map(|_| ()));
         let parts = split(raw.as_bytes());
         let prepared = PreparedJid::prepare(&parts);
@@ -242,7 +242,7 @@ fn contract_v2_common_letters_are_valid_in_any_resource() {
 }
 
 #[test]
-fn contract_v2_the_short_cut_accepts_only_valid_addresses() {
+fn contract_v2_the_fast_path_accepts_only_valid_addresses() {
     let parts = [
         "a", "é", "Д", "田", "민", "א", "&", "\u{AD}", "\u{34F}", "\u{E000}", "/", "@",
     ];

@@ -2,7 +2,7 @@
 //! belongs to Namespaces in XML. In names, what the fourth and the fifth edition both allow
 //! (contract X4): receivers go by the one or the other.
 
-use super::error::{Fault, Wrong};
+use super::error::{Fault, FaultKind};
 use super::hazard::Hazard;
 
 /// May begin a name. Set for every byte of a multi-byte character: names with such bytes are
@@ -87,23 +87,23 @@ pub(super) const fn is_char(char: char) -> bool {
 #[cold]
 pub(super) fn check_name(name: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<(), Fault> {
     let Ok(name) = simdutf8::basic::from_utf8(name) else {
-        return Err(Wrong::Name.at(at));
+        return Err(FaultKind::Name.at(at));
     };
     for (index, char) in name.char_indices() {
         let is_first = index == 0;
-        if is_in_names(char, is_first) {
+        if is_portable_name_char(char, is_first) {
             continue;
         }
-        if !is_in_late_names(char, is_first) {
-            return Err(Wrong::NameCharacter.at(at + index));
+        if !is_fifth_edition_name_char(char, is_first) {
+            return Err(FaultKind::NameCharacter.at(at + index));
         }
-        *hazard = Some(Hazard::LateName);
+        *hazard = Some(Hazard::FifthEditionName);
     }
     Ok(())
 }
 
 /// Tells if `char` may stand in a name, or begin one, whichever edition the reader goes by.
-fn is_in_names(char: char, is_first: bool) -> bool {
+fn is_portable_name_char(char: char, is_first: bool) -> bool {
     if let Ok(byte) = u8::try_from(char)
         && byte.is_ascii()
     {
@@ -120,8 +120,8 @@ fn is_within(ranges: &[u16], unit: u16) -> bool {
     ranges.partition_point(|&bound| bound <= unit) % 2 == 1
 }
 
-/// The same as [`is_in_names`] by the fifth edition alone, for characters beyond ASCII.
-const fn is_in_late_names(char: char, is_first: bool) -> bool {
+/// The same as [`is_portable_name_char`] by the fifth edition alone, for characters beyond ASCII.
+const fn is_fifth_edition_name_char(char: char, is_first: bool) -> bool {
     let starts = matches!(char,
         '\u{C0}'..='\u{D6}' | '\u{D8}'..='\u{F6}' | '\u{F8}'..='\u{2FF}'
         | '\u{370}'..='\u{37D}' | '\u{37F}'..='\u{1FFF}' | '\u{200C}'..='\u{200D}'
@@ -220,7 +220,11 @@ mod tests {
             let chars: Vec<char> = chars.collect();
             assert_eq!(chars.len(), count);
             for char in chars {
-                assert!(is_in_late_names(char, first), "{}", char.escape_unicode());
+                assert!(
+                    is_fifth_edition_name_char(char, first),
+                    "{}",
+                    char.escape_unicode()
+                );
             }
         }
     }

@@ -66,7 +66,7 @@ pub struct XmlError {
 
 /// Why a token could not be read to its end. Fits a register, for the sake of the hot path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stop {
+pub(super) enum TokenError {
     /// Its end has not arrived.
     Partial,
     /// It is wrong.
@@ -76,14 +76,14 @@ pub(super) enum Stop {
 /// Something wrong, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fault {
-    pub(super) what: Wrong,
+    pub(super) kind: FaultKind,
     pub(super) at: u32,
 }
 
 /// What can be wrong with the bytes of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wrong {
-    AttributeTwice,
+pub(super) enum FaultKind {
+    DuplicateAttribute,
     AttributeUnquoted,
     AttributeWithoutSpace,
     AttributeWithoutValue,
@@ -106,7 +106,7 @@ pub(super) enum Wrong {
     ForbiddenCharacter,
     HeaderTooLong,
     Instruction,
-    Looks(Protocol),
+    LooksLike(Protocol),
     LongReference,
     Mismatch,
     Name,
@@ -128,23 +128,23 @@ pub(super) enum Wrong {
     Utf8,
 }
 
-impl Wrong {
+impl FaultKind {
     /// The same at a position.
     ///
     /// Positions fit: the framer never looks beyond the first 4 GiB of a buffer.
     #[cold]
     pub(super) const fn at(self, at: usize) -> Fault {
         let at = at as u32;
-        Fault { what: self, at }
+        Fault { kind: self, at }
     }
 
     /// The end of reading a token.
     #[cold]
-    pub(super) const fn stop<T>(self, at: usize) -> Result<T, Stop> {
-        Err(Stop::Fault(self.at(at)))
+    pub(super) const fn stop<T>(self, at: usize) -> Result<T, TokenError> {
+        Err(TokenError::Fault(self.at(at)))
     }
 
-    const fn kind(self) -> XmlErrorKind {
+    const fn error_kind(self) -> XmlErrorKind {
         match self {
             Self::Comment | Self::Dtd | Self::Instruction => XmlErrorKind::Restricted,
             Self::Depth
@@ -158,7 +158,7 @@ impl Wrong {
                 XmlErrorKind::Namespace
             }
             Self::Encoding | Self::Utf16 => XmlErrorKind::UnsupportedEncoding,
-            Self::Looks(protocol) => XmlErrorKind::LooksLike(protocol),
+            Self::LooksLike(protocol) => XmlErrorKind::LooksLike(protocol),
             Self::SecondHeader => XmlErrorKind::SecondHeader,
             Self::StreamElement | Self::TextBetween => XmlErrorKind::BadFormat,
             _ => XmlErrorKind::NotWellFormed,
@@ -167,7 +167,7 @@ impl Wrong {
 
     const fn text(self) -> &'static str {
         match self {
-            Self::AttributeTwice => "a duplicate attribute",
+            Self::DuplicateAttribute => "a duplicate attribute",
             Self::AttributeUnquoted => "an attribute value without quotes",
             Self::AttributeWithoutSpace => "no white space before an attribute",
             Self::AttributeWithoutValue => "an attribute without a value",
@@ -193,11 +193,11 @@ impl Wrong {
             Self::LongReference => {
                 "a character reference with more than eight digits, which receivers may refuse"
             }
-            Self::Looks(Protocol::Http) => "this is not XML but looks like HTTP",
-            Self::Looks(Protocol::Proxy) => {
+            Self::LooksLike(Protocol::Http) => "this is not XML but looks like HTTP",
+            Self::LooksLike(Protocol::Proxy) => {
                 "this is not XML but looks like a PROXY protocol header"
             }
-            Self::Looks(Protocol::Tls) => {
+            Self::LooksLike(Protocol::Tls) => {
                 "this is not XML but looks like TLS, which this port does not speak"
             }
             Self::Mismatch => "an end tag that does not match the open element",
@@ -222,7 +222,7 @@ impl Wrong {
     }
 }
 
-impl From<Fault> for Stop {
+impl From<Fault> for TokenError {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
     }
@@ -234,7 +234,7 @@ impl Fault {
     #[cold]
     pub(super) fn explain(self, bytes: &[u8]) -> XmlError {
         let mut error = XmlError::from(self);
-        if self.what == Wrong::NameCharacter
+        if self.kind == FaultKind::NameCharacter
             && let Some(char) = char_at(bytes, self.at as usize)
         {
             error.text = format!("{}: U+{:04X}", error.text, u32::from(char)).into();
@@ -252,8 +252,8 @@ fn char_at(bytes: &[u8], at: usize) -> Option<char> {
 impl From<Fault> for XmlError {
     fn from(fault: Fault) -> Self {
         Self {
-            kind: fault.what.kind(),
-            text: fault.what.text().into(),
+            kind: fault.kind.error_kind(),
+            text: fault.kind.text().into(),
             at: fault.at,
         }
     }

@@ -4,11 +4,11 @@ use bytes::BytesMut;
 use memchr::memchr2;
 
 use super::chars::FORBIDDEN;
-use super::element::Element;
-use super::error::{Fault, Wrong, XmlError};
+use super::element::ElementParser;
+use super::error::{Fault, FaultKind, XmlError};
 use super::header::{HeaderReader, StreamHeader};
-use super::name::Name;
-use super::scope::Scope;
+use super::name::QName;
+use super::scope::HeaderScope;
 use super::stanza::Stanza;
 use super::tag::StartTag;
 use super::{Limits, chars, name, rewrite};
@@ -28,8 +28,8 @@ use super::{Limits, chars, name, rewrite};
 pub struct Framer {
     pub(crate) limits: Limits,
     header: HeaderReader,
-    scope: Scope,
-    element: Element,
+    scope: HeaderScope,
+    element: ElementParser,
     /// How far the search for the `>` of the stream's end tag has come.
     end_searched: usize,
     /// The stream header was an empty-element tag.
@@ -66,8 +66,8 @@ impl Framer {
         Self {
             limits,
             header: HeaderReader::default(),
-            scope: Scope::default(),
-            element: Element::new(),
+            scope: HeaderScope::default(),
+            element: ElementParser::new(),
             end_searched: 0,
             is_empty: false,
         }
@@ -176,7 +176,7 @@ impl Framer {
         let mut attributes = Vec::new();
         // Its start tag may be what is wrong, or too long: the attributes before that are there.
         let _ = StartTag::read(buffer, 0, &mut attributes, u32::MAX, &mut None);
-        let name = Name::read(buffer, 1, &mut None).ok()?;
+        let name = QName::read(buffer, 1, &mut None).ok()?;
         let prefix = name.prefix().map(|prefix| prefix.of(buffer));
         let mut alone = [b"<", name.span.of(buffer)].concat();
         for attribute in attributes {
@@ -199,8 +199,8 @@ impl Framer {
 
     /// Bytes looked at in elements, those looked at again counted again.
     #[cfg(test)]
-    pub(super) const fn looked_at(&self) -> usize {
-        self.element.looked_at
+    pub(super) const fn scanned(&self) -> usize {
+        self.element.scanned
     }
 
     /// Reads on in the element at `at`. True when it is complete.
@@ -211,7 +211,7 @@ impl Framer {
         let bytes = rest.get(..max).unwrap_or(rest);
         let is_complete = self.element.advance(bytes, &self.scope, &self.limits)?;
         if !is_complete && rest.len() > max {
-            return Err(Wrong::StanzaTooLong.at(max));
+            return Err(FaultKind::StanzaTooLong.at(max));
         }
         Ok(is_complete)
     }
@@ -228,7 +228,7 @@ impl Framer {
         if found.is_none() {
             self.end_searched = bounded.len();
             if rest.len() > bounded.len() {
-                return self.error(buffer, *at, Wrong::EndTagTooLong.at(0));
+                return self.error(buffer, *at, FaultKind::EndTagTooLong.at(0));
             }
             return Outcome::More;
         }
@@ -238,30 +238,30 @@ impl Framer {
                 *at += len;
                 Outcome::End
             }
-            _ => self.error(buffer, *at, Wrong::EndTag.at(0)),
+            _ => self.error(buffer, *at, FaultKind::EndTag.at(0)),
         }
     }
 
     /// What begins at `at` is none of the elements that may stand here.
     fn no_element(&mut self, buffer: &[u8], at: usize) -> Outcome {
-        let wrong = match buffer.get(at..).unwrap_or_default() {
+        let kind = match buffer.get(at..).unwrap_or_default() {
             [b'<', b'!'] => return Outcome::More,
-            [b'<', b'?', ..] => Wrong::Instruction,
-            [b'<', b'!', b'-', ..] => Wrong::Comment,
-            [b'<', b'!', b'[', ..] => Wrong::TextBetween,
-            [b'<', ..] => Wrong::Dtd,
-            [byte, ..] if chars::is(*byte, FORBIDDEN) => Wrong::ForbiddenByte,
+            [b'<', b'?', ..] => FaultKind::Instruction,
+            [b'<', b'!', b'-', ..] => FaultKind::Comment,
+            [b'<', b'!', b'[', ..] => FaultKind::TextBetween,
+            [b'<', ..] => FaultKind::Dtd,
+            [byte, ..] if chars::is(*byte, FORBIDDEN) => FaultKind::ForbiddenByte,
             // No character begins with one of these.
-            [0x80..0xC2 | 0xF5.., ..] => Wrong::ForbiddenByte,
-            _ => Wrong::TextBetween,
+            [0x80..0xC2 | 0xF5.., ..] => FaultKind::ForbiddenByte,
+            _ => FaultKind::TextBetween,
         };
-        self.error(buffer, at, wrong.at(0))
+        self.error(buffer, at, kind.at(0))
     }
 
     fn error(&mut self, buffer: &[u8], at: usize, fault: Fault) -> Outcome {
         let element = buffer.get(at..).unwrap_or_default();
         let mut error = fault.explain(element);
-        if let (Wrong::Mismatch, Some(name)) = (fault.what, self.element.innermost(element)) {
+        if let (FaultKind::Mismatch, Some(name)) = (fault.kind, self.element.innermost(element)) {
             let name = String::from_utf8_lossy(name.get(..64).unwrap_or(name));
             error.text = Cow::Owned(format!("{}, <{name}>", error.text));
         }

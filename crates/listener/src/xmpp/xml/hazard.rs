@@ -6,7 +6,7 @@ pub(crate) enum Hazard {
     /// Its elements are nested so deeply that it could not be sent back within others.
     Deep,
     /// A name has a character that XML 1.0 did not allow there before its fifth edition.
-    LateName,
+    FifthEditionName,
     /// Something on its start tag is called `from`, but for a prefix or letter case.
     LikeFrom,
     /// The same with `id`.
@@ -24,25 +24,25 @@ pub(crate) enum Hazard {
     /// A namespace contains a line feed, which ends the stream at ejabberd.
     NamespaceLineFeed,
     /// It needs more of its stream header than [`max_growth`] allows.
-    Outgrown,
+    ExcessiveGrowth,
     /// A carriage return in an attribute value that no line feed follows: rxml ends its stream over it.
     ReturnInValue,
     /// `xml:space` is neither `default` nor `preserve`.
     Space,
     /// An attribute is there in two content namespaces, which are one on a component's stream.
-    TwiceInContent,
+    DuplicateInContent,
 }
 
 /// Longest value of an attribute that is passed on, in bytes as written.
 pub(crate) const MAX_VALUE: usize = 8192;
 
 /// The length of `<message to='a' from='b'/>`: nothing shorter is ever delivered.
-const SHORTEST: usize = 26;
+const MIN_STANZA_LEN: usize = 26;
 
 /// What a stream header may add to a stanza of `len` bytes, in bytes: with that, no stanza is delivered
 /// more than three times as long as it came in (contract G3).
 pub(super) fn max_growth(len: usize) -> usize {
-    2 * len.max(SHORTEST)
+    2 * len.max(MIN_STANZA_LEN)
 }
 
 impl Hazard {
@@ -78,7 +78,7 @@ impl Hazard {
     pub(crate) const fn text(self) -> &'static str {
         match self {
             Self::Deep => "elements are nested so deeply that receivers may refuse them",
-            Self::LateName => {
+            Self::FifthEditionName => {
                 "a name has a character that XML 1.0 did not allow there before its fifth edition, \
                  which receivers may enforce"
             }
@@ -108,7 +108,7 @@ impl Hazard {
                  refuse"
             }
             Self::NamespaceLineFeed => "a namespace contains a line feed",
-            Self::Outgrown => {
+            Self::ExcessiveGrowth => {
                 "the stanza uses namespaces of the stream header that are far longer than itself: \
                  declare them on the stanza"
             }
@@ -118,7 +118,7 @@ impl Hazard {
             Self::Space => {
                 "xml:space is neither \"default\" nor \"preserve\", which receivers may refuse"
             }
-            Self::TwiceInContent => {
+            Self::DuplicateInContent => {
                 "an attribute is duplicated in two content namespaces that component streams \
                  treat as one"
             }

@@ -1,10 +1,10 @@
 use memchr::memmem;
 
-use super::error::{Fault, Protocol, Stop, Wrong};
+use super::error::{Fault, FaultKind, Protocol, TokenError};
 use super::hazard::Hazard;
-use super::name::Name;
+use super::name::QName;
 use super::namespaces::Namespaces;
-use super::scope::{Prefix, Scope, namespace_hash};
+use super::scope::{HeaderScope, Prefix, namespace_hash};
 use super::tag::{Attribute, StartTag, TagSearch};
 use super::text::unescape_attribute;
 use super::{Limits, chars, namespaces};
@@ -53,11 +53,11 @@ impl HeaderReader {
         &mut self,
         bytes: &[u8],
         limits: &Limits,
-    ) -> Result<Option<(StreamHeader, Scope)>, Fault> {
+    ) -> Result<Option<(StreamHeader, HeaderScope)>, Fault> {
         let max = limits.max_header_size as usize;
         let header = self.read_bounded(bytes.get(..max).unwrap_or(bytes), limits)?;
         if header.is_none() && bytes.len() > max {
-            return Err(Wrong::HeaderTooLong.at(max));
+            return Err(FaultKind::HeaderTooLong.at(max));
         }
         Ok(header)
     }
@@ -66,18 +66,18 @@ impl HeaderReader {
         &mut self,
         bytes: &[u8],
         limits: &Limits,
-    ) -> Result<Option<(StreamHeader, Scope)>, Fault> {
+    ) -> Result<Option<(StreamHeader, HeaderScope)>, Fault> {
         loop {
             self.at = chars::skip_space(bytes, self.at);
             match bytes.get(self.at..).unwrap_or_default() {
                 [] | [b'<'] => return Ok(None),
-                [b'<', 0, ..] => return Err(Wrong::Utf16.at(self.at)),
+                [b'<', 0, ..] => return Err(FaultKind::Utf16.at(self.at)),
                 [b'<', b'?', ..] => {
                     if !self.declaration(bytes)? {
                         return Ok(None);
                     }
                 }
-                [b'<', b'!', ..] => return Err(Wrong::Dtd.at(self.at)),
+                [b'<', b'!', ..] => return Err(FaultKind::Dtd.at(self.at)),
                 [b'<', ..] => return self.root(bytes, limits),
                 other => return not_xml(other, self.at).map(|()| None),
             }
@@ -91,12 +91,12 @@ impl HeaderReader {
         if OPEN.starts_with(rest) {
             return Ok(false);
         }
-        let behind = rest.strip_prefix(OPEN).and_then(|rest| rest.first());
-        if behind.is_none_or(|&byte| !chars::is(byte, chars::SPACE)) {
-            return Err(Wrong::Instruction.at(self.at));
+        let next = rest.strip_prefix(OPEN).and_then(|rest| rest.first());
+        if next.is_none_or(|&byte| !chars::is(byte, chars::SPACE)) {
+            return Err(FaultKind::Instruction.at(self.at));
         }
         if self.at > 0 {
-            return Err(Wrong::DeclarationNotFirst.at(self.at));
+            return Err(FaultKind::DeclarationNotFirst.at(self.at));
         }
         let Some(found) = memmem::find(bytes.get(self.searched..).unwrap_or_default(), b"?>")
         else {
@@ -113,7 +113,7 @@ impl HeaderReader {
         &mut self,
         bytes: &[u8],
         limits: &Limits,
-    ) -> Result<Option<(StreamHeader, Scope)>, Fault> {
+    ) -> Result<Option<(StreamHeader, HeaderScope)>, Fault> {
         let search = self.tag.get_or_insert_with(|| TagSearch::new(self.at));
         if !search.resume(bytes)? {
             return Ok(None);
@@ -122,12 +122,12 @@ impl HeaderReader {
         let max = limits.max_attributes;
         let tag = match StartTag::read(bytes, self.at, &mut attributes, max, &mut None) {
             Ok(tag) => tag,
-            Err(Stop::Fault(fault)) => return Err(fault),
-            Err(Stop::Partial) => return Ok(None),
+            Err(TokenError::Fault(fault)) => return Err(fault),
+            Err(TokenError::Partial) => return Ok(None),
         };
         let mut namespaces = Namespaces::default();
         namespaces.declare(bytes, &attributes, max.min(MAX_PREFIXES))?;
-        let outside = Scope::default();
+        let outside = HeaderScope::default();
         namespaces.check(bytes, &tag, &attributes, &outside, |_| {}, &mut None)?;
         let mut header = header(bytes, &tag, &attributes);
         let bound = namespaces.resolve(bytes, tag.name, &outside)?;
@@ -171,7 +171,12 @@ fn header(bytes: &[u8], tag: &StartTag, attributes: &[Attribute]) -> StreamHeade
     header
 }
 
-fn scope(bytes: &[u8], tag: &StartTag, attributes: &[Attribute], header: &StreamHeader) -> Scope {
+fn scope(
+    bytes: &[u8],
+    tag: &StartTag,
+    attributes: &[Attribute],
+    header: &StreamHeader,
+) -> HeaderScope {
     let is_prefix = |a: &&Attribute| a.name.prefix().is_some() && a.is_declaration(bytes);
     let prefixes = attributes.iter().filter(is_prefix);
     let prefixes = prefixes.map(|declaration| Prefix {
@@ -181,7 +186,7 @@ fn scope(bytes: &[u8], tag: &StartTag, attributes: &[Attribute], header: &Stream
         declaration: as_written(bytes, declaration),
         hazard: hazard(bytes, declaration),
     });
-    Scope {
+    HeaderScope {
         // `xml` may be declared, but never needs to be.
         prefixes: prefixes.filter(|prefix| *prefix.name != *b"xml").collect(),
         root: Some(tag.name.span.of(bytes).into()),
@@ -197,12 +202,12 @@ fn scope(bytes: &[u8], tag: &StartTag, attributes: &[Attribute], header: &Stream
 fn hazard(bytes: &[u8], declaration: &Attribute) -> Option<Hazard> {
     let mut hazard = Hazard::of_name(declaration.name.local().of(bytes));
     // It has been read before.
-    let _name = Name::read(bytes, declaration.name.span.start as usize, &mut hazard);
+    let _name = QName::read(bytes, declaration.name.span.start as usize, &mut hazard);
     if namespaces::has_line_feed(declaration.value.of(bytes)) {
         return Some(Hazard::NamespaceLineFeed);
     }
-    let is_borne = namespaces::is_borne(declaration.value.of(bytes));
-    hazard.or_else(|| (!is_borne).then_some(Hazard::Namespace))
+    let is_portable = namespaces::is_portable(declaration.value.of(bytes));
+    hazard.or_else(|| (!is_portable).then_some(Hazard::Namespace))
 }
 
 /// The attribute with a space before it and none within, its value and quotes as they are: escaped
@@ -227,7 +232,7 @@ fn is_language(tag: &str) -> bool {
 /// Checks the XML declaration, which ends before `?>`, from `at` on.
 fn check_declaration(bytes: &[u8], mut at: usize) -> Result<(), Fault> {
     const ORDER: [&[u8]; 3] = [b"version", b"encoding", b"standalone"];
-    let malformed = |at| Wrong::Declaration.at(at);
+    let malformed = |at| FaultKind::Declaration.at(at);
     let mut expected = ORDER.as_slice();
     loop {
         let next = chars::skip_space(bytes, at);
@@ -258,43 +263,43 @@ fn check_declared(name: &[u8], value: &[u8], at: usize) -> Result<(), Fault> {
             .is_some_and(|minor| !minor.is_empty() && minor.iter().all(u8::is_ascii_digit)),
         b"standalone" => matches!(value, b"yes" | b"no"),
         _ if !value.eq_ignore_ascii_case(b"UTF-8") => {
-            return Err(Wrong::Encoding.at(at));
+            return Err(FaultKind::Encoding.at(at));
         }
         _ => true,
     };
     if supported {
         return Ok(());
     }
-    Err(Wrong::Declaration.at(at))
+    Err(FaultKind::Declaration.at(at))
 }
 
 /// Guesses what a stream is that does not begin with a `<`. Nothing if it takes more bytes.
 fn not_xml(bytes: &[u8], at: usize) -> Result<(), Fault> {
     // White space is skipped before, that at the start of the PROXY signature included.
-    const KNOWN: [(&[u8], Wrong); 15] = [
-        (b"\xFE\xFF", Wrong::Utf16),
-        (b"\xFF\xFE", Wrong::Utf16),
-        (b"\0<", Wrong::Utf16),
-        (b"\x16", Wrong::Looks(Protocol::Tls)),
-        (b"\0\r\nQUIT\n", Wrong::Looks(Protocol::Proxy)),
-        (b"PROXY ", Wrong::Looks(Protocol::Proxy)),
-        (b"CONNECT ", Wrong::Looks(Protocol::Http)),
-        (b"DELETE ", Wrong::Looks(Protocol::Http)),
-        (b"GET ", Wrong::Looks(Protocol::Http)),
-        (b"HEAD ", Wrong::Looks(Protocol::Http)),
-        (b"OPTIONS ", Wrong::Looks(Protocol::Http)),
-        (b"PATCH ", Wrong::Looks(Protocol::Http)),
-        (b"POST ", Wrong::Looks(Protocol::Http)),
-        (b"PRI ", Wrong::Looks(Protocol::Http)),
-        (b"PUT ", Wrong::Looks(Protocol::Http)),
+    const KNOWN: [(&[u8], FaultKind); 15] = [
+        (b"\xFE\xFF", FaultKind::Utf16),
+        (b"\xFF\xFE", FaultKind::Utf16),
+        (b"\0<", FaultKind::Utf16),
+        (b"\x16", FaultKind::LooksLike(Protocol::Tls)),
+        (b"\0\r\nQUIT\n", FaultKind::LooksLike(Protocol::Proxy)),
+        (b"PROXY ", FaultKind::LooksLike(Protocol::Proxy)),
+        (b"CONNECT ", FaultKind::LooksLike(Protocol::Http)),
+        (b"DELETE ", FaultKind::LooksLike(Protocol::Http)),
+        (b"GET ", FaultKind::LooksLike(Protocol::Http)),
+        (b"HEAD ", FaultKind::LooksLike(Protocol::Http)),
+        (b"OPTIONS ", FaultKind::LooksLike(Protocol::Http)),
+        (b"PATCH ", FaultKind::LooksLike(Protocol::Http)),
+        (b"POST ", FaultKind::LooksLike(Protocol::Http)),
+        (b"PRI ", FaultKind::LooksLike(Protocol::Http)),
+        (b"PUT ", FaultKind::LooksLike(Protocol::Http)),
     ];
-    if let Some((_, wrong)) = KNOWN.iter().find(|(start, _)| bytes.starts_with(start)) {
-        return Err(wrong.at(at));
+    if let Some((_, kind)) = KNOWN.iter().find(|(start, _)| bytes.starts_with(start)) {
+        return Err(kind.at(at));
     }
     if KNOWN.iter().any(|(start, _)| start.starts_with(bytes)) {
         return Ok(());
     }
-    Err(Wrong::NotXml.at(at))
+    Err(FaultKind::NotXml.at(at))
 }
 
 /// Contract S1, S4 and S7: the stream header, each in one piece and byte by byte.
@@ -344,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_s4_what_is_no_header_is_told_by_its_kind() {
+    fn contract_s4_invalid_headers_are_classified() {
         use XmlErrorKind::{
             LooksLike, Namespace, NotWellFormed, Policy, Restricted, UnsupportedEncoding,
         };
@@ -409,12 +414,12 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_header_ends_the_stream_and_nothing_behind_it_is_looked_at() {
+    fn an_empty_header_ends_the_stream_and_later_input_is_ignored() {
         let mut framer = Framer::new(Limits::default());
         let header = framer.read_header(b"<stream/>").unwrap().unwrap();
         assert!(header.is_empty);
-        for behind in [&b""[..], b" \n", b" <iq/>", b"\x01"] {
-            let progress = framer.read_elements(behind, 1, &mut Vec::new());
+        for next in [&b""[..], b" \n", b" <iq/>", b"\x01"] {
+            let progress = framer.read_elements(next, 1, &mut Vec::new());
             assert_eq!((progress.consumed, progress.outcome), (0, Outcome::End));
         }
     }

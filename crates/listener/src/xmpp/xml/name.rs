@@ -2,14 +2,14 @@
 
 use super::chars;
 use super::chars::{NAME, NAME_START};
-use super::error::{Fault, Stop, Wrong};
+use super::error::{Fault, FaultKind, TokenError};
 use super::hazard::Hazard;
 use super::stanza::Span;
 use crate::xmpp::simd::Lanes;
 
 /// A qualified name as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Name {
+pub(super) struct QName {
     pub(super) span: Span,
     /// Position of the colon behind its prefix; 0 if it has none.
     colon: u32,
@@ -64,7 +64,7 @@ const fn first(word: u64, len: usize) -> u64 {
     word & (u64::MAX >> (64 - 8 * len))
 }
 
-impl Name {
+impl QName {
     /// The [key](key) of a name of up to eight bytes; 0 for longer ones.
     #[inline(always)]
     pub(super) const fn short(self) -> u64 {
@@ -131,7 +131,11 @@ impl Name {
 
     /// Reads the name at `at`, which ends before the first byte that no name has.
     #[inline(always)]
-    pub(super) fn read(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<Self, Stop> {
+    pub(super) fn read(
+        bytes: &[u8],
+        at: usize,
+        hazard: &mut Option<Hazard>,
+    ) -> Result<Self, TokenError> {
         let ends = |name: &Self| {
             let next = bytes.get(name.span.end as usize);
             next.is_some_and(|&next| !chars::is(next, NAME) && next != b':')
@@ -170,14 +174,14 @@ impl Name {
     }
 
     #[inline(never)]
-    fn read_any(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<Self, Stop> {
+    fn read_any(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<Self, TokenError> {
         let mut end = part_end(bytes, at, hazard)?;
         let mut colon = 0;
         if bytes.get(end) == Some(&b':') {
             colon = end as u32;
             end = part_end(bytes, end + 1, hazard)?;
             if bytes.get(end) == Some(&b':') {
-                return Wrong::TwoColons.stop(end);
+                return FaultKind::TwoColons.stop(end);
             }
         }
         if end - at > MAX_NAME {
@@ -201,7 +205,7 @@ pub(super) fn end_tag(bytes: &[u8], at: usize, name: &[u8]) -> Option<usize> {
 }
 
 /// The end of the prefix or local name at `at`.
-fn part_end(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<usize, Stop> {
+fn part_end(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<usize, TokenError> {
     let rest = bytes.get(at..).unwrap_or_default();
     let mut all = 0;
     for (len, &byte) in rest.iter().enumerate() {
@@ -211,7 +215,7 @@ fn part_end(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<usiz
         }
         all |= byte;
     }
-    Err(Stop::Partial)
+    Err(TokenError::Partial)
 }
 
 /// Checks the start of a name, and all of it if `all`, its bytes or-ed, is not ASCII.
@@ -222,6 +226,6 @@ fn check(name: &[u8], all: u8, at: usize, hazard: &mut Option<Hazard>) -> Result
     match starts {
         true if all.is_ascii() => Ok(()),
         true => chars::check_name(name, at, hazard),
-        false => Err(Wrong::Name.at(at)),
+        false => Err(FaultKind::Name.at(at)),
     }
 }

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use memchr::memchr;
 
 use super::chars::URI;
-use super::error::{Fault, Wrong};
+use super::error::{Fault, FaultKind};
 use super::hazard::Hazard;
-use super::name::Name;
-use super::scope::{Scope, namespace_hash};
+use super::name::QName;
+use super::scope::{HeaderScope, namespace_hash};
 use super::stanza::Span;
 use super::tag::{Attribute, StartTag};
 use super::text::unescape_attribute;
@@ -36,21 +36,21 @@ struct Binding {
     prefix: Span,
     /// The namespace name as written.
     namespace: Span,
-    digest: Digest,
+    digest: NamespaceDigest,
 }
 
 /// Stands for a namespace name in comparisons. Thousands of attributes can use one long name, so it is read only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Digest {
+pub(super) struct NamespaceDigest {
     hash: u64,
     is_content: bool,
 }
 
 /// What a prefix is bound to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Bound {
+pub(super) enum ResolvedPrefix {
     /// A namespace name as written in the element itself.
-    Element(Span, Digest),
+    Element(Span, NamespaceDigest),
     /// The prefix of that index in the stream header.
     Header(usize),
     /// The prefix `xml`.
@@ -61,7 +61,7 @@ pub(super) enum Bound {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ExpandedName<'a> {
     local: &'a [u8],
-    namespace: Digest,
+    namespace: NamespaceDigest,
     at: usize,
 }
 
@@ -74,7 +74,7 @@ pub(super) fn is_content(namespace: &str) -> bool {
     )
 }
 
-impl Digest {
+impl NamespaceDigest {
     fn of(namespace: &str) -> Self {
         Self {
             hash: namespace_hash(namespace),
@@ -83,11 +83,11 @@ impl Digest {
     }
 }
 
-// === impl Bound ===
+// === impl ResolvedPrefix ===
 
-impl Bound {
+impl ResolvedPrefix {
     /// The namespace name.
-    pub(super) fn namespace<'a>(self, bytes: &'a [u8], scope: &'a Scope) -> Cow<'a, str> {
+    pub(super) fn namespace<'a>(self, bytes: &'a [u8], scope: &'a HeaderScope) -> Cow<'a, str> {
         match self {
             Self::Element(raw, _) => unescape_attribute(raw.of(bytes)),
             Self::Header(index) => {
@@ -98,17 +98,17 @@ impl Bound {
         }
     }
 
-    fn digest(self, scope: &Scope) -> Digest {
+    fn digest(self, scope: &HeaderScope) -> NamespaceDigest {
         match self {
             Self::Element(_, digest) => digest,
             Self::Header(index) => {
                 let prefix = scope.prefixes.get(index);
-                Digest {
+                NamespaceDigest {
                     hash: prefix.map_or(0, |it| it.hash),
                     is_content: prefix.is_some_and(|it| is_content(&it.namespace)),
                 }
             }
-            Self::Xml => Digest::of(XML),
+            Self::Xml => NamespaceDigest::of(XML),
         }
     }
 }
@@ -145,13 +145,13 @@ impl Namespaces {
             }
             let at = attribute.name.span.start as usize;
             if self.bindings.len() >= max as usize {
-                return Err(Wrong::TooManyPrefixes.at(at));
+                return Err(FaultKind::TooManyPrefixes.at(at));
             }
             let prefix = attribute.name.local();
             self.bindings.push(Binding {
                 prefix,
                 namespace: attribute.value,
-                digest: Digest::of(&unescape_attribute(attribute.value.of(bytes))),
+                digest: NamespaceDigest::of(&unescape_attribute(attribute.value.of(bytes))),
             });
             self.keys.push(key(prefix.of(bytes)));
         }
@@ -166,13 +166,13 @@ impl Namespaces {
         bytes: &[u8],
         tag: &StartTag,
         attributes: &[Attribute],
-        scope: &Scope,
+        scope: &HeaderScope,
         mut used: impl FnMut(usize),
         hazard: &mut Option<Hazard>,
     ) -> Result<(), Fault> {
-        let mut resolve = |name: Name| -> Result<Option<Bound>, Fault> {
+        let mut resolve = |name: QName| -> Result<Option<ResolvedPrefix>, Fault> {
             let bound = self.resolve(bytes, name, scope)?;
-            if let Some(Bound::Header(index)) = bound {
+            if let Some(ResolvedPrefix::Header(index)) = bound {
                 used(index);
             }
             Ok(bound)
@@ -180,7 +180,7 @@ impl Namespaces {
         resolve(tag.name)?;
         if tag.name.prefix().is_some_and(|p| p.of(bytes) == b"xmlns") {
             let at = tag.name.span.start as usize;
-            return Err(Wrong::PrefixXmlns.at(at));
+            return Err(FaultKind::PrefixXmlns.at(at));
         }
         let prefixed = |a: &&Attribute| a.name.has_prefix() && !a.is_declaration(bytes);
         let mut names = Vec::new();
@@ -194,20 +194,21 @@ impl Namespaces {
                     at: attribute.name.span.start as usize,
                 });
             }
-            if attribute.name.span.of(bytes) == b"xml:space" && !is_space(attribute.value.of(bytes))
+            if attribute.name.span.of(bytes) == b"xml:space"
+                && !is_valid_xml_space(attribute.value.of(bytes))
             {
                 *hazard = Some(Hazard::Space);
             }
         }
-        unique(names, hazard)
+        check_unique(names, hazard)
     }
 
     /// The innermost declaration of `prefix`.
     fn latest(&self, prefix: &[u8], bytes: &[u8]) -> Option<&Binding> {
-        const AT_ONCE: usize = 16;
+        const CHUNK_LEN: usize = 16;
         let key = key(prefix);
         let mut end = self.keys.len();
-        for keys in self.keys.rchunks(AT_ONCE) {
+        for keys in self.keys.rchunks(CHUNK_LEN) {
             let start = end - keys.len();
             if keys
                 .iter()
@@ -228,24 +229,27 @@ impl Namespaces {
     pub(super) fn resolve(
         &self,
         bytes: &[u8],
-        name: Name,
-        scope: &Scope,
-    ) -> Result<Option<Bound>, Fault> {
+        name: QName,
+        scope: &HeaderScope,
+    ) -> Result<Option<ResolvedPrefix>, Fault> {
         let Some(prefix) = name.prefix().map(|prefix| prefix.of(bytes)) else {
             return Ok(None);
         };
         if let Some(binding) = self.latest(prefix, bytes) {
-            return Ok(Some(Bound::Element(binding.namespace, binding.digest)));
+            return Ok(Some(ResolvedPrefix::Element(
+                binding.namespace,
+                binding.digest,
+            )));
         }
         if prefix == b"xml" {
-            return Ok(Some(Bound::Xml));
+            return Ok(Some(ResolvedPrefix::Xml));
         }
         let mut prefixes = scope.prefixes.iter();
         if let Some(index) = prefixes.position(|declared| *declared.name == *prefix) {
-            return Ok(Some(Bound::Header(index)));
+            return Ok(Some(ResolvedPrefix::Header(index)));
         }
         let at = name.span.start as usize;
-        Err(Wrong::Prefix.at(at))
+        Err(FaultKind::Prefix.at(at))
     }
 }
 
@@ -257,24 +261,27 @@ fn key(prefix: &[u8]) -> u64 {
 
 /// Checks that no two of `names`, which are those of one element, are the same, here or where the
 /// element is forwarded to: there content namespaces may have become one (contract X5).
-fn unique(mut names: Vec<ExpandedName<'_>>, hazard: &mut Option<Hazard>) -> Result<(), Fault> {
+fn check_unique(
+    mut names: Vec<ExpandedName<'_>>,
+    hazard: &mut Option<Hazard>,
+) -> Result<(), Fault> {
     names.sort_unstable();
     let is_local = |pair: &[ExpandedName<'_>]| pair[0].local == pair[1].local;
     let mut pairs = names.windows(2);
     if let Some(pair) = pairs.find(|pair| is_local(pair) && pair[0].namespace == pair[1].namespace)
     {
         let at = pair.iter().map(|name| name.at).max();
-        return Err(Wrong::AttributeTwice.at(at.unwrap_or_default()));
+        return Err(FaultKind::DuplicateAttribute.at(at.unwrap_or_default()));
     }
     names.retain(|name| name.namespace.is_content);
     if names.windows(2).any(is_local) {
-        *hazard = Some(Hazard::TwiceInContent);
+        *hazard = Some(Hazard::DuplicateInContent);
     }
     Ok(())
 }
 
 /// What `xml:space` may be (XML 1.0 §2.10); .NET's `XmlReader` ends its stream over anything else.
-fn is_space(value: &[u8]) -> bool {
+fn is_valid_xml_space(value: &[u8]) -> bool {
     matches!(value, b"default" | b"preserve")
 }
 
@@ -284,9 +291,9 @@ fn is_space(value: &[u8]) -> bool {
 /// choice between namespace and name, and ends the stream over a namespace that has it, unless URIs may
 /// have it: a space with Twisted, `}` with Python's `ElementTree` (contract X4). Twisted writes namespaces
 /// without escaping them, so that an echo with an `&` or `'` would end its own stream.
-pub(super) fn are_borne(bytes: &[u8], attributes: &[Attribute]) -> bool {
+pub(super) fn are_portable(bytes: &[u8], attributes: &[Attribute]) -> bool {
     let mut declarations = attributes.iter().filter(|a| a.is_declaration(bytes));
-    declarations.all(|declaration| is_borne(declaration.value.of(bytes)))
+    declarations.all(|declaration| is_portable(declaration.value.of(bytes)))
 }
 
 /// Whether `namespace` belongs to the prefix `xml` or `xmlns`.
@@ -301,7 +308,7 @@ pub(super) fn has_line_feed(raw: &[u8]) -> bool {
 }
 
 /// Tells the same of one namespace as written.
-pub(super) fn is_borne(raw: &[u8]) -> bool {
+pub(super) fn is_portable(raw: &[u8]) -> bool {
     is_uri(raw) || memchr(b'&', raw).is_some() && is_uri(unescape_attribute(raw).as_bytes())
 }
 
@@ -310,11 +317,11 @@ fn is_uri(name: &[u8]) -> bool {
     let fragment = |at: usize| memchr(b'#', &name[at + 1..]).is_some();
     chars::are(name, URI)
         && !memchr(b'#', name).is_some_and(fragment)
-        && (is_of_xmpp(name) || has_parts_of_uri(name))
+        && (is_xmpp_namespace(name) || has_uri_structure(name))
 }
 
 /// Tells the namespaces of XMPP's own documents at first sight.
-fn is_of_xmpp(name: &[u8]) -> bool {
+fn is_xmpp_namespace(name: &[u8]) -> bool {
     let is_named = |start: &[u8]| {
         let rest = name.strip_prefix(start);
         rest.is_some_and(|rest| !rest.starts_with(b"/"))
@@ -324,7 +331,7 @@ fn is_of_xmpp(name: &[u8]) -> bool {
 
 /// Whether what stands before the first colon is a scheme, if it is not part of a path, and what stands behind the
 /// second one a port.
-fn has_parts_of_uri(name: &[u8]) -> bool {
+fn has_uri_structure(name: &[u8]) -> bool {
     let Some(end) = name.iter().position(|byte| b":/?#".contains(byte)) else {
         return true;
     };
@@ -370,5 +377,5 @@ fn check_declaration(bytes: &[u8], attribute: &Attribute) -> Result<(), Fault> {
     if allowed {
         return Ok(());
     }
-    Err(Wrong::NamespaceDeclaration.at(at))
+    Err(FaultKind::NamespaceDeclaration.at(at))
 }

@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 use memchr::{memchr, memmem};
 
 use super::namespaces::{COMPONENT_ACCEPT, is_content};
-use super::scope::{Prefix, Rewrite, Scope};
+use super::scope::{HeaderScope, Prefix, Rewrite};
 use super::stanza::{Span, Stanza};
 use super::tag::{Attribute, StartTag};
 use super::text::unescape_attribute;
@@ -17,7 +17,12 @@ struct Edit<'a> {
 
 /// Appends to `out` the stanza of `buffer` as it can stand on another stream, and gives it in its
 /// new place.
-pub(super) fn rewrite(scope: &Scope, buffer: &[u8], stanza: &Stanza, out: &mut BytesMut) -> Stanza {
+pub(super) fn rewrite(
+    scope: &HeaderScope,
+    buffer: &[u8],
+    stanza: &Stanza,
+    out: &mut BytesMut,
+) -> Stanza {
     let mut attributes = Vec::new();
     let start = stanza.start_tag.start as usize;
     let Ok(tag) = StartTag::read(buffer, start, &mut attributes, u32::MAX, &mut None) else {
@@ -54,18 +59,18 @@ pub(crate) fn declarations(buffer: &[u8], stanza: &Stanza) -> (Vec<Span>, bool) 
 
 /// The changes, in the order of their places.
 fn edits<'a>(
-    scope: &Scope,
+    scope: &HeaderScope,
     buffer: &[u8],
     stanza: &Stanza,
     tag: &StartTag,
     attributes: &[Attribute],
 ) -> Vec<Edit<'a>> {
-    let behind_name = Span {
+    let after_name = Span {
         start: tag.name.span.end,
         end: tag.name.span.end,
     };
     let mut edits = vec![Edit {
-        at: behind_name,
+        at: after_name,
         with: Cow::Owned(insertion(scope, buffer, stanza, tag, attributes)),
     }];
     let root_prefix = tag.name.prefix().map(|prefix| prefix.of(buffer));
@@ -122,7 +127,7 @@ fn without_final_dot(buffer: &[u8], address: Span) -> Option<Edit<'static>> {
 
 /// What the start tag lacks: declarations of the stream header's prefixes, and its language.
 fn insertion(
-    scope: &Scope,
+    scope: &HeaderScope,
     buffer: &[u8],
     stanza: &Stanza,
     tag: &StartTag,
@@ -180,13 +185,13 @@ fn append(buffer: &[u8], stanza: &Stanza, edits: &[Edit<'_>], out: &mut BytesMut
         }
         .of(buffer),
     );
-    let place = |position: u32| place(position, stanza.span.start, edits, base);
+    let relocate = |position: u32| relocate(position, stanza.span.start, edits, base);
     let moved = |span: Span| Span {
-        start: place(span.start),
-        end: place(span.end),
+        start: relocate(span.start),
+        end: relocate(span.end),
     };
     // What is inserted behind the name does not belong to the name.
-    let name_start = place(stanza.name.start);
+    let name_start = relocate(stanza.name.start);
     Stanza {
         kind: stanza.kind,
         span: Span {
@@ -208,7 +213,7 @@ fn append(buffer: &[u8], stanza: &Stanza, edits: &[Edit<'_>], out: &mut BytesMut
 }
 
 /// Where the byte at `position`, which is in no edited range, has gone.
-fn place(position: u32, start: u32, edits: &[Edit<'_>], base: usize) -> u32 {
+fn relocate(position: u32, start: u32, edits: &[Edit<'_>], base: usize) -> u32 {
     let before = edits.iter().take_while(|edit| edit.at.end <= position);
     let (added, cut) = before.fold((0, 0), |(added, cut), edit| {
         (added + edit.with.len(), cut + (edit.at.end - edit.at.start))
@@ -245,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_x5_what_stands_alone_is_forwarded_byte_for_byte() {
+    fn contract_x5_self_contained_stanzas_are_forwarded_byte_for_byte() {
         for stanza in [
             "<iq\n to = 'b' ><q xmlns='jabber:client'/></iq >",
             "<message xmlns:p='u'><p:x/></message>",
@@ -296,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_g3_what_would_grow_too_much_is_known_before_it_is_written() {
+    fn contract_g3_excessive_growth_is_detected_before_rewriting() {
         let long = "x".repeat(60);
         let header = format!("xmlns:h='{long}' xmlns:i='{long}' xml:lang='en'");
         // Each declaration has 71 bytes, the language 14.
@@ -362,7 +367,7 @@ mod tests {
 
     /// Prefixes share the bits by which it is known which of them a stanza uses.
     #[test]
-    fn contract_x4_no_name_of_the_header_that_some_cannot_read_goes_along_unseen() {
+    fn contract_x4_a_hazardous_header_prefix_is_detected_through_a_shared_bit() {
         for late in ["\u{10000}".to_owned(), "x".repeat(1001)] {
             let prefixes: String = (1..Rewrite::PREFIXES)
                 .map(|i| format!(" xmlns:h{i}='u'"))
@@ -391,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_g3_what_is_no_language_is_not_stamped() {
+    fn contract_g3_an_invalid_language_is_not_stamped() {
         let long = ["abcdefgh"; 4].join("-");
         for (language, is_one) in [
             (&*long, true),

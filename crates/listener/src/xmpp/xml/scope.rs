@@ -5,7 +5,7 @@ use super::hazard::{Hazard, max_growth};
 
 /// What the stream header says about every first-level element behind it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Scope {
+pub(super) struct HeaderScope {
     /// The prefixes it declares.
     pub(super) prefixes: Box<[Prefix]>,
     /// The header's name as written, which its end tag has to repeat.
@@ -30,7 +30,7 @@ pub(super) struct Prefix {
 }
 
 /// A content namespace that takes the place of another is longer by so much.
-const GROWTH_OF_ROOT_PREFIX: usize = "jabber:component:accept".len() - "jabber:client".len();
+const ROOT_PREFIX_GROWTH: usize = "jabber:component:accept".len() - "jabber:client".len();
 
 /// Keyed, so that a sender cannot make two namespace names collide.
 pub(super) fn namespace_hash(namespace: &str) -> u64 {
@@ -38,9 +38,9 @@ pub(super) fn namespace_hash(namespace: &str) -> u64 {
     HASHER.hash_one(namespace)
 }
 
-// === impl Scope ===
+// === impl HeaderScope ===
 
-impl Scope {
+impl HeaderScope {
     /// The prefixes whose declarations go with a stanza that needs `rewrite`.
     pub(super) fn used(&self, rewrite: Rewrite) -> impl Iterator<Item = &Prefix> {
         let prefixes = self.prefixes.iter().enumerate();
@@ -65,9 +65,9 @@ impl Scope {
             added += self.language.as_deref().map_or(0, <[u8]>::len);
         }
         if rewrite.has(Rewrite::ROOT_PREFIX) {
-            added += GROWTH_OF_ROOT_PREFIX;
+            added += ROOT_PREFIX_GROWTH;
         }
-        (added > max_growth(len)).then_some(Hazard::Outgrown)
+        (added > max_growth(len)).then_some(Hazard::ExcessiveGrowth)
     }
 }
 

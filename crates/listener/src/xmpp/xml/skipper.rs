@@ -4,7 +4,7 @@ use super::error::{XmlError, XmlErrorKind};
 /// end the stream of a whole server (contract F9). Sees that tags match, and no more.
 #[derive(Debug, Default)]
 pub(crate) struct Skipper {
-    /// A hash of the name of each open element, as far as [`KEPT`] goes.
+    /// A hash of the name of each open element, as far as [`MAX_TRACKED_DEPTH`] goes.
     open: Vec<u32>,
     /// How many are open beyond, and what their names make together: the same as before once each is closed.
     deeper: u64,
@@ -24,17 +24,17 @@ enum State {
     Cdata(u8),
     StartTag {
         name: u32,
-        part: Part,
+        part: TagPart,
     },
     EndTag {
         name: u32,
-        is_named: bool,
+        is_in_name: bool,
     },
 }
 
 /// Where in a start tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum TagPart {
     Name,
     Space,
     /// Within these quotes.
@@ -45,7 +45,7 @@ enum Part {
 
 const CDATA: &[u8] = b"![CDATA[";
 /// Open elements whose names are kept one by one: no stanza that anybody means is nested so deeply.
-const KEPT: usize = 10_000;
+const MAX_TRACKED_DEPTH: usize = 10_000;
 /// Any odd number has an inverse modulo 2⁶⁴.
 const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 const INVERSE: u64 = inverse(FACTOR);
@@ -75,13 +75,13 @@ impl Skipper {
             (State::Text, _) => State::Text,
             (State::Markup, b'/') => State::EndTag {
                 name: 0,
-                is_named: true,
+                is_in_name: true,
             },
             (State::Markup, b'!') => State::CdataStart(1),
             (State::Markup, b'?' | b'<' | b'>') => return Err(malformed()),
             (State::Markup, _) => State::StartTag {
-                name: add(0, byte),
-                part: Part::Name,
+                name: hash_byte(0, byte),
+                part: TagPart::Name,
             },
             (State::CdataStart(matched), _) if CDATA.get(matched) == Some(&byte) => {
                 match matched + 1 == CDATA.len() {
@@ -95,16 +95,16 @@ impl Skipper {
             (State::Cdata(_), _) => State::Cdata(0),
             (State::StartTag { name, part }, _) => match start_tag(name, part, byte)? {
                 Some(state) => state,
-                None => return self.opened(name, part == Part::Slash),
+                None => return self.opened(name, part == TagPart::Slash),
             },
             (State::EndTag { name, .. }, b'>') => return self.closed(name),
             (State::EndTag { name, .. }, b' ' | b'\t' | b'\r' | b'\n') => State::EndTag {
                 name,
-                is_named: false,
+                is_in_name: false,
             },
-            (State::EndTag { name, is_named }, _) if is_named => State::EndTag {
-                name: add(name, byte),
-                is_named,
+            (State::EndTag { name, is_in_name }, _) if is_in_name => State::EndTag {
+                name: hash_byte(name, byte),
+                is_in_name,
             },
             (State::EndTag { .. }, _) => return Err(malformed()),
         };
@@ -113,7 +113,7 @@ impl Skipper {
 
     fn opened(&mut self, name: u32, is_empty: bool) -> Result<bool, XmlError> {
         self.state = State::Text;
-        if !is_empty && self.open.len() == KEPT {
+        if !is_empty && self.open.len() == MAX_TRACKED_DEPTH {
             self.deeper += 1;
             self.fingerprint = self
                 .fingerprint
@@ -146,18 +146,18 @@ impl Skipper {
 }
 
 /// None: the tag ends.
-fn start_tag(name: u32, part: Part, byte: u8) -> Result<Option<State>, XmlError> {
+fn start_tag(name: u32, part: TagPart, byte: u8) -> Result<Option<State>, XmlError> {
     let (name, part) = match (part, byte) {
-        (Part::Value(quote), _) if quote == byte => (name, Part::Space),
-        (Part::Value(_), b'<') | (_, b'<') => return Err(malformed()),
-        (Part::Value(_), _) => (name, part),
+        (TagPart::Value(quote), _) if quote == byte => (name, TagPart::Space),
+        (TagPart::Value(_), b'<') | (_, b'<') => return Err(malformed()),
+        (TagPart::Value(_), _) => (name, part),
         (_, b'>') => return Ok(None),
-        (Part::Slash, _) => return Err(malformed()),
-        (_, b'/') => (name, Part::Slash),
-        (_, b'"' | b'\'') => (name, Part::Value(byte)),
-        (Part::Name, b' ' | b'\t' | b'\r' | b'\n') => (name, Part::Space),
-        (Part::Name, _) => (add(name, byte), part),
-        (Part::Space, _) => (name, part),
+        (TagPart::Slash, _) => return Err(malformed()),
+        (_, b'/') => (name, TagPart::Slash),
+        (_, b'"' | b'\'') => (name, TagPart::Value(byte)),
+        (TagPart::Name, b' ' | b'\t' | b'\r' | b'\n') => (name, TagPart::Space),
+        (TagPart::Name, _) => (hash_byte(name, byte), part),
+        (TagPart::Space, _) => (name, part),
     };
     Ok(Some(State::StartTag { name, part }))
 }
@@ -173,7 +173,7 @@ const fn inverse(odd: u64) -> u64 {
 }
 
 /// FNV-1a: no more than a mistake has to be found by it.
-fn add(hash: u32, byte: u8) -> u32 {
+fn hash_byte(hash: u32, byte: u8) -> u32 {
     (hash ^ 0x811c_9dc5 ^ u32::from(byte)).wrapping_mul(0x0100_0193)
 }
 
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_f9_what_is_not_well_formed_is_no_end() {
+    fn contract_f9_malformed_xml_is_an_error_while_skipping() {
         for malformed in [
             "<a></b>",
             "<a><b></a></b>",
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn contract_f9_any_depth_is_skipped() {
-        let depth = KEPT + 500;
+        let depth = MAX_TRACKED_DEPTH + 500;
         let deep = "<a><b>".repeat(depth) + &"</b></a>".repeat(depth);
         assert_eq!(end(&deep), Some(deep.len()));
         let swapped = "<a><b>".repeat(depth) + &"</a></b>".repeat(depth);

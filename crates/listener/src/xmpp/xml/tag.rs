@@ -3,16 +3,16 @@
 use memchr::memchr2;
 
 use super::chars::{SPACE, TAG_DELIMITER};
-use super::error::{Fault, Stop, Wrong};
+use super::error::{Fault, FaultKind, TokenError};
 use super::hazard::Hazard;
-use super::name::Name;
+use super::name::QName;
 use super::stanza::Span;
 use super::{chars, name, text};
 
 /// An attribute as written, or a namespace declaration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Attribute {
-    pub(super) name: Name,
+    pub(super) name: QName,
     /// Without the quotes.
     pub(super) value: Span,
 }
@@ -20,7 +20,7 @@ pub(super) struct Attribute {
 /// A start tag or an empty-element tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StartTag {
-    pub(super) name: Name,
+    pub(super) name: QName,
     /// Position behind the `>`.
     pub(super) end: usize,
     /// An empty-element tag.
@@ -70,13 +70,17 @@ impl Attribute {
 
     /// Reads the attribute at `at`.
     #[inline(always)]
-    pub(super) fn read(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<Self, Stop> {
-        let name = Name::read(bytes, at, hazard)?;
+    pub(super) fn read(
+        bytes: &[u8],
+        at: usize,
+        hazard: &mut Option<Hazard>,
+    ) -> Result<Self, TokenError> {
+        let name = QName::read(bytes, at, hazard)?;
         let open = value_start(bytes, name.span.end as usize)?;
         let quote = match bytes.get(open) {
             Some(&quote @ (b'\'' | b'"')) => quote,
-            Some(_) => return Wrong::AttributeUnquoted.stop(open),
-            None => return Err(Stop::Partial),
+            Some(_) => return FaultKind::AttributeUnquoted.stop(open),
+            None => return Err(TokenError::Partial),
         };
         let end = text::value(bytes, open + 1, quote, hazard)?;
         let value = name::span(open + 1, end);
@@ -86,7 +90,7 @@ impl Attribute {
 
 /// Steps over the `=` of an attribute whose name ends at `at`, and white space around it.
 #[inline(always)]
-fn value_start(bytes: &[u8], at: usize) -> Result<usize, Stop> {
+fn value_start(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
     // By far the most frequent form has no space.
     if let Some([b'=', b'\'' | b'"', ..]) = bytes.get(at..) {
         return Ok(at + 1);
@@ -94,8 +98,8 @@ fn value_start(bytes: &[u8], at: usize) -> Result<usize, Stop> {
     let equals = chars::skip_space(bytes, at);
     match bytes.get(equals) {
         Some(b'=') => Ok(chars::skip_space(bytes, equals + 1)),
-        Some(_) => Wrong::AttributeWithoutValue.stop(equals),
-        None => Err(Stop::Partial),
+        Some(_) => FaultKind::AttributeWithoutValue.stop(equals),
+        None => Err(TokenError::Partial),
     }
 }
 
@@ -112,9 +116,9 @@ impl StartTag {
         attributes: &mut Vec<Attribute>,
         max: u32,
         hazard: &mut Option<Hazard>,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, TokenError> {
         attributes.clear();
-        let name = Name::read(bytes, at + 1, hazard)?;
+        let name = QName::read(bytes, at + 1, hazard)?;
         let mut tag = Self {
             name,
             end: name.span.end as usize,
@@ -125,7 +129,7 @@ impl StartTag {
         while !tag.close(bytes)? {
             let at = chars::skip_space(bytes, tag.end);
             if at == tag.end {
-                return Wrong::AttributeWithoutSpace.stop(at);
+                return FaultKind::AttributeWithoutSpace.stop(at);
             }
             tag.end = at;
             if tag.close(bytes)? {
@@ -133,28 +137,28 @@ impl StartTag {
             }
             let attribute = Attribute::read(bytes, at, hazard)?;
             if attributes.len() >= max as usize {
-                return Wrong::TooManyAttributes.stop(at);
+                return FaultKind::TooManyAttributes.stop(at);
             }
             tag.declares |= attribute.is_declaration(bytes);
             tag.has_prefix |= attribute.name.has_prefix();
             tag.end = attribute.value.end as usize + 1;
             attributes.push(attribute);
         }
-        unique(bytes, attributes)?;
+        check_unique(bytes, attributes)?;
         Ok(tag)
     }
 
     /// Steps over `>` or `/>` if that comes next.
     #[inline(always)]
-    fn close(&mut self, bytes: &[u8]) -> Result<bool, Stop> {
+    fn close(&mut self, bytes: &[u8]) -> Result<bool, TokenError> {
         match bytes.get(self.end..) {
             Some([b'>', ..]) => self.end += 1,
             Some([b'/', b'>', ..]) => {
                 self.end += 2;
                 self.empty = true;
             }
-            Some([b'/', _, ..]) => return Wrong::Slash.stop(self.end),
-            None | Some([] | [b'/']) => return Err(Stop::Partial),
+            Some([b'/', _, ..]) => return FaultKind::Slash.stop(self.end),
+            None | Some([] | [b'/']) => return Err(TokenError::Partial),
             Some(_) => return Ok(false),
         }
         Ok(true)
@@ -162,25 +166,25 @@ impl StartTag {
 }
 
 /// Up to so many attributes, comparing each name with those like it is quickest.
-const FEW: usize = 16;
+const MAX_LINEAR_SCAN: usize = 16;
 
 #[cold]
-fn unique_among_many(bytes: &[u8], attributes: &[Attribute]) -> Result<(), Fault> {
+fn check_unique_sorted(bytes: &[u8], attributes: &[Attribute]) -> Result<(), Fault> {
     let names = attributes.iter().map(|attribute| attribute.name.span);
     let mut names: Vec<(&[u8], u32)> = names.map(|span| (span.of(bytes), span.start)).collect();
     names.sort_unstable();
     let mut pairs = names.windows(2).filter(|pair| pair[0].0 == pair[1].0);
     match pairs.next() {
-        Some(pair) => Err(Wrong::AttributeTwice.at(pair[1].1 as usize)),
+        Some(pair) => Err(FaultKind::DuplicateAttribute.at(pair[1].1 as usize)),
         None => Ok(()),
     }
 }
 
 /// Checks that no two attributes have the same name as written.
 #[inline]
-fn unique(bytes: &[u8], attributes: &[Attribute]) -> Result<(), Fault> {
-    if attributes.len() > FEW {
-        return unique_among_many(bytes, attributes);
+fn check_unique(bytes: &[u8], attributes: &[Attribute]) -> Result<(), Fault> {
+    if attributes.len() > MAX_LINEAR_SCAN {
+        return check_unique_sorted(bytes, attributes);
     }
     // One bit for each kind of name: a bit that is not set yet says that the name is new.
     let mut seen = 0_u64;
@@ -189,7 +193,7 @@ fn unique(bytes: &[u8], attributes: &[Attribute]) -> Result<(), Fault> {
         if seen & bit != 0 {
             let mut before = attributes.iter().take(index);
             if before.any(|other| other.name.is(attribute.name, bytes)) {
-                return Err(Wrong::AttributeTwice.at(attribute.name.span.start as usize));
+                return Err(FaultKind::DuplicateAttribute.at(attribute.name.span.start as usize));
             }
         }
         seen |= bit;
@@ -218,7 +222,7 @@ impl TagSearch {
         while let Some(at) = self.next_delimiter(bytes) {
             self.at = at + 1;
             match bytes.get(at) {
-                Some(b'<') => return Err(Wrong::BracketInTag.at(at)),
+                Some(b'<') => return Err(FaultKind::BracketInTag.at(at)),
                 Some(b'>') if self.quote == 0 => return Ok(true),
                 Some(&quote) if self.quote == 0 => self.quote = quote,
                 _ => self.quote = 0,

@@ -134,7 +134,7 @@ fn contract_x3_size_counts_bytes_as_they_arrive() {
 }
 
 #[test]
-fn contract_s9_a_second_header_is_told_at_its_start_tag() {
+fn contract_s9_a_second_header_is_detected_at_its_start_tag() {
     for bad in [
         HEADER,
         "<iq/><stream xmlns='http://etherx.jabber.org/streams'>",
@@ -156,7 +156,7 @@ fn contract_s10_the_end_tag_ends_the_stream() {
 }
 
 #[test]
-fn contract_v1_first_level_elements_are_told_by_name_and_namespace() {
+fn contract_v1_first_level_elements_are_classified_by_name_and_namespace() {
     for (input, kind) in [
         ("<iq/>", StanzaKind::Iq),
         ("<message xmlns='jabber:client'/>", StanzaKind::Message),
@@ -176,7 +176,7 @@ fn contract_v1_first_level_elements_are_told_by_name_and_namespace() {
 }
 
 #[test]
-fn a_stream_error_of_the_peer_is_told_apart() {
+fn a_stream_error_of_the_peer_is_recognised() {
     for (input, expected) in [
         ("<stream:error><conflict/></stream:error>", true),
         ("<error/>", false),
@@ -211,7 +211,7 @@ fn contract_x4_names_are_those_that_every_receiver_accepts() {
             format!("<message xmlns:{char}='urn:x'/>"),
             format!("<message><a:{char} xmlns:a='urn:x'/></message>"),
         ] {
-            assert_eq!(hazard_of(&input), Some(Hazard::LateName), "{input}");
+            assert_eq!(hazard_of(&input), Some(Hazard::FifthEditionName), "{input}");
         }
     }
 }
@@ -355,7 +355,7 @@ fn cost(input: &[u8], size: usize) -> f64 {
             .consumed;
     }
     assert_eq!(start, input.len(), "{}", input.escape_ascii());
-    framer.looked_at() as f64 / input.len() as f64
+    framer.scanned() as f64 / input.len() as f64
 }
 
 #[test]

@@ -10,7 +10,7 @@ use quick_xml::escape::unescape;
 
 use super::chars;
 use super::chars::FORBIDDEN;
-use super::error::{Fault, Stop, Wrong};
+use super::error::{Fault, FaultKind, TokenError};
 use super::hazard::Hazard;
 use crate::xmpp::simd;
 use crate::xmpp::simd::{Lanes, Sequences};
@@ -56,26 +56,26 @@ pub(super) fn short_value(bytes: &[u8], at: usize, quote: u8) -> Option<usize> {
 
 /// Checks the character data from `start` on. Gives the position of the `<` that ends it.
 #[inline]
-pub(super) fn run(bytes: &[u8], start: usize) -> Result<usize, Stop> {
+pub(super) fn run(bytes: &[u8], start: usize) -> Result<usize, TokenError> {
     let end = skip_text::<false>(bytes, start);
     match bytes.get(end) {
         Some(b'<') => Ok(end),
         Some(_) => run_with_specials(bytes, start, end),
-        None => Err(Stop::Partial),
+        None => Err(TokenError::Partial),
     }
 }
 
-fn run_with_specials(bytes: &[u8], start: usize, at: usize) -> Result<usize, Stop> {
+fn run_with_specials(bytes: &[u8], start: usize, at: usize) -> Result<usize, TokenError> {
     let (mut at, mut ascii) = (at, true);
     loop {
         match bytes.get(at) {
-            None => return Err(Stop::Partial),
+            None => return Err(TokenError::Partial),
             Some(b'<') => break,
             Some(b'&') => at = reference(bytes, at)?,
             Some(b'>') if bytes.get(start..at).is_some_and(|run| run.ends_with(b"]]")) => {
-                return Wrong::CdataEndInText.stop(at);
+                return FaultKind::CdataEndInText.stop(at);
             }
-            Some(&byte) if chars::is(byte, FORBIDDEN) => return Wrong::ControlInText.stop(at),
+            Some(&byte) if chars::is(byte, FORBIDDEN) => return FaultKind::ControlInText.stop(at),
             Some(byte) => {
                 ascii &= byte.is_ascii();
                 at += 1;
@@ -101,12 +101,12 @@ pub(super) fn value(
     start: usize,
     quote: u8,
     hazard: &mut Option<Hazard>,
-) -> Result<usize, Stop> {
+) -> Result<usize, TokenError> {
     let end = skip_value::<false>(bytes, start, quote);
     match bytes.get(end) {
         Some(&byte) if byte == quote => Ok(end),
         Some(_) => value_with_specials(bytes, start, end, quote, hazard),
-        None => Err(Stop::Partial),
+        None => Err(TokenError::Partial),
     }
 }
 
@@ -116,21 +116,21 @@ fn value_with_specials(
     at: usize,
     quote: u8,
     hazard: &mut Option<Hazard>,
-) -> Result<usize, Stop> {
+) -> Result<usize, TokenError> {
     let (mut at, mut ascii) = (at, true);
     loop {
         match bytes.get(at) {
-            None => return Err(Stop::Partial),
+            None => return Err(TokenError::Partial),
             Some(&byte) if byte == quote => break,
             Some(b'&') => at = reference(bytes, at)?,
-            Some(b'<') => return Wrong::BracketInValue.stop(at),
+            Some(b'<') => return FaultKind::BracketInValue.stop(at),
             Some(b'\r') => {
                 if !matches!(bytes.get(at + 1), None | Some(b'\n')) {
                     hazard.get_or_insert(Hazard::ReturnInValue);
                 }
                 at += 1;
             }
-            Some(&byte) if chars::is(byte, FORBIDDEN) => return Wrong::ControlInValue.stop(at),
+            Some(&byte) if chars::is(byte, FORBIDDEN) => return FaultKind::ControlInValue.stop(at),
             Some(byte) => {
                 ascii &= byte.is_ascii();
                 at += 1;
@@ -152,7 +152,7 @@ fn value_with_specials(
 pub(super) fn cdata(bytes: &[u8], start: usize, end: usize) -> Result<(), Fault> {
     let content = bytes.get(start..end).unwrap_or_default();
     match content.iter().position(|&byte| chars::is(byte, FORBIDDEN)) {
-        Some(at) => Err(Wrong::ControlInText.at(start + at)),
+        Some(at) => Err(FaultKind::ControlInText.at(start + at)),
         None => characters(bytes, start, end),
     }
 }
@@ -164,19 +164,19 @@ fn characters(bytes: &[u8], start: usize, end: usize) -> Result<(), Fault> {
     let run = bytes.get(start..end).unwrap_or_default();
     if simdutf8::basic::from_utf8(run).is_err() {
         let valid = std::str::from_utf8(run).map_or_else(|e| e.valid_up_to(), str::len);
-        return Err(Wrong::Utf8.at(start + valid));
+        return Err(FaultKind::Utf8.at(start + valid));
     }
     // U+FFFE and U+FFFF; UTF-8 itself has no surrogates.
     for at in memchr_iter(0xEF, run) {
         if matches!(run.get(at + 1..at + 3), Some([0xBF, 0xBE | 0xBF])) {
-            return Err(Wrong::ForbiddenCharacter.at(start + at));
+            return Err(FaultKind::ForbiddenCharacter.at(start + at));
         }
     }
     Ok(())
 }
 
 /// Checks the reference whose `&` is at `at`. Gives the position behind its `;`.
-fn reference(bytes: &[u8], at: usize) -> Result<usize, Stop> {
+fn reference(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
     let name = bytes.get(at + 1..).unwrap_or_default();
     if name.first() == Some(&b'#') {
         return character_reference(bytes, at);
@@ -186,17 +186,17 @@ fn reference(bytes: &[u8], at: usize) -> Result<usize, Stop> {
             return Ok(at + 1 + entity.len());
         }
         if entity.starts_with(name) {
-            return Err(Stop::Partial);
+            return Err(TokenError::Partial);
         }
     }
-    Wrong::Reference.stop(at)
+    FaultKind::Reference.stop(at)
 }
 
 /// Most digits of a character reference. The last character has seven; rxml ends its stream over more
 /// than eight, leading zeros or not (contract G2).
 const MAX_DIGITS: usize = 8;
 
-fn character_reference(bytes: &[u8], at: usize) -> Result<usize, Stop> {
+fn character_reference(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
     let hex = bytes.get(at + 2) == Some(&b'x');
     let (radix, first) = if hex { (16, at + 3) } else { (10, at + 2) };
     let (mut code, mut next) = (0_u32, first);
@@ -206,14 +206,14 @@ fn character_reference(bytes: &[u8], at: usize) -> Result<usize, Stop> {
         next += 1;
     }
     match bytes.get(next) {
-        None => Err(Stop::Partial),
+        None => Err(TokenError::Partial),
         Some(b';') if next > first && char::from_u32(code).is_some_and(chars::is_char) => {
             match next - first {
                 ..=MAX_DIGITS => Ok(next + 1),
-                _ => Wrong::LongReference.stop(at),
+                _ => FaultKind::LongReference.stop(at),
             }
         }
-        Some(_) => Wrong::CharacterReference.stop(at),
+        Some(_) => FaultKind::CharacterReference.stop(at),
     }
 }
 
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_and_text_come_back_from_their_escaped_form() {
+    fn escaping_round_trips() {
         let nasty = "a<b>&'\"\t\r\n ü\u{10FFFF}]]>";
         let mut out = BytesMut::new();
         escape(nasty, &mut out);

@@ -6,11 +6,11 @@ use std::borrow::Cow;
 
 use memchr::{memchr, memchr2, memmem};
 
-use super::error::{Fault, Stop, Wrong};
+use super::error::{Fault, FaultKind, TokenError};
 use super::hazard::{Hazard, MAX_VALUE};
-use super::name::{Name, span};
+use super::name::{QName, span};
 use super::namespaces::{COMPONENT_ACCEPT, Namespaces, STREAMS, is_content};
-use super::scope::{Rewrite, Scope};
+use super::scope::{HeaderScope, Rewrite};
 use super::stanza::{Span, Stanza, StanzaKind};
 use super::tag::{Attribute, StartTag, TagSearch};
 use super::text::unescape_attribute;
@@ -24,11 +24,11 @@ use super::{Limits, name, namespaces, text};
 /// What the walk finds depends on the bytes alone, never on the pieces in which they arrive: an
 /// error in a token is reported when the end of the token is there, not earlier.
 #[derive(Debug)]
-pub(super) struct Element {
+pub(super) struct ElementParser {
     /// All before is checked; a token begins here.
     at: usize,
     /// How far the search for the end of that token has come.
-    search: Search,
+    search: TokenSearch,
     open: Vec<OpenTag>,
     namespaces: Namespaces,
     /// Those of the tag that is being read; here to keep the allocation.
@@ -38,11 +38,11 @@ pub(super) struct Element {
     pub(super) is_lenient: bool,
     /// Bytes looked at, again ones counted again.
     #[cfg(test)]
-    pub(super) looked_at: usize,
+    pub(super) scanned: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Search {
+enum TokenSearch {
     /// No token has begun, or nothing is known about where it ends.
     None,
     /// For the `<` behind character data.
@@ -58,18 +58,18 @@ enum Search {
 /// An element whose end tag has not been read.
 #[derive(Debug, Clone, Copy)]
 struct OpenTag {
-    name: Name,
+    name: QName,
     /// Prefixes declared before it was opened.
     outer_prefixes: u32,
 }
 
 /// Levels of elements that a stanza must leave free to be passed on: whoever sends it back within some of
 /// his own must not have his stream ended for that (contract X4).
-const TO_SEND_BACK: usize = 9;
+const ECHO_DEPTH_RESERVE: usize = 9;
 
 const EMPTY: Span = span(0, 0);
 
-const UNKNOWN: Stanza = Stanza {
+const BLANK_STANZA: Stanza = Stanza {
     kind: StanzaKind::Other,
     span: EMPTY,
     name: EMPTY,
@@ -82,31 +82,31 @@ const UNKNOWN: Stanza = Stanza {
     hazard: None,
 };
 
-impl Element {
+impl ElementParser {
     pub(super) fn new() -> Self {
         Self {
             at: 0,
-            search: Search::None,
+            search: TokenSearch::None,
             open: Vec::new(),
             namespaces: Namespaces::default(),
             attributes: Vec::new(),
-            stanza: UNKNOWN,
+            stanza: BLANK_STANZA,
             is_lenient: false,
             #[cfg(test)]
-            looked_at: 0,
+            scanned: 0,
         }
     }
 
     /// True between the first call of [`Self::advance`] for an element and its last.
     #[inline]
     pub(super) const fn has_begun(&self) -> bool {
-        self.at > 0 || !matches!(self.search, Search::None)
+        self.at > 0 || !matches!(self.search, TokenSearch::None)
     }
 
     /// Forgets the element.
     pub(super) fn reset(&mut self) {
         self.at = 0;
-        self.search = Search::None;
+        self.search = TokenSearch::None;
         self.open.clear();
         self.namespaces.truncate(0);
     }
@@ -127,20 +127,20 @@ impl Element {
     pub(super) fn advance(
         &mut self,
         bytes: &[u8],
-        scope: &Scope,
+        scope: &HeaderScope,
         limits: &Limits,
     ) -> Result<bool, Fault> {
-        if !matches!(self.search, Search::None) && !self.resume_search(bytes)? {
+        if !matches!(self.search, TokenSearch::None) && !self.resume_search(bytes)? {
             return Ok(false);
         }
         while !self.skip_plain(bytes, scope, limits) {
             match self.token(bytes, scope, limits) {
                 Ok(end) => {
-                    self.look(end - self.at);
+                    self.count_scanned(end - self.at);
                     self.at = end;
                 }
-                Err(Stop::Partial) => return Ok(false),
-                Err(Stop::Fault(fault)) => return Err(fault),
+                Err(TokenError::Partial) => return Ok(false),
+                Err(TokenError::Fault(fault)) => return Err(fault),
             }
             if self.open.is_empty() {
                 break;
@@ -151,7 +151,7 @@ impl Element {
     }
 
     #[inline]
-    fn complete(&mut self, scope: &Scope) {
+    fn complete(&mut self, scope: &HeaderScope) {
         self.stanza.span = span(0, self.at);
         let rewrite = self.stanza.rewrite;
         if rewrite.is_needed() && self.stanza.hazard.is_none() {
@@ -162,12 +162,17 @@ impl Element {
 
     /// Reads the token at [`Self::at`]. Gives its end.
     #[inline(never)]
-    fn token(&mut self, bytes: &[u8], scope: &Scope, limits: &Limits) -> Result<usize, Stop> {
+    fn token(
+        &mut self,
+        bytes: &[u8],
+        scope: &HeaderScope,
+        limits: &Limits,
+    ) -> Result<usize, TokenError> {
         match bytes.get(self.at..).unwrap_or_default() {
-            [] | [b'<'] => Err(Stop::Partial),
+            [] | [b'<'] => Err(TokenError::Partial),
             [b'<', b'/', ..] => self.end_tag(bytes),
             [b'<', b'!', ..] => self.cdata(bytes),
-            [b'<', b'?', ..] => Wrong::Instruction.stop(self.at),
+            [b'<', b'?', ..] => FaultKind::Instruction.stop(self.at),
             [b'<', ..] => self.start_tag(bytes, scope, limits),
             _ => match text::run(bytes, self.at) {
                 Err(stop) => self.unfinished_text(bytes, stop),
@@ -182,47 +187,54 @@ impl Element {
     fn resume_search(&mut self, bytes: &[u8]) -> Result<bool, Fault> {
         let rest = |from: usize| bytes.get(from..).unwrap_or_default();
         let (from, found) = match &mut self.search {
-            Search::None => return Ok(true),
-            Search::StartTag(search) => {
+            TokenSearch::None => return Ok(true),
+            TokenSearch::StartTag(search) => {
                 let from = search.position();
                 (from, search.resume(bytes)?)
             }
-            Search::Text(from) => (*from, memchr(b'<', rest(*from)).is_some()),
-            Search::EndTag(from) => (*from, finds_end(rest(*from), *from)?),
-            Search::Cdata(from) => (*from, memmem::find(rest(*from), b"]]>").is_some()),
+            TokenSearch::Text(from) => (*from, memchr(b'<', rest(*from)).is_some()),
+            TokenSearch::EndTag(from) => (*from, finds_end(rest(*from), *from)?),
+            TokenSearch::Cdata(from) => (*from, memmem::find(rest(*from), b"]]>").is_some()),
         };
-        self.look(bytes.len().saturating_sub(from));
-        if let Search::Text(from) | Search::EndTag(from) | Search::Cdata(from) = &mut self.search {
+        self.count_scanned(bytes.len().saturating_sub(from));
+        if let TokenSearch::Text(from) | TokenSearch::EndTag(from) | TokenSearch::Cdata(from) =
+            &mut self.search
+        {
             // The end of a CDATA section may be cut in pieces.
             *from = bytes.len().saturating_sub(2).max(*from);
         }
         if found {
-            self.search = Search::None;
+            self.search = TokenSearch::None;
         }
         Ok(found)
     }
 
     /// Character data could not be read: it is unfinished, or something in it is wrong.
     #[cold]
-    fn unfinished_text(&mut self, bytes: &[u8], stop: Stop) -> Result<usize, Stop> {
+    fn unfinished_text(&mut self, bytes: &[u8], stop: TokenError) -> Result<usize, TokenError> {
         let rest = bytes.get(self.at..).unwrap_or_default();
         match (stop, memchr(b'<', rest)) {
-            (Stop::Fault(_), Some(_)) => Err(stop),
-            _ => self.partial(bytes, Search::Text(bytes.len())),
+            (TokenError::Fault(_), Some(_)) => Err(stop),
+            _ => self.partial(bytes, TokenSearch::Text(bytes.len())),
         }
     }
 
     #[inline]
-    fn start_tag(&mut self, bytes: &[u8], scope: &Scope, limits: &Limits) -> Result<usize, Stop> {
+    fn start_tag(
+        &mut self,
+        bytes: &[u8],
+        scope: &HeaderScope,
+        limits: &Limits,
+    ) -> Result<usize, TokenError> {
         let max = limits.max_attributes;
         let mut hazard = None;
         let tag = match StartTag::read(bytes, self.at, &mut self.attributes, max, &mut hazard) {
             Ok(tag) => tag,
             Err(stop) => return self.unfinished_tag(bytes, stop),
         };
-        if self.open.len() + TO_SEND_BACK >= limits.max_depth as usize {
+        if self.open.len() + ECHO_DEPTH_RESERVE >= limits.max_depth as usize {
             if self.open.len() >= limits.max_depth as usize {
-                return Wrong::Depth.stop(self.at);
+                return FaultKind::Depth.stop(self.at);
             }
             hazard = Some(Hazard::Deep);
         }
@@ -232,9 +244,9 @@ impl Element {
         } else if tag.declares || tag.has_prefix {
             self.namespaces(bytes, &tag, scope, limits)?;
         }
-        self.note(hazard);
+        self.record_hazard(hazard);
         if tag.end - self.at > MAX_VALUE && has_long_value(&self.attributes) {
-            self.note(Some(Hazard::LongValue));
+            self.record_hazard(Some(Hazard::LongValue));
         }
         if tag.empty {
             self.namespaces.truncate(outer_prefixes);
@@ -248,7 +260,7 @@ impl Element {
     }
 
     #[inline]
-    fn note(&mut self, hazard: Option<Hazard>) {
+    fn record_hazard(&mut self, hazard: Option<Hazard>) {
         if hazard.is_some_and(|hazard| self.reports(hazard)) {
             self.stanza.hazard = hazard;
         }
@@ -260,11 +272,11 @@ impl Element {
 
     /// A start tag could not be read: it is unfinished, or something in it is wrong.
     #[cold]
-    fn unfinished_tag(&mut self, bytes: &[u8], stop: Stop) -> Result<usize, Stop> {
+    fn unfinished_tag(&mut self, bytes: &[u8], stop: TokenError) -> Result<usize, TokenError> {
         let mut search = TagSearch::new(self.at);
         match (stop, search.resume(bytes)?) {
-            (Stop::Fault(_), true) => Err(stop),
-            _ => self.partial(bytes, Search::StartTag(search)),
+            (TokenError::Fault(_), true) => Err(stop),
+            _ => self.partial(bytes, TokenSearch::StartTag(search)),
         }
     }
 
@@ -272,7 +284,7 @@ impl Element {
         &mut self,
         bytes: &[u8],
         tag: &StartTag,
-        scope: &Scope,
+        scope: &HeaderScope,
         limits: &Limits,
     ) -> Result<(), Fault> {
         if tag.declares {
@@ -283,7 +295,7 @@ impl Element {
                 if declarations.any(|it| namespaces::has_line_feed(it.value.of(bytes))) {
                     self.stanza.hazard = Some(Hazard::NamespaceLineFeed);
                 }
-            } else if !namespaces::are_borne(bytes, &self.attributes) {
+            } else if !namespaces::are_portable(bytes, &self.attributes) {
                 self.stanza.hazard = Some(Hazard::Namespace);
             }
         }
@@ -292,7 +304,7 @@ impl Element {
             let used = |index| self.stanza.rewrite.use_prefix(index);
             self.namespaces
                 .check(bytes, tag, &self.attributes, scope, used, &mut hazard)?;
-            self.note(hazard);
+            self.record_hazard(hazard);
         }
         Ok(())
     }
@@ -303,13 +315,13 @@ impl Element {
         &mut self,
         bytes: &[u8],
         tag: &StartTag,
-        scope: &Scope,
+        scope: &HeaderScope,
         limits: &Limits,
     ) -> Result<(), Fault> {
         let mut stanza = Stanza {
             name: tag.name.span,
             start_tag: span(self.at, tag.end),
-            ..UNKNOWN
+            ..BLANK_STANZA
         };
         let mut default = None;
         let mut has_language = false;
@@ -345,9 +357,9 @@ impl Element {
     fn root_namespace(
         &mut self,
         bytes: &[u8],
-        name: Name,
+        name: QName,
         default: Option<Span>,
-        scope: &Scope,
+        scope: &HeaderScope,
         limits: &Limits,
     ) -> Result<(), Fault> {
         let default = default.map(|raw| unescape_attribute(raw.of(bytes)));
@@ -371,19 +383,19 @@ impl Element {
                 self.stanza.rewrite.set(Rewrite::ROOT_PREFIX);
             }
         } else if namespace == STREAMS && local == b"stream" {
-            return Err(Wrong::SecondHeader.at(self.at));
+            return Err(FaultKind::SecondHeader.at(self.at));
         } else if namespace == STREAMS && local == b"error" {
             self.stanza.rewrite.set(Rewrite::STREAM_ERROR);
         } else if namespace == STREAMS && !(limits.features && local == b"features") {
-            return Err(Wrong::StreamElement.at(self.at));
+            return Err(FaultKind::StreamElement.at(self.at));
         }
         Ok(())
     }
 
     #[inline]
-    fn end_tag(&mut self, bytes: &[u8]) -> Result<usize, Stop> {
+    fn end_tag(&mut self, bytes: &[u8]) -> Result<usize, TokenError> {
         if self.open.is_empty() {
-            return Wrong::EndTag.stop(self.at);
+            return FaultKind::EndTag.stop(self.at);
         }
         let end = self.close(bytes, self.at);
         end.map_or_else(|| self.unfinished_end_tag(bytes), Ok)
@@ -401,46 +413,46 @@ impl Element {
 
     /// An end tag is not that of the open element: it is unfinished, or another.
     #[cold]
-    fn unfinished_end_tag(&mut self, bytes: &[u8]) -> Result<usize, Stop> {
+    fn unfinished_end_tag(&mut self, bytes: &[u8]) -> Result<usize, TokenError> {
         let from = self.at + 2;
         if finds_end(bytes.get(from..).unwrap_or_default(), from)? {
-            return Wrong::Mismatch.stop(self.at);
+            return FaultKind::Mismatch.stop(self.at);
         }
-        self.partial(bytes, Search::EndTag(bytes.len()))
+        self.partial(bytes, TokenSearch::EndTag(bytes.len()))
     }
 
     /// A CDATA section, or what is not allowed behind `<!`.
     #[cold]
-    fn cdata(&mut self, bytes: &[u8]) -> Result<usize, Stop> {
+    fn cdata(&mut self, bytes: &[u8]) -> Result<usize, TokenError> {
         const OPEN: &[u8] = b"<![CDATA[";
         let rest = bytes.get(self.at..).unwrap_or_default();
         let Some(content) = rest.strip_prefix(OPEN) else {
             return match rest.get(2) {
-                _ if OPEN.starts_with(rest) => Err(Stop::Partial),
-                Some(b'-') => Wrong::Comment.stop(self.at),
-                Some(b'[') => Wrong::Cdata.stop(self.at),
-                _ => Wrong::Dtd.stop(self.at),
+                _ if OPEN.starts_with(rest) => Err(TokenError::Partial),
+                Some(b'-') => FaultKind::Comment.stop(self.at),
+                Some(b'[') => FaultKind::Cdata.stop(self.at),
+                _ => FaultKind::Dtd.stop(self.at),
             };
         };
         let start = self.at + OPEN.len();
         let Some(len) = memmem::find(content, b"]]>") else {
             let from = bytes.len().saturating_sub(2).max(start);
-            return self.partial(bytes, Search::Cdata(from));
+            return self.partial(bytes, TokenSearch::Cdata(from));
         };
         text::cdata(bytes, start, start + len)?;
         Ok(start + len + 3)
     }
 
     /// Remembers how far the search for the token's end has come.
-    fn partial(&mut self, bytes: &[u8], search: Search) -> Result<usize, Stop> {
-        self.look(bytes.len() - self.at);
+    fn partial(&mut self, bytes: &[u8], search: TokenSearch) -> Result<usize, TokenError> {
+        self.count_scanned(bytes.len() - self.at);
         self.search = search;
-        Err(Stop::Partial)
+        Err(TokenError::Partial)
     }
 
     #[cfg(test)]
-    fn look(&mut self, bytes: usize) {
-        self.looked_at += bytes;
+    fn count_scanned(&mut self, bytes: usize) {
+        self.scanned += bytes;
     }
 
     #[cfg(not(test))]
@@ -450,7 +462,7 @@ impl Element {
         clippy::unused_self,
         reason = "counts in tests"
     )]
-    fn look(&mut self, _bytes: usize) {}
+    fn count_scanned(&mut self, _bytes: usize) {}
 }
 
 #[cold]
@@ -462,7 +474,7 @@ fn has_long_value(attributes: &[Attribute]) -> bool {
 /// Looks for the `>` of an end tag in `rest`, which begins at `from`.
 fn finds_end(rest: &[u8], from: usize) -> Result<bool, Fault> {
     match memchr2(b'>', b'<', rest) {
-        Some(at) if rest.get(at) == Some(&b'<') => Err(Wrong::BracketInTag.at(from + at)),
+        Some(at) if rest.get(at) == Some(&b'<') => Err(FaultKind::BracketInTag.at(from + at)),
         found => Ok(found.is_some()),
     }
 }

@@ -1,26 +1,31 @@
 //! A short cut through the tokens that most stanzas consist of: text, end tags, and start tags with lower-case names and
-//! single spaces. It accepts only what [`Element::token`] accepts without a hazard, and leaves everything else to that.
+//! single spaces. It accepts only what [`ElementParser::token`] accepts without a hazard, and leaves everything else to that.
 
-use super::{Element, OpenTag, TO_SEND_BACK, UNKNOWN, kind_of};
+use super::{BLANK_STANZA, ECHO_DEPTH_RESERVE, ElementParser, OpenTag, kind_of};
 use crate::xmpp::xml::hazard::MAX_VALUE;
-use crate::xmpp::xml::name::{Name, span};
-use crate::xmpp::xml::scope::{Rewrite, Scope};
+use crate::xmpp::xml::name::{QName, span};
+use crate::xmpp::xml::scope::{HeaderScope, Rewrite};
 use crate::xmpp::xml::stanza::Span;
 use crate::xmpp::xml::{Limits, name, namespaces, text};
 
 struct PlainTag {
-    name: Name,
+    name: QName,
     /// The position after the `>`.
     end: usize,
     is_empty: bool,
 }
 
-impl Element {
+impl ElementParser {
     /// Reads plain tokens from [`Self::at`] on. True if they complete the element.
     #[inline(never)]
-    pub(super) fn skip_plain(&mut self, bytes: &[u8], scope: &Scope, limits: &Limits) -> bool {
+    pub(super) fn skip_plain(
+        &mut self,
+        bytes: &[u8],
+        scope: &HeaderScope,
+        limits: &Limits,
+    ) -> bool {
         // The depth from which a start tag is a hazard.
-        let max_open = (limits.max_depth as usize).saturating_sub(TO_SEND_BACK);
+        let max_open = (limits.max_depth as usize).saturating_sub(ECHO_DEPTH_RESERVE);
         let mut at = self.at;
         let is_complete = loop {
             let end = match bytes.get(at..).unwrap_or_default() {
@@ -37,7 +42,7 @@ impl Element {
                 break true;
             }
         };
-        self.look(at - self.at);
+        self.count_scanned(at - self.at);
         self.at = at;
         is_complete
     }
@@ -47,11 +52,11 @@ impl Element {
         &mut self,
         bytes: &[u8],
         at: usize,
-        scope: &Scope,
+        scope: &HeaderScope,
         limits: &Limits,
     ) -> Option<usize> {
         // If the tag is not plain, `root` overwrites this.
-        self.stanza = UNKNOWN;
+        self.stanza = BLANK_STANZA;
         let (stanza, mut has_language) = (&mut self.stanza, false);
         let tag = PlainTag::read(bytes, at, limits, |name, value, _| {
             match name.short() {
@@ -80,7 +85,7 @@ impl Element {
                 || is_literal && {
                     let namespace = value.of(bytes);
                     !namespaces::is_reserved(namespace)
-                        && (is_lenient || namespaces::is_borne(namespace))
+                        && (is_lenient || namespaces::is_portable(namespace))
                 }
         })?;
         Some(self.enter(&tag))
@@ -106,7 +111,7 @@ impl PlainTag {
         bytes: &[u8],
         start: usize,
         limits: &Limits,
-        mut accept: impl FnMut(Name, Span, bool) -> bool,
+        mut accept: impl FnMut(QName, Span, bool) -> bool,
     ) -> Option<Self> {
         let name = element_name(bytes, start + 1)?;
         let mut at = name.span.end as usize;
@@ -147,36 +152,36 @@ impl PlainTag {
 
 /// What may be the name of an element at `at`. The caller must check that it ends there.
 #[inline(always)]
-fn element_name(bytes: &[u8], at: usize) -> Option<Name> {
+fn element_name(bytes: &[u8], at: usize) -> Option<QName> {
     let rest: &[u8; 16] = bytes.get(at..)?.first_chunk()?;
     if rest.starts_with(b"message ") {
-        Some(Name::known(b"message", at))
+        Some(QName::known(b"message", at))
     } else if rest.starts_with(b"body>") {
-        Some(Name::known(b"body", at))
+        Some(QName::known(b"body", at))
     } else {
-        Name::read_plain(bytes, at)
+        QName::read_plain(bytes, at)
     }
 }
 
 /// The name of the attribute at `at`, if `=` follows it. The only plain name with a prefix is `xml:lang`.
 #[inline(always)]
-fn attribute_name(bytes: &[u8], at: usize) -> Option<Name> {
+fn attribute_name(bytes: &[u8], at: usize) -> Option<QName> {
     // The processor predicts these branches, and reads the value without waiting for the length of the name.
     let rest: &[u8; 16] = bytes.get(at..)?.first_chunk()?;
     if rest.starts_with(b"to=") {
-        Some(Name::known(b"to", at))
+        Some(QName::known(b"to", at))
     } else if rest.starts_with(b"id=") {
-        Some(Name::known(b"id", at))
+        Some(QName::known(b"id", at))
     } else if rest.starts_with(b"from=") {
-        Some(Name::known(b"from", at))
+        Some(QName::known(b"from", at))
     } else if rest.starts_with(b"type=") {
-        Some(Name::known(b"type", at))
+        Some(QName::known(b"type", at))
     } else if rest.starts_with(b"xmlns=") {
-        Some(Name::known(b"xmlns", at))
+        Some(QName::known(b"xmlns", at))
     } else if rest.starts_with(b"xml:lang=") {
-        Some(Name::known(b"xml:lang", at))
+        Some(QName::known(b"xml:lang", at))
     } else {
-        let name = Name::read_plain(bytes, at)?;
+        let name = QName::read_plain(bytes, at)?;
         (bytes.get(name.span.end as usize) == Some(&b'=')).then_some(name)
     }
 }

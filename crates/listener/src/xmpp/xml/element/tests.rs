@@ -104,18 +104,18 @@ fn element(random: &mut fastrand::Rng, depth: u32) -> String {
     format!("{xml}</{name}>")
 }
 
-/// [`Element::advance`] without the short cut.
+/// [`ElementParser::advance`] without the short cut.
 fn walk(
-    element: &mut Element,
+    element: &mut ElementParser,
     bytes: &[u8],
-    scope: &Scope,
+    scope: &HeaderScope,
     limits: &Limits,
 ) -> Result<bool, Fault> {
     loop {
         match element.token(bytes, scope, limits) {
             Ok(end) => element.at = end,
-            Err(Stop::Partial) => return Ok(false),
-            Err(Stop::Fault(fault)) => return Err(fault),
+            Err(TokenError::Partial) => return Ok(false),
+            Err(TokenError::Fault(fault)) => return Err(fault),
         }
         if element.open.is_empty() {
             element.complete(scope);
@@ -159,14 +159,14 @@ fn contract_x2_plain_tokens_get_every_check() {
             max_attributes: random.choice([1, 1024, 1024]).unwrap(),
             ..Limits::default()
         };
-        let scope = Scope {
+        let scope = HeaderScope {
             language: random.bool().then(|| b" xml:lang='en'"[..].into()),
-            ..Scope::default()
+            ..HeaderScope::default()
         };
         let is_lenient = random.bool();
-        let new = || Element {
+        let new = || ElementParser {
             is_lenient,
-            ..Element::new()
+            ..ElementParser::new()
         };
         let (mut quick, mut thorough) = (new(), new());
         let found = quick.advance(&xml, &scope, &limits);
