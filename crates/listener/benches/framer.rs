@@ -1,5 +1,5 @@
-//! Bytes per second through the framer with all its checks, and what is done with each stanza
-//! before it is routed. `cargo bench -p switchyard-listener --bench framer`
+//! Throughput of the framer with all its checks, and of the per-stanza checks before routing. Run
+//! with `cargo bench -p switchyard-listener --bench framer`.
 
 mod inputs;
 
@@ -21,7 +21,7 @@ fn read(framer: &mut Framer, chunk: &[u8], stanzas: &mut Vec<Stanza>) {
     );
 }
 
-/// The same bytes, `size` at a time.
+/// Reads `chunk` in pieces of `size` bytes.
 fn read_in_pieces(framer: &mut Framer, chunk: &[u8], size: usize, stanzas: &mut Vec<Stanza>) {
     stanzas.clear();
     let mut start = 0;

@@ -1,9 +1,9 @@
-//! Instructions for each byte and each stanza that the framer reads with all its checks, counted by
-//! callgrind and therefore the same on a busy machine. Needs `valgrind`.
-//! `cargo bench --workspace --bench instructions`
+//! Instructions per byte and per stanza in the framer. callgrind counts them, so the result does
+//! not depend on machine load. Needs `valgrind`. Run with
+//! `cargo bench --workspace --bench instructions`.
 //!
-//! Each input is read by this program, run by valgrind, a few times and many times: the difference
-//! is the work, without what the program does to start and to end.
+//! The program runs itself under valgrind twice per input, with few and with many rounds. The
+//! difference excludes startup and exit.
 
 mod inputs;
 
@@ -16,7 +16,7 @@ use switchyard_listener::xml::Outcome;
 
 use self::inputs::{chunk_of, framer, stanzas};
 
-/// How often the input is read, in the two runs.
+/// The number of rounds in each of the two runs.
 const ROUNDS: [u64; 2] = [2, 12];
 
 fn main() -> Result<()> {
@@ -44,7 +44,7 @@ fn report() -> Result<()> {
     Ok(())
 }
 
-/// Instructions of a whole run.
+/// Counts the instructions of a whole run.
 fn count(name: &str, rounds: u64) -> Result<u64> {
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])

@@ -1,11 +1,11 @@
-//! What the benchmarks of the framer read.
+//! Inputs for the framer benchmarks.
 
 use switchyard_listener::xml::{Framer, Limits};
 
 const HEADER: &[u8] = b"<stream:stream xmlns='jabber:component:accept' \
      xmlns:stream='http://etherx.jabber.org/streams' to='a.example'>";
 
-/// What one read from a socket may bring.
+/// The size of one socket read.
 const CHUNK: usize = 64 * 1024;
 
 fn message(body: &str) -> String {
@@ -15,7 +15,7 @@ fn message(body: &str) -> String {
     )
 }
 
-/// With what clients add to a message of about 300 bytes in all.
+/// A message with the payloads that clients usually add, about 300 bytes in total.
 pub(crate) fn chat(body: &str) -> String {
     format!(
         "<message from='u1@a.example/bot' to='user@b.example' id='4f1b2' type='chat'>\
@@ -24,7 +24,7 @@ pub(crate) fn chat(body: &str) -> String {
     )
 }
 
-/// The same stanza again and again, as many bytes as one read may bring.
+/// Repeats `stanza` to fill one socket read.
 pub(crate) fn chunk_of(stanza: &str) -> Vec<u8> {
     stanza.as_bytes().repeat((CHUNK / stanza.len()).max(1))
 }
@@ -37,7 +37,7 @@ pub(crate) fn framer() -> Framer {
     framer
 }
 
-/// Names and stanzas.
+/// The benchmark stanzas, by name.
 pub(crate) fn stanzas() -> [(&'static str, String); 6] {
     [
         ("210B", message(&"x".repeat(92))),

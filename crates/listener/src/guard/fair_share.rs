@@ -1,3 +1,5 @@
+//! Fair sharing of CPU time between connections (contract G3).
+
 use std::cell::{Cell, RefCell};
 use std::num::NonZero;
 use std::pin::Pin;
@@ -9,17 +11,17 @@ use std::time::Duration;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// How long a task works before it lets others go.
+/// How long a task runs before it should yield.
 const TURN: Duration = Duration::from_micros(250);
-/// Of a processor's time, each connection has one part in so many for itself.
+/// A connection may use `1 / SHARE_DIVISOR` of a CPU without counting as busy.
 const SHARE_DIVISOR: u32 = 16;
-/// What a connection may use at once beyond that.
+/// Burst of CPU time that a connection may use beyond its share.
 const CREDIT: Duration = Duration::from_millis(2);
-/// However much it has used, after [`SHARE_DIVISOR`] times as long nothing is left of it.
+/// Cap on the debt, so that any debt decays within [`SHARE_DIVISOR`] times this long.
 const MAX_DEBT: Duration = Duration::from_millis(20);
 
-/// Turns that connections which use more than their part may have at once, for each processor: everybody else
-/// waits for so many at most. With fewer, processors would stand idle while the next one wakes up.
+/// Turns that busy connections may hold at once, per CPU. Other tasks wait for at most this many.
+/// With fewer, CPUs would idle while the next task wakes up.
 const TURNS_PER_CPU: usize = 4;
 
 static BUSY_TURNS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
@@ -28,36 +30,36 @@ static BUSY_TURNS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
 });
 
 thread_local! {
-    /// When the turn of the task that runs on this thread began.
+    /// When the current turn on this thread started.
     static TURN_START: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// What busy connections have used of this thread.
+    /// CPU time that busy connections have used on this thread.
     static BUSY_TIME: RefCell<Usage> = RefCell::new(Usage::new());
 }
 
-/// Lets the work that a connection causes wait if it is much, and nobody else (contract G3).
+/// Wraps a connection's future and throttles it while it uses more than its share of CPU.
 ///
-/// The runtime serves its tasks in the order in which they become ready. A hundred connections that
-/// always have something to do would keep each stanza of everybody else waiting for a hundred turns, and
-/// Raft with them. So those wait for each other, one turn at a time, apart from that order.
+/// Tokio polls tasks in the order in which they become ready. A hundred connections that always
+/// have work would delay every other stanza, and Raft, by a hundred turns. Busy connections
+/// therefore queue on a semaphore, outside the runtime's run queue (contract G3).
 pub(crate) struct FairShare<F> {
     work: F,
     usage: Usage,
-    /// Its place among the busy, while it waits there.
+    /// The pending request for a turn.
     waiting: Option<AcquireTurn>,
-    /// Its turn, from when it was given until the runtime comes to it.
+    /// A granted turn, held until the runtime polls the task again.
     turn: Option<OwnedSemaphorePermit>,
 }
 
 type AcquireTurn = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
 
-/// Processor time that a connection has used beyond its part.
+/// A leaky bucket of CPU time used beyond a share.
 #[derive(Debug)]
 struct Usage {
     debt: Duration,
     at: Instant,
 }
 
-/// True when the task that asks has had its turn, and should yield.
+/// Whether the current task has used up its turn and should yield.
 pub(crate) fn is_turn_over() -> bool {
     TURN_START
         .get()
@@ -67,7 +69,6 @@ pub(crate) fn is_turn_over() -> bool {
 // === impl FairShare ===
 
 impl<F> FairShare<F> {
-    /// Does `work`, a connection's.
     pub(crate) fn new(work: F) -> Self {
         Self {
             work,
@@ -77,8 +78,9 @@ impl<F> FairShare<F> {
         }
     }
 
-    /// Ready at once, with nothing, for all but the busy. Those have a turn before they come to be served
-    /// again, so that there are never more of them in front of others than there are turns.
+    /// Returns `None` at once unless the task is busy. A busy task gets its turn before it
+    /// re-enters the run queue, so the number of turns bounds the busy tasks ahead of any other
+    /// task.
     fn poll_turn(
         &mut self,
         cx: &mut Context<'_>,
@@ -88,13 +90,14 @@ impl<F> FairShare<F> {
             return Poll::Ready(self.turn.take());
         }
         if self.waiting.is_none() {
-            // While the busy leave half of the thread free, nobody waits for them, and a turn would only cost a wake-up.
+            // While busy tasks leave half of the thread free they delay nobody, and a turn would
+            // only cost a wake-up.
             if !self.usage.is_over_share(now)
                 || !BUSY_TIME.with_borrow_mut(|it| it.is_over_half(now))
             {
                 return Poll::Ready(None);
             }
-            // Fails as well while others wait: it comes behind them.
+            // Also fails while other tasks wait, which keeps the order.
             if let Ok(turn) = Arc::clone(&BUSY_TURNS).try_acquire_owned() {
                 self.turn = Some(turn);
                 cx.waker().wake_by_ref();
@@ -104,7 +107,7 @@ impl<F> FairShare<F> {
         let turn = || Box::pin(Arc::clone(&BUSY_TURNS).acquire_owned()) as AcquireTurn;
         let turn = ready!(self.waiting.get_or_insert_with(turn).as_mut().poll(cx));
         self.waiting = None;
-        // It is never closed.
+        // The semaphore is never closed.
         Poll::Ready(turn.ok())
     }
 }
@@ -154,7 +157,7 @@ impl Usage {
         self.debt > TURN
     }
 
-    /// Deducts one in `divisor` of the time that has passed.
+    /// Reduces the debt by `1 / divisor` of the elapsed time.
     fn decay(&mut self, divisor: u32, now: Instant) {
         let earned = now.saturating_duration_since(self.at) / divisor;
         self.debt = self.debt.saturating_sub(earned);
@@ -174,14 +177,14 @@ mod tests {
             at: start,
         };
         let each = Duration::from_micros(50);
-        // A part of the time, for ever.
+        // A task that stays within its share is never busy.
         let mut now = start;
         for _ in 0..10_000 {
             now += each * SHARE_DIVISOR;
             assert!(!usage.is_over_share(now));
             usage.add(each);
         }
-        // All of it: busy soon.
+        // A task that runs all the time soon is.
         let turns = (0..1000).take_while(|_| {
             now += each;
             usage.add(each);
@@ -193,7 +196,7 @@ mod tests {
         assert!(!usage.is_over_share(now + MAX_DEBT * SHARE_DIVISOR));
     }
 
-    /// Busy tasks, more than there are processors, and one that does little: it never waits for all of them.
+    /// With more busy tasks than CPUs, a light task never waits for all of them.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn contract_g3_busy_tasks_wait_for_each_other() {
         const BUSY_TASKS: usize = 50;

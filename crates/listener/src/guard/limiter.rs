@@ -1,3 +1,5 @@
+//! A connection limit that evicts instead of refusing (contract G4).
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,32 +12,33 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use super::log_limit::LogLimit;
 use super::source_network::SourceNetwork;
 
-/// One place in so many is for guests who have been told to go and have not gone yet. When all of
-/// these are taken, newcomers wait for the moment that it takes: each guest holds an open file.
+/// `1 / CLOSING_DIVISOR` of the limit is reserved for evicted connections that have not closed yet.
+/// Each still holds a file descriptor, so admission waits while the reserve is full.
 const CLOSING_DIVISOR: usize = 8;
-/// Bits of the IPv6 network that one customer has.
+/// Prefix length of the IPv6 network that one customer usually gets.
 const SITE_PREFIX_LEN: u32 = 48;
 
-/// Connections none of which has a right to its place: those of strangers, before they have shown
-/// who they are. Whoever comes is let in; when there are too many, the source with the most of them
-/// loses its oldest (contract G4). So whoever speaks at once is heard, however many others are
-/// silent, on the same machine as well. A source is an IPv4 address or a /64 of IPv6; those of one /48 count together
-/// first.
+/// Limits connections that may be evicted, such as unauthenticated ones (contract G4).
 ///
-/// The same holds for whatever else has a [`Source`]: servers that are being dialled, by the domain for which.
+/// Every new connection is admitted. Over the limit, the source with the most connections loses its
+/// oldest. A client that authenticates promptly therefore gets through however many others are
+/// idle, even from the same address. A source is an IPv4 address or an IPv6 /64; sources are first
+/// grouped by /48.
+///
+/// Any other [`Source`] can be the key: outgoing server connections are keyed by domain.
 pub struct Crowd<S: Source = SourceNetwork> {
-    /// For log lines.
+    /// Names the limiter in log lines.
     purpose: &'static str,
     max: usize,
     max_closing: usize,
-    /// Places that others do not need now, and that there may be more guests for, up to a bound.
+    /// A semaphore whose unused permits raise `max`, and the cap on the raised limit.
     spare: Option<(Arc<Semaphore>, usize)>,
     permits: Mutex<PermitTable<S>>,
     closed: Notify,
     log: LogLimit,
 }
 
-/// A place in a [`Crowd`], free again when this is dropped.
+/// A connection's permit from a [`Crowd`], released on drop.
 pub struct Guest<S: Source = SourceNetwork> {
     entry: Mutex<PermitEntry<S>>,
     evicted: CancellationToken,
@@ -47,9 +50,9 @@ struct PermitEntry<S: Source> {
     sequence: u64,
 }
 
-/// For what somebody is in a [`Crowd`]: who has the most of them there has to make room.
+/// The key by which a [`Crowd`] groups connections. The largest group loses one first.
 pub trait Source: Ord + Clone + fmt::Display + Send + Sync + 'static {
-    /// Those that have the same one of it count together first.
+    /// The coarser group that this key belongs to. Sites are compared before their sources.
     #[must_use]
     fn site(&self) -> Self;
 }
@@ -60,9 +63,9 @@ impl Source for SourceNetwork {
     }
 }
 
-/// Who is there; decides who has to go.
+/// The active permits. Chooses which one to evict.
 struct PermitTable<S> {
-    /// What tells each to go, by the number in which they came.
+    /// Eviction tokens by source and sequence number.
     sources: BTreeMap<S, BTreeMap<u64, CancellationToken>>,
     count: usize,
     last_sequence: u64,
@@ -72,14 +75,14 @@ struct PermitTable<S> {
 // === impl Crowd ===
 
 impl Crowd {
-    /// Of at most `max` connections, two at least.
+    /// Creates a limiter for at most `max` connections. Values below two count as two.
     #[must_use]
     pub fn new(purpose: &'static str, max: usize) -> Arc<Self> {
         Self::of(purpose, max)
     }
 
-    /// Of at most `max` connections, and more while `spare` has permits: one for each of them, up
-    /// to `bound` in all.
+    /// Like [`Self::new`], but each available permit of `spare` raises the limit by one, up to
+    /// `bound` in total.
     #[must_use]
     pub fn sharing(
         purpose: &'static str,
@@ -92,7 +95,7 @@ impl Crowd {
 }
 
 impl<S: Source> Crowd<S> {
-    /// Of at most `max`, two at least, whatever it is that crowds.
+    /// Like [`Self::new`], for any key type.
     #[must_use]
     pub fn of(purpose: &'static str, max: usize) -> Arc<Self> {
         Self::build(purpose, max, None)
@@ -115,13 +118,14 @@ impl<S: Source> Crowd<S> {
         })
     }
 
-    /// Lets one from `source` in; somebody else may have to go for it.
+    /// Admits a connection from `source`, and evicts another if the limit is exceeded.
     pub async fn admit(self: &Arc<Self>, source: impl Into<S>) -> Guest<S> {
         while self.permits.lock().closing >= self.max_closing {
-            // One that leaves wakes one that waits. It may do so between the look and this: then it is remembered.
+            // Each closed connection wakes one waiter. `Notify` stores a wake-up that comes between
+            // the check and this wait.
             self.closed.notified().await;
         }
-        // There may be room for more of those that wait.
+        // There may be room for further waiters.
         self.closed.notify_one();
         let evicted = CancellationToken::new();
         Guest {
@@ -183,18 +187,18 @@ impl<S: Source> fmt::Debug for Crowd<S> {
 // === impl Guest ===
 
 impl<S: Source> Guest<S> {
-    /// Ready when the connection must be closed, to make room for another.
+    /// Completes when the connection is evicted and must close.
     pub fn sent_away(&self) -> WaitForCancellationFuture<'_> {
         self.evicted.cancelled()
     }
 
-    /// The same, for whoever cannot borrow.
+    /// An owned token that is cancelled on eviction.
     #[must_use]
     pub fn token(&self) -> CancellationToken {
         self.evicted.clone()
     }
 
-    /// Says where the connection comes from, where a proxy has told it.
+    /// Sets the connection's source, as reported by a proxy.
     pub fn comes_from(&self, source: impl Into<S>) {
         let mut entry = self.entry.lock();
         let source = source.into();
@@ -204,7 +208,7 @@ impl<S: Source> Guest<S> {
         }
     }
 
-    /// Leaves its crowd for `limiter`, where others are like it. Too late if it has been sent away.
+    /// Moves the permit to `limiter`. Does nothing after an eviction.
     pub fn join(&self, limiter: &Arc<Crowd<S>>) {
         let mut entry = self.entry.lock();
         if !Arc::ptr_eq(&entry.limiter, limiter) {
@@ -213,7 +217,7 @@ impl<S: Source> Guest<S> {
         }
     }
 
-    /// Whether it counts, or counted last, in `limiter`.
+    /// Whether the permit belongs to `limiter`, or did when it was evicted.
     pub(crate) fn is_in(&self, limiter: &Arc<Crowd<S>>) -> bool {
         Arc::ptr_eq(&self.entry.lock().limiter, limiter)
     }
@@ -271,7 +275,7 @@ impl<S: Source> PermitTable<S> {
         self.last_sequence
     }
 
-    /// Whether it was still there, and not told to go.
+    /// Returns false if the permit was already evicted.
     fn remove(&mut self, source: &S, sequence: u64) -> bool {
         self.take(source, sequence).is_some()
     }
@@ -286,7 +290,7 @@ impl<S: Source> PermitTable<S> {
         Some(taken)
     }
 
-    /// Tells guests to go until there are no more than `max`; gives the last one's source.
+    /// Evicts until at most `max` permits remain. Returns the source of the last one evicted.
     fn evict_excess(&mut self, max: usize) -> Option<S> {
         let mut evicted_source = None;
         while self.count > max {
@@ -298,14 +302,13 @@ impl<S: Source> PermitTable<S> {
         evicted_source
     }
 
-    /// The oldest of the source with the most guests, on the site with the most; of several such sources, the oldest
-    /// of all.
+    /// The oldest permit of the largest source in the largest site. Ties go to the oldest permit.
     fn next_to_evict(&self) -> Option<(S, u64)> {
         let sources = self.sources.iter().filter_map(|(source, permits)| {
             let (oldest, _) = permits.first_key_value()?;
             Some((source, permits.len(), Reverse(*oldest)))
         });
-        // Sorted, so that those of one site stand together.
+        // The map is sorted, so the sources of one site are adjacent.
         let sources: Vec<_> = sources.collect();
         let sites = sources.chunk_by(|(a, ..), (b, ..)| a.site() == b.site());
         let ranked = sites.flat_map(|site| {
@@ -354,7 +357,7 @@ mod tests {
         let (gone, left) = flood.split_at(97);
         assert!(gone.iter().all(CancellationToken::is_cancelled));
         assert!(!left.iter().any(CancellationToken::is_cancelled));
-        // Everybody from somewhere else, in the end: the oldest of all.
+        // When all sources are equally large, the oldest connection is evicted.
         let others: Vec<_> = (3..7).map(insert).collect();
         assert!(honest.is_cancelled());
         assert!(!others.iter().any(CancellationToken::is_cancelled));
@@ -386,7 +389,7 @@ mod tests {
         let late = admit(&unauthenticated, 1).await;
         let newcomer = admit(&unauthenticated, 1).await;
         assert!(!is_evicted(&permit) && is_evicted(&late) && !is_evicted(&newcomer));
-        // Whoever has been sent away cannot change his mind.
+        // An evicted permit cannot move to another limiter.
         late.join(&authenticated);
         assert_eq!(authenticated.permits.lock().count, 1);
         drop((permit, late));

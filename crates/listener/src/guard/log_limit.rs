@@ -1,3 +1,5 @@
+//! Bounds the log output that peers can cause: its rate, and the text that they control.
+
 use std::fmt;
 use std::fmt::Write;
 use std::time::Duration;
@@ -5,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Keeps a log line that anybody on the network can cause to one in a while.
+/// Rate-limits a log line that remote peers can trigger to one per ten seconds.
 #[derive(Debug, Default)]
 pub struct LogLimit {
     state: Mutex<State>,
@@ -20,7 +22,8 @@ struct State {
 const INTERVAL: Duration = Duration::from_secs(10);
 
 impl LogLimit {
-    /// Whether to write the line now, and how many were not written since the last one.
+    /// Returns `None` if the line must be suppressed, or else the number suppressed since the last
+    /// one.
     #[must_use]
     pub fn admit(&self) -> Option<u64> {
         let mut state = self.state.lock();
@@ -33,11 +36,11 @@ impl LogLimit {
     }
 }
 
-/// Characters of a peer's text that a log line shows.
+/// Characters of peer-controlled text shown in a log line.
 const MAX_CHARS: usize = 200;
 
-/// Text that a peer had a say in, as a log may show it: on one line, in visible characters, and
-/// not too much of it, so that nobody can forge a line, hide one or fill the disk.
+/// Displays peer-controlled text escaped and truncated, so that a peer cannot forge or hide a log
+/// line, or fill the disk.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Printable<'a>(pub(crate) &'a str);
 
@@ -46,8 +49,7 @@ impl fmt::Display for Printable<'_> {
         for character in self.0.chars().take(MAX_CHARS) {
             match character {
                 '"' | '\'' | '\\' => f.write_char(character)?,
-                // Escapes what does not print: control characters, line and paragraph separators,
-                // marks that change the direction of the text.
+                // Escapes control characters, line and paragraph separators, and bidi marks.
                 other => write!(f, "{}", other.escape_debug())?,
             }
         }

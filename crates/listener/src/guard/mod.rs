@@ -1,10 +1,8 @@
-//! What keeps those who connect from harming others, on any port of the program (contract G): nothing
-//! here knows XMPP.
+//! Resource limits that keep one client from harming others, on any port (contract G).
 //!
-//! - `crowd`: strangers make room for each other; `refusal_delays`: whoever fails often waits longer;
-//!   `source_network`: who counts as one source
-//! - `fair_share`: connections that cause much work wait for each other
-//! - `log_limit`, `printable`, `secret`: what a log may hold
+//! Owns connection limits (`limiter`), CPU sharing (`fair_share`), delays after failed handshakes
+//! (`refusal_delays`), and what logs may contain (`log_limit`, `secret`). Calls no other module and
+//! knows nothing of XMPP. Start at [`Crowd`] in `limiter.rs`.
 
 mod fair_share;
 mod limiter;

@@ -1,3 +1,5 @@
+//! Delays the response to repeated authentication failures (contract S5).
+
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -5,22 +7,23 @@ use tokio::time::Instant;
 
 use super::source_network::SourceNetwork;
 
-/// Failures of one source that are answered at once: somebody mistypes a secret, and tries again.
+/// Failures per source that are not delayed, to allow for a mistyped secret.
 const FREE_FAILURES: u32 = 3;
-/// What the first failure beyond these waits; each further one waits so much longer.
+/// The delay added by each further failure.
 const DELAY_STEP: Duration = Duration::from_millis(100);
-/// The longest wait: well below the default `state_timeout`, which the wait is part of.
+/// Well below the default `state_timeout`, which includes the delay.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// A source is forgiven one failure in this time.
+/// One failure per source expires in this time.
 const DECAY_INTERVAL: Duration = Duration::from_secs(5);
-/// Failures that are counted: whoever stops is forgiven all of them in a minute and a half.
+/// Cap on the count, so that all failures of a source expire within 90 seconds.
 const MAX_FAILURES: u32 = 18;
-/// Sources that are remembered. What comes from others is counted together, as of one source: whoever
-/// has many addresses gains nothing from them.
+/// Sources tracked individually. Further sources share one count, so an attacker gains nothing from
+/// many addresses.
 const MAX_SOURCES: usize = 4096;
 
-/// How long each source waits for the answer to a failed handshake. Only failures wait: a component
-/// behind the same address, a load balancer's perhaps, that knows its secret is not held up.
+/// Computes the delay before a failed handshake is refused, per source. Only failures are delayed,
+/// so a component with the right secret behind the same address (a load balancer, say) is
+/// unaffected.
 #[derive(Debug, Default)]
 pub(crate) struct RefusalDelays {
     sources: HashMap<SourceNetwork, Failures>,
@@ -28,18 +31,18 @@ pub(crate) struct RefusalDelays {
     pruned: Option<Instant>,
 }
 
-/// The recent failures of one source, as a bucket that leaks one per [`DECAY_INTERVAL`].
+/// The recent failures of one source: a bucket that leaks one per [`DECAY_INTERVAL`].
 #[derive(Debug, Clone, Copy, Default)]
 struct Failures {
     count: u32,
-    /// As of when; moves on by whole steps of [`DECAY_INTERVAL`].
+    /// When `count` was last decayed. Advances in whole intervals.
     since: Option<Instant>,
 }
 
 // === impl RefusalDelays ===
 
 impl RefusalDelays {
-    /// Counts a failure of `source`, and says how long its answer is to wait.
+    /// Records a failure of `source` and returns the delay for its response.
     pub(crate) fn fail(&mut self, source: SourceNetwork, now: Instant) -> Duration {
         self.prune(now);
         let is_known = self.sources.contains_key(&source);
@@ -53,7 +56,8 @@ impl RefusalDelays {
             .min(MAX_DELAY)
     }
 
-    /// Forgets who has been forgiven, when the table is full and at most once per [`DECAY_INTERVAL`].
+    /// Removes sources whose failures have expired. Runs only when the table is full, and at most
+    /// once per [`DECAY_INTERVAL`].
     fn prune(&mut self, now: Instant) {
         let is_due = |pruned| now.duration_since(pruned) >= DECAY_INTERVAL;
         if self.sources.len() >= MAX_SOURCES && self.pruned.is_none_or(is_due) {
@@ -125,7 +129,7 @@ mod tests {
         }
         let later = now + DECAY_INTERVAL * MAX_FAILURES;
         assert_eq!(delays.fail(source(1), later), Duration::ZERO);
-        // A component with a wrong secret that tries again now and then never waits.
+        // A component that occasionally retries with a wrong secret is never delayed.
         for attempt in 1..1000 {
             let then = later + DECAY_INTERVAL * attempt;
             assert_eq!(delays.fail(source(1), then), Duration::ZERO);

@@ -1,3 +1,5 @@
+//! Shared secrets, and decoding of the files that hold them.
+
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
@@ -13,12 +15,12 @@ impl Secret {
         Self(secret.into())
     }
 
-    /// The secret in a file that holds one line. A byte order mark, line endings and blank lines are dropped. Spaces
-    /// on the line are part of the secret.
+    /// Parses a file that holds the secret on one line. A byte order mark, line endings and blank
+    /// lines are dropped. Spaces on the line are part of the secret.
     ///
     /// # Errors
     ///
-    /// Says what is wrong with the file, without quoting it.
+    /// Describes what is wrong with the file, without quoting it.
     pub fn from_file_contents(contents: &[u8]) -> Result<Self, &'static str> {
         let text = decode(contents);
         let text = std::str::from_utf8(&text).map_err(|_| "the file is not UTF-8")?;
@@ -36,7 +38,7 @@ impl Secret {
         }
     }
 
-    /// The secret itself, for the digest alone.
+    /// The secret in clear text. Never log it.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
@@ -49,8 +51,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The UTF-8 bytes of a text file, without its byte order mark. UTF-16 with a byte order mark, which Windows
-/// PowerShell writes, is converted. Other contents are returned unchanged.
+/// The UTF-8 bytes of a text file, without its byte order mark. UTF-16 with a byte order mark,
+/// which Windows PowerShell writes, is converted. Other contents are returned unchanged.
 fn decode(contents: &[u8]) -> Cow<'_, [u8]> {
     let converted = match contents {
         [0xEF, 0xBB, 0xBF, text @ ..] => return Cow::Borrowed(text),

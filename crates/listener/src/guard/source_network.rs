@@ -1,14 +1,14 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Where a connection comes from, as far as limits per source tell it: an IPv4 address, or the
-/// /64 network of an IPv6 address, which is what one host can have all addresses of.
+/// The unit of per-source limits: an IPv4 address, or the /64 of an IPv6 address, because one host
+/// can use all addresses of a /64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceNetwork(IpAddr);
 
 impl SourceNetwork {
-    /// The network of `bits` that an IPv6 source belongs to; an IPv4 address is its own. Whoever has a /48, as many
-    /// a site has, has 65 536 sources.
+    /// Widens an IPv6 source to a prefix of `bits`, and leaves IPv4 unchanged. Many sites have a
+    /// /48, which is 65,536 sources.
     pub(crate) fn within(self, bits: u32) -> Self {
         match self.0 {
             IpAddr::V4(_) => self,

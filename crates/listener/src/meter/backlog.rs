@@ -1,3 +1,5 @@
+//! The size and age of a queue of stanzas.
+
 use std::iter::Sum;
 use std::ops::Add;
 use std::sync::LazyLock;
@@ -5,14 +7,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Stanzas that wait.
+/// A summary of queued stanzas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
-    /// How many they are.
+    /// The number of stanzas.
     pub stanzas: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: u64,
-    /// When the oldest of them came to this node.
+    /// When the oldest one reached this node.
     pub oldest: Option<Timestamp>,
 }
 
@@ -38,35 +40,35 @@ impl Sum for Backlog {
     }
 }
 
-/// A tick is two to the power of this many nanoseconds.
+/// One tick is `2^TICK_SHIFT` nanoseconds.
 const TICK_SHIFT: u32 = 15;
 
-/// A moment of the last 39 hours, exact to 33 µs. An `Instant` would make each delivery a fifth larger; this fits into
-/// its padding.
+/// A time within the last 39 hours, with a resolution of 33 µs. It fits in a delivery's padding,
+/// whereas an `Instant` would make each delivery a fifth larger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timestamp(u32);
 
 impl Timestamp {
-    /// This moment.
+    /// The current time.
     #[must_use]
     pub fn now() -> Self {
         static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
         Self((EPOCH.elapsed().as_nanos() >> TICK_SHIFT) as u32)
     }
 
-    /// The time from this moment until a `later` one.
+    /// The duration from `self` to `later`.
     #[must_use]
     pub fn until(self, later: Self) -> Duration {
         Duration::from_nanos(u64::from(later.0.wrapping_sub(self.0)) << TICK_SHIFT)
     }
 
-    /// The time since this moment.
+    /// The duration since `self`.
     #[must_use]
     pub fn elapsed(self) -> Duration {
         self.until(Self::now())
     }
 
-    /// The earlier one of two that are less than 19 hours apart.
+    /// The earlier of two timestamps, which must be less than 19 hours apart.
     #[must_use]
     pub fn earlier(self, other: Self) -> Self {
         if self.until(other) <= other.until(self) {

@@ -1,3 +1,5 @@
+//! Per-connection counters, and the hook through which the node observes stanzas.
+
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::xmpp::{Domain, Stanza, StanzaBatch, StanzaFault, StreamCondition};
 
-/// Counts what one connection carries, and notes what goes wrong with it.
+/// Counts the traffic, refused stanzas and blocked time of one connection.
 #[derive(Debug, Default)]
 pub struct Meter {
     stanzas_in: AtomicU64,
@@ -18,7 +20,7 @@ pub struct Meter {
     bytes_out: AtomicU64,
     observer: OnceLock<Arc<dyn Observer>>,
     endpoint: Mutex<Option<Endpoint>>,
-    /// Most connections never have any, and keep no room for them.
+    /// Allocated on first use, because most connections never need it.
     faults: Mutex<Option<Box<FaultStats>>>,
 }
 
@@ -30,36 +32,36 @@ struct FaultStats {
     full: Stopwatch,
 }
 
-/// The other end of a connection.
+/// The remote end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// `HOST:PORT`.
     pub address: Box<str>,
-    /// The version of TLS; `None`: plain text.
+    /// The TLS version, or `None` for plain text.
     pub tls: Option<&'static str>,
-    /// When it was connected.
+    /// When the connection was established.
     pub since: Instant,
 }
 
-/// Why a connection is not read.
+/// Why reading from a connection is blocked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Holdup {
-    /// It has sent more than its shaper allows (contract L3).
+    /// It has exceeded its shaper's rate (contract L3).
     Shaper,
     /// It does not read the errors that it causes.
     Replies,
-    /// The domain that it writes to has no room (contract D4).
+    /// The queue of the destination domain is full (contract D4).
     Receiver(Domain),
 }
 
-/// A connection counts as held up until this is dropped.
+/// Counts a connection as blocked until dropped.
 #[derive(Debug)]
 pub struct HeldUp(Arc<Meter>);
 
 // === recording ===
 
 impl Meter {
-    /// The connection is open from now on, to `address` and with this version of TLS.
+    /// Records that the connection to `address` is open, with this TLS version.
     pub fn connected(&self, address: String, tls: Option<&'static str>) {
         *self.endpoint.lock() = Some(Endpoint {
             address: address.into(),
@@ -68,24 +70,24 @@ impl Meter {
         });
     }
 
-    /// The connection is lost, and another may follow.
+    /// Records that the connection is lost. The meter may be reused for the next one.
     pub fn disconnected(&self) {
         *self.endpoint.lock() = None;
     }
 
-    /// Shows `observer` the stanzas from now on. False: there is one already, which stays.
+    /// Sets the observer. Returns false, and changes nothing, if there already is one.
     pub fn observe(&self, observer: Arc<dyn Observer>) -> bool {
         self.observer.set(observer).is_ok()
     }
 
-    /// Counts what was read.
+    /// Counts input.
     #[inline]
     pub fn count_in(&self, stanzas: u64, bytes: u64) {
         add(&self.stanzas_in, stanzas);
         add(&self.bytes_in, bytes);
     }
 
-    /// Counts what was written.
+    /// Counts output.
     #[inline]
     pub fn count_out(&self, stanzas: u64, bytes: u64) {
         add(&self.stanzas_out, stanzas);
@@ -102,7 +104,7 @@ impl Meter {
         }
     }
 
-    /// The connection is not read for a while.
+    /// Counts the connection as blocked until the returned guard is dropped.
     #[must_use]
     pub fn hold_up(self: &Arc<Self>, reason: Holdup) -> HeldUp {
         let mut faults = self.faults.lock();
@@ -112,7 +114,7 @@ impl Meter {
         HeldUp(Arc::clone(self))
     }
 
-    /// Those who write to this connection find no room from now on, or find it again.
+    /// Records whether the connection's outbox is too full to take stanzas.
     pub fn set_full(&self, is_full: bool) {
         let mut faults = self.faults.lock();
         faults.get_or_insert_default().full.set_running(is_full);
@@ -147,7 +149,7 @@ impl Meter {
         self.stanzas_out.load(Ordering::Relaxed)
     }
 
-    /// Bytes written, those of a stanza cut in half included.
+    /// Bytes written, including those of a partly written stanza.
     #[must_use]
     pub fn bytes_out(&self) -> u64 {
         self.bytes_out.load(Ordering::Relaxed)
@@ -180,19 +182,19 @@ impl Meter {
             .map_or_else(Vec::new, |it| it.refused.clone())
     }
 
-    /// Why the connection was held up last.
+    /// Why the connection was last blocked.
     #[must_use]
     pub fn holdup(&self) -> Option<Holdup> {
         self.faults.lock().as_ref()?.block_reason.clone()
     }
 
-    /// The other end; `None`: it is not connected.
+    /// The remote end, or `None` while disconnected.
     #[must_use]
     pub fn endpoint(&self) -> Option<Endpoint> {
         self.endpoint.lock().clone()
     }
 
-    /// What operators call the connection, once it is observed.
+    /// The connection's name for operators, once it has an observer.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         Some(self.observer()?.name())
@@ -204,7 +206,7 @@ impl Meter {
     }
 }
 
-/// The figures of a [`Meter`](super::Meter) that only grow.
+/// A snapshot of the monotonic counters of a [`Meter`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
     /// Stanzas that were read, invalid ones included.
@@ -217,13 +219,13 @@ pub struct Counts {
     pub bytes_out: u64,
     /// Stanzas that were read and not delivered.
     pub refused: u64,
-    /// For how long the connection was not read.
+    /// Total time for which reading was blocked.
     pub held: Duration,
-    /// For how long it had no room for its senders.
+    /// Total time for which the outbox was full.
     pub full: Duration,
 }
 
-/// Adds up stretches of time, and can be read in the midst of one.
+/// Accumulates time intervals. It can be read while running.
 #[derive(Debug, Default)]
 struct Stopwatch {
     past: Duration,
@@ -244,26 +246,28 @@ impl Stopwatch {
     }
 }
 
-/// Is shown the stanzas of one connection. Implemented by the node; no call may block.
+/// Observes the stanzas of one connection. Implemented by the node; no method may block.
 pub trait Observer: Debug + Send + Sync {
-    /// What operators call the connection.
+    /// The connection's name for operators.
     fn name(&self) -> &str;
 
-    /// These were read, and are about to be routed.
+    /// `batch` was read and is about to be routed.
     fn received(&self, batch: StanzaBatch<'_>);
 
-    /// `stanza` of `buffer` was read, and goes no further.
+    /// `stanza` in `buffer` was read and rejected.
     fn invalid(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault);
 
-    /// The stanza of which `buffer` has the head ends its stream with `condition` (contract X1 to X3).
+    /// The stanza whose start tag is in `buffer` ends its stream with `condition` (contract X1 to
+    /// X3).
     fn fatal(&self, buffer: &[u8], head: &Stanza, condition: StreamCondition);
 
-    /// The component at `peer` is gone.
+    /// The component at `peer` has disconnected.
     fn ended(&self, peer: SocketAddr, reason: &str);
 
-    /// These runs of stanzas, each with its length in stanzas, were written. The last may be cut off.
+    /// These runs were written. Each is its bytes and its number of stanzas; the last may be
+    /// truncated.
     fn written(&self, runs: &mut dyn Iterator<Item = (&[u8], u32)>);
 
-    /// So many stanzas that were read here were written to their destination so much later.
+    /// Stanzas from this connection were written to their destination, `after` they were read.
     fn delivered(&self, stanzas: u64, after: Duration);
 }

@@ -1,6 +1,10 @@
-//! What is known of one connection, for operators (contract A5).
+//! Per-connection statistics for operators (contract A5).
 //!
-//! Reader and writer count once for each batch. Everything else is noted only when something waits or fails.
+//! Owns the counters of a connection and the summary of a queue. Calls only `xmpp`. Start at
+//! [`Meter`] in `counters.rs`.
+//!
+//! The reader and the writer count once per batch. Everything else is recorded only when something
+//! blocks or fails.
 
 mod backlog;
 mod counters;

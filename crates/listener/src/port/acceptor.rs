@@ -1,3 +1,5 @@
+//! The accept loop, and the state that the accepted connections of a listener share.
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -17,10 +19,10 @@ use crate::guard::{Crowd, Guest, LogLimit, RefusalDelays};
 use crate::outbox::{CloseReason, OutboxAccount};
 use crate::settings::LiveConfig;
 
-/// Pause after the system failed to accept: for want of file descriptors, say.
+/// Pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Accepts connections, always: whether there is room for components is asked later.
+/// The accept loop. It ignores `max_connections`, which [`Port::let_in`] enforces later.
 pub(crate) struct Acceptor {
     pub(crate) socket: TcpListener,
     pub(crate) config: Arc<LiveConfig>,
@@ -30,7 +32,7 @@ pub(crate) struct Acceptor {
     pub(crate) stop: Stop,
 }
 
-/// A connection that has been accepted.
+/// An accepted connection, with its permit as an unauthenticated client.
 pub(crate) struct Accepted {
     pub(crate) socket: TcpStream,
     pub(crate) peer: SocketAddr,
@@ -40,7 +42,7 @@ pub(crate) struct Accepted {
 // === impl Acceptor ===
 
 impl Acceptor {
-    /// Runs until the listener is to stop, and `serve` for each connection among `connections`.
+    /// Spawns `serve` on `connections` for each connection, until the listener stops.
     pub(crate) async fn run<S>(self, connections: &TaskTracker, serve: impl Fn(Accepted) -> S)
     where
         S: Future<Output = ()> + Send + 'static,
@@ -59,7 +61,7 @@ impl Acceptor {
                 }
                 accepted = accept(&self.socket, count_error) => accepted,
             };
-            // An IPv4 address is shown as one, whatever the socket that took the connection.
+            // A dual-stack socket reports IPv4 peers as IPv4-mapped addresses.
             peer.set_ip(peer.ip().to_canonical());
             let guest = self.unauthenticated.admit(peer.ip()).await;
             connections.spawn(serve(Accepted {
@@ -71,7 +73,8 @@ impl Acceptor {
     }
 }
 
-/// Waits for the next connection of any port. After a failure it calls `on_error`, logs, pauses and tries again.
+/// Accepts the next connection on `socket`. After a failure it calls `on_error`, logs, pauses and
+/// retries.
 pub async fn accept(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, SocketAddr) {
     // The usual cause, a lack of descriptors, affects all ports of the process.
     static LOG: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
@@ -97,8 +100,8 @@ pub async fn accept(socket: &TcpListener, on_error: impl Fn()) -> (TcpStream, So
     }
 }
 
-/// An error of a connection that had gone when it was accepted, or of the network that it came from
-/// (accept(2)); the next is not affected.
+/// Whether the error concerns only one connection or its network (accept(2)), so that the next
+/// `accept` can follow at once.
 fn is_per_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -112,23 +115,23 @@ fn is_per_connection(error: &io::Error) -> bool {
     )
 }
 
-/// What the connections of one listener share, whatever is spoken on them.
+/// State shared by the connections of one listener, whichever protocol they use.
 pub(crate) struct Port {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) metrics: Arc<ListenerMetrics>,
     pub(crate) places: Arc<SlotPool>,
-    /// Servers that have shown who they are: where there are too many, the address with the most loses its oldest.
+    /// Limits authenticated servers.
     pub(crate) known: Arc<Crowd>,
     pub(crate) log: PeerLog,
     pub(crate) refusals: Mutex<RefusalDelays>,
-    /// What waits to be written to them.
+    /// The memory budget of the connections' outboxes.
     pub(crate) outboxes: Arc<OutboxAccount>,
     pub(crate) stop: Stop,
 }
 
 impl Port {
-    /// Waits until a connection that was accepted may negotiate; until then nothing is read from it. None if it has
-    /// to end before.
+    /// Waits until an accepted connection may negotiate; nothing is read from it before. Returns
+    /// `None` if it is evicted or the listener stops first.
     pub(crate) async fn let_in(&self, accepted: &Accepted) -> Option<Negotiating> {
         let peer = accepted.peer;
         if let Err(error) = sockets::set_options(&accepted.socket, self.config.load().write_timeout)
@@ -146,17 +149,16 @@ impl Port {
     }
 }
 
-/// Tells the connections of a listener to end, and why.
+/// Signals the connections of a listener to close, and why.
 #[derive(Debug, Clone)]
 pub(crate) struct Stop {
-    /// Cancelled when they are to end.
+    /// Cancelled when the connections must close.
     pub(crate) token: CancellationToken,
-    /// Cancelled before, if it is this listener alone that ends and not the node.
+    /// Cancelled before `token` if only this listener is removed and the node keeps running.
     pub(crate) removed: CancellationToken,
 }
 
 impl Stop {
-    /// Why the connections end.
     pub(crate) fn reason(&self) -> CloseReason {
         match self.removed.is_cancelled() {
             true => CloseReason::Reset,

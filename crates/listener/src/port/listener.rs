@@ -1,3 +1,5 @@
+//! Binding, running and reconfiguring a listener.
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,32 +19,33 @@ use crate::guard::Crowd;
 use crate::outbox::OutboxAccount;
 use crate::settings::{InstanceOptions, ListenerConfig, LiveConfig};
 
-/// Connections that are not authenticated, at the same time on one listener.
+/// Default limit per listener on unauthenticated connections, and on authenticated servers.
 const DEFAULT_CONNECTION_LIMIT: usize = 1024;
 
-/// A port where components connect, or servers.
+/// A port for components or servers.
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
     handle: ListenerHandle,
-    /// What may be shared with other listeners: see [`Self::within`].
+    /// See [`Self::within`].
     budget: Arc<Semaphore>,
-    /// Likewise: see [`Self::beside`].
+    /// See [`Self::beside`].
     unauthenticated: Arc<Crowd>,
-    /// Servers that have shown who they are: see [`Self::knowing`].
+    /// See [`Self::knowing`].
     servers: Arc<Crowd>,
-    /// The same: see [`Self::accounted`].
+    /// See [`Self::accounted`].
     outboxes: Arc<OutboxAccount>,
 }
 
 // === impl Listener ===
 
 impl Listener {
-    /// Binds the port. Connections are kept waiting until [`Self::serve`] runs.
+    /// Binds the port. Connections wait in the backlog until [`Self::serve`] runs. Needs a Tokio
+    /// runtime.
     ///
     /// # Errors
     ///
-    /// When the system refuses, because the port is in use for example. Needs a tokio runtime.
+    /// When the system refuses, for example because the port is in use.
     pub fn bind(config: ListenerConfig) -> Result<Self, BindError> {
         let address = config.address;
         let key = match config.servers {
@@ -75,7 +78,7 @@ impl Listener {
         })
     }
 
-    /// Binds the port of a listener that has stopped, whose configuration and counters it takes over.
+    /// Binds the port of a stopped listener, and takes over its configuration and counters.
     ///
     /// # Errors
     ///
@@ -87,16 +90,16 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Bounds the components of all listeners that are given the same `budget`, one permit each, so
-    /// that they leave the process descriptors for everything else. Beyond it connections wait, as
-    /// they do beyond `max_connections`.
+    /// Takes one permit of `budget` per component. Listeners share the budget, so that components
+    /// leave file descriptors for the rest of the process. When it is exhausted, connections wait
+    /// as they do at `max_connections`.
     #[must_use]
     pub fn within(self, budget: Arc<Semaphore>) -> Self {
         Self { budget, ..self }
     }
 
-    /// Bounds the connections that are not authenticated, on all listeners that are given the same
-    /// `unauthenticated`. Default: 1024 on each listener.
+    /// Sets the limiter for unauthenticated connections, which listeners can share. Default: 1024
+    /// per listener.
     #[must_use]
     pub fn beside(self, unauthenticated: Arc<Crowd>) -> Self {
         Self {
@@ -105,38 +108,38 @@ impl Listener {
         }
     }
 
-    /// Bounds the servers that have shown who they are, on all listeners that are given the same `known`. Default: 1024
-    /// on each listener.
+    /// Sets the limiter for authenticated servers, which listeners can share. Default: 1024 per
+    /// listener.
     #[must_use]
     pub fn knowing(self, servers: Arc<Crowd>) -> Self {
         Self { servers, ..self }
     }
 
-    /// Bounds what waits for the components of all listeners that are given the same account.
+    /// Sets the memory budget for the components' outboxes, which listeners can share.
     #[must_use]
     pub fn accounted(self, outboxes: Arc<OutboxAccount>) -> Self {
         Self { outboxes, ..self }
     }
 
-    /// Where it listens: the port that the system chose if port 0 was asked for.
+    /// The bound address. If port 0 was requested, it has the port that the system chose.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.handle.local_addr()
     }
 
-    /// What it counts.
+    /// The listener's counters.
     #[must_use]
     pub fn metrics(&self) -> Arc<ListenerMetrics> {
         self.handle.metrics()
     }
 
-    /// To replace its configuration, or to end it alone, while it serves.
+    /// A handle to reconfigure or remove the listener while it serves.
     #[must_use]
     pub fn handle(&self) -> ListenerHandle {
         self.handle.clone()
     }
 
-    /// Begins to serve, until `shutdown` is cancelled.
+    /// Builds the shared state and the accept loop, which stop when `shutdown` is cancelled.
     pub(crate) fn open(self, shutdown: &CancellationToken) -> OpenListener {
         let ListenerHandle {
             local_addr,
@@ -179,7 +182,7 @@ impl Listener {
     }
 }
 
-/// A listener that accepts connections.
+/// A listener that is ready to run its accept loop.
 pub(crate) struct OpenListener {
     acceptor: Acceptor,
     pub(crate) port: Arc<Port>,
@@ -187,7 +190,8 @@ pub(crate) struct OpenListener {
 }
 
 impl OpenListener {
-    /// Has each connection served by `serve`. Returns when the listener has stopped and all of them have ended.
+    /// Runs `serve` for each connection. Returns when the listener has stopped and all connections
+    /// have ended.
     pub(crate) async fn run<S>(self, serve: impl Fn(Accepted) -> S)
     where
         S: Future<Output = ()> + Send + 'static,
@@ -216,70 +220,69 @@ impl OpenListener {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} ({key})")]
 pub struct BindError {
-    /// What the port is called in the configuration.
+    /// The listener's configuration key.
     pub key: &'static str,
-    /// Where it was to listen.
+    /// The requested address.
     pub address: SocketAddr,
-    /// What the system says.
+    /// The system's error.
     pub source: io::Error,
 }
 
-/// What is left in hand of a [`Listener`](crate::Listener) that serves: it replaces the
-/// configuration, or ends the listener alone (contract A4).
+/// Reconfigures or removes a running [`Listener`] (contract A4).
 #[derive(Debug, Clone)]
 pub struct ListenerHandle {
     pub(crate) local_addr: SocketAddr,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) metrics: Arc<ListenerMetrics>,
-    /// Cancelled when the listener alone is to end.
+    /// Cancelled to remove this listener.
     pub(crate) removed: CancellationToken,
-    /// Cancelled when it has stopped accepting.
+    /// Cancelled once the listener has stopped accepting.
     pub(crate) unbound: CancellationToken,
 }
 
-/// Why a configuration cannot replace the one that a listener has.
+/// A reload tried to change a listener's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a listener on {bound} cannot move to {wanted}: bind another")]
 pub struct ReloadError {
-    /// Where it listens.
+    /// The current address.
     pub bound: SocketAddr,
-    /// Where the configuration wants it.
+    /// The address in the new configuration.
     pub wanted: SocketAddr,
 }
 
 // === impl ListenerHandle ===
 
 impl ListenerHandle {
-    /// Where the listener listens: the port that the system chose if port 0 was asked for.
+    /// The bound address. If port 0 was requested, it has the port that the system chose.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// The address that it was configured with, and keeps.
+    /// The configured address, which never changes.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.config.load().address
     }
 
-    /// What the listener counts.
+    /// The listener's counters.
     #[must_use]
     pub fn metrics(&self) -> Arc<ListenerMetrics> {
         Arc::clone(&self.metrics)
     }
 
-    /// Its configuration, for parts that follow it while a connection is open.
+    /// The live configuration, for settings that apply to open connections.
     #[must_use]
     pub fn config(&self) -> &Arc<LiveConfig> {
         &self.config
     }
 
-    /// Connections from here on have `config`; those that are open keep what they were accepted
-    /// with, save for what follows [`Self::config`].
+    /// Applies `config` to new connections. Open connections keep their configuration, except for
+    /// the settings that they read from [`Self::config`].
     ///
     /// # Errors
     ///
-    /// When `config` is for another address; then nothing has changed.
+    /// When `config` has a different address. Nothing is changed then.
     pub fn reload(&self, config: ListenerConfig) -> Result<(), ReloadError> {
         let bound = self.address();
         if config.address != bound {
@@ -295,9 +298,11 @@ impl ListenerHandle {
         self.config.set_instance_options(options);
     }
 
-    /// Ends the listener, which must be serving: it stops accepting, and its connections
-    /// unregister, flush and end with the stream error `reset`. Ready when the address is free;
-    /// `Listener::serve` returns when the last connection has ended.
+    /// Removes the listener, which must be serving. It stops accepting, and its connections
+    /// unregister, flush and close with the stream error `reset`.
+    ///
+    /// Completes when the address is free. `Listener::serve` returns when the last connection has
+    /// ended.
     pub async fn remove(&self) {
         self.removed.cancel();
         self.unbound.cancelled().await;

@@ -1,3 +1,5 @@
+//! The counters and gauges of a listener.
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -5,10 +7,11 @@ use strum::VariantArray;
 
 use crate::xmpp::{Farewell, StreamCondition};
 
-/// Makes [`ListenerMetrics`] of a table: field, name and help of each value. The help documents it here as well.
+/// Generates [`ListenerMetrics`] from a table of field, metric name and help text. The help text
+/// also documents the getter.
 macro_rules! listener_metrics {
     ($($(#[$doc:meta])* $list:ident { $($field:ident, $name:literal, $help:literal;)* })*) => {
-        /// What one listener has counted since it was bound, for the node to export.
+        /// One listener's metrics since it was bound. The node exports them.
         #[derive(Debug, Default)]
         pub struct ListenerMetrics {
             $($(pub(crate) $field: AtomicU64,)*)*
@@ -34,9 +37,9 @@ macro_rules! listener_metrics {
 }
 
 listener_metrics! {
-    /// Values that only grow: name, help, how to read it.
+    /// The name, help text and getter of each counter.
     COUNTERS {
-        // Counted from when there is room for a component on.
+        // Counted once the connection may negotiate.
         accepted, "connections_accepted", "Connections accepted";
         accept_errors, "accept_errors", "Connections that the system failed to accept";
         full, "accept_pauses",
@@ -54,15 +57,15 @@ listener_metrics! {
         bytes_out, "bytes_out", "Bytes written to components";
         stanza_errors, "stanzas_invalid",
             "Stanzas that failed validation and were bounced";
-        // Errors and results (contract V5), or the sender had gone.
+        // Errors and results (contract V5), or the sender had disconnected.
         faults_unanswered, "stanzas_invalid_unanswered",
             "Stanzas that failed validation and could not be bounced";
         undelivered, "stanzas_undelivered",
             "Stanzas queued for a component when its connection ended";
     }
-    /// Values of the moment: name, help, how to read it.
+    /// The name, help text and getter of each gauge.
     GAUGES {
-        // Without those that wait for room.
+        // Excludes connections that wait for a slot.
         connections, "connections", "Open connections";
         components, "components", "Components connected to this node now";
         paused, "shaper_paused_connections",
@@ -70,13 +73,13 @@ listener_metrics! {
     }
 }
 
-/// A count that goes down again when this is dropped.
+/// Increments a gauge until dropped.
 pub(crate) struct Gauge<'a>(&'a AtomicU64);
 
 // === impl ListenerMetrics ===
 
 impl ListenerMetrics {
-    /// How long connections have not been read because of the shaper, added up (contract L3).
+    /// Total time for which the shaper has paused connections (contract L3).
     #[must_use]
     pub fn paused_time(&self) -> Duration {
         Duration::from_nanos(self.paused_nanos.load(Ordering::Relaxed))

@@ -1,10 +1,8 @@
-//! The door: a port that accepts connections, whatever is spoken on them.
+//! A listening port, independent of the protocol that its connections use.
 //!
-//! - `listener`: the port as a whole; `shared`: what its connections have in common
-//! - `acceptor`: accepts, always; `places`: who may come in, and who waits; `sockets`: their options
-//! - `proxy_protocol`, `proxy_source`: who connects through a load balancer
-//! - `handle`, `stop`: to change and to end a listener that serves
-//! - `metrics`, `peer_log`: what it counts, and what operators are told
+//! Owns the socket and accept loop, the `max_connections` slots, the PROXY protocol, and a
+//! listener's metrics and connection log. Calls `guard`, `settings`, `outbox` and `xmpp`. Start at
+//! [`Listener`] in `listener.rs`.
 
 mod acceptor;
 mod listener;

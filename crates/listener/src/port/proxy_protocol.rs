@@ -1,57 +1,56 @@
-//! The header of the PROXY protocol, by which a proxy in front of a listener says who connects
-//! (<https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt>): decisions alone, no sockets.
+//! Parses the PROXY protocol header
+//! (<https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt>), without I/O.
 //!
-//! Where a header ends is decided here; what a whole one says is left to `ppp`, which takes what
-//! is wrong in a partial header for final, and some that are wrong for partial.
+//! This module finds the end of the header and gives only complete headers to `ppp`, which reports
+//! some partial headers as invalid and some invalid ones as partial.
 
 use std::net::SocketAddr;
 
 use ppp::{v1, v2};
 
-/// The longest header of version 1, its line end included (§2.1).
+/// Maximum length of a version 1 header, including its line ending (§2.1).
 const MAX_V1: usize = 107;
-/// The longest header of version 2 that is accepted, extensions included: the protocol allows
-/// 64 KiB, which nobody may make us keep for somebody unknown. As in nginx.
+/// Maximum accepted length of a version 2 header, including extensions, as in nginx. The protocol
+/// allows 64 KiB, which is too much to buffer for an unauthenticated client.
 pub(crate) const MAX_V2: usize = 4096;
 
-/// How version 1 begins, its separator included.
+/// The version 1 signature, including its separator.
 const V1_START: &[u8] = b"PROXY ";
-/// The part of a header of version 2 that every header has.
+/// Length of the fixed part of a version 2 header.
 const V2_FIXED: usize = 16;
 
 /// A complete header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProxyHeader {
-    /// Its length in bytes; what is behind it belongs to TLS or the stream.
+    /// Its length in bytes. Later bytes belong to TLS or the stream.
     pub(crate) len: usize,
-    /// Who connected to the proxy. `None` if the proxy speaks for itself (LOCAL), does not say
-    /// (UNKNOWN, unspecified), or took a connection that has no IP address: then the address of the
-    /// connection stands.
+    /// The proxy's client. `None` for the proxy's own connections (LOCAL), an unknown or
+    /// unspecified source, or a non-IP one; the socket's peer address applies then.
     pub(crate) source: Option<SocketAddr>,
 }
 
 /// Why a header is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProxyFault {
-    /// Something else came first.
+    /// The input does not start with a header.
     #[error("this port requires a PROXY protocol header: connect through the load balancer")]
     Missing,
-    /// More bytes than a header may have.
+    /// The header exceeds the maximum length.
     #[error("the PROXY protocol header is too long")]
     TooLong,
-    /// Text that does not keep to version 1.
+    /// A malformed version 1 header.
     #[error("malformed PROXY protocol header, version 1")]
     V1,
-    /// Bytes that do not keep to version 2.
+    /// A malformed version 2 header.
     #[error("malformed PROXY protocol header, version 2")]
     V2,
 }
 
-/// Reads the header at the beginning of `bytes`; `None` if its end has not arrived.
+/// Parses the header at the start of `bytes`. Returns `None` if it is incomplete.
 ///
 /// # Errors
 ///
-/// When more bytes cannot make a header of them.
+/// When no further input can make the header valid.
 pub(crate) fn read(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyFault> {
     if is_prefix(bytes, V1_START) {
         read_v1(bytes)
@@ -62,7 +61,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyFault> {
     }
 }
 
-/// Whether as much of `start` as fits is at the beginning of `bytes`.
+/// Whether `bytes` and `start` agree up to the end of the shorter one.
 fn is_prefix(bytes: &[u8], start: &[u8]) -> bool {
     bytes.iter().zip(start).all(|(a, b)| a == b)
 }
@@ -76,7 +75,7 @@ fn read_v1(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyFault> {
         };
     };
     let (text, len) = (&line[..end], end + 2);
-    // Whatever else the line says is to be ignored (§2.1), and `ppp` does not ignore all of it.
+    // The rest of such a line must be ignored (§2.1), and `ppp` does not ignore all of it.
     let is_unknown = text
         .strip_prefix(b"PROXY UNKNOWN")
         .is_some_and(|rest| rest.first().is_none_or(|byte| *byte == b' '));
@@ -110,9 +109,9 @@ fn read_v2(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyFault> {
     if len > MAX_V2 {
         return Err(ProxyFault::TooLong);
     }
-    // For LOCAL the rest is to be skipped whatever it says (§2.2).
+    // For LOCAL, the rest must be skipped unparsed (§2.2).
     let is_local = version_and_command == 0x20;
-    // What is wrong in the fixed part need not wait for the rest.
+    // Report errors in the fixed part without waiting for the rest.
     let source = match (bytes.get(..len), is_local) {
         (None, true) => return Ok(None),
         (Some(_), true) => None,
@@ -139,21 +138,20 @@ fn v2_source(header: &v2::Header<'_>) -> Option<SocketAddr> {
     }
 }
 
-/// An IPv4 address in IPv6 clothing is an IPv4 address: nobody is to be two sources.
+/// Converts an IPv4-mapped address to IPv4, so that one client cannot count as two sources.
 fn canonical(address: impl Into<SocketAddr>) -> SocketAddr {
     let mut address = address.into();
     address.set_ip(address.ip().to_canonical());
     address
 }
 
-/// What load balancers send, and what they do not.
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
 
-    /// A header of version 2: command and family as on the wire, then addresses and extensions.
+    /// Builds a version 2 header from the wire command and family, then addresses and extensions.
     fn v2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = u16::try_from(rest.len()).unwrap().to_be_bytes();
         let mut header = v2::PROTOCOL_PREFIX.to_vec();
@@ -173,7 +171,7 @@ mod tests {
         let mut mapped = ipv6;
         mapped[..16].copy_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 192, 0, 2, 7]);
         let with_tlvs = [&IPV4[..], &[0x04, 0, 3, 0, 0, 0, 0xea, 0, 1, 7]].concat();
-        // An extension that is longer than the header: none of our business.
+        // Extensions are not parsed, so one that overruns the header is accepted.
         let with_bad_tlv = [&IPV4[..], &[0x04, 0xff, 0xff, 0]].concat();
         let long_tlv = [&IPV4[..], &[0; MAX_V2 - V2_FIXED - 12]].concat();
         vec![
@@ -202,7 +200,7 @@ mod tests {
             (v2(1, 0x00, &[1, 2, 3]), None),
             (v2(0, 0x00, &[]), None),
             (v2(0, 0x11, &IPV4), None),
-            // LOCAL from a proxy that leaves a family behind, or one that nobody knows.
+            // LOCAL with a leftover or unknown address family.
             (v2(0, 0x11, &[]), None),
             (v2(0, 0xff, &[1, 2, 3]), None),
         ]
@@ -285,7 +283,7 @@ mod tests {
             let mut whole = None;
             for end in 0..=input.len() {
                 let read = read(&input[..end]);
-                // Once known, the answer stays: more bytes cannot change it.
+                // More input never changes a final result.
                 if let Some(known) = &whole {
                     prop_assert_eq!(&read, known);
                 }

@@ -1,4 +1,4 @@
-//! Who connects, when a proxy says it.
+//! Reads the PROXY protocol header from a socket.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,10 +8,10 @@ use tokio::net::TcpStream;
 
 use super::proxy_protocol::{self, MAX_V2, ProxyFault};
 
-/// Why a proxy's header was not read.
+/// Why the PROXY header could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SourceError {
-    /// What came is no header.
+    /// The input is not a valid header.
     #[error(transparent)]
     Refused(#[from] ProxyFault),
     /// The connection broke.
@@ -19,17 +19,16 @@ pub(crate) enum SourceError {
     Lost(#[from] io::Error),
 }
 
-/// Reads the header of the PROXY protocol and not a byte of what follows, which may belong to TLS.
-/// Gives who connected to the proxy, if it says.
+/// Reads the PROXY header and returns the client's address, if it has one.
 ///
-/// What arrives is looked at in the system's buffer, and taken from there only as far as it belongs
-/// to the header. Nothing is lost if the future is dropped: the connection is of no use without it.
+/// Input is peeked, and only the header's bytes are consumed, because the rest may belong to TLS.
+/// Dropping the future loses nothing of value: the connection is useless without its header.
 pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, SourceError> {
     let mut header = Vec::new();
     loop {
         socket.readable().await?;
         let taken = header.len();
-        // No more than is left of the longest header: the rest of the input is none of it.
+        // Peek no further than the longest header.
         header.resize(MAX_V2, 0);
         let seen = match socket.peek(&mut header[taken..]).await? {
             0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),

@@ -1,3 +1,5 @@
+//! Enforces `max_connections` and the file descriptor budget.
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +12,23 @@ use super::metrics::ListenerMetrics;
 use crate::guard::LogLimit;
 use crate::settings::LiveConfig;
 
-/// How long a stranger may keep a place that another waits for.
+/// How long a connection waits for slots that only unauthenticated clients occupy.
 const NEGOTIATION_WAIT: Duration = Duration::from_millis(250);
 
-/// The places of a listener: `max_connections` for components, exactly (contract L), within a budget
-/// that all listeners may share. Whoever negotiates counts for a moment, so that those who come all at
-/// once get in one after the other, and then no longer: strangers keep nobody out (contract G4). How
-/// many of them there may be says a [`Crowd`](crate::Crowd).
+/// The connection slots of a listener.
+///
+/// Components are limited to exactly `max_connections` (contract L), within a budget that listeners
+/// may share. Negotiating connections also count, so that a burst is admitted in sequence, but only
+/// for [`NEGOTIATION_WAIT`], so that unauthenticated clients cannot lock others out (contract G4).
+/// A [`Crowd`](crate::Crowd) limits their number.
 pub(crate) struct SlotPool {
     pub(crate) listener: SocketAddr,
     config: Arc<LiveConfig>,
-    /// What the process can bear, a permit for each component.
+    /// The process-wide budget, one permit per component.
     budget: Arc<Semaphore>,
     metrics: Arc<ListenerMetrics>,
     counts: Mutex<SlotCounts>,
-    /// There may be room.
+    /// Notified when a slot may have become free.
     changed: Notify,
     log: LogLimit,
 }
@@ -35,22 +39,22 @@ struct SlotCounts {
     negotiations: usize,
 }
 
-/// What keeps a connection waiting.
+/// What occupies the slots that a connection waits for.
 enum WaitReason {
     Components,
     Negotiations,
 }
 
-/// The place of one component, free again when this is dropped.
+/// A component's slot and its permit from the budget, released on drop.
 pub(crate) struct Place {
     _slot: ListenerSlot,
     _permit: OwnedSemaphorePermit,
 }
 
-/// A place within `max_connections`.
+/// One slot of `max_connections`.
 struct ListenerSlot(Arc<SlotPool>);
 
-/// A connection that negotiates for as long as it has this.
+/// Counts a connection as negotiating until dropped.
 pub(crate) struct Negotiating(Arc<SlotPool>);
 
 // === impl SlotPool ===
@@ -75,7 +79,7 @@ impl SlotPool {
 
     /// Waits until a connection may negotiate.
     pub(crate) async fn enter(self: &Arc<Self>) -> Negotiating {
-        // Given back at once: it is for components.
+        // Only wait for the budget here. Permits are held by components.
         drop(self.permit().await);
         let mut is_logged = false;
         let mut deadline = None;
@@ -95,13 +99,13 @@ impl SlotPool {
             };
             match deadline {
                 None => changed.await,
-                // Either is a reason to look again.
+                // Check again on a change and on timeout.
                 Some(until) => drop(timeout_at(until, changed).await),
             }
         }
     }
 
-    /// Waits for the place of a component; `None` never happens, as nobody closes the budget.
+    /// Waits for a component's slot. Never returns `None`, because the budget is never closed.
     pub(crate) async fn take(self: &Arc<Self>) -> Option<Place> {
         let slot = loop {
             let changed = self.changed.notified();
@@ -116,7 +120,7 @@ impl SlotPool {
         })
     }
 
-    /// Tells those who wait that `max_connections` may have changed.
+    /// Wakes the waiters because `max_connections` may have changed.
     pub(crate) fn notify_limit_changed(&self) {
         self.changed.notify_waiters();
     }
@@ -198,8 +202,8 @@ impl Drop for ListenerSlot {
 impl Drop for Negotiating {
     fn drop(&mut self) {
         self.0.counts.lock().negotiations -= 1;
-        // To one alone: the others look again in a moment anyway, and strangers may come and go by
-        // the thousand.
+        // Wake only one: unauthenticated clients can come and go by the thousand, and the other
+        // waiters soon check again anyway.
         self.0.changed.notify_one();
     }
 }

@@ -1,4 +1,4 @@
-//! Options of the sockets of a listener.
+//! Socket creation and options.
 
 use std::io;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::settings::ListenerConfig;
 
-/// Silence on a connection after which the system probes it, and the pause between probes.
+/// Idle time before the first TCP keepalive probe, and the interval between probes.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
-/// Bytes that the system takes before they are on their way. Without a bound it takes megabytes for
-/// a component that does not read, and all of that counts as written; 128 KiB is far more than the
-/// time until the next write needs to keep a fast link busy.
+/// Limit on unsent bytes in the kernel. Without it the kernel buffers megabytes for a component
+/// that does not read, and they all count as written. 128 KiB is ample to keep a fast link busy
+/// until the next write.
 #[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 128 * 1024;
 
-/// A socket that listens where `config` says.
+/// Binds a listening socket as `config` specifies.
 pub(crate) fn listen(config: &ListenerConfig) -> io::Result<TcpListener> {
     let socket = Socket::new(
         Family::for_address(config.address),
@@ -24,7 +24,7 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<TcpListener> {
         Some(Protocol::TCP),
     )?;
     if config.address.is_ipv6() {
-        // Said in so many words: systems differ in what they do otherwise.
+        // Always set explicitly, because the default differs between systems.
         socket.set_only_v6(config.ipv6_only)?;
     }
     // A restarted node must get its port although old connections linger in TIME_WAIT.
@@ -38,7 +38,7 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// A socket that listens already may be told another length.
+/// Changes the backlog of a listening socket by calling `listen` again.
 pub(crate) fn set_backlog(socket: &TcpListener, backlog: u32) {
     if let Err(error) = SockRef::from(socket).listen(backlog_len(backlog)) {
         tracing::warn!(
@@ -49,7 +49,7 @@ pub(crate) fn set_backlog(socket: &TcpListener, backlog: u32) {
     }
 }
 
-/// Contract S11: what is written goes out at once, and a peer that is gone is noticed.
+/// Disables Nagle's algorithm and enables detection of dead peers (contract S11).
 pub(crate) fn set_options(socket: &TcpStream, write_timeout: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
     limit_unsent(socket, None)?;
@@ -61,7 +61,7 @@ pub(crate) fn set_options(socket: &TcpStream, write_timeout: Duration) -> io::Re
     )?;
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(write_timeout))?;
-    // Elsewhere the writer's own timer enforces it.
+    // On other systems the writer's timer enforces the timeout.
     #[cfg(not(target_os = "linux"))]
     let _ = write_timeout;
     Ok(())

@@ -4,13 +4,14 @@ use regex::Regex;
 
 use crate::xmpp::{Domain, DomainError};
 
-/// The names that may register at a listener: `*` is any run of characters, dots too (contract F2).
+/// The domains that may register at a listener (contract F2). `*` matches any characters, including
+/// dots.
 #[derive(Debug, Clone, Default)]
 pub struct DomainPatterns {
-    /// Those without a `*`.
+    /// The entries without a `*`.
     names: Vec<Domain>,
     patterns: Vec<Regex>,
-    /// All of them, prepared.
+    /// All entries, prepared.
     texts: BTreeSet<String>,
 }
 
@@ -19,9 +20,10 @@ impl DomainPatterns {
     ///
     /// # Errors
     ///
-    /// When no domain could be like that.
+    /// When no valid domain could match it.
     pub fn add(&mut self, pattern: &str) -> Result<(), DomainError> {
-        // What stands for the unknown part is a label, or a piece of one, like any other.
+        // Replace `*` with text that is valid in a label, so that the pattern prepares like a
+        // domain.
         const ANY: &str = "x0any0x";
         let prepared = Domain::prepare(&pattern.replace('*', ANY))?;
         self.texts.insert(prepared.as_str().replace(ANY, "*"));
@@ -37,17 +39,17 @@ impl DomainPatterns {
         Ok(())
     }
 
-    /// Each of them, prepared.
+    /// All entries, prepared.
     pub fn texts(&self) -> impl Iterator<Item = &str> {
         self.texts.iter().map(String::as_str)
     }
 
-    /// The names among them.
+    /// The entries without a wildcard.
     pub fn names(&self) -> impl Iterator<Item = &Domain> {
         self.names.iter()
     }
 
-    /// Whether `domain` is like one of them.
+    /// Whether `domain` matches any entry.
     #[must_use]
     pub fn admit(&self, domain: &Domain) -> bool {
         let mut patterns = self.patterns.iter();

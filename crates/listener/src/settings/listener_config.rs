@@ -1,3 +1,5 @@
+//! The options of a listener.
+
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -11,97 +13,93 @@ use super::secrets::Secrets;
 use crate::tls::{Certificates, ListenerTls, ServerProof};
 use crate::xmpp::Domain;
 
-/// How one listener serves its components (contract L). [`ListenerConfig::new`] fills in the
-/// defaults.
+/// The options of one listener (contract L). [`ListenerConfig::new`] fills in the defaults.
 #[derive(Debug, Clone)]
 pub struct ListenerConfig {
     /// Where to listen.
     pub address: SocketAddr,
-    /// The secrets of the handshake.
+    /// The handshake secrets.
     pub secrets: Secrets,
-    /// Whether open connections end, with `reset`, when a change of `secrets` leaves the one that
-    /// they have proven invalid. Otherwise only those end whose name nobody can open any more.
-    /// Default: false.
+    /// Whether a connection is closed with `reset` when its secret is removed from `secrets`.
+    /// Otherwise it is closed only if no secret is left for its name. Default: false.
     pub disconnect_revoked: bool,
-    /// Whether `[::]` takes IPv6 connections alone, and leaves IPv4 to another listener.
-    /// Default: true.
+    /// Whether `[::]` accepts only IPv6, and leaves IPv4 to another listener. Default: true.
     pub ipv6_only: bool,
-    /// Whether other processes may listen there as well, and share the connections
-    /// (`SO_REUSEPORT`). Default: false.
+    /// Whether other processes may share the port (`SO_REUSEPORT`). Default: false.
     pub reuse_port: bool,
-    /// Whether every connection begins with a header of the PROXY protocol, version 1 or 2. Only
-    /// for ports that nobody but the proxy reaches: whoever connects can claim to be anybody.
-    /// Default: false.
+    /// Whether every connection starts with a PROXY protocol header, version 1 or 2. Only the proxy
+    /// may reach such a port, because a client can claim any address. Default: false.
     pub proxy_protocol: bool,
-    /// Components that there may be at the same time; further connections wait until one ends.
-    /// Default: `None`, any number.
+    /// Maximum number of components. Further connections wait until one ends. Default: `None`,
+    /// unlimited.
     pub max_connections: Option<usize>,
-    /// The domains that the router itself serves (`general.hosts`): an `is_subdomain` component serves its
-    /// prefix under each of them. Whether a component can take their own names is for the registrar to say.
+    /// The served hosts (`general.hosts`). An `is_subdomain` component serves its prefix under
+    /// each. The registrar decides whether a component may register one of these names.
     pub hosts: Arc<[Domain]>,
-    /// Who may send to its components (contract L2); open connections follow a change. Default:
+    /// Who may send to the components (contract L2). A change applies to open connections. Default:
     /// everybody.
     pub access: Arc<AccessRule>,
-    /// Bytes per second that are read from each connection (contract L3); open connections follow a
-    /// change. Default: as many as come.
+    /// Bytes per second read from each connection (contract L3). A change applies to open
+    /// connections. Default: unlimited.
     pub max_rate: Option<NonZeroU64>,
     /// Whether `from` of a stanza must be at the component's domain (contract V3). Default: true.
     pub check_from: bool,
-    /// Whether stanzas are rejected for irregularities that are otherwise tolerated. A change applies to new
-    /// connections. Default: false.
+    /// Whether stanzas are rejected for irregularities that are otherwise tolerated. A change
+    /// applies to new connections. Default: false.
     pub strict: bool,
-    /// Whether its components are left out of what users see (contract H2). Default: false.
+    /// Whether the components are marked hidden in service discovery (contract H2). Default: false.
     pub hidden_components: bool,
-    /// What happens when a name is taken (contract S8). Default: the newcomer is refused.
+    /// What happens when a name is taken (contract S8). Default: the new connection is refused.
     pub conflict: ConflictBehaviour,
-    /// Whether a name is taken by a component of this node only, or of any (contract R3).
-    /// Default: of this node.
+    /// Whether names conflict per node or across the cluster (contract R3). Default: per node.
     pub conflict_scope: ConflictScope,
-    /// Whether a component joins the instances on this node, in which case `conflict` does not apply. Default: false.
+    /// Whether a component joins the instances on this node, in which case `conflict` does not
+    /// apply. Default: false.
     pub share: bool,
-    /// Which of several instances receives a stanza. A change applies to new connections. Default: a local one.
+    /// Which of several instances receives a stanza. A change applies to new connections. Default:
+    /// a local one.
     pub balance: Balance,
     /// Largest stanza in bytes; `u32::MAX` is no limit (contract X3). Default: 1 MiB.
     pub max_stanza_size: u32,
-    /// Bound of the whole negotiation (contract S7), or [`Self::NO_TIMEOUT`]. Default: 5 s.
+    /// Timeout for the whole negotiation (contract S7), or [`Self::NO_TIMEOUT`]. Default: 5 s.
     pub state_timeout: Duration,
-    /// Whitespace is sent after this long without anything else (contract S11), never with
-    /// [`Self::NO_TIMEOUT`]. Default: 30 s.
-    pub keepalive: Duration,
-    /// A component that takes no byte for this long is disconnected (contract S11, D4).
+    /// Idle time after which whitespace is sent (contract S11). [`Self::NO_TIMEOUT`] disables it.
     /// Default: 30 s.
+    pub keepalive: Duration,
+    /// A component that reads nothing for this long is disconnected (contract S11, D4). Default: 30
+    /// s.
     pub write_timeout: Duration,
-    /// How long what is sent to a component waits for its return once its connection has ended (contract P2).
-    /// Default: 5 s.
+    /// How long stanzas wait for a disconnected component to return (contract P2). Default: 5 s.
     pub hold: Duration,
-    /// Stanzas per second from which on operators are told that a component floods (contract A5). It limits nothing.
-    /// `None`: at no rate. Default: 1000.
+    /// Stanzas per second at which a component is reported as flooding (contract A5). It is not a
+    /// limit. `None` disables the report. Default: 1000.
     pub flood_rate: Option<u64>,
-    /// Once a connection ends: how long it may take to unregister, how long to write what is
-    /// queued (contract S10, S12). Default: 5 s each.
+    /// When a connection closes, the timeout for unregistering and the timeout for writing its
+    /// queue (contract S10, S12). Default: 5 s each.
     pub flush_timeout: Duration,
-    /// Connections that the system keeps until they are accepted. Default: 1024.
+    /// The length of the kernel's accept queue. Default: 1024.
     pub backlog: u32,
-    /// TLS; `None`: plain text. Default: none.
+    /// TLS settings, or `None` for plain text. Default: `None`.
     pub tls: Option<ListenerTls>,
-    /// Whether its components may be reached by servers of elsewhere, and reach them (contract F2). Default: true.
+    /// Whether the components may exchange stanzas with remote servers (contract F2). Default:
+    /// true.
     pub s2s: bool,
-    /// The names that may register there (contract F2). Default: `None`, any.
+    /// The domains that may register (contract F2). Default: `None`, any.
     pub domains: Option<DomainPatterns>,
-    /// What servers have to show who connect there; `None`: the port is for components. Default: none.
+    /// How remote servers authenticate, or `None` for a component port. Default: `None`.
     pub servers: Option<ServerRules>,
-    /// Bounds of what waits for one component. Default: see [`OutboxLimits`].
+    /// The limits of each component's outbox. Default: see [`OutboxLimits`].
     pub outbox: OutboxLimits,
 }
 
 impl ListenerConfig {
-    /// A year: as good as no timeout, and no clock overflows by it.
+    /// One year: effectively no timeout, but small enough not to overflow an `Instant`.
     pub const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-    /// See [`Self::hold`]: the default.
+    /// The default of [`Self::hold`].
     pub const HOLD: Duration = Duration::from_secs(5);
 
-    /// The defaults, with what has none.
+    /// A configuration with the default for every other option.
     #[must_use]
     pub fn new(address: SocketAddr, secrets: impl Into<Secrets>) -> Self {
         Self {
@@ -143,21 +141,21 @@ impl ListenerConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
 #[strum(serialize_all = "snake_case")]
 pub enum ConflictBehaviour {
-    /// The newcomer gets `conflict`.
+    /// The new connection gets `conflict`.
     #[default]
     Disconnect,
-    /// The connection that holds the name gets `conflict`, the newcomer is accepted.
+    /// The existing connection gets `conflict`, and the new one is accepted.
     KickOld,
 }
 
-/// Where a name may be taken once (contract R3).
+/// Where a name must be unique (contract R3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Display, EnumString, VariantNames)]
 #[strum(serialize_all = "snake_case")]
 pub enum ConflictScope {
-    /// Once on each node.
+    /// On each node.
     #[default]
     Node,
-    /// Once in the cluster.
+    /// In the whole cluster.
     Cluster,
 }
 
@@ -176,15 +174,15 @@ pub enum Balance {
     Standby,
 }
 
-/// How much an outbox holds, in bytes of stanzas.
+/// The limits of an outbox, in bytes of stanzas.
 ///
-/// A delivery is accepted as long as the bound is not reached yet, so that each may be exceeded by
-/// one delivery: a stanza larger than the bound can still be sent.
+/// A delivery is accepted while the outbox is below the limit, so one delivery may exceed it. A
+/// stanza larger than the limit can therefore still be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutboxLimits {
-    /// From here on senders of the same node wait.
+    /// The size at which local senders wait.
     pub soft: usize,
-    /// From here on deliveries of other nodes are refused.
+    /// The size at which deliveries from other nodes are refused.
     pub hard: usize,
 }
 
@@ -198,13 +196,13 @@ impl Default for OutboxLimits {
     }
 }
 
-/// How servers show for which domains they speak (contract F3).
+/// How remote servers authenticate their domains (contract F3).
 #[derive(Debug, Clone)]
 pub struct ServerRules {
-    /// What a certificate has to be like that proves a domain.
+    /// Verifies that a certificate authenticates a domain.
     pub proof: ServerProof,
-    /// Whether dialback proves what a certificate does not.
+    /// Whether dialback may authenticate a domain that the certificate does not.
     pub dialback: bool,
-    /// Who the port is: the one is shown that the other side asks for.
+    /// The port's own certificates, selected by the name that the peer requests.
     pub certificates: Certificates,
 }

@@ -1,3 +1,5 @@
+//! The reloadable configuration of a running listener.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,16 +8,15 @@ use tokio::sync::watch;
 
 use super::listener_config::ListenerConfig;
 
-/// The configuration of a listener that may be serving: replaced as a whole, read without a lock.
+/// The configuration of a running listener, replaced atomically and read without a lock.
 ///
-/// A connection is negotiated, and goes on, under the configuration of the moment when it was
-/// accepted ([`Self::current`]). Only the parts that say how open connections are treated read it
-/// anew ([`Self::load`], [`Self::subscribe`]).
+/// A connection keeps the configuration that it was accepted with ([`Self::current`]). Settings
+/// that apply to open connections are read again through [`Self::load`] and [`Self::subscribe`].
 #[derive(Debug)]
 pub struct LiveConfig {
     current: ArcSwap<ListenerConfig>,
     instances: ArcSwap<InstanceOptions>,
-    /// Says that there is another.
+    /// Signalled on every change.
     changes: watch::Sender<()>,
 }
 
@@ -28,14 +29,14 @@ impl LiveConfig {
         }
     }
 
-    /// The configuration as of now, to be kept.
+    /// An owned snapshot of the configuration.
     #[must_use]
     pub fn current(&self) -> Arc<ListenerConfig> {
         self.current.load_full()
     }
 
-    /// The configuration as of now, to be looked at: cheaper than [`Self::current`], and not to be
-    /// held across an `await`.
+    /// A short-lived snapshot. It is cheaper than [`Self::current`], but must not be held across an
+    /// `await`.
     #[must_use]
     pub fn load(&self) -> Guard<Arc<ListenerConfig>> {
         self.current.load()
@@ -52,25 +53,27 @@ impl LiveConfig {
         self.changes.send_replace(());
     }
 
-    /// Changes from here on.
+    /// Subscribes to later changes.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// Connections accepted from here on have `config`.
+    /// Replaces the configuration and notifies subscribers.
     pub(crate) fn replace(&self, config: ListenerConfig) {
         self.current.store(Arc::new(config));
         self.changes.send_replace(());
     }
 }
 
-/// How a listener supervises its instances. It complements [`ListenerConfig`](crate::ListenerConfig), which cannot gain
-/// fields. Set it with [`ListenerHandle::set_instance_options`](crate::ListenerHandle::set_instance_options).
+/// How a listener supervises its instances. It complements [`ListenerConfig`], which cannot gain
+/// fields. Set it with
+/// [`ListenerHandle::set_instance_options`](crate::ListenerHandle::set_instance_options).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InstanceOptions {
-    /// An instance that stops replying to pings for this long is disconnected. Default: `None`, no pings.
+    /// An instance that stops replying to pings for this long is disconnected. Default: `None`, no
+    /// pings.
     pub ping_timeout: Option<Duration>,
     /// Whether room joins are replayed to the instance that replaces another. Default: false.
     pub rejoin: bool,

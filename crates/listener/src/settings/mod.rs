@@ -1,4 +1,8 @@
-//! How a listener serves its components: [`ListenerConfig`], and [`LiveConfig`], which a reload replaces.
+//! The options of a listener.
+//!
+//! Owns the configuration types, handshake secrets and access rules, and does no I/O. Calls
+//! `guard`, `tls` and `xmpp`. Start at [`ListenerConfig`] in `listener_config.rs`; a reload
+//! replaces it through [`LiveConfig`].
 
 mod access;
 mod domain_patterns;

@@ -1,36 +1,38 @@
+//! Selects the handshake secrets that are valid for a component's name.
+
 use std::collections::BTreeMap;
 
 use crate::guard::Secret;
 use crate::xmpp::{Component, Domain};
 
-/// The secrets that open one name: one, or two while one takes the other's place.
+/// The secrets for one name: one, or two during a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SecretSet {
     newest: Secret,
     previous: Option<Secret>,
 }
 
-/// Which secrets open which names on one listener.
+/// The handshake secrets of one listener.
 ///
-/// A name with an entry of its own is opened by that entry alone; the others by the shared secret,
-/// or not at all where there is none. By default no name can be opened.
+/// A name with its own entry accepts only that entry. Other names accept the shared secret, if
+/// there is one. The default accepts nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Secrets {
     shared: Option<SecretSet>,
     by_name: BTreeMap<Domain, SecretSet>,
 }
 
-/// The secrets that one connection may prove to know. None: nobody can open its name.
+/// The secrets that one connection may authenticate with. Empty if its name has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Candidates([Option<Secret>; SecretSet::MAX]);
 
 // === impl SecretSet ===
 
 impl SecretSet {
-    /// Most secrets that are valid for a name at once.
+    /// Maximum number of secrets valid for a name at once.
     pub(crate) const MAX: usize = 2;
 
-    /// `secret` alone.
+    /// A single secret.
     #[must_use]
     pub fn new(secret: Secret) -> Self {
         Self {
@@ -39,7 +41,7 @@ impl SecretSet {
         }
     }
 
-    /// Both, until every component has `newest`.
+    /// Two secrets, for use until every component has `newest`.
     #[must_use]
     pub fn rotating(newest: Secret, previous: Secret) -> Self {
         Self {
@@ -48,7 +50,7 @@ impl SecretSet {
         }
     }
 
-    /// Each of them.
+    /// The secrets, newest first.
     pub fn secrets(&self) -> impl Iterator<Item = &Secret> {
         std::iter::once(&self.newest).chain(&self.previous)
     }
@@ -67,22 +69,23 @@ impl Secrets {
         Self { shared, by_name }
     }
 
-    /// What opens the names without an entry of their own.
+    /// The secrets for names without their own entry.
     #[must_use]
     pub fn shared(&self) -> Option<&SecretSet> {
         self.shared.as_ref()
     }
 
-    /// The entries.
+    /// The per-name entries.
     #[must_use]
     pub fn by_name(&self) -> &BTreeMap<Domain, SecretSet> {
         &self.by_name
     }
 
-    /// What opens the name of `component` on a router that serves `hosts`.
+    /// The secrets that are valid for `component`, given the served `hosts`.
     ///
-    /// Several names may stand for one address: `p.HOST`, the prefix `p`, and where a host is served under
-    /// another, a longer or shorter prefix. None is a way around the entry of another.
+    /// Several names can denote one domain: `p.HOST`, the prefix `p` and, if one host is a
+    /// subdomain of another, a longer or shorter prefix. None of them may bypass the entry of
+    /// another.
     pub(crate) fn of(&self, component: &Component, hosts: &[Domain]) -> Candidates {
         let own = self.by_name.get(&component.domain);
         if self.by_name.is_empty() || own.is_some() && !component.is_subdomain {
@@ -98,7 +101,7 @@ impl Secrets {
         let mut others = domains
             .iter()
             .flat_map(|domain| self.entries_for(domain, hosts));
-        // The prefix of a whole name speaks for it.
+        // A full name without an entry uses that of its prefix.
         let first = match component.is_subdomain {
             true => own,
             false => others.next(),
@@ -110,7 +113,7 @@ impl Secrets {
         candidates
     }
 
-    /// The entries of all names that stand for `domain`.
+    /// The entries of all names that denote `domain`.
     fn entries_for<'a>(
         &'a self,
         domain: &'a Domain,
@@ -141,7 +144,7 @@ impl Candidates {
         })
     }
 
-    /// As many as there may be, whether there are or not.
+    /// Always [`SecretSet::MAX`] slots, including the empty ones.
     pub(crate) fn slots(&self) -> [Option<&Secret>; SecretSet::MAX] {
         self.0.each_ref().map(Option::as_ref)
     }
@@ -154,7 +157,7 @@ impl Candidates {
         self.slots().contains(&Some(secret))
     }
 
-    /// Leaves those that `set` holds as well.
+    /// Keeps only the secrets that are also in `set`.
     fn retain(&mut self, set: &SecretSet) {
         for slot in &mut self.0 {
             *slot = slot.take().filter(|secret| set.contains(secret));
@@ -182,7 +185,7 @@ mod tests {
         }
     }
 
-    /// The secrets that open `name`; a name in brackets is a prefix.
+    /// The secrets that are valid for `name`. A name in brackets is a prefix.
     fn valid_secrets(name: &str, shared: Option<&str>, table: &[(&str, &str)]) -> String {
         let hosts = ["example.org", "sub.example.org", "other.example"]
             .map(|host| Domain::prepare(host).unwrap());
@@ -255,7 +258,7 @@ mod tests {
                 &[("chat", "new"), ("chat.example.org", "old")],
                 "old",
             ),
-            // A host is served under another.
+            // One host is a subdomain of another.
             ("[x]", &[("x.sub", "alpha")], ""),
             ("[x.sub]", &[("x", "alpha")], ""),
             ("x.sub.example.org", &[("x", "alpha")], "alpha"),

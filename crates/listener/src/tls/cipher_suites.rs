@@ -1,10 +1,12 @@
+//! The supported cipher suites and TLS versions, and their names in the configuration.
+
 use strum::{Display, EnumString, VariantNames};
 use tokio_rustls::rustls::crypto::ring::cipher_suite as suite;
 use tokio_rustls::rustls::{
     SignatureAlgorithm, SupportedCipherSuite, SupportedProtocolVersion, version,
 };
 
-/// Every cipher suite there is: its name in OpenSSL, and with IANA where that differs.
+/// Every supported suite, with its OpenSSL name and, if different, its IANA name.
 const SUITES: [(&str, &str, SupportedCipherSuite); 9] = [
     (
         "TLS_AES_256_GCM_SHA384",
@@ -53,23 +55,23 @@ const SUITES: [(&str, &str, SupportedCipherSuite); 9] = [
     ),
 ];
 
-/// The cipher suites that may be negotiated, the preferred first.
+/// The enabled cipher suites, in order of preference.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CipherSuites(Vec<SupportedCipherSuite>);
 
 /// Why a list of cipher suites is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CipherError {
-    /// No suite of that name is there.
+    /// No supported suite has this name.
     #[error("unknown cipher suite or keyword \"{0}\"; supported suites: {all}", all = names())]
     Unknown(String),
-    /// OpenSSL's language of sets: what it means changes with the version of OpenSSL.
+    /// An OpenSSL cipher expression, whose meaning depends on the OpenSSL version.
     #[error(
         "\"{0}\" is an unsupported OpenSSL cipher expression; choose from {all}",
         all = names()
     )]
     Expression(String),
-    /// The list names none.
+    /// The list selects no suite.
     #[error("the list selects no supported cipher suite; supported suites: {all}", all = names())]
     Empty,
 }
@@ -84,13 +86,11 @@ impl Default for CipherSuites {
 }
 
 impl CipherSuites {
-    /// The suites that `list` names as OpenSSL does, between colons, commas or spaces. Names of
-    /// IANA are understood as well.
+    /// Parses OpenSSL or IANA suite names, separated by colons, commas or spaces.
     ///
     /// # Errors
     ///
-    /// Names the first that is not there: to leave it out in silence could leave out the only one
-    /// that the operator wanted.
+    /// Names the first unknown suite. Skipping it could drop the only one that the operator wanted.
     pub fn parse(list: &str) -> Result<Self, CipherError> {
         let mut suites = Vec::new();
         for name in list.split([':', ',', ' ']).filter(|name| !name.is_empty()) {
@@ -105,8 +105,8 @@ impl CipherSuites {
         Ok(Self(suites))
     }
 
-    /// Evaluates an OpenSSL cipher list such as `HIGH:!aNULL:!AES128` against the supported suites. Also returns the
-    /// entries that select only suites which rustls lacks.
+    /// Evaluates an OpenSSL cipher list such as `HIGH:!aNULL:!AES128` against the supported suites.
+    /// Also returns the entries that select only suites which rustls lacks.
     ///
     /// # Errors
     ///
@@ -149,15 +149,15 @@ impl CipherSuites {
         self.0.iter().all(|suite| other.0.contains(suite))
     }
 
-    /// Whether any of them belongs to `version`, in which each works with one kind of key, or with
-    /// every kind in TLS 1.3.
+    /// Whether any suite belongs to `version`. A TLS 1.2 suite also needs the right key type, which
+    /// this does not check.
     #[must_use]
     pub fn serve(&self, version: TlsVersion) -> bool {
         let mut suites = self.0.iter();
         suites.any(|suite| suite.version() == version.supported())
     }
 
-    /// Whether any of them can be negotiated in `versions` with a key for `algorithm`.
+    /// Whether any suite can be negotiated in `versions` with a key for `algorithm`.
     pub(super) fn is_usable_with(
         &self,
         versions: &[TlsVersion],
@@ -204,7 +204,8 @@ fn select(entry: &str) -> Result<Vec<SupportedCipherSuite>, CipherError> {
     Ok(suites.into_iter().map(|(.., suite)| suite).collect())
 }
 
-/// OpenSSL keywords that match no supported suite. `RSA` means RSA key exchange, and `SHA256` a separate MAC.
+/// OpenSSL keywords that match no supported suite. `RSA` means RSA key exchange, and `SHA256` a
+/// separate MAC.
 const UNSUPPORTED_KEYWORDS: &str = "3DES ADH AECDH AESCCM AESCCM8 ARIA ARIA128 ARIA256 ARIAGCM CAMELLIA CAMELLIA128 \
     CAMELLIA256 CBC COMPLEMENTOFALL COMPLEMENTOFDEFAULT DES DH DHE DSS EDH EXP EXPORT EXPORT40 EXPORT56 IDEA KRB5 LOW \
     MD5 MEDIUM NULL PSK RC2 RC4 RSA SEED SHA SHA1 SHA256 SHA384 SRP SSLv2 SSLv3 TLSv1 TLSv1.0 TLSv1.1 aDH aDSS aECDH \
@@ -235,21 +236,21 @@ fn find(name: &str) -> Result<SupportedCipherSuite, CipherError> {
         })
 }
 
-/// `!aNULL`, `+RSA`, `@STRENGTH`, `kEECDH+AES`, `HIGH`, `TLSv1.2`: anything but the name of one
-/// suite, which has parts between hyphens or begins with `TLS_`.
+/// Whether `name` is an expression such as `!aNULL`, `+RSA`, `@STRENGTH`, `kEECDH+AES`, `HIGH` or
+/// `TLSv1.2`. A suite name contains hyphens or starts with `TLS_`.
 fn is_expression(name: &str) -> bool {
     name.contains(['!', '+', '@', '='])
         || name.starts_with('-')
         || !(name.contains('-') || name.starts_with("TLS_"))
 }
 
-/// Every name, for error texts.
+/// All suite names, for error messages.
 fn names() -> String {
     SUITES.map(|(openssl, ..)| openssl).join(", ")
 }
 
-/// A version of TLS that is spoken here. Those before 1.2 are not (RFC 8996).
-/// The names are MongooseIM's, which are those of Erlang.
+/// A supported TLS version; those before 1.2 are deprecated (RFC 8996). The names are those of
+/// MongooseIM and Erlang.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantNames)]
 pub enum TlsVersion {
     /// TLS 1.2, RFC 5246

@@ -1,3 +1,5 @@
+//! Verification of client certificates.
+
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
@@ -14,27 +16,27 @@ use super::{RevocationLists, ServerTlsError, SignatureVerdict, TrustAnchors, pro
 use crate::guard::{LogLimit, Printable};
 use crate::signature_methods;
 
-/// How the certificates of clients are verified. That a client holds the key of the certificate
-/// that it shows is verified as well, unless the certificate counts for nothing.
+/// How client certificates are verified. The client must also prove that it holds the key, unless a
+/// failed certificate is tolerated.
 #[derive(Debug, Clone)]
 pub struct ClientVerification {
-    /// Who may have issued it. One that is itself among them is fine as well, if it is in its
-    /// period of validity, and nothing is revoked.
+    /// The trusted CAs. A client certificate that is itself in the list is also accepted, if it is
+    /// within its validity period and `revoked` is empty.
     pub anchors: TrustAnchors,
-    /// What is revoked. Empty: nothing is. Else every certificate of a client's chain needs a
-    /// current list of its issuer, as with OpenSSL.
+    /// The CRLs. If there are any, every certificate in a client's chain needs a current CRL from
+    /// its issuer, as with OpenSSL.
     pub revoked: RevocationLists,
-    /// Whether a client may show none. One that it shows must be right all the same.
+    /// Whether a client may omit its certificate. One that it presents must still be valid.
     pub optional: bool,
-    /// Whether one that its holder has issued is fine as well, if it is in its period of validity.
+    /// Whether a self-signed certificate is accepted within its validity period.
     pub accept_self_signed: bool,
-    /// Whether a client without a certificate, or with a wrong one, is disconnected. Else it is let
-    /// in all the same: what protects the port then is what follows.
+    /// Whether a client with a missing or invalid certificate is disconnected. Otherwise only the
+    /// later authentication protects the port.
     pub disconnect_on_failure: bool,
 }
 
-/// Certificates between that of the other side and its authority's, at most. webpki tries every way through them, and
-/// through forty that could all have issued each other it would search for seconds (contract G3).
+/// Maximum number of intermediate certificates. webpki tries every path through them, which takes
+/// seconds for forty that could all have issued each other (contract G3).
 const MAX_INTERMEDIATES: usize = 4;
 
 /// More certificates than [`MAX_INTERMEDIATES`].
@@ -42,12 +44,11 @@ const MAX_INTERMEDIATES: usize = 4;
 #[error("the peer sent {0} intermediate certificates; the limit is {MAX_INTERMEDIATES}")]
 struct LongChain(usize);
 
-/// Refuses to look for a way through `intermediates` if they are very many. For every verifier of ours, before it
-/// does anything else.
+/// Bounds the cost of path building. Every verifier must call this first.
 ///
 /// # Errors
 ///
-/// When they are.
+/// When there are too many `intermediates`.
 pub fn check_chain_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
     match intermediates.len() {
         ..=MAX_INTERMEDIATES => Ok(()),
@@ -58,11 +59,12 @@ pub fn check_chain_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Er
     }
 }
 
-/// A verifier that knows the ways in which a client may be let in that webpki refuses.
+/// Wraps webpki's verifier with the configured exceptions.
 #[derive(Debug)]
 struct ClientVerifier {
     strict: Arc<dyn ClientCertVerifier>,
-    /// Those that are fine although webpki takes them for no client's.
+    /// Certificates accepted by exact match, even though webpki rejects them as client
+    /// certificates.
     pinned: Option<TrustAnchors>,
     accept_self_signed: bool,
     disconnect_on_failure: bool,
@@ -72,11 +74,11 @@ struct ClientVerifier {
 // === impl ClientVerification ===
 
 impl ClientVerification {
-    /// What verifies them, for certificates that have been accepted before.
+    /// Builds the verifier, for example to check previously accepted certificates again.
     ///
     /// # Errors
     ///
-    /// When the parts do not fit together.
+    /// When rustls rejects the CAs or CRLs.
     pub fn verifier(self) -> Result<Arc<dyn ClientCertVerifier>, ServerTlsError> {
         self.verifier_with(provider())
     }
@@ -86,7 +88,7 @@ impl ClientVerification {
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<dyn ClientCertVerifier>, ServerTlsError> {
         let roots = Arc::clone(self.anchors.roots());
-        // Nothing here could say whether one that is listed is revoked.
+        // A pinned certificate cannot be checked for revocation, so CRLs disable pinning.
         let pinned = match self.revoked.lists() {
             [] => Some(self.anchors),
             _ => None,
@@ -123,7 +125,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // A client picks its certificate by them: it would not show one that none has issued.
+        // Clients select their certificate by these hints, and would withhold a self-signed one.
         match self.accept_self_signed {
             true => &[],
             false => self.strict.root_hint_subjects(),
@@ -156,14 +158,13 @@ impl ClientCertVerifier for ClientVerifier {
 }
 
 impl ClientVerifier {
-    /// Whether `certificate` is one of those that are trusted.
     fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
         let pinned = self.pinned.as_ref();
         pinned.is_some_and(|pinned| pinned.contains(certificate))
     }
 
-    /// Says whose certificate has expired. The line about its connection has an address alone: the client is refused
-    /// before it can say who it is.
+    /// Logs the subject of an expired certificate. The connection's own log line has only an
+    /// address, because the client is refused before it names its domain.
     fn log_if_expired(&self, certificate: &CertificateDer<'_>, error: &Error) {
         if let Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) = error
             && let Some(suppressed) = self.expired.admit()
@@ -178,7 +179,7 @@ impl ClientVerifier {
         }
     }
 
-    /// Whether a client is let in although `error` was found in its certificate.
+    /// Whether a client is accepted despite `error` in its certificate.
     fn tolerates(&self, error: &Error) -> bool {
         if !self.disconnect_on_failure {
             let reason = explain(error);
@@ -187,8 +188,8 @@ impl ClientVerifier {
         !self.disconnect_on_failure
     }
 
-    /// The signature of a certificate that counts for nothing need not be right either: webpki
-    /// reads no key in a certificate of X.509 version 1.
+    /// If a failed certificate is tolerated, so is an unverifiable signature: webpki cannot read
+    /// the key of an X.509 version 1 certificate.
     fn accept_signature(&self, verified: SignatureVerdict) -> SignatureVerdict {
         match verified {
             Err(error @ Error::InvalidCertificate(_)) if self.tolerates(&error) => {
@@ -199,9 +200,8 @@ impl ClientVerifier {
     }
 }
 
-/// Whether webpki has found no fault in a certificate but that it is an authority's, as those are
-/// that `openssl req -x509` makes, or that its issuer is not there: one that has expired is found to
-/// have expired before.
+/// Whether webpki's only objection is an unknown issuer, or that the certificate is a CA's, as
+/// those from `openssl req -x509` are. webpki reports expiry before either.
 pub(super) fn lacks_only_issuer(error: &Error) -> bool {
     let Error::InvalidCertificate(error) = error else {
         return false;
@@ -215,8 +215,8 @@ pub(super) fn lacks_only_issuer(error: &Error) -> bool {
     }
 }
 
-/// Whether the holder of `certificate` has signed it, and it is valid now. webpki has no word for
-/// that: it takes such a certificate, which often calls itself an authority, for no client's.
+/// Whether `certificate` is self-signed and valid at `now`. webpki cannot check this: it rejects
+/// such certificates, which are often marked as CAs.
 pub(super) fn is_valid_self_signed(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
     Certificate::parse(certificate)
         .is_some_and(|parsed| parsed.validity.includes(now) && parsed.is_self_signed())

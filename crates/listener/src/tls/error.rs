@@ -1,26 +1,28 @@
+//! TLS configuration errors, and readable messages for failed handshakes.
+
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
-/// Why a port cannot speak TLS as it is configured.
+/// Why a TLS configuration cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServerTlsError {
-    /// The verification of clients cannot be set up.
+    /// The certificate verifier cannot be built.
     #[error("clients cannot be verified: {0}")]
     Clients(String),
-    /// No cipher suite is left for the versions and the kind of key.
+    /// No cipher suite fits the enabled versions and the key type.
     #[error(
         "none of the cipher suites can be used with the certificate's key ({0}) in the enabled TLS versions"
     )]
     NoUsableCipher(String),
-    /// rustls refuses it.
+    /// rustls rejects the configuration.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Why a TLS handshake fails, in words, with what to do; "it" is the other side.
+/// Explains a failed TLS handshake to an operator, with the remedy where one is known.
 #[must_use]
 pub fn explain(error: &Error) -> String {
     match error {
-        // What verifiers of our own say is in words.
+        // Errors from our own verifiers are already readable.
         Error::InvalidCertificate(CertificateError::Other(other))
             if !other.0.is::<webpki::Error>() =>
         {
@@ -44,7 +46,7 @@ pub fn explain(error: &Error) -> String {
     }
 }
 
-/// What is wrong with a certificate, to be said behind "the certificate".
+/// Describes a defect, as text that follows "the certificate".
 pub(super) const fn describe_webpki_error(error: &webpki::Error) -> &'static str {
     match error {
         webpki::Error::UnsupportedCertVersion => {
@@ -132,7 +134,7 @@ fn explain_alert(alert: AlertDescription) -> String {
         AlertDescription::ProtocolVersion => {
             "the peer supports none of the TLS versions enabled here"
         }
-        // The alert does not say which, and comes before the certificate.
+        // The alert does not say which, and arrives before the certificate.
         AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity => {
             "the peer found no common cipher suite, curve or signature algorithm; a likely cause is a \
              certificate or key exchange on P-521 or Ed448, which are not supported here"

@@ -1,3 +1,5 @@
+//! This side's certificates and keys, and the choice among several by server name.
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -9,41 +11,41 @@ use super::error::describe_webpki_error;
 use super::x509::Certificate;
 use super::{PrivateKey, Validity, pem, provider, server_name};
 
-/// A certificate, and those of the authorities between it and one that the other side trusts.
+/// A leaf certificate, followed by its intermediate CAs.
 #[derive(Debug, Clone)]
 pub struct CertificateChain(Vec<CertificateDer<'static>>);
 
-/// Who this side is: a certificate chain and its private key. `Debug` does not show the key.
+/// A certificate chain with its private key. `Debug` does not show the key.
 #[derive(Clone)]
 pub struct Identity(Arc<CertifiedKey>);
 
-/// Why there is no certificate chain in a file.
+/// Why a certificate chain cannot be loaded or used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// The PEM, or one of the certificates, is malformed.
     #[error("{0}")]
     Malformed(String),
-    /// There is none.
+    /// The file has no certificate.
     #[error("the file contains no certificate: expected a PEM section CERTIFICATE")]
     Missing,
-    /// The own one is of a version before 3. OpenSSL makes and takes such, rustls does not.
+    /// The leaf is older than X.509 version 3. OpenSSL creates and accepts these; rustls does not.
     #[error("the certificate {}", describe_webpki_error(&webpki::Error::UnsupportedCertVersion))]
     Version,
-    /// Those who verify the own one as this program does would refuse it.
+    /// Peers that verify the leaf with rustls would reject it.
     #[error("the certificate {0}")]
     Unusable(&'static str),
 }
 
-/// Why a certificate chain and a private key make no identity.
+/// Why a certificate chain and a private key cannot be combined.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    /// The key is another one's.
+    /// The key does not match the leaf certificate.
     #[error(
         "the key does not belong to the first certificate of the chain, which must be the \
          server's own"
     )]
     Mismatch,
-    /// The key is of another kind.
+    /// The key type is not supported.
     #[error(
         "the key type is not supported: use RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519"
     )]
@@ -53,11 +55,11 @@ pub enum IdentityError {
 // === impl CertificateChain ===
 
 impl CertificateChain {
-    /// The certificates in `text`, PEM: the own one first, then each issuer.
+    /// Parses a PEM chain: the leaf first, then each issuer.
     ///
     /// # Errors
     ///
-    /// When there is none, or one of them is none.
+    /// When there is no certificate, or one is malformed.
     pub fn from_pem(text: &[u8]) -> Result<Self, CertificateError> {
         let chain =
             pem::sections::<CertificateDer<'_>>(text).map_err(CertificateError::Malformed)?;
@@ -73,11 +75,11 @@ impl CertificateChain {
         Ok(Self(chain))
     }
 
-    /// Whether rustls can read the own one: others who verify it by rustls refuse it if not.
+    /// Checks that rustls can parse the leaf. Otherwise peers that use rustls reject it.
     ///
     /// # Errors
     ///
-    /// Says what is wrong with it, and what to do.
+    /// Describes the defect and the remedy.
     pub fn check(&self) -> Result<(), CertificateError> {
         let leaf = self.0.first().ok_or(CertificateError::Missing)?;
         match webpki::EndEntityCert::try_from(leaf) {
@@ -93,7 +95,7 @@ impl CertificateChain {
         self.0.first().map_or_else(Vec::new, dns_names)
     }
 
-    /// Whose each of them is, and when it is valid.
+    /// The subject and validity period of each certificate.
     pub fn validities(&self) -> impl Iterator<Item = (String, Validity)> {
         self.0.iter().filter_map(|certificate| {
             let validity = Certificate::parse(certificate)?.validity;
@@ -102,14 +104,14 @@ impl CertificateChain {
     }
 }
 
-/// What people know a certificate by: its first DNS name, or else its common name.
+/// A certificate's display name: its first DNS name, or else its common name.
 pub(super) fn subject(certificate: &CertificateDer<'_>) -> String {
     let name = dns_names(certificate).into_iter().next();
     name.or_else(|| Certificate::parse(certificate)?.common_name())
         .unwrap_or_default()
 }
 
-/// The DNS names (RFC 5280 §4.2.1.6) that a certificate carries. Says nothing about who issued it.
+/// The DNS names of a certificate (RFC 5280 §4.2.1.6). The certificate is not verified.
 #[must_use]
 pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let parsed = webpki::EndEntityCert::try_from(certificate);
@@ -122,12 +124,12 @@ pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
 // === impl Identity ===
 
 impl Identity {
-    /// Puts the two together. The certificate may be one that rustls itself would not verify: see
+    /// Combines a chain and its key. The certificate may be one that rustls would not verify: see
     /// [`CertificateChain::check`].
     ///
     /// # Errors
     ///
-    /// When they do not belong together, or the key cannot be used.
+    /// When the key does not match the certificate, or is not supported.
     pub fn new(chain: CertificateChain, key: PrivateKey) -> Result<Self, IdentityError> {
         let key = provider()
             .key_provider
@@ -143,13 +145,13 @@ impl Identity {
         Ok(Self(Arc::new(CertifiedKey::new(chain.0, key))))
     }
 
-    /// The DNS names that its certificate carries.
+    /// The DNS names of the leaf certificate.
     #[must_use]
     pub fn dns_names(&self) -> Vec<String> {
         self.0.cert.first().map_or_else(Vec::new, dns_names)
     }
 
-    /// Whether its own certificate is in its validity period, and whether the whole chain is.
+    /// Whether the leaf is within its validity period, and whether the whole chain is.
     pub(super) fn validity_at(&self, now: UnixTime) -> (bool, bool) {
         let chain = self.0.cert.iter();
         let mut valid =
@@ -158,14 +160,14 @@ impl Identity {
         (leaf, leaf && valid.all(|is_valid| is_valid))
     }
 
-    /// What an operator should be told about the key: that a handshake costs this side much more
-    /// than it has to, and much more than whoever asks for one.
+    /// A warning for the operator if the key makes handshakes needlessly expensive, and far more so
+    /// for this side than for the client.
     #[must_use]
     pub fn concern(&self) -> Option<String> {
         const BASELINE_BITS: usize = 2048;
         let leaf = Certificate::parse(self.0.cert.first()?)?;
         let bits = leaf.rsa_bits().filter(|bits| *bits > BASELINE_BITS)?;
-        // The time of a signature grows with the cube of the length.
+        // Signing time grows with the cube of the key length.
         let times = (bits as f64 / BASELINE_BITS as f64).powi(3).round();
         Some(format!(
             "the key is RSA of {bits} bits: each TLS handshake takes the processor about {times} \
@@ -174,7 +176,7 @@ impl Identity {
         ))
     }
 
-    /// As rustls takes it, in a resolver of server or client certificates.
+    /// The identity in the form that rustls certificate resolvers return.
     #[must_use]
     pub fn certified_key(&self) -> &Arc<CertifiedKey> {
         &self.0
@@ -187,46 +189,47 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// Identities of a program that has many names: the one whose names fit is shown.
+/// Several identities, from which one is selected by server name.
 #[derive(Clone, Default)]
 pub struct Certificates(Arc<[Identity]>);
 
-/// What is shown to a client that names no server, or one that no certificate is for.
+/// Selects a certificate by SNI, then by the requested domain, and else uses the default.
 #[derive(Debug)]
 struct CertificateResolver {
     certificates: Certificates,
-    /// The name that it has asked for before TLS.
+    /// The domain that the client requested before TLS.
     requested: Option<String>,
 }
 
 // === impl Certificates ===
 
 impl Certificates {
-    /// The first is shown where none fits.
+    /// The first valid identity is the default, used when no name matches.
     #[must_use]
     pub fn new(identities: Vec<Identity>) -> Self {
         Self(identities.into())
     }
 
-    /// What they are for.
+    /// The DNS names of all identities.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.0.iter().flat_map(Identity::dns_names).collect()
     }
 
-    /// The same with another in front.
+    /// A copy with `first` prepended.
     #[must_use]
     pub fn with(&self, first: Option<Identity>) -> Self {
         Self(first.into_iter().chain(self.0.iter().cloned()).collect())
     }
 
-    /// The first.
+    /// The first identity.
     #[must_use]
     pub fn first(&self) -> Option<&Identity> {
         self.0.first()
     }
 
-    /// The one that is for `domain`, a prepared domainpart. Of several, the first that is valid now.
+    /// The identity for `domain`, a prepared domainpart. If several match, the first that is valid
+    /// now.
     #[must_use]
     pub fn for_domain(&self, domain: &str) -> Option<&Identity> {
         let name = server_name(domain)?;
@@ -237,7 +240,7 @@ impl Certificates {
         }))
     }
 
-    /// Chooses for a client that has `requested` for a domain before TLS.
+    /// A resolver for a client that `requested` a domain before TLS.
     pub(crate) fn choice(&self, requested: Option<String>) -> Arc<dyn ResolvesServerCert> {
         Arc::new(CertificateResolver {
             certificates: self.clone(),
@@ -246,7 +249,8 @@ impl Certificates {
     }
 }
 
-/// The first identity whose whole chain is valid now, else the first whose own certificate is, else the first.
+/// The first identity whose whole chain is valid now, else the first whose own certificate is, else
+/// the first.
 fn prefer_valid<'a>(identities: impl Iterator<Item = &'a Identity>) -> Option<&'a Identity> {
     let now = UnixTime::now();
     let (mut partly_valid, mut invalid) = (None, None);

@@ -1,11 +1,11 @@
-//! TLS: what a port of a node needs to speak it, from the contents of files to types of rustls.
+//! TLS for any port of a node: turns the contents of files into rustls configurations.
 //!
-//! Nothing here reads a file, and nothing knows XMPP: a caller reads the files, so that it can name
-//! the one that is wrong, and gives their contents. [`Identity`] is who this side is,
-//! [`TrustAnchors`] and [`RevocationLists`] say whom it trusts; [`ServerTls`] makes a
-//! [`rustls::ServerConfig`] of them, with what may be configured besides. [`accept`] negotiates with
-//! a client, apart from everything else that the process does. Servers show each other who they are:
-//! [`DialTls`] dials them, and [`ServerProof`] says which domain a certificate proves.
+//! Owns this side's [`Identity`], the trusted [`TrustAnchors`] and [`RevocationLists`], certificate
+//! verification, and the thread pool behind [`accept()`]. Calls only `guard`, and knows nothing of
+//! XMPP streams. Start at [`ServerTls`] in `server.rs` for incoming connections, or at [`DialTls`]
+//! and [`ServerProof`] in `s2s.rs` for other servers.
+//!
+//! Nothing here reads files. The caller does, so that its errors can name the file.
 
 mod accept;
 mod cipher_suites;

@@ -1,10 +1,12 @@
+//! PEM parsing that tolerates files as editors and shells save them.
+
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 
-/// Every section of the kind `T` in `text`, PEM; sections of other kinds are skipped.
+/// Parses every PEM section of type `T` in `text`, and skips other sections.
 ///
 /// # Errors
 ///
-/// Says in words what is wrong with the PEM.
+/// Describes what is wrong with the PEM.
 pub(super) fn sections<T: PemObject>(text: &[u8]) -> Result<Vec<T>, String> {
     let sections: Result<Vec<T>, pem::Error> = T::pem_slice_iter(&normalize(text)).collect();
     sections.map_err(|error| match error {
@@ -15,7 +17,8 @@ pub(super) fn sections<T: PemObject>(text: &[u8]) -> Result<Vec<T>, String> {
     })
 }
 
-/// Puts each BEGIN and END marker at the start of its own line. The parser silently skips a section otherwise.
+/// Puts each BEGIN and END marker at the start of its own line. The parser silently skips a section
+/// otherwise.
 pub(super) fn normalize(contents: &[u8]) -> Vec<u8> {
     let text = ascii(contents);
     let lines = text.split(['\r', '\n']).flat_map(split_after_end_marker);
@@ -23,7 +26,8 @@ pub(super) fn normalize(contents: &[u8]) -> Vec<u8> {
     lines.flat_map(|line| line.bytes().chain(*b"\n")).collect()
 }
 
-/// The ASCII characters of one file, or of several that were concatenated. Each may have a byte order mark or be UTF-16.
+/// The ASCII characters of one file, or of several that were concatenated. Each may have a byte
+/// order mark or be UTF-16.
 fn ascii(contents: &[u8]) -> String {
     let bytes = contents
         .iter()
@@ -45,7 +49,6 @@ pub(super) fn is_pem(text: &[u8]) -> bool {
     contains(&normalize(text), b"-----BEGIN ")
 }
 
-/// Whether `needle` is somewhere in `text`.
 pub(super) fn contains(text: &[u8], needle: &[u8]) -> bool {
     memchr::memmem::find(text, needle).is_some()
 }

@@ -1,3 +1,5 @@
+//! Loads plain and encrypted private keys from PEM.
+
 use std::fmt;
 
 use pkcs8::{EncryptedPrivateKeyInfoRef, SecretDocument};
@@ -12,48 +14,48 @@ const ENCRYPTED_END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
 /// A private key. `Debug` does not show it (contract L4).
 pub struct PrivateKey(PrivateKeyDer<'static>);
 
-/// Why there is no private key in a file.
+/// Why a private key cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// Encrypted as OpenSSL did before PKCS#8, with a key derived by MD5 in one round.
+    /// The key uses OpenSSL's legacy encryption, which derives its key with one round of MD5.
     #[error(
         "the key is encrypted in OpenSSL's old form (\"Proc-Type: 4,ENCRYPTED\"), which is weak; \
          convert it: {CONVERT}"
     )]
     LegacyEncryption,
-    /// Neither PEM nor a key.
+    /// The PEM or the key is malformed.
     #[error("{0}")]
     Malformed(String),
-    /// There is none.
+    /// The file has no private key.
     #[error(
         "the file contains no private key: expected a PEM section PRIVATE KEY, ENCRYPTED PRIVATE \
          KEY, RSA PRIVATE KEY or EC PRIVATE KEY"
     )]
     Missing,
-    /// It is encrypted.
+    /// The key is encrypted and no password was given.
     #[error("the key is encrypted and no password is given")]
     PasswordMissing,
-    /// It is encrypted with something that is not supported, DES for example.
+    /// The key is encrypted with an unsupported algorithm, such as DES.
     #[error("the key is encrypted with an algorithm that is not supported; convert it: {CONVERT}")]
     UnsupportedEncryption,
-    /// It does not open with the password.
+    /// The password does not decrypt the key.
     #[error("the password does not decrypt the key")]
     WrongPassword,
 }
 
-/// How to bring an encrypted key into a form that can be read.
+/// The command that converts an encrypted key to a supported form.
 const CONVERT: &str = "openssl pkcs8 -topk8 -v2 aes-256-cbc -in OLD.pem -out NEW.pem";
 
 // === impl PrivateKey ===
 
 impl PrivateKey {
-    /// The first private key in `text`, PEM: PKCS#8, encrypted with `password` or not, PKCS#1 or
-    /// SEC 1. Deciphering takes as long as whoever encrypted it wanted, a second perhaps.
+    /// Parses the first private key in `text`: PKCS#8, optionally encrypted with `password`, PKCS#1
+    /// or SEC 1. The file sets the cost of decryption, which can take a second.
     ///
     /// # Errors
     ///
-    /// See [`KeyError`]. Whether it is a key of a supported kind is found by
-    /// [`Identity::new`](super::Identity::new).
+    /// See [`KeyError`]. [`Identity::new`](super::Identity::new) checks whether the key type is
+    /// supported.
     pub fn from_pem(text: &[u8], password: Option<&Secret>) -> Result<Self, KeyError> {
         let text = &pem::normalize(text);
         if pem::contains(text, b"Proc-Type: 4,ENCRYPTED") {
@@ -78,7 +80,7 @@ impl fmt::Debug for PrivateKey {
     }
 }
 
-/// The PEM section of an encrypted PKCS#8 key, its lines included.
+/// The PEM section of an encrypted PKCS#8 key, including its BEGIN and END lines.
 fn encrypted_section(text: &[u8]) -> Result<Option<&str>, KeyError> {
     let Some(start) = memchr::memmem::find(text, ENCRYPTED_BEGIN.as_bytes()) else {
         return Ok(None);
@@ -94,7 +96,7 @@ fn encrypted_section(text: &[u8]) -> Result<Option<&str>, KeyError> {
 fn decrypt(section: &str, password: &Secret) -> Result<PrivateKeyDer<'static>, KeyError> {
     let malformed = || KeyError::Malformed("the encrypted key is malformed".to_owned());
     let (_, document) = SecretDocument::from_pem(section).map_err(|_| malformed())?;
-    // An algorithm that is not built in does not even parse.
+    // Parsing already fails for an algorithm that is not compiled in.
     let encrypted = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes())
         .map_err(|_| KeyError::UnsupportedEncryption)?;
     let key = encrypted.decrypt(password.expose()).map_err(explain)?;
@@ -102,7 +104,7 @@ fn decrypt(section: &str, password: &Secret) -> Result<PrivateKeyDer<'static>, K
     Ok(PrivateKeyDer::Pkcs8(key))
 }
 
-/// A wrong password shows as wrong padding, or by chance as a document that is none.
+/// A wrong password appears as bad padding or, by chance, as a malformed document.
 fn explain(error: pkcs8::Error) -> KeyError {
     use pkcs8::pkcs5::Error;
     match error {

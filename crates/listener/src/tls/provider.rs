@@ -1,9 +1,10 @@
-//! Key exchange on P-384, only for peers that support nothing faster.
+//! The crypto provider, which uses P-384 key exchange only for peers that support nothing faster.
 //!
-//! *ring* takes about fifty times as long for P-384 as for X25519. A rustls server ignores the order of its groups and
-//! picks P-384 whenever the client lists it, as nearly all do, and the groups of a finished `ServerConfig` cannot be
-//! changed. But rustls shows the `ClientHello` to the certificate resolver and then, in the same call, asks each group
-//! whether it is usable. A thread-local flag carries the decision from the one to the other.
+//! *ring* takes about fifty times as long for P-384 as for X25519. A rustls server ignores the
+//! order of its groups and picks P-384 whenever the client lists it, as nearly all do, and the
+//! groups of a finished `ServerConfig` cannot be changed. But rustls shows the `ClientHello` to the
+//! certificate resolver and then, in the same call, asks each group whether it is usable. A
+//! thread-local flag carries the decision between the two.
 
 use std::cell::Cell;
 use std::sync::{Arc, LazyLock};
@@ -14,14 +15,14 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{Error, NamedGroup, ProtocolVersion, ServerConfig};
 
-/// The cryptography behind every connection that speaks TLS, and behind every certificate that is checked.
+/// The crypto provider for all TLS connections and certificate checks.
 #[must_use]
 pub fn provider() -> &'static Arc<CryptoProvider> {
     &PROVIDER
 }
 
-// *ring* needs a C compiler alone and links into a static binary. It has no key exchange that withstands
-// quantum computers, which is why rustls calls it deprecated.
+// *ring* needs only a C compiler and links into a static binary. rustls deprecates it because it
+// has no post-quantum key exchange.
 #[expect(deprecated)]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider {
@@ -31,7 +32,8 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 });
 
 thread_local! {
-    /// Set only on the threads that process incoming handshakes, so outgoing connections always offer P-384.
+    /// Set only on the threads that process incoming handshakes, so outgoing connections always
+    /// offer P-384.
     static HAS_FASTER_GROUP: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -39,11 +41,11 @@ thread_local! {
 #[derive(Debug)]
 struct FallbackP384;
 
-/// Notes the client's groups, then lets the inner resolver choose the certificate.
+/// Records the client's groups, then lets the inner resolver choose the certificate.
 #[derive(Debug)]
 struct GroupRecorder(Arc<dyn ResolvesServerCert>);
 
-/// `config`, for a session that is processed on the handshake threads.
+/// A copy of `config` that avoids P-384. Use it only for sessions on the handshake pool.
 pub(super) fn with_p384_fallback(config: &ServerConfig) -> Arc<ServerConfig> {
     let mut config = config.clone();
     config.cert_resolver = Arc::new(GroupRecorder(config.cert_resolver));

@@ -1,3 +1,5 @@
+//! TLS between XMPP servers: dialling, and authenticating a domain by its certificate.
+
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
@@ -17,36 +19,36 @@ use super::{
 };
 use crate::signature_methods;
 
-/// What is wanted of the certificate of a server that is dialled.
+/// What is required of a dialled server's certificate.
 #[derive(Debug, Clone)]
 pub enum Wanted {
-    /// That it proves the domain.
+    /// It must authenticate the domain.
     Proof(ServerProof),
-    /// That, or that its holder has issued it.
+    /// It must authenticate the domain or be self-signed.
     ProofOrSelfSigned(ServerProof),
-    /// Nothing: TLS keeps out those who only listen.
+    /// Any certificate is accepted, so TLS protects only against passive eavesdropping.
     Any,
 }
 
-/// How servers are dialled.
+/// The TLS settings for outgoing connections to servers.
 #[derive(Debug, Clone)]
 pub struct DialTls {
-    /// What they have to show.
+    /// What is required of the server's certificate.
     pub wanted: Wanted,
-    /// The versions of TLS that are spoken.
+    /// The enabled TLS versions.
     pub versions: Vec<TlsVersion>,
-    /// What may be negotiated.
+    /// The enabled cipher suites.
     pub ciphers: CipherSuites,
 }
 
 // === impl DialTls ===
 
 impl DialTls {
-    /// To dial `domain` as `identity`, if there is one to show.
+    /// Builds the configuration to dial `domain`, with `identity` as the client certificate.
     ///
     /// # Errors
     ///
-    /// When the parts do not fit together.
+    /// When no cipher suite fits the enabled versions.
     pub fn client(
         &self,
         domain: &str,
@@ -74,13 +76,13 @@ impl DialTls {
             }
             None => builder.with_no_client_auth(),
         };
-        // A server that resumes a session does not ask who dials.
+        // A server does not request the client certificate in a resumed session.
         config.resumption = Resumption::disabled();
         Ok(config)
     }
 }
 
-/// Verifies that it is `domain` that has been dialled, whatever the server is called.
+/// Verifies the certificate against the XMPP domain, not the host name that was dialled.
 #[derive(Debug)]
 struct OutgoingVerifier {
     domain: String,
@@ -109,8 +111,8 @@ impl ServerCertVerifier for OutgoingVerifier {
     signature_methods!(|_, signature| signature.verify_leniently());
 }
 
-/// Asks servers that dial for their certificates and sees that they have the keys. Whom a certificate proves is asked
-/// for each domain that they speak for: [`ServerProof`].
+/// Requests a certificate from connecting servers, and checks only that they hold its key.
+/// [`ServerProof`] later checks it for each domain that they claim.
 #[derive(Debug)]
 pub(super) struct IncomingVerifier;
 
@@ -136,13 +138,15 @@ impl ClientCertVerifier for IncomingVerifier {
     signature_methods!(|_, signature| signature.verify_leniently());
 }
 
-/// Tells whether a certificate proves a domain (RFC 6120 §13.7.1, RFC 9525), whoever has dialled whom. It may be good
-/// for servers alone: many authorities issue no others.
+/// Checks whether a certificate authenticates a domain (RFC 6120 §13.7.1, RFC 9525).
+///
+/// It serves both directions. The `serverAuth` usage suffices for a connecting server too, because
+/// many CAs issue no other.
 #[derive(Debug, Clone)]
 pub struct ServerProof {
-    /// `None`: nobody may issue any.
+    /// `None` if no CA is trusted.
     verifier: Option<Arc<WebPkiServerVerifier>>,
-    /// Those that are fine although nobody has issued them.
+    /// Certificates accepted by exact match, without a trusted issuer.
     pinned: Option<TrustAnchors>,
 }
 
@@ -155,11 +159,12 @@ struct EmptyTrustStore;
 // === impl ServerProof ===
 
 impl ServerProof {
-    /// By certificates of these authorities, that are not `revoked`; a server's own may be among them.
+    /// Trusts certificates that `anchors` issued and that are not `revoked`. The anchors may
+    /// include a server's own certificate.
     ///
     /// # Errors
     ///
-    /// When the parts do not fit together.
+    /// When rustls rejects the CAs or CRLs.
     pub fn new(anchors: TrustAnchors, revoked: &RevocationLists) -> Result<Self, ServerTlsError> {
         let roots = Arc::clone(anchors.roots());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider()))
@@ -173,7 +178,7 @@ impl ServerProof {
         })
     }
 
-    /// By which no certificate proves anything.
+    /// Trusts no certificate.
     #[must_use]
     pub const fn nobody() -> Self {
         Self {
@@ -188,17 +193,18 @@ impl ServerProof {
         self.verifier.is_none()
     }
 
-    /// Checks `chain`, the server's own first, for `domain`.
+    /// Checks `chain`, leaf first, for `domain`.
     ///
     /// # Errors
     ///
-    /// Why it proves nothing: see [`explain`](super::explain).
+    /// Why the chain does not authenticate the domain: see [`explain`](super::explain).
     pub fn check(&self, chain: &[CertificateDer<'_>], domain: &str) -> Result<(), Error> {
         self.check_chain(chain)?;
         check_name(chain, domain)
     }
 
-    /// Checks `chain` for any domain. It is work of which a stranger may cause some milliseconds.
+    /// Checks `chain` without regard to a domain. An unauthenticated client can make this take
+    /// several milliseconds.
     pub(crate) fn check_chain(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         let Some((leaf, intermediates)) = chain.split_first() else {
             return Err(Error::NoCertificatesPresented);
@@ -209,7 +215,7 @@ impl ServerProof {
             .verifier
             .as_ref()
             .ok_or_else(|| CertificateError::Other(OtherError(Arc::new(EmptyTrustStore))))?;
-        // The name is looked at last.
+        // rustls checks the name last, so a name mismatch means that the chain is valid.
         let any =
             ServerName::try_from("any.invalid").map_err(|_| CertificateError::NotValidForName)?;
         match verifier.verify_server_cert(leaf, intermediates, &any, &[], now) {
@@ -227,7 +233,7 @@ impl ServerProof {
     }
 }
 
-/// Whether the first certificate of `chain`, which has been checked, perhaps some time ago, holds now and for `domain`.
+/// Checks that the leaf of a previously verified `chain` is still valid, and valid for `domain`.
 pub(crate) fn check_name(chain: &[CertificateDer<'_>], domain: &str) -> Result<(), Error> {
     let leaf = chain.first().ok_or(Error::NoCertificatesPresented)?;
     if !is_valid(leaf, UnixTime::now()) {
@@ -257,7 +263,7 @@ mod tests {
         CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
     }
 
-    /// Names that a certificate has, and what is odd about it besides.
+    /// Parameters for a server certificate with these names.
     fn params(names: &[&str]) -> CertificateParams {
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(names).unwrap();

@@ -1,3 +1,5 @@
+//! The TLS configuration of a listening port.
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,39 +13,39 @@ use tokio_rustls::rustls::{KeyLogFile, ServerConfig};
 use super::s2s::IncomingVerifier;
 use super::{CipherSuites, ClientVerification, Identity, ServerTlsError, TlsVersion, provider};
 
-/// How a port speaks TLS.
+/// The TLS settings of a port.
 #[derive(Debug, Clone)]
 pub struct ServerTls {
-    /// Who the port is.
+    /// The port's certificate and key.
     pub identity: Identity,
-    /// How its clients are verified; `None`: they are not asked who they are.
+    /// How client certificates are verified. With `None` they are not requested.
     pub clients: Option<ClientVerification>,
-    /// The versions of TLS that it speaks.
+    /// The enabled TLS versions.
     pub versions: Vec<TlsVersion>,
-    /// What may be negotiated.
+    /// The enabled cipher suites.
     pub ciphers: CipherSuites,
-    /// Whether a session can be resumed, by a ticket that the client keeps, for up to twelve
-    /// hours. The client's certificate is not verified again then.
+    /// Whether clients can resume a session with a ticket, for up to twelve hours. Resumption does
+    /// not verify the client's certificate again.
     pub session_tickets: bool,
-    /// Whether the secrets of every session are appended to the file that the environment variable
-    /// `SSLKEYLOGFILE` names, if it names one: whoever reads it can read the traffic.
+    /// Whether session secrets are appended to the file named by `SSLKEYLOGFILE`, if that is set.
+    /// Anyone who reads the file can decrypt the traffic.
     pub keep_secrets: bool,
 }
 
 // === impl ServerTls ===
 
 impl ServerTls {
-    /// Makes a configuration of rustls of it. Nothing global is needed or changed.
+    /// Builds the rustls configuration. It neither needs nor changes global state.
     ///
     /// # Errors
     ///
-    /// When the parts do not fit together.
+    /// When the key, versions, cipher suites and CAs do not fit together.
     pub fn build(self) -> Result<Arc<ServerConfig>, ServerTlsError> {
         self.build_for(None)
     }
 
-    /// The same for servers that dial: they are asked for a certificate, which is looked at when they say for which
-    /// domain they speak.
+    /// Like [`Self::build`], for an s2s port. Connecting servers are asked for a certificate, which
+    /// is verified when they claim a domain.
     ///
     /// # Errors
     ///
@@ -77,7 +79,7 @@ impl ServerTls {
             .map_err(refused)?
             .with_client_cert_verifier(clients)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
-        // A session is resumed by a ticket or not at all: nothing is remembered here.
+        // Sessions resume only by ticket, so the server stores nothing.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         if self.session_tickets {
             config.ticketer = ring::Ticketer::new().map_err(refused)?;
@@ -95,26 +97,26 @@ fn refused(error: tokio_rustls::rustls::Error) -> ServerTlsError {
     ServerTlsError::Refused(error.to_string())
 }
 
-/// When TLS begins on a component's connection, with MongooseIM's names.
+/// When TLS starts on a component's connection. The names are MongooseIM's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub enum TlsMode {
     /// With the first byte.
     #[default]
     Tls,
-    /// When the component asks for it (RFC 6120 §5). One that does not goes on without.
+    /// On the component's request (RFC 6120 §5). Otherwise the stream stays in plain text.
     StartTls,
-    /// When the component asks for it. One that does not is refused.
+    /// On the component's request. Otherwise the stream is refused.
     #[strum(serialize = "starttls_required")]
     StartTlsRequired,
 }
 
-/// TLS of a listener. `Debug` shows no secrets (contract L4).
+/// The TLS configuration of a listener. `Debug` shows no secrets (contract L4).
 #[derive(Clone)]
 pub struct ListenerTls {
-    /// When it begins.
+    /// When TLS starts.
     pub mode: TlsMode,
-    /// How it is spoken, made by [`ServerTls::build`](super::ServerTls::build).
+    /// The result of [`ServerTls::build`].
     pub server: Arc<ServerConfig>,
 }
 

@@ -1,4 +1,5 @@
-//! The signature check that every certificate verifier needs: the peer must hold the key of its certificate.
+//! The signature check that every certificate verifier needs: the peer must hold the key of its
+//! certificate.
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::{
@@ -23,8 +24,8 @@ pub struct Signature<'a> {
     pub signed: &'a DigitallySignedStruct,
 }
 
-/// Implements the three signature methods of `ServerCertVerifier` or `ClientCertVerifier`. The optional argument is a
-/// function of the verifier and a [`Signature`].
+/// Implements the three signature methods of `ServerCertVerifier` or `ClientCertVerifier`. The
+/// optional argument is a function of the verifier and a [`Signature`].
 #[doc(hidden)]
 #[macro_export]
 macro_rules! signature_methods {
@@ -73,8 +74,8 @@ impl Signature<'_> {
         verify(self.message, self.certificate, self.signed, algorithms)
     }
 
-    /// Also accepts a certificate that webpki cannot parse, such as one of X.509 version 1. It proves no domain, but it
-    /// can encrypt a stream that dialback authenticates.
+    /// Also accepts a certificate that webpki cannot parse, such as one of X.509 version 1. It
+    /// proves no domain, but it can encrypt a stream that dialback authenticates.
     pub(super) fn verify_leniently(&self) -> SignatureVerdict {
         let unparsed = webpki::EndEntityCert::try_from(self.certificate).err();
         let Some(certificate) = unparsed.and_then(|_| Certificate::parse(self.certificate)) else {
@@ -90,7 +91,8 @@ impl Signature<'_> {
                 algorithms,
             );
         }
-        // rustls has no such function for TLS 1.2, where a scheme does not name the curve and maps to several algorithms.
+        // rustls has no such function for TLS 1.2, where a scheme does not name the curve and maps
+        // to several algorithms.
         let key = webpki::RawPublicKeyEntity::try_from(&key);
         let key = key.map_err(|_| CertificateError::BadEncoding)?;
         let schemes = algorithms.mapping.iter();

@@ -97,7 +97,7 @@ fn an_x509_version_1_certificate_makes_an_identity_but_fails_the_check() {
     assert_eq!(usual.check(), Ok(()));
 }
 
-/// webpki would try every way through them.
+/// webpki would try every path through the chain.
 #[test]
 fn contract_g3_a_long_chain_is_rejected_before_path_building() {
     use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};

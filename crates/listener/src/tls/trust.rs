@@ -1,3 +1,5 @@
+//! Trusted CAs and certificate revocation lists.
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,21 +9,21 @@ use webpki::BorrowedCertRevocationList;
 
 use super::pem;
 
-/// The authorities whose certificates are trusted.
+/// The trusted CA certificates.
 #[derive(Clone)]
 pub struct TrustAnchors {
     roots: Arc<RootCertStore>,
     certificates: Arc<[CertificateDer<'static>]>,
 }
 
-/// Lists of certificates that their authorities have revoked.
+/// Certificate revocation lists (CRLs).
 #[derive(Clone, Default)]
 pub struct RevocationLists(Vec<CertificateRevocationListDer<'static>>);
 
-/// Why a file says nothing about trust.
+/// Why CA certificates or CRLs cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TrustError {
-    /// The PEM, or what is in it, is malformed.
+    /// The PEM or its contents are malformed.
     #[error("{0}")]
     Malformed(String),
     /// There is no certificate.
@@ -35,11 +37,11 @@ pub enum TrustError {
 // === impl TrustAnchors ===
 
 impl TrustAnchors {
-    /// Every certificate in `text`, PEM.
+    /// Trusts every certificate in the PEM `text`.
     ///
     /// # Errors
     ///
-    /// When there is none, or one of them is none.
+    /// When there is no certificate, or one is malformed.
     pub fn from_pem(text: &[u8]) -> Result<Self, TrustError> {
         let certificates =
             pem::sections::<CertificateDer<'_>>(text).map_err(TrustError::Malformed)?;
@@ -61,7 +63,7 @@ impl TrustAnchors {
         })
     }
 
-    /// Those that the system trusts, as far as they can be read.
+    /// Trusts the system's `certificates`, and skips those that cannot be parsed.
     #[must_use]
     pub fn from_system(certificates: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
@@ -72,19 +74,19 @@ impl TrustAnchors {
         }
     }
 
-    /// Whether there is none.
+    /// Whether no CA is trusted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.roots.is_empty()
     }
 
-    /// As rustls takes them.
+    /// The anchors as a rustls root store.
     #[must_use]
     pub fn roots(&self) -> &Arc<RootCertStore> {
         &self.roots
     }
 
-    /// Whether `certificate` is one of them, byte for byte.
+    /// Whether `certificate` is itself an anchor, byte for byte.
     pub(super) fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
         self.certificates.iter().any(|one| one == certificate)
     }
@@ -99,11 +101,11 @@ impl fmt::Debug for TrustAnchors {
 // === impl RevocationLists ===
 
 impl RevocationLists {
-    /// Adds those in `bytes`: any number as PEM, or one as DER.
+    /// Adds the CRLs in `bytes`: any number as PEM, or one as DER.
     ///
     /// # Errors
     ///
-    /// When there is none, or one of them is none.
+    /// When there is no CRL, or one is malformed.
     pub fn add(&mut self, bytes: &[u8]) -> Result<(), TrustError> {
         let lists = if pem::is_pem(bytes) {
             pem::sections(bytes).map_err(TrustError::Malformed)?
@@ -123,7 +125,7 @@ impl RevocationLists {
         Ok(())
     }
 
-    /// As rustls takes them.
+    /// The CRLs in DER.
     #[must_use]
     pub fn lists(&self) -> &[CertificateRevocationListDer<'static>] {
         &self.0

@@ -1,3 +1,5 @@
+//! Minimal X.509 parsing, validity periods, and domains as certificates spell them.
+
 use std::time::Duration;
 
 use pkcs8::der;
@@ -12,18 +14,17 @@ const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1
 /// commonName (RFC 5280 appendix A.1).
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// The few parts of a certificate (RFC 5280 §4.1) that rustls does not give. It verifies
-/// certificates, but says neither how long one is valid, nor whether one is self-signed, and reads
-/// none of a version before 3.
+/// The parts of a certificate (RFC 5280 §4.1) that rustls does not expose. rustls reports neither
+/// the validity period nor whether a certificate is self-signed, and parses only version 3.
 pub(super) struct Certificate<'a> {
     pub(super) validity: Validity,
     issuer: &'a [u8],
     subject: &'a [u8],
-    /// The key with its algorithm, as rustls has it: SubjectPublicKeyInfo in DER.
+    /// The `SubjectPublicKeyInfo` in DER, which is the form that rustls uses.
     pub(super) public_key: &'a [u8],
     key_algorithm: &'a [u8],
     key: &'a [u8],
-    /// What is signed.
+    /// The bytes that the signature covers.
     signed: &'a [u8],
     signature_algorithm: &'a [u8],
     signature: &'a [u8],
@@ -35,7 +36,7 @@ impl<'a> Certificate<'a> {
         Self::read(bytes).ok()
     }
 
-    /// Whether the key in it has made its signature, and the issuer has its subject's name.
+    /// Whether the issuer equals the subject and the certificate's own key made its signature.
     pub(super) fn is_self_signed(&self) -> bool {
         let algorithms = provider().signature_verification_algorithms;
         self.subject == self.issuer
@@ -48,7 +49,7 @@ impl<'a> Certificate<'a> {
             })
     }
 
-    /// How many bits the modulus of its key has, if that is an RSA key (RFC 8017 appendix A.1.1).
+    /// The length of the modulus, if the key is an RSA key (RFC 8017 appendix A.1.1).
     pub(super) fn rsa_bits(&self) -> Option<usize> {
         let mut algorithm = SliceReader::new(self.key_algorithm).ok()?;
         if ObjectIdentifier::decode(&mut algorithm) != Ok(RSA) {
@@ -115,21 +116,21 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// What the SEQUENCE that comes next holds.
+/// Reads a SEQUENCE and returns its contents.
 fn sequence<'a>(reader: &mut SliceReader<'a>) -> der::Result<&'a [u8]> {
     let any = AnyRef::decode(reader)?;
     any.header().tag().assert_eq(Tag::Sequence)?;
     Ok(any.value())
 }
 
-/// The BIT STRING of whole bytes that comes next.
+/// Reads a BIT STRING of whole bytes.
 fn bits<'a>(reader: &mut SliceReader<'a>) -> der::Result<&'a [u8]> {
     let bits = BitStringRef::decode(reader)?;
     bits.as_bytes()
         .ok_or_else(|| Tag::BitString.value_error().into())
 }
 
-/// The time that comes next, in seconds since 1970.
+/// Reads a time, as Unix seconds.
 fn time(reader: &mut SliceReader<'_>) -> der::Result<u64> {
     let since_1970 = match Tag::peek(reader)? {
         Tag::UtcTime => UtcTime::decode(reader)?.to_unix_duration(),
@@ -138,7 +139,7 @@ fn time(reader: &mut SliceReader<'_>) -> der::Result<u64> {
     Ok(since_1970.as_secs())
 }
 
-/// When a certificate is valid: both bounds included, in seconds since 1970.
+/// A certificate's validity period, with inclusive bounds in Unix seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
     pub(super) not_before: u64,
@@ -146,8 +147,8 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// What an operator should be told about a certificate with this validity: that it has
-    /// expired, is not valid yet, or will expire within `soon` from `now` on.
+    /// A warning for the operator if the certificate has expired, is not valid yet, or expires
+    /// within `soon` of `now`.
     #[must_use]
     pub fn concern(self, now: UnixTime, soon: Duration) -> Option<String> {
         const DAY: u64 = 24 * 3600;
@@ -167,7 +168,7 @@ impl Validity {
         })
     }
 
-    /// Its last second, counted from 1970.
+    /// The last valid second, as Unix time.
     #[must_use]
     pub const fn not_after(self) -> u64 {
         self.not_after
@@ -186,14 +187,15 @@ impl Validity {
     }
 }
 
-/// A time that is given in seconds since 1970, as RFC 3339 writes it: `2031-05-01T12:00:00Z`.
+/// Formats Unix seconds as RFC 3339, such as `2031-05-01T12:00:00Z`.
 #[must_use]
 pub fn rfc3339(seconds: u64) -> String {
     let time = DateTime::from_unix_duration(Duration::from_secs(seconds));
     time.unwrap_or(DateTime::INFINITY).to_string()
 }
 
-/// `domain`, a prepared domainpart, as certificates and TLS have it: in ASCII. None: it cannot be there.
+/// Converts a prepared domainpart to the ASCII name used in certificates and SNI. Returns `None` if
+/// it has none.
 #[must_use]
 pub fn server_name(domain: &str) -> Option<ServerName<'static>> {
     let address = domain

@@ -11,7 +11,8 @@ pub const fn is_bidi_control(character: char) -> bool {
     )
 }
 
-/// Replaces bidirectional control characters with escapes such as `\u202e`, which are also valid in JSON strings.
+/// Replaces bidirectional control characters with escapes such as `\u202e`, which are also valid in
+/// JSON strings.
 #[must_use]
 pub fn escape_bidi(text: &str) -> Cow<'_, str> {
     if !text.contains(is_bidi_control) {

@@ -1,3 +1,5 @@
+//! Domainparts and their preparation (RFC 7622 §3.2).
+
 use std::borrow::{Borrow, Cow};
 use std::fmt;
 use std::sync::Arc;
@@ -11,40 +13,41 @@ use super::stringprep_profiles::Unreadable;
 /// Longest domainpart in octets (RFC 7622 §3.2).
 const MAX_DOMAIN_LEN: usize = 1023;
 
-/// Longest name in octets that DNS has room for, in ASCII and without the dot at its end (RFC 1035
-/// §2.3.4). Several libraries read no longer one in a JID.
+/// Longest DNS name in octets, in ASCII and without the trailing dot (RFC 1035 §2.3.4). Several
+/// libraries reject a longer one in a JID.
 const MAX_DNS_LEN: usize = 253;
 
-/// A prepared domainpart: two spellings of one domain give equal values (RFC 7622 §3.2).
+/// A prepared domainpart: all spellings of one domain compare equal (RFC 7622 §3.2).
 ///
-/// Case and width are folded, one trailing dot is gone. An internationalised label is in Unicode (a
-/// U-label) if all programs read it so, wherever it stands; else in ASCII (`xn--`). A name that some
-/// programs take for another one is none (contract G2, `docs/reference/limits.md`).
+/// Case and width are folded, and one trailing dot is removed. An internationalised label is kept
+/// in Unicode (a U-label) if all common libraries accept it in any position, and otherwise in ASCII
+/// (`xn--`). A name that some libraries map to a different one is rejected (contract G2,
+/// `docs/reference/limits.md`).
 ///
-/// Cloning costs a reference count.
+/// Cloning increments a reference count.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Domain(Arc<str>);
 
 /// Why a string is not a domainpart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DomainError {
-    /// Nothing is left, perhaps after the trailing dot.
+    /// The name is empty, or only a dot.
     #[error("the domain is empty")]
     Empty,
-    /// More than DNS has room for.
+    /// The name exceeds the DNS limit.
     #[error("the domain is longer than {MAX_DNS_LEN} octets")]
     TooLong,
-    /// An empty label, a label that no DNS name can hold or that has hyphens at an end or in the third
-    /// and fourth place (RFC 5891 §4.2.3.1), or a character that no domain has.
+    /// A label is empty, too long, or has hyphens at an end or in positions three and four (RFC
+    /// 5891 §4.2.3.1); or a character is forbidden.
     #[error("the domain has an empty, malformed or overlong label, or a forbidden character")]
     Malformed,
-    /// Some programs replace or drop this character, and take the name for another one.
+    /// Some libraries replace or drop this character, which yields a different name.
     #[error(
         "many programs take the domain for another one, since they replace or drop U+{:04X}: \
          use a name without it", u32::from(*.0)
     )]
     Ambiguous(char),
-    /// Some programs do not read the name as it is written, because of this character.
+    /// Some libraries reject the name as written because of this character.
     #[error(
         "many programs cannot read U+{:04X} in the domain: write the name in ASCII (xn--)",
         u32::from(*.0)
@@ -66,7 +69,7 @@ impl Domain {
     ///
     /// # Errors
     ///
-    /// When `input` cannot be a domainpart.
+    /// When `input` is not a valid domainpart.
     pub fn prepare(input: &str) -> Result<Self, DomainError> {
         Self::prepare_by(input, DomainRules::Name)
     }
@@ -87,26 +90,26 @@ impl Domain {
         if Self::is_plainly_prepared(name) {
             return Ok(Self(name.into()));
         }
-        // No dot follows an address.
+        // An IP literal may not have a trailing dot, so this parses `input`.
         if let Some(literal) = ipv6_literal(input) {
             return Ok(Self(literal.into()));
         }
         prepare_idna(name, rules)
     }
 
-    /// One that no address has.
+    /// A placeholder that matches no address.
     pub(crate) fn nobody() -> Self {
         Self("".into())
     }
 
-    /// `self` as a prefix under `host` (contract R4). `None` if that is no domain: it may be too long, or
-    /// one of the two an address.
+    /// Joins `self` as a prefix to `host` (contract R4). Returns `None` if the result is invalid:
+    /// too long, or with an IP literal.
     pub(crate) fn under(&self, host: &Self) -> Option<Self> {
         Self::prepare(&format!("{self}.{host}")).ok()
     }
 
-    /// True when `name` is its own preparation and that can be told without preparing it: the
-    /// common case of a lower-case ASCII name, which the hot path compares byte by byte.
+    /// Whether `name` is a lower-case ASCII name that needs no preparation. The hot path compares
+    /// such names byte by byte. False does not mean that `name` is invalid.
     #[must_use]
     pub fn is_plainly_prepared(name: &str) -> bool {
         name.len() <= MAX_DNS_LEN && name.split('.').all(is_prepared_ascii)
@@ -119,8 +122,8 @@ impl Domain {
     }
 }
 
-/// 1 to 63 lower-case letters, digits, underscores and, within, hyphens, of which two in a row may be
-/// those of Punycode.
+/// Whether `label` has 1 to 63 lower-case letters, digits, underscores and inner hyphens, and no
+/// `--` in the position that marks Punycode.
 fn is_prepared_ascii(label: &str) -> bool {
     let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
     (1..=63).contains(&label.len())
@@ -137,8 +140,8 @@ fn ipv6_literal(name: &str) -> Option<String> {
     Some(format!("[{address}]"))
 }
 
-// STD3 forbids the underscore, which internal service names do use; URL rules forbid what could be
-// mistaken for another part of a JID or for markup.
+// STD3 forbids the underscore, which internal service names use. This list follows the URL rules
+// instead: it denies what could be mistaken for a JID delimiter or for markup.
 const DENIED: AsciiDenyList = AsciiDenyList::new(true, "\"#%&'()*+,/:;<=>?@[\\]^`{|}~!$");
 
 fn prepare_idna(name: &str, rules: DomainRules) -> Result<Domain, DomainError> {
@@ -152,7 +155,8 @@ fn prepare_idna(name: &str, rules: DomainRules) -> Result<Domain, DomainError> {
     }
     let labels: Result<Vec<_>, _> = ascii.split('.').map(prepare_label).collect();
     let prepared = labels?.join(".");
-    // What is written must be read as that, too. Of ASCII, and of what is prepared, that is known.
+    // Stringprep libraries must also accept the original spelling. That is already known for ASCII
+    // and prepared names.
     if !name.is_ascii()
         && name != prepared
         && !(rules == DomainRules::Address && is_unambiguous(name))
@@ -179,23 +183,23 @@ fn to_ascii(name: &str, hyphens: Hyphens) -> Result<Cow<'_, str>, DomainError> {
     }
 }
 
-/// Prepares a label that is in ASCII, be it in Punycode.
+/// Prepares an ASCII label, which may be Punycode.
 fn prepare_label(ascii: &str) -> Result<Cow<'_, str>, DomainError> {
     if !ascii.starts_with("xn--") {
         return Ok(Cow::Borrowed(ascii));
     }
     let (unicode, outcome) = Uts46::new().to_unicode(ascii.as_bytes(), DENIED, Hyphens::Check);
     outcome.map_err(|_| DomainError::Malformed)?;
-    // What is encoded twice decodes to something that is no U-label (RFC 5890 §2.3.2.1), and would
-    // have another preparation than its own.
+    // A doubly encoded label does not decode to a U-label (RFC 5890 §2.3.2.1), and its preparation
+    // would not be idempotent.
     if unicode.starts_with("xn--") {
         return Err(DomainError::Malformed);
     }
-    // Not in ASCII either: some decode it first.
+    // The ASCII form is ambiguous too, because some libraries decode it first.
     if let Some(replaced) = stringprep_profiles::replaced(&unicode) {
         return Err(DomainError::Ambiguous(replaced));
     }
-    // Some forbid letters that are written from right to left beside others, in all of the name.
+    // Some libraries apply the bidi rule to the whole name, not to each label.
     let beside_another = format!("a.{unicode}");
     match stringprep_profiles::nameprep(&beside_another) {
         Ok(_) => Ok(unicode),
@@ -215,7 +219,7 @@ impl AsRef<str> for Domain {
     }
 }
 
-/// The prepared name, for those who need no more than that to compare it. Nothing is copied.
+/// Shares the prepared name without copying it.
 impl From<Domain> for Arc<str> {
     fn from(domain: Domain) -> Self {
         domain.0
@@ -305,7 +309,7 @@ mod tests {
             ("xn--strae-oqa.example", 'ß'),
             ("πας.example", 'ς'),
             ("\u{915}\u{94D}\u{200C}\u{937}.example", '\u{200C}'),
-            // libidn puts the first and the last together to U+0B4B.
+            // libidn composes U+0B47 and U+0B3E to U+0B4B.
             ("\u{B15}\u{B47}\u{300}\u{B3E}.example", '\u{B3E}'),
         ] {
             assert_eq!(prepared(name), Err(DomainError::Ambiguous(replaced)));
@@ -321,10 +325,10 @@ mod tests {
             assert_eq!(prepared(unicode), Err(DomainError::Unreadable(unreadable)));
             assert_eq!(prepared(ascii).as_deref(), Ok(ascii));
         }
-        // IDNA has come to drop it, and nameprep has not.
+        // Current IDNA drops this character; nameprep does not.
         let invisible = Err(DomainError::Unreadable('\u{115F}'));
         assert_eq!(prepared("a\u{115F}b.example"), invisible);
-        // All read this one, and none would with a Latin label before it.
+        // All libraries accept this name, but none would after a Latin label.
         assert_eq!(
             prepared("שלום.קום").as_deref(),
             Ok("xn--9dbne9b.xn--9dbq2a")

@@ -4,8 +4,8 @@ use super::jid::{self, strict};
 use super::sender_rule::{StanzaFault, check_type};
 use super::xml::{Framer, Limits, Outcome, Stanza, StanzaKind, unescape_attribute};
 
-/// Whether `stanza` is an iq request whose `from` ends the stream of slixmpp 1.17, which parses addresses with the
-/// `jid` crate. No component receives such a stanza.
+/// Whether `stanza` is an iq request whose `from` ends the stream of slixmpp 1.17, which parses
+/// addresses with the `jid` crate. No component receives such a stanza.
 #[must_use]
 #[inline]
 pub fn breaks_slixmpp(buffer: &[u8], stanza: &Stanza) -> bool {
@@ -18,11 +18,12 @@ pub fn breaks_slixmpp(buffer: &[u8], stanza: &Stanza) -> bool {
         && ::jid::Jid::new(&unescape_attribute(from)).is_err()
 }
 
-/// The filter of a `strict` listener, for a stanza that needs nothing from a stream header.
+/// Applies the filter of a `strict` listener to a stanza that needs nothing from its stream header.
 ///
 /// # Errors
 ///
-/// With the first thing in the stanza that tokio-xmpp, Whack, the JDK or libxml2 would reject or misread.
+/// The first thing in the stanza that tokio-xmpp, Whack, the JDK or libxml2 would reject or
+/// misread.
 pub fn check_strict(buffer: &[u8], stanza: &Stanza) -> Result<(), StanzaFault> {
     let limits = Limits {
         max_stanza_size: u32::MAX,

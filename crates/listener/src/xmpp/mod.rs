@@ -1,12 +1,9 @@
-//! What XMPP says, without I/O: XML, addresses, stanzas and their errors.
+//! XMPP syntax and validation, without I/O.
 //!
-//! - `domain`, `jid`: addresses and their preparation (RFC 7622, `docs/reference/limits.md`);
-//!   `stringprep_profiles`: how older programs read them
-//! - `xml`: the framer, which finds the stanzas of a stream; `lanes`: tests on many bytes at once
-//! - `sender_rule`: what a component may send, and in whose name; `stanza_batch`: several stanzas at once
-//! - `filter`: stanzas that a receiving component's library cannot parse
-//! - `tree`: a small element, read as a whole
-//! - `stanza_error`, `stream_error`: what is answered otherwise; `farewell`: the last words of a stream
+//! Owns XML framing (`xml`, `tree`), addresses (`jid`, `domain`), the checks on stanzas
+//! (`sender_rule`, `filter`), and stanza and stream errors (`stanza_error`, `stream`). Calls no
+//! other module. Start at [`xml::Framer`] in `xml/framer.rs`, then [`SenderRule`] in
+//! `sender_rule.rs`.
 
 mod bidi;
 mod domain;

@@ -1,3 +1,5 @@
+//! A component's identity, and the checks on each stanza that it sends (contract V1 to V4).
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -7,36 +9,36 @@ use super::stanza_condition::StanzaCondition;
 use super::xml::{Span, Stanza, StanzaKind, final_dot, unescape_attribute};
 use super::{jid, simd};
 
-/// Whom a component may speak for, and what every stanza of it must hold (contract V1 to V4).
+/// The addresses that a component may send from, and the checks on its stanzas (contract V1 to V4).
 #[derive(Debug, Clone)]
 pub struct SenderRule {
-    /// The name that it registered.
+    /// The registered name.
     pub domain: Domain,
-    /// The name is a prefix of names under `hosts`.
+    /// Whether `domain` is a prefix under each of `hosts`.
     pub is_subdomain: bool,
-    /// The hosts that the router serves.
+    /// The served hosts.
     pub hosts: Arc<[Domain]>,
-    /// It may speak only for its own domain.
+    /// Whether `from` must be at the component's own domain.
     pub check_from: bool,
 }
 
-/// How a stanza without fault goes on.
+/// How a valid stanza is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Passage {
-    /// As it came.
+    /// Unchanged.
     AsItIs,
-    /// Written anew, since a domain in its addresses ends in a dot. Some programs do not read that: Whack's thread
-    /// ends over it, and others take the dot for a part of the name.
+    /// Rewritten to remove the trailing dot of a domain in its addresses. The dot kills Whack's
+    /// thread, and other libraries treat it as part of the name.
     WithoutDots,
 }
 
-/// What is wrong with one stanza. Its stream goes on.
+/// Why a stanza is rejected. The stream stays open.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct StanzaFault {
     /// The condition of the error reply.
     pub condition: StanzaCondition,
-    /// What exactly.
+    /// The text of the error reply.
     pub text: Cow<'static, str>,
 }
 
@@ -48,7 +50,7 @@ impl StanzaFault {
         }
     }
 
-    /// What is wrong with an element, whoever sends it.
+    /// Checks what does not depend on the sender: the element is a stanza and has no hazard.
     #[inline]
     pub(crate) fn of_form(stanza: &Stanza) -> Option<Self> {
         if stanza.kind == StanzaKind::Other {
@@ -59,7 +61,7 @@ impl StanzaFault {
         Some(Self::bad_request(stanza.hazard?.text()))
     }
 
-    /// The attribute `name` holds no JID, or none that all programs read alike.
+    /// The attribute `name` holds an invalid JID, or one that libraries disagree about.
     pub(super) fn invalid_jid(name: &str, error: JidError) -> Self {
         Self {
             condition: StanzaCondition::BadRequest,
@@ -69,7 +71,8 @@ impl StanzaFault {
 }
 
 impl SenderRule {
-    /// Any valid address will do: whether its domain is that of the sender is seen before.
+    /// The rule for a remote server: any valid address passes. The caller has already checked that
+    /// the sender's domain is authenticated.
     pub(crate) fn of_server() -> Self {
         Self {
             domain: Domain::nobody(),
@@ -79,18 +82,19 @@ impl SenderRule {
         }
     }
 
-    /// Checks the stanza that was found in `buffer`.
+    /// Checks a stanza in `buffer`.
     ///
     /// # Errors
     ///
-    /// With the first thing that is wrong with it. If it may be answered at all is not looked at.
+    /// The first fault found. The caller decides whether the stanza may be bounced.
     #[inline]
     pub fn check(&self, buffer: &[u8], stanza: &Stanza) -> Result<Passage, StanzaFault> {
         self.check_after(buffer, stanza, None)
     }
 
-    /// The same, given a stanza of `buffer` that has `passed` as it is. A burst often repeats an address: a room sends
-    /// one message to all occupants, and a history goes to one user.
+    /// Like [`Self::check`], but skips addresses equal to those of `passed`, an earlier stanza in
+    /// `buffer` that passed unchanged. Bursts often repeat an address: a room sends one message to
+    /// all occupants, and a history goes to one user.
     #[inline]
     pub(crate) fn check_after(
         &self,
@@ -139,7 +143,7 @@ impl SenderRule {
         Err(StanzaFault::bad_request(text))
     }
 
-    /// Tells if the component may speak for `domain`.
+    /// Whether the component may send from `domain`.
     fn is_own(&self, domain: &str) -> bool {
         if !self.is_subdomain {
             return domain == self.domain.as_str()
@@ -154,7 +158,7 @@ impl SenderRule {
     }
 }
 
-/// The parts of the JID in the attribute `name`.
+/// Validates the JID in the attribute `name` and returns its parts.
 fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage), StanzaFault> {
     if raw.iter().any(u8::is_ascii_control) {
         return Err(StanzaFault::bad_request(
@@ -179,7 +183,8 @@ fn check_address<'a>(name: &str, raw: &'a [u8]) -> Result<(JidParts<'a>, Passage
     Ok((parts, forwarding))
 }
 
-/// XPP3 truncates a character reference to 16 bits. Before the resource, `&#x20040;` would then forge a domain.
+/// XPP3 truncates a character reference to 16 bits. Before the resource, `&#x20040;` would then
+/// forge a domain.
 fn has_truncated_delimiter(raw: &[u8]) -> bool {
     let bare = raw.split(|byte| *byte == b'/').next().unwrap_or_default();
     let is_delimiter = |c: char| c > '\u{FFFF}' && matches!(u32::from(c) & 0xFFFF, 0x2F | 0x40);
@@ -197,8 +202,8 @@ fn check_to(buffer: &[u8], to: Option<Span>) -> Result<Passage, StanzaFault> {
     }
 }
 
-/// An iq needs an id and a type (RFC 6120 §8.2.3); message and presence may do without, and have types
-/// of their own (RFC 6121 §5.2.2, §4.7.1). tokio-xmpp 6 ends its stream over any other type.
+/// An iq needs an id and a type (RFC 6120 §8.2.3). For messages and presences the type is optional
+/// (RFC 6121 §5.2.2, §4.7.1). tokio-xmpp 6 closes its stream on an unknown type.
 pub(super) fn check_type(
     buffer: &[u8],
     stanza: &Stanza,
@@ -241,12 +246,12 @@ pub(super) fn check_type(
     }
 }
 
-/// Who is at the other end of an authenticated stream.
+/// The component on an authenticated stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Component {
-    /// The domain it serves; its prefix under every served host if `is_subdomain`.
+    /// The domain that it serves or, if `is_subdomain`, its prefix under every served host.
     pub domain: Domain,
-    /// Asked for with `is_subdomain="true"` on the stream header (contract R4).
+    /// Whether its stream header had `is_subdomain="true"` (contract R4).
     pub is_subdomain: bool,
     /// Connected through a listener with `hidden_components` (contract H2).
     pub hidden: bool,

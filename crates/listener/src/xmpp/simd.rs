@@ -1,4 +1,4 @@
-//! Tests on sixteen bytes at once, with the vector instructions that every x86-64 and arm64 processor has.
+//! Tests on sixteen bytes at once, with the SIMD instructions of every x86-64 and arm64 CPU.
 
 use std::ops::BitOr;
 
@@ -36,7 +36,7 @@ impl Lanes {
         Matches(self.0.simd_eq(splat(byte)))
     }
 
-    /// The bytes from `first` to `last`, which must be fewer than 256.
+    /// Matches the bytes in `first..=last`, a range of fewer than 256 values.
     #[inline(always)]
     pub(super) fn within(self, first: u8, last: u8) -> Matches {
         // The comparison is signed, so the range is moved to start at -128.
@@ -80,8 +80,8 @@ pub(super) struct Sequences {
 }
 
 impl Sequences {
-    /// Adds the bytes at offset `at`. `twos` and `threes` select first bytes, within C2..DF and E1..EC: after those,
-    /// all continuation bytes are valid.
+    /// Adds the bytes at offset `at`. `twos` and `threes` select first bytes, within C2..DF and
+    /// E1..EC: after those, all continuation bytes are valid.
     #[inline(always)]
     pub(super) fn add(&mut self, lanes: Lanes, at: usize, twos: Matches, threes: Matches) {
         self.twos |= u64::from(twos.bits()) << at;
@@ -98,7 +98,8 @@ impl Sequences {
     }
 }
 
-/// The first position from `at` on whose byte `stops` the search, or the end. `stops` must match a zero byte.
+/// The first position from `at` on whose byte `stops` the search, or the end. `stops` must match a
+/// zero byte.
 #[inline(always)]
 pub(super) fn find(bytes: &[u8], mut at: usize, stops: impl Fn(Lanes) -> Matches) -> usize {
     while let Some(lanes) = Lanes::load(bytes, at) {

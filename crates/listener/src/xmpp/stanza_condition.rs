@@ -36,7 +36,7 @@ impl StanzaCondition {
         self.properties().0
     }
 
-    /// Appends an `<error/>` that is in no stanza: without the code of old.
+    /// Appends an `<error/>` for use outside a stanza, without the legacy code.
     pub(crate) fn write_error(self, out: &mut BytesMut) {
         let (name, kind, _) = self.properties();
         let namespace = "urn:ietf:params:xml:ns:xmpp-stanzas";
@@ -46,8 +46,7 @@ impl StanzaCondition {
         );
     }
 
-    /// The name of its element, the error type that belongs to it (RFC 6120 §8.3.3), and the code that
-    /// was sent before there were conditions (XEP-0086).
+    /// The element name, the error type (RFC 6120 §8.3.3) and the legacy code (XEP-0086).
     pub(super) const fn properties(self) -> (&'static str, &'static str, u16) {
         match self {
             Self::BadRequest => ("bad-request", "modify", 400),

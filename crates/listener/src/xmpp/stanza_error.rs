@@ -1,3 +1,5 @@
+//! Builds the error replies with which stanzas are bounced (contract V5, V6).
+
 use std::fmt::Write;
 
 use bytes::{BufMut, BytesMut};
@@ -8,15 +10,13 @@ use super::stanza_condition::StanzaCondition;
 use super::xml;
 use super::xml::{MAX_VALUE, Span, Stanza, StanzaKind, declarations, escape, unescape_attribute};
 
-/// An error reply carries the original children, and the namespace declarations that they may
-/// need, while they are not longer than this, in bytes, and the stanza is not
-/// [hazardous](Stanza::is_hazardous).
+/// An error reply includes the original children and their namespace declarations if they fit in
+/// this many bytes and the stanza is not [hazardous](Stanza::is_hazardous).
 const MAX_PAYLOAD: usize = 4096;
 
 const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-stanzas";
 
-/// Tells if an error may be the answer to `stanza`: not if it is an error itself or the result of
-/// an iq (contract V5).
+/// Whether `stanza` may be bounced. Errors and iq results may not (contract V5).
 #[must_use]
 pub fn may_be_answered(buffer: &[u8], stanza: &Stanza) -> bool {
     let Some(raw) = stanza.kind_attribute else {
@@ -29,13 +29,11 @@ pub fn may_be_answered(buffer: &[u8], stanza: &Stanza) -> bool {
     }
 }
 
-/// Appends to `out` the error reply to the stanza of `buffer` (contract V6, RFC 6120 §8.3).
-/// Appends nothing and gives false if it must not be answered.
+/// Appends the error reply for `stanza` to `out` (contract V6, RFC 6120 §8.3). Appends nothing and
+/// returns false if the stanza must not be bounced.
 ///
-/// ### To ensure correctness
-///
-/// The stanza must be one that needs no [rewrite](xml::Framer::needs_rewrite), or the rewritten one: a
-/// prefix that is declared on its stream header would not be bound in the reply.
+/// The stanza must need no [rewrite](xml::Framer::needs_rewrite), or be the rewritten one: a prefix
+/// declared on its stream header would be unbound in the reply.
 pub fn error_reply(
     buffer: &[u8],
     stanza: &Stanza,
@@ -62,8 +60,8 @@ pub fn error_reply(
     true
 }
 
-/// Appends to `out` an error that replaces a discarded iq result or iq error, so that the requester stops waiting
-/// (contract V5). Appends nothing and returns false for any other stanza.
+/// Appends to `out` an error that replaces a discarded iq result or iq error, so that the requester
+/// stops waiting (contract V5). Appends nothing and returns false for any other stanza.
 pub fn error_in_place(
     buffer: &[u8],
     stanza: &Stanza,
@@ -89,8 +87,8 @@ pub fn error_in_place(
     true
 }
 
-/// Begins the start tag with a name, and with the declarations that the payload needs. Gives both,
-/// and true if the content namespace is the default within.
+/// Writes the start of the reply's tag: its name, and the declarations that the payload needs.
+/// Returns the name, the payload, and whether the content namespace is the default inside.
 fn name_and_payload<'a>(
     buffer: &'a [u8],
     stanza: &Stanza,
@@ -104,7 +102,7 @@ fn name_and_payload<'a>(
     let is_short = size + children.len() <= MAX_PAYLOAD;
     let keeps_children = is_safe && is_short && !has_error(children);
     out.put_u8(b'<');
-    // What is no stanza must not become one: its name goes with its namespace, however long.
+    // A non-stanza must not turn into a stanza, so it keeps its namespace, however long.
     if keeps_children || is_safe && stanza.kind == StanzaKind::Other {
         out.put_slice(name);
         for declaration in declarations {
@@ -114,7 +112,7 @@ fn name_and_payload<'a>(
         return (name, payload, inherits);
     }
     if stanza.kind == StanzaKind::Other {
-        // Nor may what is hazardous come back: that can be its name, or its namespace.
+        // The hazard may be in the name or the namespace, so neither is echoed.
         let name = b"unknown";
         out.put_slice(name);
         out.put_slice(b" xmlns=''");
@@ -126,7 +124,7 @@ fn name_and_payload<'a>(
     (name, b"", true)
 }
 
-/// What stands between the start tag and the end tag.
+/// The content between the start tag and the end tag.
 fn children<'a>(buffer: &'a [u8], stanza: &Stanza) -> &'a [u8] {
     let rest = Span {
         start: stanza.start_tag.end,
@@ -137,8 +135,7 @@ fn children<'a>(buffer: &'a [u8], stanza: &Stanza) -> &'a [u8] {
     &rest[..memrchr(b'<', rest).unwrap_or(0)]
 }
 
-/// Whether one of these elements is called `error`: beside the reply's own, a client could take it
-/// for the reason.
+/// Whether a direct child is named `error`. A client could mistake it for the reply's own error.
 fn has_error(children: &[u8]) -> bool {
     if memmem::find(children, b"error").is_none() {
         return false;
@@ -156,13 +153,13 @@ fn has_error(children: &[u8]) -> bool {
             Ok(Event::End(_)) => depth = depth.saturating_sub(1),
             Ok(Event::Eof) => return false,
             Ok(_) => {}
-            // What was framed is well-formed; if it were not, it had better not be sent back.
+            // Framed input is well-formed. If it were not, it should not be echoed.
             Err(_) => return true,
         }
     }
 }
 
-/// Puts an attribute with the value of another, as written and in the quotes it was written in.
+/// Writes the attribute `name` with a raw value from `buffer`, in its original quotes.
 fn put_attribute(name: &str, value: Option<Span>, buffer: &[u8], out: &mut BytesMut) {
     let Some(value) = value else {
         return;
@@ -177,7 +174,7 @@ fn put_attribute(name: &str, value: Option<Span>, buffer: &[u8], out: &mut Bytes
     let value = value.of(buffer);
     out.put_slice(value);
     if memchr(b'\r', value).is_some() {
-        // It means a space, and readers may end their stream over it unless a line feed follows.
+        // A lone carriage return means a space, and makes some parsers close their stream.
         let len = out.len();
         let written = &mut out[len - value.len()..];
         for at in 0..written.len() {
@@ -224,7 +221,7 @@ mod tests {
         found[0]
     }
 
-    /// The reply, framed again: it is always a whole stanza.
+    /// The reply, after checking that it frames as one whole stanza.
     fn reply(input: &str) -> Option<String> {
         let mut out = BytesMut::from("<before/>");
         let stanza = frame(input.as_bytes());
@@ -354,7 +351,7 @@ mod tests {
                 "{more}"
             );
         }
-        // No stanza, and not to become one.
+        // A non-stanza must not turn into a stanza.
         let response = reply("<x:iq xmlns:x='urn:x' x:from='c@c.example'/>").unwrap();
         assert!(response.starts_with("<unknown xmlns='' type='error'><error xmlns="));
         let response = reply("<iq id='a\rb\r\nc'/>").unwrap();

@@ -1,3 +1,5 @@
+//! Stream-level values: errors, the closing bytes, and stream ids.
+
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -5,13 +7,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::stream_condition::StreamCondition;
 use super::xml::escape;
 
-/// A stream error: its condition and a text for the person who reads the component's log.
+/// A stream error, with a text for whoever reads the component's log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{condition}: {text}")]
 pub struct StreamError {
-    /// What programs go by.
+    /// The machine-readable condition.
     pub condition: StreamCondition,
-    /// What that person reads.
+    /// The human-readable description.
     pub text: Cow<'static, str>,
 }
 
@@ -39,30 +41,30 @@ impl StreamError {
     }
 }
 
-/// What no XML 1.0 document may hold, and line breaks, which a log does not need.
+/// Characters that XML 1.0 forbids, and tabs and line breaks, which a log does not need.
 fn is_unprintable(character: char) -> bool {
     matches!(character, '\0'..='\u{1f}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// The last bytes of a stream (contract S3, S10).
+/// The bytes that close a stream (contract S3, S10).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Farewell {
-    /// The header if there was none yet, the error if there is one, `</stream:stream>`. Empty
-    /// before the stream began.
+    /// The stream header if none was sent yet, the error if any, and `</stream:stream>`. Empty if
+    /// the stream never started.
     pub bytes: Bytes,
     /// The error in `bytes`.
     pub error: Option<StreamError>,
 }
 
 impl Farewell {
-    /// Whether it is a stream error of `condition`.
+    /// Whether it carries a stream error with `condition`.
     pub(crate) fn is(&self, condition: StreamCondition) -> bool {
         self.error
             .as_ref()
             .is_some_and(|error| error.condition == condition)
     }
 
-    /// Whether it is a stream error that is the component's own doing.
+    /// Whether it carries a stream error that the component caused.
     pub(crate) fn is_fault(&self) -> bool {
         use StreamCondition::{Conflict, Reset, SystemShutdown};
         let error = self.error.as_ref();
@@ -70,16 +72,16 @@ impl Farewell {
     }
 }
 
-/// The id of a stream: 128 bits from the system's random source in hexadecimal (contract S2).
+/// A stream id: 128 bits from the system's random source, in hexadecimal (contract S2).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamId(pub(crate) String);
 
 impl StreamId {
-    /// A fresh id.
+    /// Generates an id.
     ///
     /// # Errors
     ///
-    /// When the system gives no randomness.
+    /// When the system's random source fails.
     pub fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes)?;

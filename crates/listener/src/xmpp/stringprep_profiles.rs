@@ -1,11 +1,10 @@
-//! How addresses are read by programs that prepare them as RFC 3920 said: nameprep (RFC 3491),
-//! nodeprep and resourceprep. RFC 7622 has replaced that, and most servers and libraries have not.
+//! Stringprep (RFC 3454), with which RFC 3920 prepared addresses. RFC 7622 replaced it, but most
+//! servers and libraries still use it.
 //!
-//! These programs know the characters of Unicode 3.2, and differ among themselves about what came
-//! later. Whatever they do not all read alike is an error here: an address must mean the same to
-//! everybody (contract G2). `docs/reference/limits.md` says which programs these are.
-//!
-//! Stringprep (RFC 3454) with unassigned code points allowed, as Prosody applies it to routed addresses.
+//! These libraries know Unicode 3.2 and disagree about later characters. [`nameprep`] (RFC 3491),
+//! [`nodeprep`] and [`resourceprep`] reject whatever they disagree about, because an address must
+//! mean the same to everybody (contract G2, `docs/reference/limits.md`). [`fold`] instead allows
+//! unassigned code points, as Prosody does for routed addresses.
 
 use std::borrow::Cow;
 
@@ -13,43 +12,43 @@ use stringprep::tables;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::{canonical_combining_class, compose};
 
-/// A character for which some programs do not read the text around it, or not like others.
+/// A character that makes some libraries reject the text, or prepare it differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unreadable(pub(crate) char);
 
 type PrepFn = fn(&str) -> Result<Cow<'_, str>, stringprep::Error>;
 
-/// Reads a domain as it is written. Labels in Punycode, and dots of other scripts, stay.
+/// Applies nameprep to a domain as written. Punycode labels and non-ASCII dots are kept.
 ///
 /// # Errors
 ///
-/// When not all read it, or not alike.
+/// When libraries reject the domain or disagree about it.
 pub(crate) fn nameprep(domain: &str) -> Result<Cow<'_, str>, Unreadable> {
     check_case(domain)?;
     read(domain, stringprep::nameprep)
 }
 
-/// Reads a localpart.
+/// Applies nodeprep to a localpart.
 ///
 /// # Errors
 ///
-/// When not all read it, or not alike.
+/// When libraries reject the localpart or disagree about it.
 pub(crate) fn nodeprep(local: &str) -> Result<Cow<'_, str>, Unreadable> {
     check_case(local)?;
     read(local, stringprep::nodeprep)
 }
 
-/// Reads a resourcepart. Nothing may be left of it.
+/// Applies resourceprep to a resourcepart. The result may be empty.
 ///
 /// # Errors
 ///
-/// When not all read it, or not alike.
+/// When libraries reject the resourcepart or disagree about it.
 pub(crate) fn resourceprep(resource: &str) -> Result<Cow<'_, str>, Unreadable> {
     read(resource, stringprep::resourceprep)
 }
 
-/// The first character of `name`, which is in lower case and normalised, that these programs drop
-/// or replace, so that they take the name for another: ß for ss, ς for σ, a joiner for nothing.
+/// The first character that stringprep libraries drop or replace in `name`, which is in lower case
+/// and normalised. For example, ß becomes ss, ς becomes σ, and a joiner is dropped.
 #[must_use]
 pub(crate) fn replaced(name: &str) -> Option<char> {
     let is_replaced =
@@ -69,16 +68,16 @@ fn read(text: &str, profile: PrepFn) -> Result<Cow<'_, str>, Unreadable> {
     }
 }
 
-/// Unassigned in Unicode 3.2, or read differently since.
+/// Whether `c` is unassigned in Unicode 3.2, or has been treated differently since.
 fn is_newer(c: char) -> bool {
     tables::unassigned_code_point(c)
-        // libidn for Java, with which Whack reads addresses, has no such characters at all.
+        // libidn for Java, which Whack uses, supports only the Basic Multilingual Plane.
         || c > '\u{FFFF}'
-        // Invisible letters, which IDNA has come to drop.
+        // Invisible letters, which current IDNA drops.
         || matches!(c, '\u{115F}' | '\u{1160}' | '\u{17B4}' | '\u{17B5}' | '\u{3164}' | '\u{FFA0}')
 }
 
-/// Capital letters whose small ones are newer are folded by some and not by others.
+/// Rejects capitals whose lower-case form is newer than Unicode 3.2. Only some libraries fold them.
 fn check_case(text: &str) -> Result<(), Unreadable> {
     let is_unsettled = |&c: &char| !c.is_ascii() && c.to_lowercase().any(is_newer);
     text.chars()
@@ -86,8 +85,8 @@ fn check_case(text: &str) -> Result<(), Unreadable> {
         .map_or(Ok(()), |c| Err(Unreadable(c)))
 }
 
-/// A character that libidn composes with one before it although marks stand between them: until its
-/// Corrigendum 5, Unicode could be read that way (Public Review Issue 29).
+/// A character that libidn composes with an earlier one across combining marks. Unicode allowed
+/// that reading until Corrigendum 5 (Public Review Issue 29).
 fn composed_across_marks(normalised: &str) -> Option<char> {
     let mut base = None;
     let mut has_marks = false;
@@ -105,8 +104,8 @@ fn composed_across_marks(normalised: &str) -> Option<char> {
     None
 }
 
-/// What `profile` has refused `text` for: a letter that is written from right to left, among others that
-/// are not; or else a character that it forbids.
+/// The character to blame when `profile` rejects `text`: a right-to-left letter if there is one, or
+/// else a prohibited character.
 fn culprit(text: &str, profile: PrepFn) -> char {
     let rtl = text.chars().find(|&c| tables::bidi_r_or_al(c));
     let is_forbidden = |c: &char| profile(c.encode_utf8(&mut [0; 4])).is_err();
@@ -114,8 +113,8 @@ fn culprit(text: &str, profile: PrepFn) -> char {
     culprit.unwrap_or(char::REPLACEMENT_CHARACTER)
 }
 
-/// Maps and normalises `text`, so that equivalent spellings are equal. Characters newer than Unicode 3.2 stay
-/// unchanged: servers treat `ᵃdmin` and `admin` as two accounts.
+/// Maps and normalises `text`, so that equivalent spellings are equal. Characters newer than
+/// Unicode 3.2 stay unchanged: servers treat `ᵃdmin` and `admin` as two accounts.
 pub(crate) fn fold(text: &str, ignore_case: bool) -> String {
     let mut folded = String::with_capacity(text.len());
     for run in text.split_inclusive(tables::unassigned_code_point) {
@@ -146,7 +145,8 @@ pub(super) fn is_prohibited(c: char) -> bool {
         || tables::tagging_character(c)
 }
 
-/// RFC 3454 §6: right-to-left text starts and ends with a right-to-left letter and has no left-to-right letter.
+/// RFC 3454 §6: right-to-left text starts and ends with a right-to-left letter and has no
+/// left-to-right letter.
 pub(super) fn is_valid_bidi(text: &str) -> bool {
     !text.contains(tables::bidi_r_or_al)
         || text.starts_with(tables::bidi_r_or_al)

@@ -1,3 +1,5 @@
+//! A small DOM, for the few elements that are interpreted and not just routed.
+
 use std::sync::Arc;
 
 use quick_xml::events::{BytesStart, Event};
@@ -6,19 +8,21 @@ use quick_xml::{Reader, XmlVersion};
 
 use super::bidi::escape_bidi;
 
-/// A lookup takes time in proportion to this. The framer allows 128 in a stanza and 64 on its stream header.
+/// Bounds the cost of a prefix lookup. The framer allows 128 in a stanza and 64 on its stream
+/// header.
 const MAX_PREFIXES: usize = 256;
 
-/// A parsed element with its descendants. Reading one takes time and memory in proportion to its length.
+/// A parsed element with its descendants. Reading one takes time and memory in proportion to its
+/// length.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tree {
     name: Box<str>,
-    /// Empty: that of the stream. All elements that use one declaration share its text.
+    /// Empty for the stream's namespace. Elements that use the same declaration share the text.
     namespace: Arc<str>,
     attributes: Box<[(Box<str>, Box<str>)]>,
-    /// Its text, references resolved, CDATA sections included, without that of its children.
+    /// Its own text, including CDATA sections, with references resolved.
     pub text: String,
-    /// What it contains besides.
+    /// Its child elements.
     pub children: Vec<Self>,
 }
 
@@ -144,7 +148,7 @@ impl Tree {
         &self.name
     }
 
-    /// Its namespace; empty: that of the stream.
+    /// Its namespace, or an empty string for that of the stream.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
@@ -166,7 +170,8 @@ impl Tree {
         self.children.iter().find(|child| child.is(name, namespace))
     }
 
-    /// The condition and the text of an error, or of the one in a stanza, for people. What the other side says is cut.
+    /// The condition and text of an error element, or of the error in a stanza, truncated and safe
+    /// to log.
     pub fn error_words(&self) -> String {
         const MAX_CHARS: usize = 200;
         let error = self.child("error", "").unwrap_or(self);
@@ -180,7 +185,7 @@ impl Tree {
             Some(text) => format!("{condition}: {text}"),
             None => condition.to_owned(),
         };
-        // They go into log lines.
+        // The text is peer-controlled and goes into log lines.
         let plain = summary
             .chars()
             .map(|it| if it.is_control() { ' ' } else { it });

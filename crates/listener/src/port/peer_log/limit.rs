@@ -1,13 +1,14 @@
+//! Rate limit for one kind of log event.
+
 use std::fmt::{self, Write};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time in which a bounded number of lines is written, and then at most one summary.
+/// The length of one rate-limit window.
 pub(super) const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Bounds the lines that log one kind of event: however often it happens, no more than `burst`
-/// lines and one summary of the rest per [`INTERVAL`].
+/// Limits one kind of event to `burst` lines and one summary of the rest per [`INTERVAL`].
 #[derive(Debug)]
 pub(super) struct EventLimit {
     burst: u32,
@@ -15,15 +16,15 @@ pub(super) struct EventLimit {
     lines: u32,
     started: Option<Instant>,
     suppressed: u64,
-    /// The last event that was suppressed; its memory is reused.
+    /// The last suppressed event. The allocation is reused.
     example: String,
 }
 
-/// Events without a line of their own.
+/// A summary of suppressed events.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Suppressed {
     pub(super) count: u64,
-    /// The last of them.
+    /// The last one.
     pub(super) example: String,
 }
 
@@ -41,7 +42,7 @@ impl EventLimit {
         }
     }
 
-    /// Whether `event` gets a line now. If not, a summary will count it.
+    /// Whether to log `event` now. Otherwise it is counted for the summary.
     pub(super) fn admit(&mut self, now: Instant, event: &impl fmt::Display) -> bool {
         if self.is_over(now) {
             self.started = Some(now);
@@ -53,17 +54,17 @@ impl EventLimit {
         }
         self.suppressed += 1;
         self.example.clear();
-        // Into a string that cannot fail.
+        // Writing to a string cannot fail.
         let _ = write!(self.example, "{event}");
         false
     }
 
-    /// What has been suppressed, once the interval is over.
+    /// Takes the summary if the interval is over.
     pub(super) fn summary(&mut self, now: Instant) -> Option<Suppressed> {
         self.is_over(now).then(|| self.take()).flatten()
     }
 
-    /// What has been suppressed so far.
+    /// Takes the summary regardless of the interval.
     pub(super) fn take(&mut self) -> Option<Suppressed> {
         let count = std::mem::take(&mut self.suppressed);
         let example = std::mem::take(&mut self.example);

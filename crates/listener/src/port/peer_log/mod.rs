@@ -1,5 +1,4 @@
-//! What operators are told about the connections of a listener: enough to see what is going on, and
-//! no more than a disk can take, whatever peers do.
+//! The connection log of a listener. It is rate-limited, so that peers cannot fill the disk.
 
 mod limit;
 
@@ -16,35 +15,36 @@ use self::limit::{EventLimit, INTERVAL};
 use crate::guard::Printable;
 use crate::xmpp::Domain;
 
-/// Lines per kind and interval about what goes wrong.
+/// Lines per kind and interval for failures.
 const FAULT_BURST: u32 = 3;
-/// Lines per kind and interval about components that come and go: all of a usual deployment.
+/// Lines per kind and interval for connects and disconnects: enough for all components of a typical
+/// deployment.
 const ROUTINE_BURST: u32 = 50;
 
-/// Kinds of events, each with a limit of its own: a flood of one hides no other.
+/// The kinds of events. Each has its own limit, so that a flood of one cannot hide another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray)]
 pub(crate) enum EventKind {
-    /// A component is registered.
+    /// A component has registered.
     Connected,
-    /// A registered component is gone.
+    /// A registered component has disconnected.
     Disconnected,
-    /// The stream of a registered component was ended for an error of the component's.
+    /// A registered component's stream was closed because of its own error.
     StreamFailed,
-    /// A registered component took nothing for too long, and was given up.
+    /// A registered component did not read for too long and was disconnected.
     Stuck,
     /// A secret was wrong.
     HandshakeFailed,
-    /// The header of the PROXY protocol is missing or malformed.
+    /// The PROXY protocol header is missing or malformed.
     ProxyRefused,
-    /// A stream was ended with an error before it was open.
+    /// A stream was closed with an error during negotiation.
     StreamRefused,
-    /// A negotiation was not over in time.
+    /// Negotiation timed out.
     TimedOut,
-    /// Another server has proven its first domain.
+    /// A remote server has authenticated its first domain.
     ServerConnected,
-    /// One that had is gone.
+    /// An authenticated server has disconnected.
     ServerDisconnected,
-    /// One has proven nothing, or a domain was not let in.
+    /// A server failed to authenticate, or one of its domains was refused.
     ServerRefused,
 }
 
@@ -52,11 +52,11 @@ pub(crate) enum EventKind {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Event<'a> {
     pub(crate) kind: EventKind,
-    /// Where the connection comes from: what a proxy says, if there is one to believe.
+    /// The remote address, taken from the PROXY header if the listener uses one.
     pub(crate) peer: SocketAddr,
-    /// The component, or the name that somebody asks for.
+    /// The component's domain, or the one requested.
     pub(crate) domain: Option<&'a Domain>,
-    /// Why. A peer may have had a say in it.
+    /// May contain peer-controlled text.
     pub(crate) reason: &'a str,
 }
 
@@ -103,8 +103,8 @@ impl EventKind {
         }
     }
 
-    /// Whether an operator may have to do something about it: all but the usual coming and going.
-    /// MongooseIM's default `loglevel` shows warnings alone.
+    /// Whether the event may need an operator's attention. MongooseIM's default `loglevel` shows
+    /// only warnings.
     const fn is_warning(self) -> bool {
         !self.is_routine()
     }
@@ -137,7 +137,7 @@ impl Event<'_> {
     }
 }
 
-/// As in a summary.
+/// The form used in a summary.
 impl fmt::Display for Event<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "peer={}", self.peer)?;
@@ -154,7 +154,6 @@ impl fmt::Display for Event<'_> {
 // === impl PeerLog ===
 
 impl PeerLog {
-    /// The log of the listener at `listener`.
     pub(crate) fn new(listener: SocketAddr) -> Self {
         Self {
             listener,
@@ -191,7 +190,7 @@ impl PeerLog {
         }
     }
 
-    /// Logs every summary: nothing follows.
+    /// Logs all pending summaries, when the listener stops.
     pub(crate) fn finish(&self) {
         self.log_summaries(EventLimit::take);
     }

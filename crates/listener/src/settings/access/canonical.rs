@@ -1,9 +1,10 @@
-//! The text by which nodes compare access rules. Released nodes compare its digest, so its form must not change.
+//! The text by which nodes compare access rules. Released nodes compare its digest, so its form
+//! must not change.
 
 use super::{AccessClass, AccessClause, AccessPattern, AccessRule, AccessScope, JidPart, PartTest};
 
 impl AccessRule {
-    /// A text that is equal for equal rules, in every release.
+    /// A text that is the same for equal rules in every release.
     #[must_use]
     pub fn canonical_text(&self) -> String {
         format!("AccessRule {{ clauses: {} }}", list(&self.clauses, clause))

@@ -1,4 +1,4 @@
-//! Shell patterns as MongooseIM has them.
+//! Matches one part of a JID against a value, a regular expression or a MongooseIM glob.
 
 use std::iter;
 use std::iter::Peekable;
@@ -22,12 +22,12 @@ pub enum JidPart {
     Resource,
 }
 
-/// What one part of a JID, prepared, must be. A part that is missing counts as empty.
+/// A condition on one prepared part of a JID. A missing part counts as empty.
 #[derive(Debug, Clone)]
 pub enum PartTest {
-    /// The same as this, which is prepared too.
+    /// The part equals this prepared value.
     Is(Box<str>),
-    /// Somewhere in it the expression matches.
+    /// The expression matches anywhere in the part.
     Regexp(Regex),
 }
 
@@ -51,11 +51,12 @@ impl JidPart {
 // === impl PartTest ===
 
 impl PartTest {
-    /// `part` is `value`, however either is spelt. An empty value asks for a JID without that part.
+    /// Matches if `part` equals `value` after preparation. An empty value matches a JID without
+    /// that part.
     ///
     /// # Errors
     ///
-    /// When no JID has `value` for that part.
+    /// When `value` is not valid for that part.
     pub fn is(part: JidPart, value: &str) -> Result<Self, JidError> {
         let prepared = match part {
             JidPart::User | JidPart::Resource if value.is_empty() => Box::default(),
@@ -73,21 +74,20 @@ impl PartTest {
         Ok(Self::Is(prepared))
     }
 
-    /// A regular expression, taken as it is: against localparts and domains, which are in lower
-    /// case when they are prepared, one with capitals matches nothing. Not anchored.
+    /// Matches an unanchored regular expression. The expression is not folded, so capitals never
+    /// match a localpart or domain, which are prepared to lower case.
     ///
     /// # Errors
     ///
-    /// When it is malformed, too large, or uses what only backtracking engines have:
-    /// back-references, look-around.
+    /// When it is malformed or too large, or uses back-references or look-around.
     pub fn regexp(expression: &str) -> Result<Self, RegexpError> {
         Regex::new(expression)
             .map(Self::Regexp)
             .map_err(|error| RegexpError(one_line_message(&error)))
     }
 
-    /// A shell pattern for `part`: `*` any text, `?` any character, `[a-z]` and `[!a-z]` one
-    /// character of a set, all else itself. The pattern is folded like the part.
+    /// Matches a glob: `*` is any text, `?` any character, and `[a-z]` or `[!a-z]` one character of
+    /// a set. Everything else is literal. The pattern is folded like `part`.
     ///
     /// # Errors
     ///
@@ -109,7 +109,7 @@ impl PartTest {
 }
 
 impl PartialEq for PartTest {
-    /// Equal if they were written the same.
+    /// Compares the source text of expressions.
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Is(a), Self::Is(b)) => a == b,
@@ -121,7 +121,7 @@ impl PartialEq for PartTest {
 
 impl Eq for PartTest {}
 
-/// What is wrong, without the picture of where that syntax errors come with.
+/// The error message, without the diagram that marks the position.
 fn one_line_message(error: &regex::Error) -> String {
     let message = error.to_string();
     let last = message.lines().last().unwrap_or_default();
@@ -133,7 +133,7 @@ fn is_precis_local(value: &str) -> bool {
         .is_ok_and(|local| !local.contains(['"', '&', '\'', '/', ':', '<', '>', '@']))
 }
 
-/// The regular expression that matches what `pattern` does: all of a text. `fold` prepares its literal text.
+/// Translates a glob to an anchored regular expression. `fold` prepares its literal text.
 fn glob_to_regex(pattern: &str, fold: fn(&str) -> String) -> String {
     let mut expression = "(?s)^".to_owned();
     let mut rest = pattern.chars().peekable();
@@ -153,8 +153,8 @@ fn glob_to_regex(pattern: &str, fold: fn(&str) -> String) -> String {
     expression
 }
 
-/// Adds a set, which is read from behind its `[` to its `]`. One that is not closed stays so, which is an
-/// error in either syntax.
+/// Translates a set, from after its `[` to its `]`. An unclosed set stays unclosed, which is an
+/// error in both syntaxes.
 fn push_set(rest: &mut Peekable<Chars<'_>>, fold: fn(&str) -> String, expression: &mut String) {
     let start = expression.len();
     // Members that fold to several characters, such as ß.

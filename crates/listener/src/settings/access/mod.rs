@@ -1,5 +1,5 @@
-//! Who may send to the components of a listener (contract L2): MongooseIM's access rules and
-//! classes, decided without I/O.
+//! MongooseIM's access rules and classes, which decide who may send to the components of a listener
+//! (contract L2).
 
 mod canonical;
 mod matcher;
@@ -13,8 +13,8 @@ use crate::xmpp::{Domain, jid};
 
 pub use matcher::{JidPart, PartTest, RegexpError};
 
-/// A rule of `[access]`: clauses in order, the first whose class the sender belongs to decides. If
-/// none does, the sender is denied.
+/// A rule of `[access]`. The first clause whose class contains the sender decides. If none does,
+/// the sender is denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessRule {
     clauses: Vec<AccessClause>,
@@ -23,18 +23,18 @@ pub struct AccessRule {
 /// One clause of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessClause {
-    /// Whom it is about.
+    /// The senders that the clause applies to.
     pub class: AccessClass,
-    /// What it says about them.
+    /// The decision for those senders.
     pub decision: Decision,
 }
 
-/// What a rule says about a sender.
+/// The result of a rule for one sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Decision {
-    /// What it sends is delivered.
+    /// Its stanzas are delivered.
     Allow,
-    /// What it sends is answered with `not-allowed`.
+    /// Its stanzas are bounced with `not-allowed`.
     Deny,
 }
 
@@ -62,7 +62,7 @@ impl AccessRule {
         Self::new(Vec::new())
     }
 
-    /// True if the rule allows everybody, whoever asks: no stanza need be looked at.
+    /// Whether the rule allows every sender, so that stanzas need no check.
     #[must_use]
     pub fn admits_all(&self) -> bool {
         let first = self.clauses.first();
@@ -71,8 +71,7 @@ impl AccessRule {
         })
     }
 
-    /// What the rule says about the sender whose JID is `from`, the value of an attribute as
-    /// written. What is no JID is denied.
+    /// Evaluates the rule for `from`, the raw attribute value. An invalid JID is denied.
     #[must_use]
     pub fn decide(&self, from: &[u8]) -> Decision {
         let parts = jid::split(from);
@@ -101,7 +100,7 @@ pub enum AccessClass {
     All,
     /// The built-in class `none`.
     None,
-    /// Whoever matches one of the patterns.
+    /// JIDs that match any of the patterns.
     Patterns(Arc<[AccessPattern]>),
 }
 
@@ -112,13 +111,13 @@ pub struct AccessPattern {
     pub(super) tests: Vec<(JidPart, PartTest)>,
 }
 
-/// What the option `match` of a pattern says.
+/// The `match` option of a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessScope {
-    /// `all`, and `current_domain` too: MongooseIM checks the rule of a component listener with the
-    /// sender's own domain as the current one, so that every sender is in it.
+    /// `all` or `current_domain`. MongooseIM evaluates a component listener's rule with the
+    /// sender's domain as the current one, so both match every sender.
     All,
-    /// `any_hosted_domain`: senders at one of these, the router's own domains (`general.hosts`).
+    /// `any_hosted_domain`: senders at one of the served hosts (`general.hosts`).
     Hosted(Arc<[Domain]>),
     /// `none`
     None,
@@ -127,7 +126,6 @@ pub enum AccessScope {
 // === impl AccessClass ===
 
 impl AccessClass {
-    /// Whether `jid` belongs to it.
     pub(super) fn contains(&self, jid: &PreparedJid<'_>) -> bool {
         match self {
             Self::All => true,
@@ -140,7 +138,7 @@ impl AccessClass {
 // === impl AccessPattern ===
 
 impl AccessPattern {
-    /// What matches if all of `tests` do, within `scope`.
+    /// A pattern that matches JIDs in `scope` that pass all `tests`.
     #[must_use]
     pub fn new(scope: AccessScope, tests: Vec<(JidPart, PartTest)>) -> Self {
         Self { scope, tests }

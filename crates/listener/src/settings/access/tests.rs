@@ -23,7 +23,7 @@ fn clause(class: AccessClass, decision: Decision) -> AccessClause {
     AccessClause { class, decision }
 }
 
-/// Checks that a class of one pattern has `members` and no `others`.
+/// Checks that a class of one pattern contains all `members` and none of the `others`.
 fn assert_class(scope: AccessScope, tests: Vec<(JidPart, PartTest)>, members: &str, others: &str) {
     let shown = format!("{tests:?}");
     let rule = AccessRule::new(vec![clause(class(scope, tests), Decision::Allow)]);
@@ -174,7 +174,7 @@ fn contract_l2_values_are_compared_prepared_and_regular_expressions_are_not_alte
         "a.example/alice",
     );
 
-    // Prepared senders are in lower case: only the expression's own capitals are left.
+    // Senders are prepared to lower case, so capitals in an expression never match.
     assert_class(
         All,
         vec![regexp(User, "Ali")],

@@ -1,54 +1,56 @@
+//! The order in which pending handshakes get a worker: by priority, then round-robin by source.
+
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use crate::guard::SourceNetwork;
 
-/// Where so many wait, sources or those of one source, the newest goes first: whoever has waited for
-/// long has given up by the time that he would be served, and so would everybody after him.
+/// Above this many waiting sources, or handshakes of one source, the newest is served first. Under
+/// overload the oldest client has timed out before it is served, so FIFO would serve nobody.
 const LIFO_THRESHOLD: usize = 32;
-/// Greetings that are remembered, at least; twice as many at most.
+/// The replay filter remembers at least this many hellos, and at most twice as many.
 const REPLAY_WINDOW: usize = 16 * 1024;
-/// Waiting ones beyond which those who have given up are looked for.
+/// Queue length from which cancelled entries are pruned.
 const MIN_PRUNE_LEN: usize = 1024;
 
-/// The random number with which a `ClientHello` begins (RFC 8446 §4.1.2). No client sends one twice.
+/// The random value of a `ClientHello` (RFC 8446 §4.1.2). An honest client never repeats one.
 pub(super) type ClientRandom = [u8; 32];
 
-/// What somebody asks for, in the order in which it is done.
+/// The priority of a handshake step, highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HandshakePriority {
-    /// To end a handshake for which the dear part has been done.
+    /// Finishes a handshake whose expensive signature is already made.
     Finish,
-    /// To begin one.
+    /// Starts a handshake.
     Hello,
-    /// To begin one with what was recorded and is played again.
+    /// Starts a handshake with a replayed `ClientHello`.
     Replay,
 }
 
-/// Who waits for work to be done, and in which order. Sites take turns, and so do the sources of each: one that asks
-/// for much waits for it itself (contract G3).
+/// Pending work, served round-robin by site (/48) and then by source (/64), so that a source that
+/// floods delays only itself (contract G3).
 pub(super) struct FairQueue<T> {
-    /// By [`HandshakePriority`].
+    /// Indexed by [`HandshakePriority`].
     by_priority: [NetworkQueues<48, NetworkQueues<64, VecDeque<T>>>; 3],
     waiting: usize,
-    /// Prune when so many wait.
+    /// The length at which to prune next.
     prune_at: usize,
 }
 
-/// The greetings that have been seen lately.
+/// The recently seen `ClientHello` randoms, in two generations.
 #[derive(Default)]
 pub(super) struct ReplayFilter {
     current: HashSet<ClientRandom>,
     previous: HashSet<ClientRandom>,
 }
 
-/// Lines of those who wait, one for each network of so many bits.
+/// One subqueue per network with a prefix of `BITS`, served round-robin.
 struct NetworkQueues<const BITS: u32, L> {
-    /// Each network that waits, once.
+    /// Each network with pending work, once.
     order: VecDeque<SourceNetwork>,
     waiting: HashMap<SourceNetwork, L>,
 }
 
-/// Who waits behind each other.
+/// One level of the nested queue.
 trait Subqueue: Default {
     type Work;
 
@@ -56,7 +58,7 @@ trait Subqueue: Default {
 
     fn pop(&mut self) -> Option<Self::Work>;
 
-    /// Forgets what is given up, and says how much is left.
+    /// Removes cancelled work and returns the remaining length.
     fn prune(&mut self, is_cancelled: &impl Fn(&Self::Work) -> bool) -> usize;
 
     fn is_empty(&self) -> bool;
@@ -75,8 +77,8 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// Queues `work` of `source`. Work of which `is_cancelled` says so is forgotten now and then, so
-    /// that no more is kept than twice what is waited for.
+    /// Queues `work` for `source`. Cancelled work is pruned periodically, which bounds the queue to
+    /// twice the live entries.
     pub(super) fn push(
         &mut self,
         source: SourceNetwork,
@@ -96,7 +98,7 @@ impl<T> FairQueue<T> {
         self.by_priority[priority as usize].push(source, work);
     }
 
-    /// What is to be done next.
+    /// Takes the next work item.
     pub(super) fn pop(&mut self) -> Option<T> {
         let work = self.by_priority.iter_mut().find_map(Subqueue::pop)?;
         self.waiting -= 1;
@@ -107,7 +109,7 @@ impl<T> FairQueue<T> {
 // === impl ReplayFilter ===
 
 impl ReplayFilter {
-    /// Takes note of `random`, and says what it begins.
+    /// Records `random` and returns the priority of its handshake.
     pub(super) fn classify(&mut self, random: ClientRandom) -> HandshakePriority {
         if self.current.len() >= REPLAY_WINDOW {
             self.previous = std::mem::take(&mut self.current);
@@ -149,7 +151,7 @@ impl<const BITS: u32, L: Subqueue> Subqueue for NetworkQueues<BITS, L> {
         let work = waiting.pop();
         match (waiting.is_empty(), is_lifo) {
             (true, _) => drop(self.waiting.remove(&network)),
-            // Behind everybody else, seen from where the next one is taken.
+            // Requeue at the end opposite to the one that is served.
             (false, true) => self.order.push_front(network),
             (false, false) => self.order.push_back(network),
         }
@@ -255,7 +257,7 @@ mod tests {
         }
         assert_eq!(queue.pop(), Some(999));
         let left = all(&mut queue);
-        // Everybody comes to his turn, and in order once there are few.
+        // Every entry is served, in FIFO order once the queue is short.
         assert_eq!(left.len(), 999);
         assert!(left.ends_with(&[30, 31]), "{left:?}");
     }
@@ -287,7 +289,7 @@ mod tests {
         queue.push(from(0), replays.classify([8; 32]), 10, |_| false);
         queue.push(from(0), HandshakePriority::Finish, 11, |_| false);
         assert_eq!([(); 4].map(|()| queue.pop()), [11, 0, 10, 1].map(Some));
-        // Whoever makes us forget has sent many others.
+        // The filter forgets a hello only after many others.
         for number in 0..10 * REPLAY_WINDOW as u64 {
             let mut random = [0; 32];
             random[..8].copy_from_slice(&number.to_be_bytes());
@@ -300,7 +302,7 @@ mod tests {
     fn contract_g3_cancelled_work_is_pruned() {
         let mut queue = FairQueue::default();
         for work in 0..100_000_usize {
-            // All but one of a thousand.
+            // All but one in a thousand are cancelled.
             let cancelled = |work: &usize| !work.is_multiple_of(1000);
             let priority = [
                 HandshakePriority::Finish,

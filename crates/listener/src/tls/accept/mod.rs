@@ -1,3 +1,6 @@
+//! The server side of a TLS handshake. I/O stays on the runtime, and the cryptography runs on a
+//! low-priority `pool`, in the order of `fair_queue`.
+
 mod fair_queue;
 mod pool;
 
@@ -16,19 +19,20 @@ use super::provider;
 use crate::guard::SourceNetwork;
 use fair_queue::{ClientRandom, HandshakePriority};
 
-/// Bytes that are read at once.
+/// Maximum number of unprocessed input bytes.
 const MAX_INPUT: usize = 4096;
-/// Where the random number of a `ClientHello` is: behind the header of the record, that of the
-/// message, and a version (RFC 8446 §5.1, §4, §4.1.2).
+/// The position of a `ClientHello`'s random: after the record header, the message header and the
+/// version (RFC 8446 §5.1, §4, §4.1.2).
 const RANDOM_RANGE: std::ops::Range<usize> = 11..43;
 
-/// Negotiates TLS with a client at `source`, as [`TlsAcceptor`] does, but leaves the threads of the
-/// runtime alone: what costs processor time is done elsewhere, a little at a time, in fair turns
-/// between sources (contract G3). Nothing bounds how long that takes: the caller does.
+/// Performs the TLS handshake with a client at `source`, like [`TlsAcceptor`].
+///
+/// The CPU-intensive steps run outside the runtime, scheduled fairly between sources (contract G3).
+/// The caller must apply a timeout.
 ///
 /// # Errors
 ///
-/// Why it failed, as tokio-rustls says it, and `io`, on which TLS has said so too.
+/// The error as tokio-rustls would report it, and `io`, on which any alert has been sent.
 pub async fn accept<IO>(
     config: &Arc<ServerConfig>,
     source: IpAddr,
@@ -40,7 +44,7 @@ where
     let result = handshake(config, source.into(), &mut io).await;
     match result {
         Ok(session) => {
-            // It has nothing left to negotiate: tokio-rustls takes it as it is.
+            // The handshake is complete, so tokio-rustls only wraps the session.
             let accepting =
                 TlsAcceptor::from(Arc::clone(config)).accept_with(io, |fresh| *fresh = *session);
             accepting.into_fallible().await
@@ -62,10 +66,10 @@ where
     let mut session = Box::new(session);
     let mut input = BytesMut::with_capacity(MAX_INPUT);
     read(io, &mut input).await?;
-    // Whoever does not greet in one piece, as everybody does, comes last as well.
+    // Real clients send the hello in one piece. A fragmented one gets the lowest priority.
     let hello_priority = random(&input).map_or(HandshakePriority::Replay, pool::classify_hello);
     let mut records = RecordScanner::default();
-    // What was sent behind the handshake and has arrived with it is processed with it.
+    // Also process data that arrived together with the end of the handshake.
     while session.is_handshaking() || !input.is_empty() {
         if input.is_empty() {
             read(io, &mut input).await?;
@@ -73,7 +77,7 @@ where
         let taken = session.read_tls(&mut &*input)?;
         let has_record_end = records.scan(&input.split_to(taken));
         let priority = match is_signed(&session) {
-            // Whoever sends the end byte by byte asks for no work with each.
+            // Wait for a whole record, so that a client cannot cause one job per byte.
             true if !has_record_end => continue,
             true => HandshakePriority::Finish,
             false => hello_priority,
@@ -83,8 +87,8 @@ where
             tokio::select! {
                 biased;
                 processed = &mut processing => break processed,
-                // No signature is made for a client that has left. It may do so later on: once it
-                // has finished, it may have sent all that it has to say.
+                // Detect a disconnect, so that no signature is made for a client that has left. In
+                // the last step EOF is legitimate: the client may have sent all its data.
                 more = read(io, &mut input), if priority != HandshakePriority::Finish && input.len() < MAX_INPUT => more?,
             }
         };
@@ -97,17 +101,17 @@ where
     Ok(session)
 }
 
-/// Tells where TLS records end (RFC 8446 §5.1).
+/// Finds the ends of TLS records (RFC 8446 §5.1).
 #[derive(Debug, Default)]
 struct RecordScanner {
-    /// Bytes of the current one that have arrived.
+    /// Bytes of the current record seen so far.
     arrived: usize,
-    /// Bytes that it has behind its header.
+    /// Its payload length.
     length: usize,
 }
 
 impl RecordScanner {
-    /// Whether one ends in `bytes`, which follow those of the call before.
+    /// Consumes the next `bytes` of input. Returns whether a record ends in them.
     fn scan(&mut self, bytes: &[u8]) -> bool {
         const HEADER: usize = 5;
         let mut has_end = false;
@@ -125,8 +129,8 @@ impl RecordScanner {
     }
 }
 
-/// Whether this side has proved who it is, which is the dear part. It has not when it has only asked
-/// for another greeting (RFC 8446 §4.1.4).
+/// Whether the server has made its signature, the expensive step. It has not if it only sent a
+/// `HelloRetryRequest` (RFC 8446 §4.1.4).
 fn is_signed(session: &ServerConnection) -> bool {
     match session.protocol_version() {
         Some(ProtocolVersion::TLSv1_3) => session.negotiated_key_exchange_group().is_some(),
@@ -134,7 +138,7 @@ fn is_signed(session: &ServerConnection) -> bool {
     }
 }
 
-/// Reads some more, but no more than [`MAX_INPUT`] bytes that are not looked at.
+/// Reads more input, up to [`MAX_INPUT`] unprocessed bytes.
 async fn read(io: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> io::Result<()> {
     let left = MAX_INPUT.saturating_sub(input.len());
     match io.read_buf(&mut input.limit(left)).await? {
@@ -143,7 +147,7 @@ async fn read(io: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> io::Re
     }
 }
 
-/// Writes what `session` has to say: its part of the handshake, or why there is none.
+/// Writes the session's pending output: handshake messages or an alert.
 async fn write(
     io: &mut (impl AsyncWrite + Unpin),
     session: &mut ServerConnection,
@@ -156,7 +160,7 @@ async fn write(
     io.flush().await
 }
 
-/// The random number of the `ClientHello` that `input` begins with.
+/// The random of the `ClientHello` at the start of `input`.
 fn random(input: &[u8]) -> Option<ClientRandom> {
     input.get(RANDOM_RANGE)?.try_into().ok()
 }

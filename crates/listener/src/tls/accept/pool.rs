@@ -1,3 +1,5 @@
+//! The low-priority thread pool that processes incoming TLS handshakes.
+
 use std::num::NonZero;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, LazyLock, mpsc};
@@ -11,51 +13,50 @@ use tokio_rustls::rustls::ServerConnection;
 use super::fair_queue::{ClientRandom, FairQueue, HandshakePriority, ReplayFilter};
 use crate::guard::SourceNetwork;
 
-/// How much less the threads get than those that route, where both want the processor
-/// (setpriority(2)): about a tenth.
+/// The workers' nice value (setpriority(2)). Under contention they get about a tenth of the CPU
+/// time of a routing thread.
 #[cfg(target_os = "linux")]
 const NICE: i32 = 10;
 
-/// Where the dear part of every TLS handshake of the process is done: by few threads, of low
-/// priority, in fair turns. A signature by an RSA key of 4096 bits takes milliseconds, and anybody
-/// can ask for one with a few hundred bytes.
+/// One pool for the whole process. An RSA-4096 signature takes milliseconds, and any client can
+/// request one with a few hundred bytes.
 static POOL: LazyLock<HandshakePool> = LazyLock::new(HandshakePool::start);
 
 struct HandshakePool {
-    /// For threads of the runtime alone. One of low priority that held the lock when it has to give
-    /// way would hold up all the others.
+    /// Locked only by runtime threads. A low-priority worker that was preempted with the lock would
+    /// block them all.
     scheduler: Mutex<Scheduler>,
     work: mpsc::Sender<HandshakeJob>,
 }
 
 struct Scheduler {
     queue: FairQueue<oneshot::Sender<WorkerPermit>>,
-    /// Threads that have nothing to do.
+    /// The number of idle workers.
     idle: usize,
     replays: ReplayFilter,
 }
 
-/// The right to one thread. Whoever is next gets it when this is dropped.
+/// The right to use one worker. Dropping it passes it to the next waiter.
 struct WorkerPermit {
     is_held: bool,
 }
 
-/// A session with input that has not been looked at.
+/// A session with unprocessed input.
 struct HandshakeJob {
     session: Box<ServerConnection>,
     done: oneshot::Sender<JobResult>,
 }
 
-/// A session, and what has come of its input.
+/// The session, and the result of processing its input.
 type JobResult = (Box<ServerConnection>, Result<(), rustls::Error>);
 
-/// What a greeting with this random number begins.
+/// The priority of a handshake whose `ClientHello` has this random.
 pub(super) fn classify_hello(random: ClientRandom) -> HandshakePriority {
     POOL.scheduler.lock().replays.classify(random)
 }
 
-/// Processes what `session` has read, when it is the turn of `source`. `None` if that fails in a way
-/// that rustls does not foresee.
+/// Waits for a worker, which then processes the session's input. Returns `None` if the job is lost,
+/// for example because rustls panics.
 pub(super) async fn process(
     session: Box<ServerConnection>,
     source: SourceNetwork,
@@ -70,7 +71,7 @@ pub(super) async fn process(
 // === impl HandshakePool ===
 
 impl HandshakePool {
-    /// With threads for half of the processors: whatever comes, the others are for what is there.
+    /// Starts workers for half of the CPUs, so that a flood leaves the rest to open connections.
     fn start() -> Self {
         let (work, waiting) = mpsc::channel();
         let waiting = Arc::new(Mutex::new(waiting));
@@ -97,7 +98,7 @@ impl HandshakePool {
         }
     }
 
-    /// Where the turn of somebody at `source` will be, or is.
+    /// Requests a worker for `source`. The receiver yields the permit.
     fn acquire(
         &self,
         source: SourceNetwork,
@@ -110,7 +111,7 @@ impl HandshakePool {
             scheduler.queue.push(source, priority, grant, is_cancelled);
         } else {
             scheduler.idle -= 1;
-            // `granted` is still here.
+            // Cannot fail, because `granted` is alive.
             let _ = grant.send(WorkerPermit { is_held: true });
         }
         granted
@@ -133,7 +134,7 @@ impl Drop for WorkerPermit {
         while self.is_held {
             let refused = POOL.next().map(|next| next.send(Self { is_held: true }));
             self.is_held = match refused {
-                // Whoever waited has given up.
+                // The waiter has cancelled, so try the next one.
                 Some(Err(mut permit)) => std::mem::take(&mut permit.is_held),
                 Some(Ok(())) | None => false,
             };
@@ -141,7 +142,7 @@ impl Drop for WorkerPermit {
     }
 }
 
-/// Does the work of one thread.
+/// The loop of one worker thread.
 fn run(waiting: &Mutex<mpsc::Receiver<HandshakeJob>>) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
@@ -153,9 +154,9 @@ fn run(waiting: &Mutex<mpsc::Receiver<HandshakeJob>>) {
             continue;
         }
         let process = AssertUnwindSafe(|| session.process_new_packets().map(drop));
-        // A fault in there ends this session alone.
+        // A panic ends only this session.
         if let Ok(outcome) = catch_unwind(process) {
-            // Nobody waits any more if that fails.
+            // Fails only if the caller has cancelled.
             let _ = done.send((session, outcome));
         }
     }

@@ -1,8 +1,8 @@
-//! JIDs as the attributes `from` and `to` hold them (RFC 7622).
+//! JIDs in the `from` and `to` attributes (RFC 7622).
 //!
-//! All functions take the value of an attribute as written, between its quotes: references such as
-//! `&amp;` are resolved where there are any. Values without them, in ASCII and with a domain in
-//! lower case, which are nearly all, cost no allocation.
+//! A `raw` argument is an attribute value as written between its quotes; references such as `&amp;`
+//! are resolved as needed. Nearly all values are ASCII with a lower-case domain and no references,
+//! and need no allocation.
 
 mod parts;
 mod plain;
@@ -45,22 +45,22 @@ pub fn check(raw: &[u8]) -> Result<JidParts<'_>, JidError> {
     Ok(parts)
 }
 
-/// The domain of the JID `raw`, prepared. Other parts are not checked.
+/// The prepared domain of the JID `raw`. Other parts are not checked.
 ///
 /// # Errors
 ///
-/// When it is no domain.
+/// When the domain is invalid.
 pub fn prepared_domain(raw: &[u8]) -> Result<Domain, JidError> {
     let parts = JidParts::split(unescape_attribute(raw));
     Ok(Domain::of_address(parts.domain())?)
 }
 
-/// The JID `raw` without its resource, prepared: equal for all spellings of one address. The
-/// resource is not checked.
+/// The prepared bare JID of `raw`, which is equal for all spellings of one address. The resource is
+/// not checked.
 ///
 /// # Errors
 ///
-/// When the rest is no JID.
+/// When the localpart or the domain is invalid.
 pub fn bare_prepared(raw: &[u8]) -> Result<Cow<'_, str>, JidError> {
     if let Some(bare) = plain::bare(raw) {
         return Ok(Cow::Borrowed(bare));
@@ -74,9 +74,10 @@ pub fn bare_prepared(raw: &[u8]) -> Result<Cow<'_, str>, JidError> {
     Ok(Cow::Owned(format!("{local}@{domain}")))
 }
 
-/// The domain of the JID `raw` as written, unchecked; all of `raw` if it has references or is no JID
-/// for having a second `@`. Either can be given to [`prepared_domain`] in place of `raw`, and equal
-/// bytes are equal domains.
+/// The unchecked domain of the JID `raw`, as written.
+///
+/// Returns all of `raw` if it has references or a second `@`. The result can replace `raw` as the
+/// argument of [`prepared_domain`], and equal results mean equal domains.
 #[must_use]
 pub fn domain_bytes(raw: &[u8]) -> &[u8] {
     if memchr(b'&', raw).is_some() {
@@ -110,8 +111,8 @@ pub fn domain_of(raw: &[u8]) -> &[u8] {
     }
 }
 
-/// The JID `raw` as it stands between quotes, with its domain in the spelling `domain`; `None`: it is written so. Some
-/// programs compare domains letter by letter.
+/// Returns the escaped JID `raw` with its domain spelt as `domain`, or `None` if it already is.
+/// Some programs compare domains byte by byte.
 #[must_use]
 pub fn with_domain(raw: &[u8], domain: &str) -> Option<Bytes> {
     if domain_bytes(raw) == domain.as_bytes() {
@@ -131,8 +132,8 @@ pub fn with_domain(raw: &[u8], domain: &str) -> Option<Bytes> {
     Some(out.freeze())
 }
 
-/// The domain of `raw` if that is a JID and its domain is its own preparation, both told at first
-/// sight. If not, it may still be a JID.
+/// The fast path: returns the domain if `raw` is a plain ASCII JID with a prepared domain. `None`
+/// does not mean that `raw` is invalid.
 #[inline]
 pub(crate) fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
     plain::domain(raw)
@@ -148,13 +149,13 @@ pub(crate) fn common_domain(raw: &[u8]) -> Option<&[u8]> {
     )
 }
 
-/// True if the JID `raw` has a localpart: it belongs to a user, not to a server.
+/// Whether the JID `raw` has a localpart.
 #[must_use]
 pub fn has_local(raw: &[u8]) -> bool {
     JidParts::split(unescape_attribute(raw)).local().is_some()
 }
 
-/// True if the JID `raw` is a domain and nothing more.
+/// Whether the JID `raw` consists only of a domain.
 #[must_use]
 pub fn is_domain(raw: &[u8]) -> bool {
     let parts = JidParts::split(unescape_attribute(raw));
@@ -191,7 +192,7 @@ pub fn prepared_resource(resource: &str) -> Result<Cow<'_, str>, JidError> {
     PrepProfile::Resource.prepare(resource).map(Cow::Owned)
 }
 
-/// The parts of a JID, prepared (RFC 7622 §3): the same for every spelling of one address.
+/// The prepared parts of a JID (RFC 7622 §3), which are equal for all spellings of one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedJid<'a> {
     local: Cow<'a, str>,
@@ -204,7 +205,7 @@ impl<'a> PreparedJid<'a> {
     ///
     /// # Errors
     ///
-    /// When one of them is not what it should be.
+    /// When a part is invalid.
     pub fn prepare(parts: &'a JidParts<'_>) -> Result<Self, JidError> {
         let domain = parts.domain();
         Ok(Self {

@@ -1,3 +1,5 @@
+//! Splits a JID into its parts, and names the errors in each.
+
 use std::borrow::Cow;
 
 use crate::xmpp::domain::DomainError;
@@ -5,11 +7,11 @@ use crate::xmpp::domain::DomainError;
 /// Longest localpart and longest resourcepart in octets (RFC 7622 §3.3, §3.4).
 pub const MAX_PART_LEN: usize = 1023;
 
-/// The parts of a JID as written, references resolved.
+/// The unprepared parts of a JID, with references resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JidParts<'a> {
     text: Cow<'a, str>,
-    /// Position of the `@` behind the localpart.
+    /// Position of the `@` after the localpart.
     at: Option<usize>,
     /// Position of the `/` before the resourcepart.
     slash: Option<usize>,
@@ -33,7 +35,7 @@ impl<'a> JidParts<'a> {
         }
     }
 
-    /// What stands before the `@`.
+    /// The localpart.
     #[must_use]
     pub fn local(&self) -> Option<&str> {
         self.at.and_then(|at| self.text.get(..at))
@@ -47,7 +49,7 @@ impl<'a> JidParts<'a> {
         self.text.get(start..end).unwrap_or_default()
     }
 
-    /// What stands behind the `/`.
+    /// The resourcepart.
     #[must_use]
     pub fn resource(&self) -> Option<&str> {
         self.slash.and_then(|slash| self.text.get(slash + 1..))
@@ -57,40 +59,40 @@ impl<'a> JidParts<'a> {
 /// Why a value is not a JID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JidError {
-    /// The domainpart is not one.
+    /// The domainpart is invalid.
     #[error(transparent)]
     Domain(#[from] DomainError),
     /// Nothing before the `@`.
     #[error("the part before the @ is empty")]
     LocalEmpty,
-    /// A character that no localpart has.
+    /// The localpart has a forbidden character.
     #[error("the part before the @ has a forbidden character")]
     LocalMalformed,
     /// More than [`MAX_PART_LEN`] octets before the `@`.
     #[error("the part before the @ is longer than {MAX_PART_LEN} octets")]
     LocalTooLong,
-    /// Some programs replace or drop this character, and take the localpart for another one.
+    /// Some libraries replace or drop this character, which yields a different localpart.
     #[error(
         "many programs take the part before the @ for another one, since they replace or drop \
          U+{:04X}: use a name without it", u32::from(*.0)
     )]
     LocalAmbiguous(char),
-    /// Some programs do not read the localpart, because of this character.
+    /// Some libraries reject the localpart because of this character.
     #[error(
         "many programs cannot read U+{:04X} before the @, and some end their stream over it: leave \
          it out or encode it", u32::from(*.0)
     )]
     LocalUnreadable(char),
-    /// Nothing behind the `/`, or nothing that all programs see.
+    /// The resourcepart is empty, as written or after stringprep.
     #[error("the resource is empty")]
     ResourceEmpty,
-    /// A character that no resourcepart has.
+    /// The resourcepart has a forbidden character.
     #[error("the resource has a forbidden character")]
     ResourceMalformed,
-    /// More than [`MAX_PART_LEN`] octets behind the `/`.
+    /// More than [`MAX_PART_LEN`] octets after the `/`.
     #[error("the resource is longer than {MAX_PART_LEN} octets")]
     ResourceTooLong,
-    /// Some programs do not read the resource, because of this character.
+    /// Some libraries reject the resourcepart because of this character.
     #[error(
         "many programs cannot read U+{:04X} in the resource, and some end their stream over it: \
          leave it out or encode it", u32::from(*.0)

@@ -1,17 +1,17 @@
-//! JIDs that are valid at first sight: ASCII without references, the domain in lower case.
+//! The fast path for plain JIDs: ASCII without references, with a lower-case domain.
 //!
-//! Tables decide about single bytes; whatever they leave open is for the preparation in full.
+//! It classifies single bytes. Whatever it does not accept goes through full preparation.
 
 use super::parts::{JidParts, MAX_PART_LEN};
 use crate::xmpp::simd::{Lanes, Matches, Sequences};
 
-/// May stand in a domainpart that is its own preparation.
+/// Allowed in a prepared domainpart.
 const DOMAIN: u8 = 1;
-/// May stand in a localpart.
+/// Allowed in a localpart.
 const LOCAL: u8 = 2;
-/// May stand in a localpart that is its own preparation.
+/// Allowed in a prepared localpart.
 const PREPARED_LOCAL: u8 = 4;
-/// May stand in a resourcepart.
+/// Allowed in a resourcepart.
 const RESOURCE: u8 = 8;
 
 static CLASS: [u8; 256] = classes();
@@ -32,7 +32,7 @@ const fn class_of(byte: u8) -> u8 {
             DOMAIN | LOCAL | PREPARED_LOCAL | RESOURCE
         }
         b'A'..=b'Z' => LOCAL | RESOURCE,
-        // `&` begins a reference, here as everywhere.
+        // `&` starts a reference.
         b'&' => 0,
         b' ' | b'"' | b'\'' | b'/' | b':' | b'<' | b'>' | b'@' => RESOURCE,
         _ => LOCAL | PREPARED_LOCAL | RESOURCE,
@@ -53,8 +53,8 @@ pub(super) fn domain(raw: &[u8]) -> Option<&[u8]> {
     domain_with::<false>(raw, |_| false, |_| false)
 }
 
-/// The domain of `raw` if that domain is plain, and each other part is plain or passes its test. With `LETTERS`,
-/// a resource of [`common_letters`] may pass without its test.
+/// The domain of `raw` if that domain is plain, and each other part is plain or passes its test.
+/// With `LETTERS`, a resource of [`common_letters`] may pass without its test.
 #[inline]
 pub(super) fn domain_with<const LETTERS: bool>(
     raw: &[u8],
@@ -81,7 +81,7 @@ pub(super) fn bytewise_domain_with(
     is_valid.then(|| &bare[at.map_or(0, |at| at + 1)..])
 }
 
-/// The kinds of bytes in an address of 16 to 63 bytes, with one bit for each byte.
+/// The byte classes of an address of 16 to 63 bytes, with one bit per byte.
 #[derive(Default)]
 struct ByteMasks {
     slashes: u64,
@@ -112,7 +112,7 @@ impl ByteMasks {
         self.resource |= bits(lanes.within(b' ', b'%') | lanes.within(b'\'', b'~'));
     }
 
-    /// The same as [`bytewise_domain_with`]. No part of so short an address is too long.
+    /// Equivalent to [`bytewise_domain_with`]. No part of such a short address can be too long.
     #[inline(always)]
     fn domain_with<const LETTERS: bool>(
         self,
@@ -154,7 +154,8 @@ impl ByteMasks {
     }
 }
 
-/// Calls `add` with all bytes of an address of 16 to 63 bytes, and their offset. The last call overlaps.
+/// Calls `add` with all bytes of an address of 16 to 63 bytes, and their offset. The last call
+/// overlaps.
 #[inline(always)]
 fn each_lane(raw: &[u8], mut add: impl FnMut(Lanes, usize)) -> Option<()> {
     let last = raw
@@ -170,8 +171,8 @@ fn each_lane(raw: &[u8], mut add: impl FnMut(Lanes, usize)) -> Option<()> {
     Some(())
 }
 
-/// The bytes of `raw` that are Latin, Greek, Cyrillic, Armenian, Chinese or Korean characters. Resourceprep keeps each
-/// of them, and none is written from right to left.
+/// The bytes of `raw` that are Latin, Greek, Cyrillic, Armenian, Chinese or Korean characters.
+/// Resourceprep keeps each of them, and none is written from right to left.
 #[inline(always)]
 pub(super) fn common_letters(raw: &[u8]) -> u64 {
     let mut sequences = Sequences::default();
@@ -187,7 +188,7 @@ fn are_plain(raw: &[u8], slash: Option<usize>, at: Option<usize>) -> bool {
     resource_fits(raw, slash) && local_fits(bare, at, LOCAL) && domain_fits(bare, at)
 }
 
-/// `raw` without its resource if that is a plain JID and its own preparation.
+/// The bare JID of `raw`, if it is plain and already prepared.
 pub(super) fn bare(raw: &[u8]) -> Option<&str> {
     let (slash, at) = delimiters(raw);
     let bare = &raw[..slash.unwrap_or(raw.len())];
@@ -197,12 +198,12 @@ pub(super) fn bare(raw: &[u8]) -> Option<&str> {
     std::str::from_utf8(bare).ok()
 }
 
-/// True of a localpart that is its own preparation, told at first sight.
+/// Whether `local` is plain and already prepared.
 pub(super) fn is_prepared_local(local: &str) -> bool {
     (1..=MAX_PART_LEN).contains(&local.len()) && all(local.as_bytes(), PREPARED_LOCAL)
 }
 
-/// True of a resourcepart that is its own preparation, told at first sight.
+/// Whether `resource` is plain, and therefore already prepared.
 pub(super) fn is_resource(resource: &str) -> bool {
     (1..=MAX_PART_LEN).contains(&resource.len()) && all(resource.as_bytes(), RESOURCE)
 }
@@ -246,11 +247,11 @@ fn domain_fits(bare: &[u8], at: Option<usize>) -> bool {
     let mut is_open = false;
     for &byte in domain {
         class &= CLASS[byte as usize];
-        // Two dots are an empty label, two hyphens may be those of Punycode, and no label begins or
-        // ends with one.
+        // Two dots are an empty label, two hyphens may mark Punycode, and no label may begin or end
+        // with a hyphen.
         is_open |= matches!(byte, b'.' | b'-') && matches!(previous, b'.' | b'-');
         previous = byte;
     }
-    // In a name that is no longer than a label may be, every label is short enough.
+    // If the whole name fits in 63 octets, so does every label.
     class != 0 && !is_open && !matches!(previous, b'.' | b'-') && domain.len() <= 63
 }

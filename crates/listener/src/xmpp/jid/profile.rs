@@ -1,4 +1,5 @@
-//! Nodeprep and resourceprep, with a per-character cache that validates most names without preparing them.
+//! Nodeprep and resourceprep, with a per-character cache that validates most names without
+//! preparing them.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -16,7 +17,7 @@ pub(super) enum PrepProfile {
 
 /// The cache entry is filled.
 const CLASSIFIED: u8 = 1;
-/// Only full preparation can decide about a name with this character.
+/// A name with this character needs full preparation.
 const UNCOMMON: u8 = 2;
 /// Folding does not remove the character.
 const KEPT: u8 = 4;
@@ -60,7 +61,8 @@ impl PrepProfile {
         self.prepare(part).map(drop)
     }
 
-    /// True if `raw` has no XML reference and [`Self::prepare`] accepts it. False leaves the question open.
+    /// Whether `raw` has no XML reference and [`Self::prepare`] is sure to accept it. False is
+    /// inconclusive.
     pub(super) fn is_common(self, raw: &[u8]) -> bool {
         let Ok(text) = std::str::from_utf8(raw) else {
             return false;

@@ -1,4 +1,5 @@
-//! The address rules of a `strict` listener: RFC 7622 and every stringprep library must read the address alike.
+//! The address rules of a `strict` listener: RFC 7622 and every stringprep library must read the
+//! address alike.
 
 use std::borrow::Cow;
 
@@ -32,7 +33,7 @@ pub fn check(raw: &[u8]) -> Result<(), JidError> {
 ///
 /// # Errors
 ///
-/// When it is none, or not the same one for all programs (contract G2, `docs/reference/limits.md`).
+/// When it is invalid, or libraries disagree about it (contract G2, `docs/reference/limits.md`).
 pub fn prepared_local(local: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_prepared_local(local) {
         return Ok(Cow::Borrowed(local));
@@ -44,11 +45,11 @@ fn prepare_local_slow(local: &str) -> Result<Cow<'_, str>, JidError> {
     if local.is_empty() {
         return Err(JidError::LocalEmpty);
     }
-    // Before preparation too, which bounds its cost.
+    // Checking before preparation too bounds its cost.
     if local.len() > MAX_PART_LEN {
         return Err(JidError::LocalTooLong);
     }
-    // The rules may give what they map to something else in turn, or forbid (RFC 8264 §7).
+    // One pass may produce characters that the next maps or forbids (RFC 8264 §7).
     let prepared = stabilize(local, |local| UsernameCaseMapped::enforce(local))
         .map_err(|_| JidError::LocalMalformed)?;
     if prepared.contains(['"', '&', '\'', '/', ':', '<', '>', '@']) {
@@ -68,12 +69,12 @@ fn prepare_local_slow(local: &str) -> Result<Cow<'_, str>, JidError> {
     }
 }
 
-/// Prepares a resourcepart: what is the same one by RFC 7622 §3.4, or for programs that prepare it
-/// as RFC 3920 said, gives the same (`docs/reference/limits.md`).
+/// Prepares a resourcepart. Spellings that are equivalent under RFC 7622 §3.4 or under RFC 3920
+/// give the same result (`docs/reference/limits.md`).
 ///
 /// # Errors
 ///
-/// When it is none, or some programs cannot read it (contract X4).
+/// When it is invalid, or some libraries reject it (contract X4).
 pub fn prepared_resource(resource: &str) -> Result<Cow<'_, str>, JidError> {
     if plain::is_resource(resource) {
         return Ok(Cow::Borrowed(resource));

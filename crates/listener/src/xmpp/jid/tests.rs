@@ -84,7 +84,7 @@ fn contract_g2_strict_rejects_addresses_that_libraries_read_differently() {
         ("א1@a.example", LocalUnreadable('א')),
         ("a.example/😀", ResourceUnreadable('😀')),
         ("a.example/אa", ResourceUnreadable('א')),
-        // Nothing is left of it, for others.
+        // Stringprep maps this resource to nothing.
         ("a.example/\u{1806}", ResourceEmpty),
         (
             "ba\u{1806}nk.example",
@@ -93,7 +93,7 @@ fn contract_g2_strict_rejects_addresses_that_libraries_read_differently() {
     ] {
         assert_eq!(strict::check(bad.as_bytes()), Err(error), "{bad}");
     }
-    // Others take these for one.
+    // Stringprep treats these as equal.
     for resource in ["ceo", "ceo\u{1806}", "ｃｅｏ"] {
         assert_eq!(prepared_resource(resource).as_deref(), Ok("ceo"));
     }
@@ -136,8 +136,8 @@ fn references_cannot_hide_where_a_domain_is() {
     assert!(is_domain(b"a.example") && !is_domain(b"a.example&#47;x"));
 }
 
-/// What [`check`], [`bare_prepared`] and [`PreparedJid`] would do without the short cut: the bare
-/// JID and the resource.
+/// The bare JID and the resource that [`check`], [`bare_prepared`] and [`PreparedJid`] would give
+/// without the fast path.
 fn slow_path(raw: &str) -> Result<(String, String), JidError> {
     let parts = JidParts::split(Cow::Borrowed(raw));
     let local = parts

@@ -1,23 +1,23 @@
-//! Classes of characters: XML 1.0 productions `Char`, `Name` and `S`, without the colon, which
-//! belongs to Namespaces in XML. In names, what the fourth and the fifth edition both allow
-//! (contract X4): receivers go by the one or the other.
+//! Character classes: the XML 1.0 productions `Char`, `Name` (without the colon) and `S`.
+//!
+//! A name is portable only if both the fourth and the fifth edition allow it, because receivers
+//! follow either (contract X4).
 
 use super::error::{Fault, FaultKind};
 use super::hazard::Hazard;
 
-/// May begin a name. Set for every byte of a multi-byte character: names with such bytes are
-/// checked once more by [`check_name`].
+/// May begin a name. Set for every non-ASCII byte; [`check_name`] checks such names again.
 pub(super) const NAME_START: u8 = 1;
-/// May stand in a name; the same reservation.
+/// May continue a name. Also set for every non-ASCII byte.
 pub(super) const NAME: u8 = 2;
 /// White space.
 pub(super) const SPACE: u8 = 4;
 /// A control character that no document may contain.
 pub(super) const FORBIDDEN: u8 = 8;
-/// Decides where an unfinished tag ends, or that it cannot: a quote or an angle bracket.
+/// A quote or an angle bracket: the bytes that matter in the search for the end of a tag.
 pub(super) const TAG_DELIMITER: u8 = 16;
-/// May stand in the name of a namespace: the characters of URIs (RFC 3986 §2) but for `&` and `'`, which
-/// some write out without escaping them, and `%` and brackets, which libxml2 wants in certain places.
+/// Allowed in a namespace name: the URI characters (RFC 3986 §2), except `&` and `'`, which some
+/// libraries write unescaped, and `%` and brackets, which libxml2 accepts only in certain places.
 pub(super) const URI: u8 = 32;
 
 /// The classes of each byte.
@@ -51,14 +51,14 @@ const fn class_of(byte: u8) -> u8 {
     of_uri | of_xml
 }
 
-/// Tells if `byte` has one of the classes in `class`.
+/// Whether `byte` has any of the classes in `class`.
 #[inline(always)]
 pub(super) fn is(byte: u8, class: u8) -> bool {
     CLASS[byte as usize] & class != 0
 }
 
-/// Tells if all `bytes` have the class `class`, which is one. Looks at each: that is rarely in vain,
-/// and cheaper without a branch for every byte.
+/// Whether all `bytes` have the single class `class`. It does not exit early, because nearly all
+/// inputs pass and a branch per byte costs more.
 #[inline]
 pub(super) fn are(bytes: &[u8], class: u8) -> bool {
     let common = |common, &byte: &u8| common & CLASS[byte as usize];
@@ -83,7 +83,8 @@ pub(super) const fn is_char(char: char) -> bool {
     }
 }
 
-/// Checks that `name`, which is at `at`, is an `NCName`; a `hazard` if that depends on the edition.
+/// Checks that `name`, found at `at`, is an `NCName`. Sets `hazard` if only the fifth edition
+/// allows it.
 #[cold]
 pub(super) fn check_name(name: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<(), Fault> {
     let Ok(name) = simdutf8::basic::from_utf8(name) else {
@@ -102,7 +103,7 @@ pub(super) fn check_name(name: &[u8], at: usize, hazard: &mut Option<Hazard>) ->
     Ok(())
 }
 
-/// Tells if `char` may stand in a name, or begin one, whichever edition the reader goes by.
+/// Whether both editions allow `char` in a name, or at its start if `is_first`.
 fn is_portable_name_char(char: char, is_first: bool) -> bool {
     if let Ok(byte) = u8::try_from(char)
         && byte.is_ascii()
@@ -115,12 +116,12 @@ fn is_portable_name_char(char: char, is_first: bool) -> bool {
     is_within(&START, unit) || !is_first && is_within(&FOLLOWING, unit)
 }
 
-/// Tells if `unit` lies in one of `ranges`, which are laid out as in [`name_ranges`].
+/// Whether `unit` lies in one of `ranges`, which are laid out like [`START`].
 fn is_within(ranges: &[u16], unit: u16) -> bool {
     ranges.partition_point(|&bound| bound <= unit) % 2 == 1
 }
 
-/// The same as [`is_portable_name_char`] by the fifth edition alone, for characters beyond ASCII.
+/// Whether the fifth edition allows the non-ASCII `char` in a name, or at its start if `is_first`.
 const fn is_fifth_edition_name_char(char: char, is_first: bool) -> bool {
     let starts = matches!(char,
         '\u{C0}'..='\u{D6}' | '\u{D8}'..='\u{F6}' | '\u{F8}'..='\u{2FF}'
@@ -131,24 +132,20 @@ const fn is_fifth_edition_name_char(char: char, is_first: bool) -> bool {
     starts || !is_first && follows
 }
 
-// Characters beyond ASCII that may stand in names for every receiver (contract X4): those of XML
-// 1.0 fourth edition, appendix B, which are all in productions 4 and 4a of the fifth edition too.
-// The fifth edition allows many more, but expat, for one, enforces the fourth and would give up
-// its stream over them.
+// The non-ASCII name characters that every receiver accepts (contract X4): those of XML 1.0 fourth
+// edition, appendix B, a subset of productions 4 and 4a of the fifth. The fifth edition allows many
+// more, but expat, for one, enforces the fourth and would close its stream.
 //
-// Each table is a list of ranges: the first character of a range, the first one behind it, and so
-// on, ascending. None lies beyond the Basic Multilingual Plane. To make them anew, keep each
-// character from U+0080 to U+FFFD for which Python's expat accepts `name`, and the fifth edition
-// does as well:
+// Each table is an ascending list of half-open ranges (start, end, start, ...) within the Basic
+// Multilingual Plane. To regenerate them, keep each character from U+0080 to U+FFFD that the fifth
+// edition allows and for which Python's expat accepts `name`:
 //
-// ```python
-// xml.parsers.expat.ParserCreate().Parse(f"<{name}/>".encode(), True)
-// ```
+//     xml.parsers.expat.ParserCreate().Parse(f"<{name}/>".encode(), True)
 //
-// with the character alone as `name` for [`START`], and behind a letter, without what is in
-// [`START`], for [`FOLLOWING`].
+// For `START`, `name` is the character alone. For `FOLLOWING`, it is a letter and the character,
+// and the characters of `START` are left out.
 
-/// May begin a name, and stand in one.
+/// Characters that may begin or continue a name.
 static START: [u16; 404] = [
     0x00C0, 0x00D7, 0x00D8, 0x00F7, 0x00F8, 0x0132, 0x0134, 0x013F, 0x0141, 0x0149, 0x014A, 0x017F,
     0x0180, 0x01C4, 0x01CD, 0x01F1, 0x01F4, 0x01F6, 0x01FA, 0x0218, 0x0250, 0x02A9, 0x02BB, 0x02C2,
@@ -186,7 +183,7 @@ static START: [u16; 404] = [
     0x30A1, 0x30FB, 0x3105, 0x312D, 0x4E00, 0x9FA6, 0xAC00, 0xD7A4,
 ];
 
-/// May stand in a name, but not begin one.
+/// Characters that may continue a name, but not begin one.
 static FOLLOWING: [u16; 216] = [
     0x00B7, 0x00B8, 0x02D0, 0x02D2, 0x0300, 0x0346, 0x0360, 0x0362, 0x0387, 0x0388, 0x0483, 0x0487,
     0x0591, 0x05A2, 0x05A3, 0x05BA, 0x05BB, 0x05BE, 0x05BF, 0x05C0, 0x05C1, 0x05C3, 0x05C4, 0x05C5,

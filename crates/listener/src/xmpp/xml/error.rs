@@ -1,14 +1,16 @@
+//! XML errors: the public [`XmlError`], and the compact [`Fault`] that the parser passes around.
+
 use std::borrow::Cow;
 
 use crate::xmpp::stream_condition::StreamCondition;
 
-/// What kind of thing is wrong with the bytes of a stream; decides its stream error.
+/// The category of an XML error, which determines the stream error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum XmlErrorKind {
-    /// Text other than whitespace between first-level elements, or an element of the streams
-    /// namespace that has no place there → `bad-format`.
+    /// Text other than whitespace between first-level elements, or an unexpected element of the
+    /// streams namespace → `bad-format`.
     BadFormat,
-    /// Not XML at all, but recognisable as something else → `not-well-formed`.
+    /// Not XML, but a recognised other protocol → `not-well-formed`.
     LooksLike(Protocol),
     /// Well-formed, but not namespace-well-formed → `not-well-formed`.
     Namespace,
@@ -18,14 +20,14 @@ pub enum XmlErrorKind {
     Policy,
     /// A comment, processing instruction or DTD (RFC 6120 §11.1) → `restricted-xml`.
     Restricted,
-    /// A stream header where there was one already (contract S9) → `policy-violation`.
+    /// A second stream header (contract S9) → `policy-violation`.
     SecondHeader,
     /// An encoding other than UTF-8 (RFC 6120 §11.6) → `unsupported-encoding`.
     UnsupportedEncoding,
 }
 
 impl XmlErrorKind {
-    /// The stream error that tells it to the peer (contract X1 to X3, S4, S9).
+    /// The stream error to send to the peer (contract X1 to X3, S4, S9).
     #[must_use]
     pub const fn condition(self) -> StreamCondition {
         match self {
@@ -43,9 +45,9 @@ impl XmlErrorKind {
 /// Another protocol, recognised by the first bytes of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// A request of HTTP.
+    /// An HTTP request.
     Http,
-    /// A header of the PROXY protocol, version 1 or 2.
+    /// A PROXY protocol header, version 1 or 2.
     Proxy,
     /// A TLS client hello.
     Tls,
@@ -55,32 +57,32 @@ pub enum Protocol {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text} (byte {at})")]
 pub struct XmlError {
-    /// What kind of error.
+    /// The category.
     pub kind: XmlErrorKind,
-    /// What exactly, for people. May quote the peer: escape it.
+    /// A human-readable description. It may quote the peer, so escape it.
     pub text: Cow<'static, str>,
-    /// Where: bytes from the start of the first-level element, or of the connection's input for
-    /// errors in the stream header.
+    /// The byte offset from the start of the first-level element or, for an error in the stream
+    /// header, of the connection's input.
     pub at: u32,
 }
 
-/// Why a token could not be read to its end. Fits a register, for the sake of the hot path.
+/// Why a token could not be read. It fits in a register, for the hot path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TokenError {
-    /// Its end has not arrived.
+    /// The token is incomplete.
     Partial,
-    /// It is wrong.
+    /// The token is invalid.
     Fault(Fault),
 }
 
-/// Something wrong, and where.
+/// An XML error and its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fault {
     pub(super) kind: FaultKind,
     pub(super) at: u32,
 }
 
-/// What can be wrong with the bytes of a stream.
+/// The errors that the parser detects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FaultKind {
     DuplicateAttribute,
@@ -129,16 +131,15 @@ pub(super) enum FaultKind {
 }
 
 impl FaultKind {
-    /// The same at a position.
-    ///
-    /// Positions fit: the framer never looks beyond the first 4 GiB of a buffer.
+    /// This error at position `at`, which fits in 32 bits because the framer reads at most 4 GiB of
+    /// a buffer.
     #[cold]
     pub(super) const fn at(self, at: usize) -> Fault {
         let at = at as u32;
         Fault { kind: self, at }
     }
 
-    /// The end of reading a token.
+    /// This error as the result of reading a token.
     #[cold]
     pub(super) const fn stop<T>(self, at: usize) -> Result<T, TokenError> {
         Err(TokenError::Fault(self.at(at)))
@@ -229,8 +230,8 @@ impl From<Fault> for TokenError {
 }
 
 impl Fault {
-    /// The error, with the character that is wrong if the reader has to know which: `bytes` are
-    /// those that positions count in.
+    /// Converts to an [`XmlError`], and names the offending character of an invalid name. The
+    /// position is an offset into `bytes`.
     #[cold]
     pub(super) fn explain(self, bytes: &[u8]) -> XmlError {
         let mut error = XmlError::from(self);

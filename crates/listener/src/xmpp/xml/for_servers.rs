@@ -1,3 +1,5 @@
+//! Adapts stanzas from the component namespace to an s2s stream.
+
 use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memmem;
 
@@ -9,9 +11,10 @@ use super::{Framer, Limits};
 /// The content namespace of a stream between servers.
 const SERVER: &[u8] = b"jabber:server";
 
-/// `stanzas`, as components get them, as they have to be written to another server; `None`: just so. A stanza without a
-/// prefix is in the content namespace of whatever stream it is written on. One with a prefix names that namespace, which
-/// has to be the servers'.
+/// Rewrites `stanzas` for an s2s stream. Returns `None` if they need no change.
+///
+/// An unprefixed stanza inherits the content namespace of the stream that it is written on. A
+/// prefixed one names its namespace, which must become `jabber:server`.
 #[must_use]
 pub fn for_servers(stanzas: &Bytes) -> Option<Bytes> {
     memmem::find(stanzas, COMPONENT_ACCEPT.as_bytes())?;

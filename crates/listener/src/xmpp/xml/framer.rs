@@ -1,3 +1,5 @@
+//! Splits a stream into its header and first-level elements.
+
 use std::borrow::Cow;
 
 use bytes::BytesMut;
@@ -13,49 +15,46 @@ use super::stanza::Stanza;
 use super::tag::StartTag;
 use super::{Limits, chars, name, rewrite};
 
-/// Finds the first-level elements in the bytes of a stream and checks them (contract X1 to X3),
-/// in whatever pieces they arrive.
+/// Finds and validates the first-level elements of a stream (contract X1 to X3), however the input
+/// is split.
 ///
-/// It owns no bytes. The caller keeps a buffer, calls [`Self::read_header`] until there is one,
-/// splits it off, then calls [`Self::read_elements`] after each arrival.
+/// The caller owns the buffer. It calls [`Self::read_header`] until that returns a header, removes
+/// the header's bytes, and then calls [`Self::read_elements`] after each read.
 ///
-/// ### To ensure correctness
-///
-/// - The bytes that were not consumed must be presented again, unchanged, with more behind them:
-///   how far they have been looked at is remembered.
-/// - After [`Outcome::End`] or an error the stream is over. Another call gives the same again.
+/// - Unconsumed bytes must be passed again, unchanged, with the new input appended: the framer
+///   remembers how far it has scanned.
+/// - After [`Outcome::End`] or an error the stream is over, and further calls return the same.
 #[derive(Debug)]
 pub struct Framer {
     pub(crate) limits: Limits,
     header: HeaderReader,
     scope: HeaderScope,
     element: ElementParser,
-    /// How far the search for the `>` of the stream's end tag has come.
+    /// The progress of the search for the `>` of the stream's end tag.
     end_searched: usize,
     /// The stream header was an empty-element tag.
     is_empty: bool,
 }
 
-/// How far one call of [`Framer::read_elements`] has come.
+/// The result of one call of [`Framer::read_elements`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// Bytes at the front of the buffer that are done with: complete elements and white space.
+    /// Bytes consumed from the front of the buffer: complete elements and white space.
     pub consumed: usize,
-    /// Why it went no further.
+    /// Why the call stopped.
     pub outcome: Outcome,
 }
 
-/// Why a call of [`Framer::read_elements`] went no further. Elements found before are valid in any
-/// case.
+/// Why [`Framer::read_elements`] stopped. The elements found before are valid in every case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The buffer is at its end, or in the midst of an element.
+    /// More input is needed.
     More,
-    /// As many elements as the caller wanted. There may be more in the buffer.
+    /// The requested number of elements was found. The buffer may hold more.
     Limit,
     /// The stream's end tag.
     End,
-    /// The bytes that follow cannot be accepted.
+    /// The following bytes are invalid.
     Error(XmlError),
 }
 
@@ -80,21 +79,21 @@ impl Framer {
         Self::new(limits)
     }
 
-    /// Marks a stanza as [hazardous](Stanza::is_hazardous) only if no receiver may get it. Without this, the framer also
-    /// marks the stanzas that a `strict` listener filters (contract G2).
+    /// Marks a stanza as [hazardous](Stanza::is_hazardous) only if it is unsafe for every receiver.
+    /// By default the framer also marks those that only a `strict` listener filters (contract G2).
     #[must_use]
     pub const fn lenient(mut self) -> Self {
         self.element.is_lenient = true;
         self
     }
 
-    /// Looks for the stream header at the start of `buffer`, behind an XML declaration and white
-    /// space; nothing if it has not arrived completely. Its `len` bytes are to be split off.
+    /// Reads the stream header at the start of `buffer`, after any XML declaration and white space.
+    /// Returns `None` if it is incomplete. The caller must then remove the header's `len` bytes,
+    /// and check its name and namespaces.
     ///
     /// # Errors
     ///
-    /// When `buffer` begins with something else, or with a header that is malformed or too long.
-    /// If the header is that of a stream, and of which, is for the caller to decide.
+    /// When `buffer` starts with something else, or the header is malformed or too long.
     pub fn read_header(&mut self, buffer: &[u8]) -> Result<Option<StreamHeader>, XmlError> {
         let read = self.header.read(buffer, &self.limits);
         let Some((header, scope)) = read.map_err(|fault| fault.explain(buffer))? else {
@@ -119,7 +118,7 @@ impl Framer {
                 outcome: Outcome::End,
             };
         }
-        // Beyond that offsets would not fit in 32 bits.
+        // Offsets must fit in 32 bits.
         let buffer = buffer.get(..u32::MAX as usize).unwrap_or(buffer);
         let full = out.len().saturating_add(limit);
         let mut at = 0;
@@ -154,27 +153,29 @@ impl Framer {
         }
     }
 
-    /// True if [`Self::rewrite`] would change `stanza`. One that is [hazardous](Stanza::is_hazardous) is
-    /// not to be forwarded, so that it needs nothing.
+    /// Whether [`Self::rewrite`] would change `stanza`. False for a
+    /// [hazardous](Stanza::is_hazardous) stanza, which is never forwarded.
     #[must_use]
     #[inline]
     pub fn needs_rewrite(&self, stanza: &Stanza) -> bool {
         stanza.rewrite.is_needed() && !stanza.is_hazardous()
     }
 
-    /// Appends to `out` the stanza that was found in `buffer` as it can stand on another stream:
-    /// namespace-equal and with its language (contract X5). Gives it in its new place. Unless it is
-    /// [hazardous](Stanza::is_hazardous), it is at most three times as long there (contract G3).
+    /// Appends a self-contained copy of `stanza` to `out`, and returns its spans there.
+    ///
+    /// The copy has the same namespaces and language on any stream (contract X5). Unless the stanza
+    /// is [hazardous](Stanza::is_hazardous), the copy is at most three times as long (contract G3).
     pub fn rewrite(&self, buffer: &[u8], stanza: &Stanza, out: &mut BytesMut) -> Stanza {
         rewrite::rewrite(&self.scope, buffer, stanza, out)
     }
 
-    /// The element that begins `buffer`, which is in error, with what an answer to it needs and nothing else. Nothing
-    /// if not even that can be read.
+    /// Reduces the invalid element at the start of `buffer` to an empty one with only the
+    /// attributes that a bounce needs. Returns `None` if even those cannot be read.
     pub(crate) fn without_content(&mut self, buffer: &[u8]) -> Option<(BytesMut, Stanza)> {
         self.element.reset();
         let mut attributes = Vec::new();
-        // Its start tag may be what is wrong, or too long: the attributes before that are there.
+        // The start tag itself may be invalid or too long. The attributes before the error are
+        // kept.
         let _ = StartTag::read(buffer, 0, &mut attributes, u32::MAX, &mut None);
         let name = QName::read(buffer, 1, &mut None).ok()?;
         let prefix = name.prefix().map(|prefix| prefix.of(buffer));
@@ -197,13 +198,13 @@ impl Framer {
         Some((bytes, stanza))
     }
 
-    /// Bytes looked at in elements, those looked at again counted again.
+    /// Bytes scanned in elements, including repeats.
     #[cfg(test)]
     pub(super) const fn scanned(&self) -> usize {
         self.element.scanned
     }
 
-    /// Reads on in the element at `at`. True when it is complete.
+    /// Continues parsing the element at `at`. Returns true when it is complete.
     #[inline]
     fn read_element(&mut self, buffer: &[u8], at: usize) -> Result<bool, Fault> {
         let rest = buffer.get(at..).unwrap_or_default();
@@ -216,7 +217,7 @@ impl Framer {
         Ok(is_complete)
     }
 
-    /// What begins at `at` is an end tag.
+    /// Reads the stream's end tag at `at`.
     fn end_of_stream(&mut self, buffer: &[u8], at: &mut usize) -> Outcome {
         let rest = buffer.get(*at..).unwrap_or_default();
         let bounded = rest.get(..self.limits.stanza_bytes()).unwrap_or(rest);
@@ -242,7 +243,7 @@ impl Framer {
         }
     }
 
-    /// What begins at `at` is none of the elements that may stand here.
+    /// Reports the error for input at `at` that cannot start an element.
     fn no_element(&mut self, buffer: &[u8], at: usize) -> Outcome {
         let kind = match buffer.get(at..).unwrap_or_default() {
             [b'<', b'!'] => return Outcome::More,
@@ -251,7 +252,7 @@ impl Framer {
             [b'<', b'!', b'[', ..] => FaultKind::TextBetween,
             [b'<', ..] => FaultKind::Dtd,
             [byte, ..] if chars::is(*byte, FORBIDDEN) => FaultKind::ForbiddenByte,
-            // No character begins with one of these.
+            // No UTF-8 sequence starts with these bytes.
             [0x80..0xC2 | 0xF5.., ..] => FaultKind::ForbiddenByte,
             _ => FaultKind::TextBetween,
         };

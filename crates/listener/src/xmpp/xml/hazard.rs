@@ -1,13 +1,15 @@
-/// Why a well-formed stanza goes no further: some reader in common use would take it for another
-/// one, or end its stream over it (contract G2), or it would grow too much on the way (contract G3).
-/// `docs/reference/limits.md` says which readers.
+//! Well-formed XML that is unsafe to forward.
+
+/// Why a well-formed stanza is not forwarded: a common parser would misread it or close its stream
+/// (contract G2), or rewriting would enlarge it too much (contract G3). `docs/reference/limits.md`
+/// lists the parsers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hazard {
-    /// Its elements are nested so deeply that it could not be sent back within others.
+    /// It is nested too deeply for a receiver to echo it inside other elements.
     Deep,
-    /// A name has a character that XML 1.0 did not allow there before its fifth edition.
+    /// A name has a character that only the fifth edition of XML 1.0 allows.
     FifthEditionName,
-    /// Something on its start tag is called `from`, but for a prefix or letter case.
+    /// An attribute or prefix on its start tag is named `from`, apart from a prefix or letter case.
     LikeFrom,
     /// The same with `id`.
     LikeId,
@@ -19,36 +21,37 @@ pub(crate) enum Hazard {
     LongName,
     /// An attribute value is longer than [`MAX_VALUE`].
     LongValue,
-    /// A namespace has a character that no URI has, or one that some write out without escaping it.
+    /// A namespace has a character that URIs forbid, or that some libraries write unescaped.
     Namespace,
     /// A namespace contains a line feed, which ends the stream at ejabberd.
     NamespaceLineFeed,
-    /// It needs more of its stream header than [`max_growth`] allows.
+    /// It inherits more bytes from its stream header than [`max_growth`] allows.
     ExcessiveGrowth,
-    /// A carriage return in an attribute value that no line feed follows: rxml ends its stream over it.
+    /// An attribute value has a carriage return without a line feed, which makes rxml close its
+    /// stream.
     ReturnInValue,
     /// `xml:space` is neither `default` nor `preserve`.
     Space,
-    /// An attribute is there in two content namespaces, which are one on a component's stream.
+    /// An attribute appears in two content namespaces, which become one on a component's stream.
     DuplicateInContent,
 }
 
-/// Longest value of an attribute that is passed on, in bytes as written.
+/// Longest attribute value that is forwarded, in bytes as written.
 pub(crate) const MAX_VALUE: usize = 8192;
 
 /// The length of `<message to='a' from='b'/>`: nothing shorter is ever delivered.
 const MIN_STANZA_LEN: usize = 26;
 
-/// What a stream header may add to a stanza of `len` bytes, in bytes: with that, no stanza is delivered
-/// more than three times as long as it came in (contract G3).
+/// The bytes that a stanza of `len` bytes may inherit from its stream header, such that it is
+/// delivered at most three times as long as it arrived (contract G3).
 pub(super) fn max_growth(len: usize) -> usize {
     2 * len.max(MIN_STANZA_LEN)
 }
 
 impl Hazard {
-    /// What comes of a start tag on which `local`, behind a prefix or not, is the name of an attribute
-    /// or the prefix that is declared, and not one of the four attributes themselves. Many readers look
-    /// at the local name alone; Go's has declarations among the attributes, PHP's folds case.
+    /// The hazard of an extra attribute or declared prefix on the stanza whose local name is
+    /// `local`. Many parsers compare only local names; Go's lists declarations among the
+    /// attributes, and PHP's ignores case.
     #[inline]
     pub(super) fn of_name(local: &[u8]) -> Option<Self> {
         match local.len() {
@@ -74,7 +77,7 @@ impl Hazard {
         )
     }
 
-    /// What is wrong, and what to do.
+    /// The error text for the sender.
     pub(crate) const fn text(self) -> &'static str {
         match self {
             Self::Deep => "elements are nested so deeply that receivers may refuse them",

@@ -1,3 +1,5 @@
+//! Parses the XML declaration and the stream header.
+
 use memchr::memmem;
 
 use super::error::{Fault, FaultKind, Protocol, TokenError};
@@ -14,7 +16,7 @@ use super::{Limits, chars, namespaces};
 pub struct StreamHeader {
     /// Bytes up to and including the `>`, the XML declaration included.
     pub len: usize,
-    /// Its name without the prefix: `stream`, if it is one.
+    /// The local name, which is `stream` in a valid header.
     pub local: String,
     /// The namespace of its name.
     pub namespace: Option<String>,
@@ -30,25 +32,25 @@ pub struct StreamHeader {
     pub version: Option<String>,
     /// `xml:lang`.
     pub xml_lang: Option<String>,
-    /// `is_subdomain`, which MongooseIM defines (contract R4): it is `true`, in so many letters.
+    /// Whether MongooseIM's `is_subdomain` attribute is exactly `true` (contract R4).
     pub is_subdomain: bool,
-    /// It is an empty-element tag: the stream ends where it begins.
+    /// Whether it is an empty-element tag, which also ends the stream.
     pub is_empty: bool,
 }
 
-/// Reads the XML declaration and the stream header, in whatever pieces they arrive.
+/// Incrementally reads the XML declaration and the stream header.
 #[derive(Debug, Default)]
 pub(super) struct HeaderReader {
-    /// All before is read: the declaration and white space.
+    /// The end of the declaration and white space read so far.
     at: usize,
-    /// How far the search for the end of the declaration has come.
+    /// The progress of the search for the end of the declaration.
     searched: usize,
     /// The search for the end of the header.
     tag: Option<TagSearch>,
 }
 
 impl HeaderReader {
-    /// Goes on in `bytes`, which begin as they did before.
+    /// Continues parsing. `bytes` must extend those of the previous call.
     pub(super) fn read(
         &mut self,
         bytes: &[u8],
@@ -84,7 +86,7 @@ impl HeaderReader {
         }
     }
 
-    /// Reads the XML declaration. False if its end has not arrived.
+    /// Reads the XML declaration. Returns false if it is incomplete.
     fn declaration(&mut self, bytes: &[u8]) -> Result<bool, Fault> {
         const OPEN: &[u8] = b"<?xml";
         let rest = bytes.get(self.at..).unwrap_or_default();
@@ -140,11 +142,11 @@ impl HeaderReader {
     }
 }
 
-/// Prefixes that a stream header may declare. With those, the language and as many attributes as it may
-/// have itself, a forwarded start tag keeps within the 200 attributes that the JDK's parsers bear.
+/// Maximum number of prefixes on a stream header. With these, the language and its own attributes,
+/// a forwarded start tag stays within the JDK's limit of 200 attributes.
 const MAX_PREFIXES: u32 = 64;
 
-/// Longest `xml:lang` that is one, in bytes (RFC 5646 §4.4.1).
+/// Longest valid `xml:lang`, in bytes (RFC 5646 §4.4.1).
 const MAX_LANGUAGE: usize = 35;
 
 fn header(bytes: &[u8], tag: &StartTag, attributes: &[Attribute]) -> StreamHeader {
@@ -198,10 +200,11 @@ fn scope(
     }
 }
 
-/// What speaks against writing `declaration` on a stanza. That happens to stanzas that do not use the prefix, too.
+/// The hazard of copying `declaration` to a stanza. Prefixes share bits, so it may also be copied
+/// to stanzas that do not use it.
 fn hazard(bytes: &[u8], declaration: &Attribute) -> Option<Hazard> {
     let mut hazard = Hazard::of_name(declaration.name.local().of(bytes));
-    // It has been read before.
+    // The name is known to be valid; this only collects its hazard.
     let _name = QName::read(bytes, declaration.name.span.start as usize, &mut hazard);
     if namespaces::has_line_feed(declaration.value.of(bytes)) {
         return Some(Hazard::NamespaceLineFeed);
@@ -210,8 +213,8 @@ fn hazard(bytes: &[u8], declaration: &Attribute) -> Option<Hazard> {
     hazard.or_else(|| (!is_portable).then_some(Hazard::Namespace))
 }
 
-/// The attribute with a space before it and none within, its value and quotes as they are: escaped
-/// anew it might be six times as long.
+/// The attribute with one leading space and its original value and quotes. Escaping the value again
+/// could make it six times as long.
 fn as_written(bytes: &[u8], attribute: &Attribute) -> Box<[u8]> {
     let quote = bytes.get(attribute.value.end as usize);
     let quote = quote.map_or(&b"'"[..], std::slice::from_ref);
@@ -219,8 +222,8 @@ fn as_written(bytes: &[u8], attribute: &Attribute) -> Box<[u8]> {
     [b" ", name, b"=", quote, value, quote].concat().into()
 }
 
-/// Tells if `tag` has the form of a language tag (BCP 47). Any other says nothing to anybody and does no
-/// harm on a header: stanzas do not bring it along.
+/// Whether `tag` has the form of a language tag (BCP 47). Other values are harmless on a header,
+/// and are not copied to stanzas.
 fn is_language(tag: &str) -> bool {
     let mut subtags = tag.split('-');
     let is_subtag = |subtag: &str| {
@@ -273,9 +276,10 @@ fn check_declared(name: &[u8], value: &[u8], at: usize) -> Result<(), Fault> {
     Err(FaultKind::Declaration.at(at))
 }
 
-/// Guesses what a stream is that does not begin with a `<`. Nothing if it takes more bytes.
+/// Guesses the protocol of input that does not start with `<`. Returns `Ok` if that needs more
+/// input.
 fn not_xml(bytes: &[u8], at: usize) -> Result<(), Fault> {
-    // White space is skipped before, that at the start of the PROXY signature included.
+    // Leading white space has been skipped, including that of the PROXY v2 signature.
     const KNOWN: [(&[u8], FaultKind); 15] = [
         (b"\xFE\xFF", FaultKind::Utf16),
         (b"\xFF\xFE", FaultKind::Utf16),

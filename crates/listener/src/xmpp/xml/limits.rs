@@ -1,27 +1,27 @@
-/// Bounds on what one peer may send (contract X2, X3).
+/// Limits on the XML that one peer may send (contract X2, X3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one first-level element. `u32::MAX` means no bound but that of the offsets in a
-    /// [`Stanza`](crate::Stanza), which are 32 bits wide.
+    /// Bytes of one first-level element. `u32::MAX` leaves only the limit of the 32-bit offsets in
+    /// a [`Stanza`](crate::Stanza).
     pub max_stanza_size: u32,
     /// Bytes of the XML declaration and the stream header together.
     pub max_header_size: u32,
-    /// Elements open at once within a first-level element, itself included.
+    /// Nesting depth of a first-level element, including itself.
     ///
-    /// The JDK's parsers end their stream over more than 100, that of the stream included (contract G2,
+    /// The JDK's parsers close their stream above 100, counting the stream element (contract G2,
     /// `docs/reference/limits.md`).
     pub max_depth: u32,
     /// Attributes of one element, namespace declarations included.
     pub max_attributes: u32,
-    /// Namespace prefixes in scope at once, those of the stream header not counted. A look-up
-    /// costs time in proportion.
+    /// Namespace prefixes in scope at once, excluding those of the stream header. A lookup takes
+    /// linear time.
     pub max_prefixes: u32,
-    /// Whether `<stream:features/>` may come, as from a server that is asked.
+    /// Whether `<stream:features/>` is allowed, as it is from a server that we dialled.
     pub features: bool,
 }
 
 impl Limits {
-    /// Bounds for streams whose stanzas are routed. ejabberd 23.01 crashes at a depth of 5,000.
+    /// Limits for streams whose stanzas are routed. ejabberd 23.01 crashes at a depth of 5,000.
     #[must_use]
     pub fn routed() -> Self {
         Self {
@@ -31,8 +31,8 @@ impl Limits {
         }
     }
 
-    /// Bounds for stanzas that passed a [`Framer`](super::Framer) before: a rewrite (contract X5)
-    /// may have pushed them over the bounds that they kept when they came in.
+    /// Limits for stanzas that already passed a [`Framer`](super::Framer). A rewrite (contract X5)
+    /// may have pushed them over the original limits.
     #[must_use]
     pub const fn forwarded() -> Self {
         Self {
@@ -45,7 +45,7 @@ impl Limits {
         }
     }
 
-    /// The bound on an element that is still in reach of 32-bit offsets.
+    /// The maximum element size, capped to fit 32-bit offsets.
     pub(super) const fn stanza_bytes(&self) -> usize {
         if self.max_stanza_size == u32::MAX {
             u32::MAX as usize - 1

@@ -1,14 +1,12 @@
-//! XML as XMPP uses it (RFC 6120 §11): framing and validation in one incremental walk, no DOM.
+//! XML as XMPP uses it (RFC 6120 §11): framing and validation in one incremental pass, without a
+//! DOM. Start at [`Framer`].
 //!
-//! - `framer`: first-level elements of a stream, and its end; `stanza`: where their parts lie
-//! - `header`: what comes before them
-//! - `element`: the walk through one first-level element; `tag`, `name`, `text`, `namespaces`: its
-//!   steps; `fault`: what can be wrong on the way
-//! - `skipper`: the way to the end of an element of which nothing is kept
-//! - `for_servers`: stanzas as they can stand on a stream to another server
-//! - `hazard`: what a stanza may not pass on, though it is well-formed
-//! - `chars`: what bytes and characters are
-//! - `rewriting`: a stanza as it can stand on another stream (contract X5); `rewrite`: whether it has to change
+//! - `framer` drives `header` and `element`, and yields the spans in `stanza`.
+//! - `tag`, `name`, `text`, `chars` and `namespaces` check the tokens.
+//! - `hazard` lists well-formed XML that is unsafe to forward.
+//! - `scope` and `rewrite` make a stanza independent of its stream header (contract X5), and
+//!   `for_servers` adapts it to s2s.
+//! - `skipper` finds the end of an element that exceeds a limit.
 
 mod chars;
 mod element;

@@ -1,4 +1,4 @@
-//! Names with and without a prefix.
+//! Qualified names of elements and attributes.
 
 use super::chars;
 use super::chars::{NAME, NAME_START};
@@ -11,14 +11,15 @@ use crate::xmpp::simd::Lanes;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct QName {
     pub(super) span: Span,
-    /// Position of the colon behind its prefix; 0 if it has none.
+    /// Position of the colon after the prefix, or 0 without a prefix.
     colon: u32,
-    /// Its first eight bytes, the first one lowest.
+    /// Its first eight bytes, little-endian.
     key: u64,
 }
 
-/// Longest name in bytes, prefix included. The JDK's parsers end their stream over a part of more than
-/// 1000 UTF-16 units, others over longer ones (contract G2, `docs/reference/limits.md`).
+/// Longest name in bytes, including the prefix. The JDK's parsers close their stream if a part
+/// exceeds 1000 UTF-16 units, and others have higher limits (contract G2,
+/// `docs/reference/limits.md`).
 pub(super) const MAX_NAME: usize = 1000;
 
 pub(super) const FROM: u64 = key(b"from");
@@ -31,7 +32,7 @@ pub(super) const TYPE: u64 = key(b"type");
 pub(super) const XMLNS: u64 = key(b"xmlns");
 pub(super) const XML_LANG: u64 = key(b"xml:lang");
 
-/// What identifies a name of up to eight bytes: those, the first one lowest.
+/// The first eight bytes of `name`, little-endian. They identify a name of up to that length.
 pub(super) const fn key(name: &[u8]) -> u64 {
     let mut key = 0;
     let mut index = 0;
@@ -52,13 +53,13 @@ pub(super) const fn span(start: usize, end: usize) -> Span {
     }
 }
 
-/// The eight bytes from `at` on, the first one lowest.
+/// The eight bytes at `at`, little-endian.
 #[inline(always)]
 fn word(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// The first `len` bytes of `word`, of which there are 1 to 8.
+/// The first `len` bytes of `word`, where `len` is 1 to 8.
 #[inline(always)]
 const fn first(word: u64, len: usize) -> u64 {
     word & (u64::MAX >> (64 - 8 * len))
@@ -75,12 +76,10 @@ impl QName {
         }
     }
 
-    /// Tells if it has a prefix.
     pub(super) const fn has_prefix(self) -> bool {
         self.colon != 0
     }
 
-    /// The prefix.
     pub(super) const fn prefix(self) -> Option<Span> {
         if self.colon == 0 {
             return None;
@@ -91,7 +90,7 @@ impl QName {
         })
     }
 
-    /// What follows the prefix.
+    /// The local name.
     pub(super) const fn local(self) -> Span {
         if self.colon == 0 {
             return self.span;
@@ -102,20 +101,21 @@ impl QName {
         }
     }
 
-    /// Tells if `other` is the same name as written. Most others are told apart without a look at `bytes`.
+    /// Whether `other` is the same name as written. The key rules out most names without reading
+    /// `bytes`.
     pub(super) fn is(self, other: Self, bytes: &[u8]) -> bool {
         self.key == other.key && self.span.of(bytes) == other.span.of(bytes)
     }
 
-    /// One of 64 values that is the same for the same name.
+    /// A six-bit hash of the name.
     #[inline(always)]
     pub(super) const fn fingerprint(self) -> u32 {
-        // Multiplying by an odd number with bits all over the place mixes all into the top bits.
+        // Fibonacci hashing: the multiplication mixes every bit into the top bits.
         (self.key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 58) as u32
     }
 
-    /// The position behind an end tag `</name>` whose `<` is at `at`. Nothing if what is there is
-    /// another end tag, or not a whole one.
+    /// The position after the end tag for this name whose `<` is at `at`. Returns `None` if the tag
+    /// is incomplete or has another name.
     #[inline(always)]
     pub(super) fn end_tag(self, bytes: &[u8], at: usize) -> Option<usize> {
         let len = (self.span.end - self.span.start) as usize;
@@ -129,7 +129,7 @@ impl QName {
         end_tag(bytes, at, self.span.of(bytes))
     }
 
-    /// Reads the name at `at`, which ends before the first byte that no name has.
+    /// Reads the name at `at`, up to the first byte that is not a name character.
     #[inline(always)]
     pub(super) fn read(
         bytes: &[u8],
@@ -157,8 +157,8 @@ impl QName {
         }
     }
 
-    /// Up to sixteen lower-case letters and hyphens at `at`, if they can begin a name. The caller must check that the
-    /// name ends there. `None` also near the end of `bytes`.
+    /// Up to sixteen lower-case letters and hyphens at `at`, if they can begin a name. The caller
+    /// must check that the name ends there. `None` also near the end of `bytes`.
     #[inline(always)]
     pub(super) fn read_plain(bytes: &[u8], at: usize) -> Option<Self> {
         let chunk: &[u8; Lanes::LEN] = bytes.get(at..)?.first_chunk()?;
@@ -196,8 +196,8 @@ impl QName {
     }
 }
 
-/// The position behind an end tag for `name` whose `<` is at `at`. Nothing if what is there is
-/// another end tag, or not a whole one.
+/// The position after the end tag for `name` whose `<` is at `at`. Returns `None` if the tag is
+/// incomplete or has another name.
 pub(super) fn end_tag(bytes: &[u8], at: usize, name: &[u8]) -> Option<usize> {
     let rest = bytes.get(at + 2..)?.strip_prefix(name)?;
     let spaces = chars::skip_space(rest, 0);
@@ -218,7 +218,8 @@ fn part_end(bytes: &[u8], at: usize, hazard: &mut Option<Hazard>) -> Result<usiz
     Err(TokenError::Partial)
 }
 
-/// Checks the start of a name, and all of it if `all`, its bytes or-ed, is not ASCII.
+/// Checks the first byte of `name`, or the whole name if it is not ASCII. `all` is the OR of its
+/// bytes.
 fn check(name: &[u8], all: u8, at: usize, hazard: &mut Option<Hazard>) -> Result<(), Fault> {
     let starts = name
         .first()

@@ -27,7 +27,8 @@ const XMLNS: &str = "http://www.w3.org/2000/xmlns/";
 #[derive(Debug, Default)]
 pub(super) struct Namespaces {
     bindings: Vec<Binding>,
-    /// What tells the prefixes of `bindings` apart at once, side by side: a search looks at several a time.
+    /// A hash of each prefix in `bindings`. They are contiguous, so that a search compares several
+    /// at once.
     keys: Vec<u64>,
 }
 
@@ -39,7 +40,8 @@ struct Binding {
     digest: NamespaceDigest,
 }
 
-/// Stands for a namespace name in comparisons. Thousands of attributes can use one long name, so it is read only once.
+/// Represents a namespace name in comparisons. Thousands of attributes can use one long name, so it
+/// is hashed only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NamespaceDigest {
     hash: u64,
@@ -51,13 +53,13 @@ pub(super) struct NamespaceDigest {
 pub(super) enum ResolvedPrefix {
     /// A namespace name as written in the element itself.
     Element(Span, NamespaceDigest),
-    /// The prefix of that index in the stream header.
+    /// The stream header's prefix with this index.
     Header(usize),
     /// The prefix `xml`.
     Xml,
 }
 
-/// The name of an attribute that has a prefix. Sorts by name, then by place.
+/// The name of a prefixed attribute. Sorts by name, then by position.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ExpandedName<'a> {
     local: &'a [u8],
@@ -65,8 +67,8 @@ struct ExpandedName<'a> {
     at: usize,
 }
 
-/// Tells if `namespace` is one that stanzas are sent in, by clients, servers or components. On a
-/// component's stream all of them mean [`COMPONENT_ACCEPT`] (contract X5).
+/// Whether `namespace` is the content namespace of clients, servers or components. On a component's
+/// stream all three mean [`COMPONENT_ACCEPT`] (contract X5).
 pub(super) fn is_content(namespace: &str) -> bool {
     matches!(
         namespace,
@@ -127,7 +129,7 @@ impl Namespaces {
         self.keys.truncate(len);
     }
 
-    /// Takes in the declarations among `attributes`; no more than `max` in all.
+    /// Adds the declarations among `attributes`, up to a total of `max`.
     pub(super) fn declare(
         &mut self,
         bytes: &[u8],
@@ -158,9 +160,9 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Checks the names of an element whose declarations have been taken in: every prefix is
-    /// bound, no two attributes have the same expanded name. Prefixes of the stream header that
-    /// it uses are told to `used`; `hazard` is set to what not all receivers bear.
+    /// Checks an element's names after [`Self::declare`]: every prefix is bound, and no two
+    /// attributes have the same expanded name. Calls `used` for each stream header prefix that the
+    /// element uses, and sets `hazard` for anything that some receivers reject.
     pub(super) fn check(
         &self,
         bytes: &[u8],
@@ -225,7 +227,7 @@ impl Namespaces {
         None
     }
 
-    /// What the prefix of `name` is bound to; nothing if it has none.
+    /// Resolves the prefix of `name`. Returns `None` if it has no prefix.
     pub(super) fn resolve(
         &self,
         bytes: &[u8],
@@ -253,14 +255,14 @@ impl Namespaces {
     }
 }
 
-/// Made of the first and the last eight bytes of `prefix`.
+/// A hash of the first and last eight bytes of `prefix`.
 fn key(prefix: &[u8]) -> u64 {
     let last = prefix.get(prefix.len().saturating_sub(8)..);
     name::key(prefix) ^ name::key(last.unwrap_or_default()).rotate_left(32)
 }
 
-/// Checks that no two of `names`, which are those of one element, are the same, here or where the
-/// element is forwarded to: there content namespaces may have become one (contract X5).
+/// Checks that the attribute `names` of one element are distinct. Sets `hazard` if two would
+/// collide after forwarding, which merges the content namespaces (contract X5).
 fn check_unique(
     mut names: Vec<ExpandedName<'_>>,
     hazard: &mut Option<Hazard>,
@@ -280,17 +282,20 @@ fn check_unique(
     Ok(())
 }
 
-/// What `xml:space` may be (XML 1.0 §2.10); .NET's `XmlReader` ends its stream over anything else.
+/// The values that XML 1.0 §2.10 allows. .NET's `XmlReader` closes its stream on any other.
 fn is_valid_xml_space(value: &[u8]) -> bool {
     matches!(value, b"default" | b"preserve")
 }
 
-/// Tells if all receivers bear the namespaces that `attributes` declare: those that are URIs, as they should be.
-/// libxml2 refuses a document with any other as soon as it makes a tree of it; Python's SAX cuts a name off at a
-/// character that it takes for a space. expat, with which many components read, puts a character of the component's
-/// choice between namespace and name, and ends the stream over a namespace that has it, unless URIs may
-/// have it: a space with Twisted, `}` with Python's `ElementTree` (contract X4). Twisted writes namespaces
-/// without escaping them, so that an echo with an `&` or `'` would end its own stream.
+/// Whether all receivers accept the namespaces that `attributes` declare, which requires URIs
+/// (contract X4).
+///
+/// - libxml2 rejects any other namespace when it builds a tree.
+/// - Python's SAX truncates a name at a character that it treats as a space.
+/// - expat joins namespace and name with a separator that the caller chooses, and fails on a
+///   namespace that contains it, unless URIs allow it. Twisted uses a space, and Python's
+///   `ElementTree` uses `}`.
+/// - Twisted writes namespaces unescaped, so echoing a `&` or `'` would break its own stream.
 pub(super) fn are_portable(bytes: &[u8], attributes: &[Attribute]) -> bool {
     let mut declarations = attributes.iter().filter(|a| a.is_declaration(bytes));
     declarations.all(|declaration| is_portable(declaration.value.of(bytes)))
@@ -302,17 +307,18 @@ pub(super) fn is_reserved(namespace: &[u8]) -> bool {
     namespace == XML.as_bytes() || namespace == XMLNS.as_bytes()
 }
 
-/// Whether a namespace, as written, contains a line feed. Only a reference can produce one in an attribute.
+/// Whether a namespace, as written, contains a line feed. Only a reference can produce one in an
+/// attribute.
 pub(super) fn has_line_feed(raw: &[u8]) -> bool {
     memchr(b'&', raw).is_some() && unescape_attribute(raw).contains('\n')
 }
 
-/// Tells the same of one namespace as written.
+/// Like [`are_portable`], for one namespace as written.
 pub(super) fn is_portable(raw: &[u8]) -> bool {
     is_uri(raw) || memchr(b'&', raw).is_some() && is_uri(unescape_attribute(raw).as_bytes())
 }
 
-/// Tells if `name` is a URI reference (RFC 3986 §4.1) of the plainer kind.
+/// Whether `name` is in a conservative subset of URI references (RFC 3986 §4.1).
 fn is_uri(name: &[u8]) -> bool {
     let fragment = |at: usize| memchr(b'#', &name[at + 1..]).is_some();
     chars::are(name, URI)
@@ -320,7 +326,7 @@ fn is_uri(name: &[u8]) -> bool {
         && (is_xmpp_namespace(name) || has_uri_structure(name))
 }
 
-/// Tells the namespaces of XMPP's own documents at first sight.
+/// The fast path for the namespaces that XMPP's own specifications use.
 fn is_xmpp_namespace(name: &[u8]) -> bool {
     let is_named = |start: &[u8]| {
         let rest = name.strip_prefix(start);
@@ -329,8 +335,7 @@ fn is_xmpp_namespace(name: &[u8]) -> bool {
     is_named(b"jabber:") || is_named(b"urn:") || name.starts_with(b"http://jabber.org/")
 }
 
-/// Whether what stands before the first colon is a scheme, if it is not part of a path, and what stands behind the
-/// second one a port.
+/// Whether the scheme, host and port of `name` are well-formed, where it has them.
 fn has_uri_structure(name: &[u8]) -> bool {
     let Some(end) = name.iter().position(|byte| b":/?#".contains(byte)) else {
         return true;

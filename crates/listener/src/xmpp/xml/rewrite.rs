@@ -1,3 +1,5 @@
+//! Rewrites a stanza's start tag so that it is valid on any stream (contract X5).
+
 use std::borrow::Cow;
 
 use bytes::{BufMut, BytesMut};
@@ -9,14 +11,13 @@ use super::stanza::{Span, Stanza};
 use super::tag::{Attribute, StartTag};
 use super::text::unescape_attribute;
 
-/// A range of the original start tag and what stands in its place.
+/// A range of the original start tag and its replacement.
 struct Edit<'a> {
     at: Span,
     with: Cow<'a, [u8]>,
 }
 
-/// Appends to `out` the stanza of `buffer` as it can stand on another stream, and gives it in its
-/// new place.
+/// Appends the rewritten stanza to `out`, and returns its spans there.
 pub(super) fn rewrite(
     scope: &HeaderScope,
     buffer: &[u8],
@@ -26,15 +27,16 @@ pub(super) fn rewrite(
     let mut attributes = Vec::new();
     let start = stanza.start_tag.start as usize;
     let Ok(tag) = StartTag::read(buffer, start, &mut attributes, u32::MAX, &mut None) else {
-        // Not a stanza of this buffer: nothing to change in it.
+        // The stanza does not belong to this buffer, so there is nothing to edit.
         return append(buffer, stanza, &[], out);
     };
     let edits = edits(scope, buffer, stanza, &tag, &attributes);
     append(buffer, stanza, &edits, out)
 }
 
-/// The namespace declarations on the root of a stanza, each with the white space before it, but
-/// for one that makes a content namespace the default. True if none makes another the default.
+/// Returns the namespace declarations on a stanza's start tag, each with its leading white space,
+/// except a default declaration of a content namespace. The flag is true if the stanza declares no
+/// other default namespace.
 pub(crate) fn declarations(buffer: &[u8], stanza: &Stanza) -> (Vec<Span>, bool) {
     let tag = stanza.start_tag.of(buffer);
     let mut attributes = Vec::new();
@@ -57,7 +59,7 @@ pub(crate) fn declarations(buffer: &[u8], stanza: &Stanza) -> (Vec<Span>, bool) 
     (spans.collect(), inherits)
 }
 
-/// The changes, in the order of their places.
+/// The edits to the start tag, in order of position.
 fn edits<'a>(
     scope: &HeaderScope,
     buffer: &[u8],
@@ -104,15 +106,15 @@ fn edits<'a>(
     edits
 }
 
-/// Where the domain of `address` has a dot at its end, as written. It means nothing, and is not passed on (RFC 7622
-/// §3.2).
+/// The position of the trailing dot of the domain in the raw `address`. The dot has no meaning and
+/// is not forwarded (RFC 7622 §3.2).
 pub(crate) fn final_dot(address: &[u8]) -> Option<usize> {
     let end = memchr(b'/', address).unwrap_or(address.len());
     let last = end.checked_sub(1)?;
     (address.get(last) == Some(&b'.')).then_some(last)
 }
 
-/// Takes that dot away.
+/// The edit that removes the trailing dot.
 fn without_final_dot(buffer: &[u8], address: Span) -> Option<Edit<'static>> {
     let dot = address.start + final_dot(address.of(buffer))? as u32;
     let at = Span {
@@ -125,7 +127,7 @@ fn without_final_dot(buffer: &[u8], address: Span) -> Option<Edit<'static>> {
     })
 }
 
-/// What the start tag lacks: declarations of the stream header's prefixes, and its language.
+/// The attributes that the start tag inherits from the stream header: prefixes and the language.
 fn insertion(
     scope: &HeaderScope,
     buffer: &[u8],
@@ -190,7 +192,7 @@ fn append(buffer: &[u8], stanza: &Stanza, edits: &[Edit<'_>], out: &mut BytesMut
         start: relocate(span.start),
         end: relocate(span.end),
     };
-    // What is inserted behind the name does not belong to the name.
+    // Text inserted after the name is not part of the name.
     let name_start = relocate(stanza.name.start);
     Stanza {
         kind: stanza.kind,
@@ -212,13 +214,13 @@ fn append(buffer: &[u8], stanza: &Stanza, edits: &[Edit<'_>], out: &mut BytesMut
     }
 }
 
-/// Where the byte at `position`, which is in no edited range, has gone.
+/// The new position of the byte at `position`, which must lie outside all edits.
 fn relocate(position: u32, start: u32, edits: &[Edit<'_>], base: usize) -> u32 {
     let before = edits.iter().take_while(|edit| edit.at.end <= position);
     let (added, cut) = before.fold((0, 0), |(added, cut), edit| {
         (added + edit.with.len(), cut + (edit.at.end - edit.at.start))
     });
-    // Adding comes first: the place may lie before the original one.
+    // Add before subtracting, to avoid underflow when the byte moves backwards.
     (base + added) as u32 + (position - start) - cut
 }
 
@@ -227,7 +229,7 @@ mod tests {
     use super::*;
     use crate::xmpp::xml::{Framer, Limits};
 
-    /// The stanza as it is found on a stream with these attributes on its header.
+    /// Frames `stanza` on a stream whose header has these attributes.
     fn framed(header: &str, stanza: &str) -> (Framer, Stanza) {
         let header = format!(
             "<s:stream xmlns='jabber:component:accept' \
@@ -239,7 +241,7 @@ mod tests {
         (framer, found[0])
     }
 
-    /// The same as it is forwarded.
+    /// The same stanza as it is forwarded.
     fn forwarded(header: &str, stanza: &str) -> String {
         let (framer, found) = framed(header, stanza);
         let mut out = BytesMut::from("before");
@@ -365,7 +367,7 @@ mod tests {
         assert_eq!(rewritten.from.map(text).as_deref(), Some("u@a.b/r."));
     }
 
-    /// Prefixes share the bits by which it is known which of them a stanza uses.
+    /// Prefixes share the bits that record which of them a stanza uses.
     #[test]
     fn contract_x4_a_hazardous_header_prefix_is_detected_through_a_shared_bit() {
         for late in ["\u{10000}".to_owned(), "x".repeat(1001)] {

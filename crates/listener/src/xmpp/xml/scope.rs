@@ -1,23 +1,24 @@
+//! What stanzas inherit from their stream header, and which parts of it each stanza uses.
+
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
 use super::hazard::{Hazard, max_growth};
 
-/// What the stream header says about every first-level element behind it.
+/// The context that the stream header gives every first-level element.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HeaderScope {
     /// The prefixes it declares.
     pub(super) prefixes: Box<[Prefix]>,
     /// The header's name as written, which its end tag has to repeat.
     pub(super) root: Option<Box<[u8]>>,
-    /// Its `xml:lang` as written on a stanza, with a space before it, if it names a language.
+    /// Its `xml:lang` as an attribute with a leading space, if the value is a valid language tag.
     pub(super) language: Option<Box<[u8]>>,
 }
 
 /// A prefix that the stream header declares.
 #[derive(Debug, Clone)]
 pub(super) struct Prefix {
-    /// The prefix.
     pub(super) name: Box<[u8]>,
     /// The namespace name, unescaped.
     pub(super) namespace: Box<str>,
@@ -25,11 +26,11 @@ pub(super) struct Prefix {
     pub(super) hash: u64,
     /// The declaration as written, with a space before it.
     pub(super) declaration: Box<[u8]>,
-    /// What speaks against writing it on a stanza.
+    /// The hazard of copying the declaration to a stanza.
     pub(super) hazard: Option<Hazard>,
 }
 
-/// A content namespace that takes the place of another is longer by so much.
+/// The most bytes that replacing one content namespace with another can add.
 const ROOT_PREFIX_GROWTH: usize = "jabber:component:accept".len() - "jabber:client".len();
 
 /// Keyed, so that a sender cannot make two namespace names collide.
@@ -41,14 +42,14 @@ pub(super) fn namespace_hash(namespace: &str) -> u64 {
 // === impl HeaderScope ===
 
 impl HeaderScope {
-    /// The prefixes whose declarations go with a stanza that needs `rewrite`.
+    /// The prefixes whose declarations `rewrite` copies to the stanza.
     pub(super) fn used(&self, rewrite: Rewrite) -> impl Iterator<Item = &Prefix> {
         let prefixes = self.prefixes.iter().enumerate();
         prefixes.filter_map(move |(index, prefix)| rewrite.uses(index).then_some(prefix))
     }
 
-    /// What speaks against doing `rewrite` to a stanza of `len` bytes. Known before a byte of it is
-    /// written, so that no memory ever holds more than contract G3 allows.
+    /// The hazard of applying `rewrite` to a stanza of `len` bytes. It is computed before anything
+    /// is written, so memory use never exceeds the bound of contract G3.
     #[cold]
     pub(super) fn hazard(&self, rewrite: Rewrite, len: usize, is_lenient: bool) -> Option<Hazard> {
         let mut added = 0;
@@ -71,37 +72,36 @@ impl HeaderScope {
     }
 }
 
-/// What has to be changed in a stanza before it can stand on another stream (contract X5), as a
-/// set of bits: the low ones for the prefixes of the stream header that the stanza uses.
+/// The changes that a stanza needs before it is forwarded (contract X5), as a bit set. The low bits
+/// mark the stream header prefixes that it uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rewrite(u32);
 
 impl Rewrite {
-    /// Nothing.
     pub(crate) const NONE: Self = Self(0);
-    /// The stream's language has to be stamped on it.
+    /// The stream's `xml:lang` must be added.
     pub(super) const LANGUAGE: Self = Self(1 << 31);
     /// It declares a content namespace as its default namespace.
     pub(super) const DEFAULT_NAMESPACE: Self = Self(1 << 30);
-    /// Its own name has a prefix that is bound to a content namespace of others.
+    /// Its name has a prefix bound to the client or server content namespace.
     pub(super) const ROOT_PREFIX: Self = Self(1 << 29);
     /// Not a change: the element is a stream error.
     pub(crate) const STREAM_ERROR: Self = Self(1 << 28);
 
-    /// Bits for prefixes. Those of more prefixes than that share them: with one of them, the others of
-    /// its bit are declared too.
+    /// The number of prefix bits. Further prefixes share them, so using one prefix also declares
+    /// the others with the same bit.
     pub(super) const PREFIXES: usize = 28;
 
     pub(super) const fn set(&mut self, flag: Self) {
         self.0 |= flag.0;
     }
 
-    /// Takes down that the prefix with that index in the stream header is used.
+    /// Marks the stream header's prefix with this index as used.
     pub(super) const fn use_prefix(&mut self, index: usize) {
         self.0 |= 1 << (index % Self::PREFIXES);
     }
 
-    /// True if there is anything to change.
+    /// Whether anything must change.
     pub(super) const fn is_needed(self) -> bool {
         self.0 & !Self::STREAM_ERROR.0 != 0
     }

@@ -1,12 +1,15 @@
+//! Skips an element that exceeds a limit.
+
 use super::error::{XmlError, XmlErrorKind};
 
-/// Finds the end of an element of which nothing is kept, since it is too long or too deep: one user's stanza does not
-/// end the stream of a whole server (contract F9). Sees that tags match, and no more.
+/// Finds the end of an element that is discarded as too long or too deep, so that one user's stanza
+/// does not close a whole server's stream (contract F9). It checks only that tags match.
 #[derive(Debug, Default)]
 pub(crate) struct Skipper {
-    /// A hash of the name of each open element, as far as [`MAX_TRACKED_DEPTH`] goes.
+    /// The name hash of each open element, up to [`MAX_TRACKED_DEPTH`].
     open: Vec<u32>,
-    /// How many are open beyond, and what their names make together: the same as before once each is closed.
+    /// The number of open elements beyond that depth. `fingerprint` is a reversible hash of their
+    /// names, which returns to zero once they are all closed correctly.
     deeper: u64,
     fingerprint: u64,
     state: State,
@@ -16,11 +19,11 @@ pub(crate) struct Skipper {
 enum State {
     #[default]
     Text,
-    /// Behind a `<`.
+    /// After a `<`.
     Markup,
-    /// In `<![CDATA[`, of which so many bytes behind the `<` have come.
+    /// In `<![CDATA[`, with this many bytes matched after the `<`.
     CdataStart(usize),
-    /// In a CDATA section, behind so many `]`, 2 at most.
+    /// In a CDATA section, after this many `]` (at most 2).
     Cdata(u8),
     StartTag {
         name: u32,
@@ -32,19 +35,19 @@ enum State {
     },
 }
 
-/// Where in a start tag.
+/// The position within a start tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TagPart {
     Name,
     Space,
-    /// Within these quotes.
+    /// In a value delimited by this quote.
     Value(u8),
-    /// Behind a `/`.
+    /// After a `/`.
     Slash,
 }
 
 const CDATA: &[u8] = b"![CDATA[";
-/// Open elements whose names are kept one by one: no stanza that anybody means is nested so deeply.
+/// The depth up to which names are stored individually. No legitimate stanza is this deep.
 const MAX_TRACKED_DEPTH: usize = 10_000;
 /// Any odd number has an inverse modulo 2⁶⁴.
 const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -53,12 +56,12 @@ const INVERSE: u64 = inverse(FACTOR);
 // === impl Skipper ===
 
 impl Skipper {
-    /// Goes on in `bytes`, which follow those of the last call and begin with the element's `<`. Gives where in them
-    /// the element ends.
+    /// Consumes the next `bytes` of the element; the first call starts at its `<`. Returns the
+    /// offset in `bytes` at which the element ends, if it does.
     ///
     /// # Errors
     ///
-    /// When it is not well-formed, as far as that is looked at.
+    /// When the element is found to be malformed.
     pub(crate) fn advance(&mut self, bytes: &[u8]) -> Result<Option<usize>, XmlError> {
         for (at, &byte) in bytes.iter().enumerate() {
             if self.step(byte)? {
@@ -68,7 +71,7 @@ impl Skipper {
         Ok(None)
     }
 
-    /// True at the end of the element.
+    /// Returns true at the end of the element.
     fn step(&mut self, byte: u8) -> Result<bool, XmlError> {
         self.state = match (self.state, byte) {
             (State::Text, b'<') => State::Markup,
@@ -145,7 +148,7 @@ impl Skipper {
     }
 }
 
-/// None: the tag ends.
+/// Consumes one byte of a start tag. Returns `None` when the tag ends.
 fn start_tag(name: u32, part: TagPart, byte: u8) -> Result<Option<State>, XmlError> {
     let (name, part) = match (part, byte) {
         (TagPart::Value(quote), _) if quote == byte => (name, TagPart::Space),
@@ -162,7 +165,7 @@ fn start_tag(name: u32, part: TagPart, byte: u8) -> Result<Option<State>, XmlErr
     Ok(Some(State::StartTag { name, part }))
 }
 
-/// By Newton's method: each step doubles the bits that are right.
+/// Newton's method: each step doubles the number of correct bits.
 const fn inverse(odd: u64) -> u64 {
     let (mut inverse, mut step) = (odd, 0);
     while step < 6 {
@@ -172,7 +175,7 @@ const fn inverse(odd: u64) -> u64 {
     inverse
 }
 
-/// FNV-1a: no more than a mistake has to be found by it.
+/// FNV-1a, which only has to detect accidental mismatches.
 fn hash_byte(hash: u32, byte: u8) -> u32 {
     (hash ^ 0x811c_9dc5 ^ u32::from(byte)).wrapping_mul(0x0100_0193)
 }
@@ -190,7 +193,7 @@ fn malformed() -> XmlError {
 mod tests {
     use super::*;
 
-    /// The end of the element, found whatever the pieces in which it arrives.
+    /// The end of the element, checked to be the same for whole and bytewise input.
     fn end(input: &str) -> Option<usize> {
         let whole = Skipper::default().advance(input.as_bytes()).ok()?;
         let mut skipper = Skipper::default();

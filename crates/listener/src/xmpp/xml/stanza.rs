@@ -1,3 +1,5 @@
+//! Stanzas as spans into a read buffer.
+
 use std::borrow::Cow;
 
 use bytes::Bytes;
@@ -18,12 +20,12 @@ pub enum StanzaKind {
     Other,
 }
 
-/// Where a first-level element and the parts of its start tag that routing needs lie in a buffer.
+/// The positions in a buffer of a first-level element, and of the attributes that routing needs.
 ///
-/// Attribute spans cover the value as written, without its quotes: entities are not resolved.
+/// Attribute spans cover the value as written, without its quotes; references are not resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stanza {
-    /// What it is.
+    /// The element type.
     pub kind: StanzaKind,
     /// The whole element.
     pub span: Span,
@@ -39,48 +41,48 @@ pub struct Stanza {
     pub kind_attribute: Option<Span>,
     /// The attribute `id`.
     pub id: Option<Span>,
-    /// What has to change before it can stand on another stream.
+    /// The changes that it needs before it is forwarded.
     pub(crate) rewrite: Rewrite,
-    /// Why it must not get there.
+    /// Why it must not be forwarded.
     pub(crate) hazard: Option<Hazard>,
 }
 
 impl Stanza {
-    /// The value of `from` in `buffer` as written, or nothing.
+    /// The raw value of `from` in `buffer`, or an empty slice.
     #[must_use]
     #[inline]
     pub fn sender_in<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
         self.from.map_or(&[], |from| from.of(buffer))
     }
 
-    /// The value of `to` in `buffer` as written, or nothing.
+    /// The raw value of `to` in `buffer`, or an empty slice.
     #[must_use]
     #[inline]
     pub fn recipient_in<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
         self.to.map_or(&[], |to| to.of(buffer))
     }
 
-    /// The value of `type` in `buffer` with references resolved, or nothing.
+    /// The value of `type` in `buffer` with references resolved, or an empty string.
     #[must_use]
     pub fn type_in<'a>(&self, buffer: &'a [u8]) -> Cow<'a, str> {
         unescape_attribute(self.kind_attribute.map_or(&[], |kind| kind.of(buffer)))
     }
 
-    /// True for `<stream:error/>`: the peer gives up the stream (RFC 6120 §4.9).
+    /// Whether it is `<stream:error/>`, with which the peer aborts the stream (RFC 6120 §4.9).
     #[must_use]
     #[inline]
     pub const fn is_stream_error(&self) -> bool {
         self.rewrite.has(Rewrite::STREAM_ERROR)
     }
 
-    /// True if receivers might take it for another stanza, or not bear it, though it is well-formed
-    /// (contract G2, G3): [`SenderRule::check`](crate::SenderRule::check) refuses it.
+    /// Whether it is well-formed, but receivers might misread or reject it (contract G2, G3).
+    /// [`SenderRule::check`](crate::SenderRule::check) refuses such a stanza.
     #[must_use]
     pub const fn is_hazardous(&self) -> bool {
         self.hazard.is_some()
     }
 
-    /// The same with all spans `by` bytes further on.
+    /// A copy with all spans shifted forward `by` bytes.
     #[inline(always)]
     pub(crate) fn moved(self, by: u32) -> Self {
         let moved = |span: Span| Span {
@@ -102,7 +104,7 @@ impl Stanza {
     }
 }
 
-/// A range of bytes in the buffer that a [`Stanza`](super::Stanza) was found in.
+/// A range of bytes in the buffer that a [`Stanza`] was found in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     /// First byte.
@@ -112,7 +114,6 @@ pub struct Span {
 }
 
 impl Span {
-    /// How many bytes it covers.
     pub(crate) const fn len(self) -> usize {
         self.end.saturating_sub(self.start) as usize
     }

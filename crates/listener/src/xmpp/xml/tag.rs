@@ -21,17 +21,17 @@ pub(super) struct Attribute {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StartTag {
     pub(super) name: QName,
-    /// Position behind the `>`.
+    /// Position after the `>`.
     pub(super) end: usize,
     /// An empty-element tag.
     pub(super) empty: bool,
-    /// There is a namespace declaration.
+    /// Whether it has a namespace declaration.
     pub(super) declares: bool,
-    /// The element's name or that of an attribute has a prefix.
+    /// Whether the element or any attribute has a prefix.
     pub(super) has_prefix: bool,
 }
 
-/// How far the search for the `>` of an unfinished tag has come.
+/// The progress of the search for the `>` of an incomplete tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TagSearch {
     at: usize,
@@ -42,7 +42,7 @@ pub(super) struct TagSearch {
 // === impl Attribute ===
 
 impl Attribute {
-    /// Tells if it declares a namespace.
+    /// Whether it declares a namespace.
     #[inline]
     pub(super) fn is_declaration(&self, bytes: &[u8]) -> bool {
         let prefix = self.name.prefix();
@@ -56,7 +56,7 @@ impl Attribute {
         is_declaration.then(|| self.name.local().of(bytes))
     }
 
-    /// The attribute with quotes and the white space before it, which any element can do without.
+    /// The attribute with its quotes and leading white space: the span to cut out to remove it.
     pub(super) fn whole(&self, bytes: &[u8]) -> Span {
         let before = bytes.get(..self.name.span.start as usize);
         let before = before.unwrap_or_default();
@@ -106,9 +106,8 @@ fn value_start(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
 // === impl StartTag ===
 
 impl StartTag {
-    /// Reads the start tag or empty-element tag whose `<` is at `at`, with its attributes into
-    /// `attributes`, at most `max` of them. `hazard` is set to the first thing in it that not all
-    /// receivers bear, unless there is one already.
+    /// Reads the start tag or empty-element tag whose `<` is at `at`, and stores at most `max`
+    /// attributes in `attributes`. Sets `hazard` to anything in the tag that some receivers reject.
     #[inline]
     pub(super) fn read(
         bytes: &[u8],
@@ -165,7 +164,7 @@ impl StartTag {
     }
 }
 
-/// Up to so many attributes, comparing each name with those like it is quickest.
+/// Up to this many attributes, comparing fingerprints is faster than sorting.
 const MAX_LINEAR_SCAN: usize = 16;
 
 #[cold]
@@ -186,7 +185,7 @@ fn check_unique(bytes: &[u8], attributes: &[Attribute]) -> Result<(), Fault> {
     if attributes.len() > MAX_LINEAR_SCAN {
         return check_unique_sorted(bytes, attributes);
     }
-    // One bit for each kind of name: a bit that is not set yet says that the name is new.
+    // One bit per fingerprint. An unset bit proves that the name is new.
     let mut seen = 0_u64;
     for (index, attribute) in attributes.iter().enumerate() {
         let bit = 1_u64 << attribute.name.fingerprint();
@@ -212,12 +211,12 @@ impl TagSearch {
         }
     }
 
-    /// How far it has come.
     pub(super) const fn position(self) -> usize {
         self.at
     }
 
-    /// Goes on in `bytes`, which begin as they did before. True when the `>` has been found.
+    /// Continues the search; `bytes` must extend those of the previous call. Returns true when the
+    /// `>` is found.
     pub(super) fn resume(&mut self, bytes: &[u8]) -> Result<bool, Fault> {
         while let Some(at) = self.next_delimiter(bytes) {
             self.at = at + 1;

@@ -1,5 +1,5 @@
-//! Contract X1 to X3, S4, S9 and S11, each case in one piece and byte by byte. What is well-formed and
-//! what is not: `tests/xml/corpus`.
+//! Contract X1 to X3, S4, S9 and S11, each case in one piece and byte by byte. The cases for
+//! well-formedness are in `tests/xml/corpus`.
 
 use super::*;
 
@@ -187,7 +187,7 @@ fn a_stream_error_of_the_peer_is_recognised() {
     }
 }
 
-/// What speaks against passing on the only element in `input`, which does no harm to its stream.
+/// The hazard of the only element in `input`, which must frame without an error.
 fn hazard_of(input: &str) -> Option<Hazard> {
     let mut found = Vec::new();
     let progress = framer(Limits::default()).read_elements(input.as_bytes(), 2, &mut found);
@@ -229,7 +229,7 @@ fn contract_x4_namespaces_have_the_characters_of_uris() {
         ] {
             assert_eq!(hazard_of(&input), Some(Hazard::Namespace), "{input}");
         }
-        // On a stream header it harms those alone who use it.
+        // On a stream header, it affects only the stanzas that use it.
         let mut framer = Framer::new(Limits::default());
         let header = format!("<stream:stream xmlns:stream='{STREAMS}' xmlns:p='urn:{char}'>");
         framer.read_header(header.as_bytes()).unwrap();
@@ -249,7 +249,7 @@ fn contract_x4_namespaces_have_the_characters_of_uris() {
     ] {
         assert_eq!(hazard_of(&format!("<m xmlns='{fine}'/>")), None, "{fine}");
     }
-    // libxml2 knows a URI by more than its characters.
+    // libxml2 also checks the structure of a URI.
     for bad in [
         "1:a",
         ":a",
@@ -279,7 +279,8 @@ fn contract_x4_names_are_bounded() {
     }
 }
 
-/// Whoever sends a stanza back, in elements of his own and not always well escaped, has not his stream ended.
+/// A receiver that echoes a stanza, nested in its own elements and perhaps badly escaped, keeps its
+/// stream.
 #[test]
 fn contract_x4_an_echo_of_what_was_passed_on_ends_no_stream() {
     let deep = |levels: usize| format!("{}{}", "<a>".repeat(levels), "</a>".repeat(levels));
@@ -345,7 +346,7 @@ fn no_more_elements_than_asked_for() {
     assert_eq!(found.len(), 3);
 }
 
-/// Bytes looked at for each byte that arrived, in pieces of `size`.
+/// Bytes scanned per byte of input, which arrives in pieces of `size`.
 fn cost(input: &[u8], size: usize) -> f64 {
     let (mut framer, mut start) = (framer(Limits::default()), 0);
     for end in (size..input.len()).step_by(size).chain([input.len()]) {

@@ -1,6 +1,4 @@
-//! Character data and attribute values: what they may contain, and where they end.
-//!
-//! From characters to their escaped form in a document and back.
+//! Character data and attribute values: validation, escaping and unescaping.
 
 use std::borrow::Cow;
 
@@ -15,8 +13,8 @@ use super::hazard::Hazard;
 use crate::xmpp::simd;
 use crate::xmpp::simd::{Lanes, Sequences};
 
-/// The first position from `at` on that character data cannot just skip: `<`, `>`, `&`, a control
-/// character, or, unless `ALL_UTF8`, a byte beyond ASCII; the end if there is none.
+/// The next position from `at` with `<`, `>`, `&`, a control character or, unless `ALL_UTF8`, a
+/// non-ASCII byte. Returns the end if there is none.
 #[inline(always)]
 fn skip_text<const ALL_UTF8: bool>(bytes: &[u8], at: usize) -> usize {
     simd::find(bytes, at, |it| {
@@ -24,7 +22,7 @@ fn skip_text<const ALL_UTF8: bool>(bytes: &[u8], at: usize) -> usize {
     })
 }
 
-/// The same for an attribute value within `quote`s, where `>` is a character like others.
+/// Like [`skip_text`], for an attribute value delimited by `quote`, in which `>` is not special.
 #[inline(always)]
 pub(super) fn skip_value<const ALL_UTF8: bool>(bytes: &[u8], at: usize, quote: u8) -> usize {
     let skip = |quote| {
@@ -40,7 +38,8 @@ pub(super) fn skip_value<const ALL_UTF8: bool>(bytes: &[u8], at: usize, quote: u
     }
 }
 
-/// The end of an attribute value whose rest, from `at` on, is under 32 bytes of the usual scripts without references.
+/// The end of an attribute value, if its remainder from `at` is under 32 bytes of common scripts
+/// without references.
 #[inline]
 pub(super) fn short_value(bytes: &[u8], at: usize, quote: u8) -> Option<usize> {
     let (mut stops, mut sequences) = (0, Sequences::default());
@@ -54,7 +53,7 @@ pub(super) fn short_value(bytes: &[u8], at: usize, quote: u8) -> Option<usize> {
     Some(at + length as usize).filter(|end| bytes.get(*end) == Some(&quote))
 }
 
-/// Checks the character data from `start` on. Gives the position of the `<` that ends it.
+/// Checks the character data from `start`, and returns the position of the `<` that ends it.
 #[inline]
 pub(super) fn run(bytes: &[u8], start: usize) -> Result<usize, TokenError> {
     let end = skip_text::<false>(bytes, start);
@@ -93,7 +92,7 @@ fn run_with_specials(bytes: &[u8], start: usize, at: usize) -> Result<usize, Tok
     Ok(at)
 }
 
-/// Checks the attribute value from `start` on, which follows its opening `quote`. Gives the
+/// Checks the attribute value that starts at `start`, after its opening `quote`. Returns the
 /// position of the closing quote.
 #[inline]
 pub(super) fn value(
@@ -157,8 +156,8 @@ pub(super) fn cdata(bytes: &[u8], start: usize, end: usize) -> Result<(), Fault>
     }
 }
 
-/// Checks that `bytes[start..end]` is UTF-8 and has no characters that XML forbids, control
-/// characters excepted.
+/// Checks that `bytes[start..end]` is UTF-8 without characters that XML forbids. The caller checks
+/// for control characters.
 #[inline(never)]
 fn characters(bytes: &[u8], start: usize, end: usize) -> Result<(), Fault> {
     let run = bytes.get(start..end).unwrap_or_default();
@@ -175,7 +174,7 @@ fn characters(bytes: &[u8], start: usize, end: usize) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Checks the reference whose `&` is at `at`. Gives the position behind its `;`.
+/// Checks the reference whose `&` is at `at`, and returns the position after its `;`.
 fn reference(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
     let name = bytes.get(at + 1..).unwrap_or_default();
     if name.first() == Some(&b'#') {
@@ -192,8 +191,8 @@ fn reference(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
     FaultKind::Reference.stop(at)
 }
 
-/// Most digits of a character reference. The last character has seven; rxml ends its stream over more
-/// than eight, leading zeros or not (contract G2).
+/// Maximum digits in a character reference. The highest code point has seven, and rxml closes its
+/// stream above eight, even with leading zeros (contract G2).
 const MAX_DIGITS: usize = 8;
 
 fn character_reference(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
@@ -201,7 +200,7 @@ fn character_reference(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
     let (radix, first) = if hex { (16, at + 3) } else { (10, at + 2) };
     let (mut code, mut next) = (0_u32, first);
     while let Some(digit) = bytes.get(next).and_then(|&b| char::from(b).to_digit(radix)) {
-        // Saturates far beyond the last character.
+        // Saturates far above the highest code point.
         code = code.saturating_mul(radix).saturating_add(digit);
         next += 1;
     }
@@ -217,7 +216,7 @@ fn character_reference(bytes: &[u8], at: usize) -> Result<usize, TokenError> {
     }
 }
 
-/// Appends `text` to `out` so that it can stand as character data or between quotes of any kind.
+/// Appends `text` to `out`, escaped for character data or for either kind of attribute quotes.
 pub fn escape(text: &str, out: &mut BytesMut) {
     for byte in text.bytes() {
         match byte {
@@ -235,9 +234,10 @@ pub fn escape(text: &str, out: &mut BytesMut) {
     }
 }
 
-/// The value of an attribute of which `raw` stands between the quotes: references resolved and
-/// white space normalised (XML 1.0 §3.3.3). `raw` must have passed a [`Framer`](super::Framer);
-/// other input may become U+FFFD, in part or as a whole.
+/// Resolves references and normalises white space in a raw attribute value (XML 1.0 §3.3.3).
+///
+/// `raw` must have passed a [`Framer`](super::Framer). Other input may become U+FFFD, in part or as
+/// a whole.
 #[must_use]
 pub fn unescape_attribute(raw: &[u8]) -> Cow<'_, str> {
     let raw = String::from_utf8_lossy(raw);

@@ -1,3 +1,5 @@
+//! Incremental validation of one first-level element. `plain` is the fast path.
+
 mod plain;
 #[cfg(test)]
 mod tests;
@@ -16,36 +18,34 @@ use super::tag::{Attribute, StartTag, TagSearch};
 use super::text::unescape_attribute;
 use super::{Limits, name, namespaces, text};
 
-/// Walks through one first-level element, token by token, and checks each token once when it has
-/// arrived completely. All positions count from the element's first byte.
+/// Parses one first-level element token by token, and checks each token once it is complete. All
+/// positions are relative to the element's first byte.
 ///
-/// ### To ensure correctness
-///
-/// What the walk finds depends on the bytes alone, never on the pieces in which they arrive: an
-/// error in a token is reported when the end of the token is there, not earlier.
+/// The result must not depend on how the input is split. An error in a token is therefore reported
+/// only when the end of that token has arrived.
 #[derive(Debug)]
 pub(super) struct ElementParser {
-    /// All before is checked; a token begins here.
+    /// The start of the next token. Everything before it is checked.
     at: usize,
-    /// How far the search for the end of that token has come.
+    /// The progress of the search for that token's end.
     search: TokenSearch,
     open: Vec<OpenTag>,
     namespaces: Namespaces,
-    /// Those of the tag that is being read; here to keep the allocation.
+    /// The attributes of the current tag. A field, to reuse the allocation.
     attributes: Vec<Attribute>,
     stanza: Stanza,
     /// See [`super::Framer::lenient`].
     pub(super) is_lenient: bool,
-    /// Bytes looked at, again ones counted again.
+    /// Bytes scanned, including repeats.
     #[cfg(test)]
     pub(super) scanned: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum TokenSearch {
-    /// No token has begun, or nothing is known about where it ends.
+    /// No search is in progress.
     None,
-    /// For the `<` behind character data.
+    /// For the `<` after character data.
     Text(usize),
     /// For the `>` of a start tag.
     StartTag(TagSearch),
@@ -63,8 +63,8 @@ struct OpenTag {
     outer_prefixes: u32,
 }
 
-/// Levels of elements that a stanza must leave free to be passed on: whoever sends it back within some of
-/// his own must not have his stream ended for that (contract X4).
+/// Nesting levels that a forwarded stanza must leave free, so that a receiver can echo it inside
+/// its own elements without exceeding the depth limit (contract X4).
 const ECHO_DEPTH_RESERVE: usize = 9;
 
 const EMPTY: Span = span(0, 0);
@@ -97,13 +97,13 @@ impl ElementParser {
         }
     }
 
-    /// True between the first call of [`Self::advance`] for an element and its last.
+    /// Whether an element is partly parsed.
     #[inline]
     pub(super) const fn has_begun(&self) -> bool {
         self.at > 0 || !matches!(self.search, TokenSearch::None)
     }
 
-    /// Forgets the element.
+    /// Discards the partly parsed element.
     pub(super) fn reset(&mut self) {
         self.at = 0;
         self.search = TokenSearch::None;
@@ -116,13 +116,13 @@ impl ElementParser {
         self.open.last().map(|open| open.name.span.of(bytes))
     }
 
-    /// The element that was complete last.
+    /// The last completed element.
     pub(super) const fn stanza(&self) -> &Stanza {
         &self.stanza
     }
 
-    /// Goes on in `bytes`, which begin with the element's `<` as they did before. True when the
-    /// element is complete: [`Self::stanza`] has it, and the next one may come.
+    /// Continues parsing. `bytes` start at the element's `<` and extend those of the previous call.
+    /// Returns true when the element is complete and available from [`Self::stanza`].
     #[inline]
     pub(super) fn advance(
         &mut self,
@@ -160,7 +160,7 @@ impl ElementParser {
         self.at = 0;
     }
 
-    /// Reads the token at [`Self::at`]. Gives its end.
+    /// Reads the token at [`Self::at`] and returns its end.
     #[inline(never)]
     fn token(
         &mut self,
@@ -181,8 +181,8 @@ impl ElementParser {
         }
     }
 
-    /// Goes on with the search for the end of the token at [`Self::at`]. False if it is still
-    /// missing.
+    /// Resumes the search for the end of the token at [`Self::at`]. Returns false if it has not
+    /// arrived.
     #[cold]
     fn resume_search(&mut self, bytes: &[u8]) -> Result<bool, Fault> {
         let rest = |from: usize| bytes.get(from..).unwrap_or_default();
@@ -200,7 +200,7 @@ impl ElementParser {
         if let TokenSearch::Text(from) | TokenSearch::EndTag(from) | TokenSearch::Cdata(from) =
             &mut self.search
         {
-            // The end of a CDATA section may be cut in pieces.
+            // The `]]>` of a CDATA section may be split across reads.
             *from = bytes.len().saturating_sub(2).max(*from);
         }
         if found {
@@ -209,7 +209,7 @@ impl ElementParser {
         Ok(found)
     }
 
-    /// Character data could not be read: it is unfinished, or something in it is wrong.
+    /// Handles character data that is incomplete or invalid.
     #[cold]
     fn unfinished_text(&mut self, bytes: &[u8], stop: TokenError) -> Result<usize, TokenError> {
         let rest = bytes.get(self.at..).unwrap_or_default();
@@ -270,7 +270,7 @@ impl ElementParser {
         !(self.is_lenient && hazard.is_strict_only())
     }
 
-    /// A start tag could not be read: it is unfinished, or something in it is wrong.
+    /// Handles a start tag that is incomplete or invalid.
     #[cold]
     fn unfinished_tag(&mut self, bytes: &[u8], stop: TokenError) -> Result<usize, TokenError> {
         let mut search = TagSearch::new(self.at);
@@ -309,7 +309,7 @@ impl ElementParser {
         Ok(())
     }
 
-    /// Takes down what routing needs to know about the first-level element.
+    /// Records the parts of the first-level start tag that routing needs.
     #[inline]
     fn root(
         &mut self,
@@ -401,7 +401,8 @@ impl ElementParser {
         end.map_or_else(|| self.unfinished_end_tag(bytes), Ok)
     }
 
-    /// Closes the innermost element if its whole end tag is at `at`. Returns the position after that.
+    /// Closes the innermost element if its whole end tag is at `at`. Returns the position after
+    /// that.
     #[inline(always)]
     fn close(&mut self, bytes: &[u8], at: usize) -> Option<usize> {
         let open = self.open.last()?;
@@ -411,7 +412,7 @@ impl ElementParser {
         Some(end)
     }
 
-    /// An end tag is not that of the open element: it is unfinished, or another.
+    /// Handles an end tag that is incomplete or does not match the open element.
     #[cold]
     fn unfinished_end_tag(&mut self, bytes: &[u8]) -> Result<usize, TokenError> {
         let from = self.at + 2;
@@ -421,7 +422,7 @@ impl ElementParser {
         self.partial(bytes, TokenSearch::EndTag(bytes.len()))
     }
 
-    /// A CDATA section, or what is not allowed behind `<!`.
+    /// Reads a CDATA section, and rejects any other markup that starts with `<!`.
     #[cold]
     fn cdata(&mut self, bytes: &[u8]) -> Result<usize, TokenError> {
         const OPEN: &[u8] = b"<![CDATA[";
@@ -443,7 +444,7 @@ impl ElementParser {
         Ok(start + len + 3)
     }
 
-    /// Remembers how far the search for the token's end has come.
+    /// Saves the progress of the search for the token's end.
     fn partial(&mut self, bytes: &[u8], search: TokenSearch) -> Result<usize, TokenError> {
         self.count_scanned(bytes.len() - self.at);
         self.search = search;

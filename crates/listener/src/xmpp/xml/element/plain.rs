@@ -1,5 +1,6 @@
-//! A short cut through the tokens that most stanzas consist of: text, end tags, and start tags with lower-case names and
-//! single spaces. It accepts only what [`ElementParser::token`] accepts without a hazard, and leaves everything else to that.
+//! The fast path for the most common tokens: text, end tags, and start tags with lower-case names
+//! and single spaces. It accepts only what [`ElementParser::token`] accepts without a hazard, and
+//! leaves everything else to that.
 
 use super::{BLANK_STANZA, ECHO_DEPTH_RESERVE, ElementParser, OpenTag, kind_of};
 use crate::xmpp::xml::hazard::MAX_VALUE;
@@ -104,8 +105,9 @@ impl ElementParser {
 }
 
 impl PlainTag {
-    /// Reads the tag whose `<` is at `start`, if it is complete, plain and `accept` takes each attribute. That gets the
-    /// name, the value, and whether the value is ASCII without references.
+    /// Reads the tag whose `<` is at `start`, if it is complete and plain, and `accept` returns
+    /// true for each attribute. `accept` gets the name, the value, and whether the value is ASCII
+    /// without references.
     #[inline(always)]
     fn read(
         bytes: &[u8],
@@ -150,7 +152,7 @@ impl PlainTag {
     }
 }
 
-/// What may be the name of an element at `at`. The caller must check that it ends there.
+/// The plain element name at `at`. The caller must check that the name ends there.
 #[inline(always)]
 fn element_name(bytes: &[u8], at: usize) -> Option<QName> {
     let rest: &[u8; 16] = bytes.get(at..)?.first_chunk()?;
@@ -163,10 +165,12 @@ fn element_name(bytes: &[u8], at: usize) -> Option<QName> {
     }
 }
 
-/// The name of the attribute at `at`, if `=` follows it. The only plain name with a prefix is `xml:lang`.
+/// The name of the attribute at `at`, if `=` follows it. The only plain name with a prefix is
+/// `xml:lang`.
 #[inline(always)]
 fn attribute_name(bytes: &[u8], at: usize) -> Option<QName> {
-    // The processor predicts these branches, and reads the value without waiting for the length of the name.
+    // The processor predicts these branches, and reads the value without waiting for the length of
+    // the name.
     let rest: &[u8; 16] = bytes.get(at..)?.first_chunk()?;
     if rest.starts_with(b"to=") {
         Some(QName::known(b"to", at))

@@ -1,4 +1,4 @@
-//! The short cut through plain tokens never changes a result.
+//! The fast path never changes a result.
 
 use super::*;
 
@@ -104,7 +104,7 @@ fn element(random: &mut fastrand::Rng, depth: u32) -> String {
     format!("{xml}</{name}>")
 }
 
-/// [`ElementParser::advance`] without the short cut.
+/// [`ElementParser::advance`] without the fast path.
 fn walk(
     element: &mut ElementParser,
     bytes: &[u8],
