@@ -1,13 +1,24 @@
 //! The end of a connection (contract S3, S10).
+//!
+//! The lifecycle of an open stream: start the writer, flush the outbox, close the connection.
+//!
+//! Each protocol decides when its stream ends, and chooses a [`Flush`] and a [`Close`] policy. [`WriterTask::finish`]
+//! reports the unwritten stanzas, which can be routed again at once. [`close_stream`] reports the unacknowledged ones.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use super::handler::Party;
+use super::reader::Reader;
 use super::transport::{ReadHalf, Transport, WriteHalf};
+use super::writer::Finished;
+use crate::guard::FairShare;
+use crate::outbox::Delivery;
 use crate::xmpp::Farewell;
 
 /// Each [`FAREWELL_CHUNK`] of the last bytes must be taken within this time.
@@ -32,7 +43,7 @@ pub(crate) async fn close(transport: Transport, farewell: &Farewell) {
 }
 
 /// The same, but for the farewell if there is nothing to write it on: the stream has been cut within a stanza.
-pub(crate) async fn part(mut reading: ReadHalf, writing: Option<WriteHalf>, farewell: &Farewell) {
+async fn part(mut reading: ReadHalf, writing: Option<WriteHalf>, farewell: &Farewell) {
     match writing {
         Some(writing) => close(Transport { reading, writing }, farewell).await,
         None => {
@@ -42,7 +53,7 @@ pub(crate) async fn part(mut reading: ReadHalf, writing: Option<WriteHalf>, fare
 }
 
 /// Says farewell and closes the write side. False: it could not be said in time.
-pub(crate) async fn say(mut writing: WriteHalf, farewell: &Farewell) -> bool {
+async fn say(mut writing: WriteHalf, farewell: &Farewell) -> bool {
     let chunks = farewell.bytes.len() / FAREWELL_CHUNK + 1;
     let said = timeout(FAREWELL_TIMEOUT * chunks as u32, async {
         writing.write_all(&farewell.bytes).await?;
@@ -72,4 +83,127 @@ pub(crate) async fn drain(reading: &mut (impl AsyncRead + Unpin)) -> io::Result<
         }
     }
     Ok(false)
+}
+
+/// The usual time that a peer's TCP gets to acknowledge the rest of a closing stream.
+pub(crate) const LAST_ACK: Duration = Duration::from_secs(5);
+/// The usual time that a peer gets to respond to the last request for a stanza count.
+pub(crate) const LAST_COUNT: Duration = Duration::from_secs(2);
+
+/// What happens to input that arrives after the closing tag is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LateInput {
+    /// The peer sent it before it saw the closing tag, so it is routed.
+    Route,
+    Discard,
+}
+
+/// How a stream is closed.
+pub(crate) struct Close<'a, C, T> {
+    pub(crate) farewell: &'a Farewell,
+    pub(crate) late: LateInput,
+    /// Completes when the closing tag has waited long enough for a peer that acknowledges by stanza count.
+    pub(crate) count_timeout: C,
+    /// Completes when the peer's TCP has had enough time to acknowledge.
+    pub(crate) tcp_timeout: T,
+}
+
+/// The reading side of a closing stream.
+pub(crate) trait Input: Send {
+    /// Handles input until `stop` is cancelled or the peer's stream has ended, which it may have already.
+    fn listen(&mut self, stop: &CancellationToken) -> impl Future<Output = ()> + Send;
+
+    fn into_socket(self) -> ReadHalf;
+}
+
+impl<P: Party> Input for Box<Reader<P>> {
+    async fn listen(&mut self, stop: &CancellationToken) {
+        if !self.has_ended() {
+            self.read(stop).await;
+        }
+    }
+
+    fn into_socket(self) -> ReadHalf {
+        self.socket
+    }
+}
+
+/// Handles `input` while `work` runs. Cancels `ended` if the peer's stream ends first.
+pub(crate) async fn listen_during<T>(
+    input: &mut impl Input,
+    ended: &CancellationToken,
+    work: impl Future<Output = T>,
+) -> T {
+    let stop = CancellationToken::new();
+    let listening = async {
+        FairShare::new(Box::pin(input.listen(&stop))).await;
+        if !stop.is_cancelled() {
+            ended.cancel();
+        }
+    };
+    let working = async {
+        let _stop_afterwards = stop.drop_guard_ref();
+        work.await
+    };
+    tokio::join!(listening, working).1
+}
+
+/// Closes a stream whose writer has `finished`: collects the last acknowledgements, writes the farewell if the stream is
+/// still writable, and reads until the peer closes or a timeout expires. Passes the stanzas that remain unacknowledged
+/// to `report`, as soon as they are certain.
+pub(crate) async fn close_stream<F: Future>(
+    finished: Finished,
+    mut input: impl Input,
+    policy: Close<'_, impl Future, impl Future>,
+    report: impl FnOnce(Vec<Delivery>) -> F,
+) -> F::Output {
+    let Finished {
+        mut socket,
+        mut outstanding,
+        is_stuck,
+        ..
+    } = finished;
+    let ended = CancellationToken::new();
+    if let (Some(writing), Some(request)) = (&mut socket, outstanding.request()) {
+        let asking = async {
+            writing.write_all(&request).await?;
+            writing.flush().await
+        };
+        match timeout(LAST_COUNT, asking).await {
+            Ok(Ok(())) => {
+                let counted = async {
+                    tokio::select! {
+                        biased;
+                        () = outstanding.wait_for_count() => {}
+                        _ = policy.count_timeout => {}
+                    }
+                };
+                listen_during(&mut input, &ended, ended.run_until_cancelled(counted)).await;
+            }
+            _ => socket = None,
+        }
+    }
+    let parting = async {
+        if policy.late == LateInput::Discard {
+            return part(input.into_socket(), socket, policy.farewell).await;
+        }
+        if let Some(writing) = socket {
+            say(writing, policy.farewell).await;
+        }
+        let draining = ended.run_until_cancelled(sleep(DRAIN_TIMEOUT));
+        listen_during(&mut input, &ended, draining).await;
+        drop(input);
+    };
+    if policy.late == LateInput::Discard && !outstanding.awaits_tcp() {
+        return tokio::join!(report(outstanding.finish()), parting).0;
+    }
+    parting.await;
+    if !is_stuck {
+        tokio::select! {
+            biased;
+            () = outstanding.wait_for_tcp() => {}
+            _ = policy.tcp_timeout => {}
+        }
+    }
+    report(outstanding.finish()).await
 }

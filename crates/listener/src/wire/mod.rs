@@ -10,34 +10,31 @@
 
 mod acks;
 pub(crate) mod closing;
-mod conversation;
-mod dial_error;
-mod hangup;
-mod lifecycle;
+mod handler;
+mod initiator;
 mod read_buffer;
 mod reader;
-mod session;
 mod shaper;
-mod tls_failure;
 mod tls_halves;
 mod transport;
-mod unfinished;
 mod when_woken;
 mod writer;
 
 pub(crate) use acks::{
     AckPolicy, AckTracker, Prober, SM, StanzaAcks, ack_element, request_element,
 };
-pub(crate) use conversation::{Conversation, Patience};
-pub use dial_error::DialError;
-pub(crate) use lifecycle::{
-    Close, Flush, Input, LAST_ACK, LAST_COUNT, LateInput, WriterTask, close_stream, listen_during,
+pub(crate) use closing::{
+    Close, Input, LAST_ACK, LAST_COUNT, LateInput, close_stream, listen_during,
 };
+pub use handler::RouteSession;
+pub(crate) use handler::{Party, ReadEnd, note_stream_error};
+pub use initiator::DialError;
+pub(crate) use initiator::{Conversation, Patience};
 pub(crate) use read_buffer::ReadBuffer;
-pub(crate) use reader::{Party, ReadEnd, Reader, note_stream_error};
-pub use session::RouteSession;
+pub(crate) use reader::Reader;
 pub(crate) use shaper::Shaper;
-pub(crate) use tls_failure::TlsFailure;
-pub(crate) use transport::{ReadHalf, Transport, WriteHalf, ask_tcp, is_hung_up, is_reset};
+pub(crate) use transport::{
+    ReadHalf, TlsFailure, Transport, WriteHalf, ask_tcp, is_hung_up, is_reset,
+};
 pub use when_woken::WhenWoken;
-pub(crate) use writer::{Finished, Longest, Writer};
+pub(crate) use writer::{Finished, Flush, Longest, Writer, WriterTask};

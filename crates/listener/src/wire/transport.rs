@@ -11,15 +11,13 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, ServerConfig};
+use tokio_rustls::rustls::{self, ClientConfig, InvalidMessage, ServerConfig};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
-use super::hangup::is_closed;
-use super::tls_failure::TlsFailure;
 use super::tls_halves::{Socket, TlsReadHalf, TlsWriteHalf, counted, halves};
 use crate::meter::Meter;
-use crate::tls;
+use crate::tls::{self, explain};
 
 /// Both directions of a connection.
 pub(crate) struct Transport {
@@ -185,5 +183,103 @@ pub(crate) fn ask_tcp<T>(half: &WriteHalf, question: impl FnOnce(&TcpStream) -> 
     match half {
         Either::Left(half) => question(half.as_ref()),
         Either::Right(half) => half.ask_tcp(question),
+    }
+}
+
+/// How the negotiation of TLS fails.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsFailure {
+    /// The other side has left, or the connection broke.
+    #[error("the connection was lost: {0}")]
+    Lost(io::Error),
+    /// What arrived is no TLS: XML or HTTP in plain text, for example.
+    #[error("the data received is not TLS")]
+    NotTls(TcpStream),
+    /// The two sides do not come together: no common version or cipher suite, a certificate that
+    /// one of them refuses.
+    #[error("{}", explain(.0))]
+    Refused(rustls::Error, TcpStream),
+    /// The listener ends.
+    #[error("the listener is stopping")]
+    Stopped,
+    /// It has taken longer than `state_timeout`.
+    #[error("the handshake timed out")]
+    TimedOut,
+}
+
+// === impl TlsFailure ===
+
+impl TlsFailure {
+    /// Why a handshake over `socket` failed with `error`, in which tokio-rustls wraps what rustls
+    /// says.
+    pub(crate) fn new(error: io::Error, socket: TcpStream) -> Self {
+        let found = error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        match found {
+            Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
+                Self::NotTls(socket)
+            }
+            Some(found) => Self::Refused(found.clone(), socket),
+            None => Self::Lost(error),
+        }
+    }
+
+    /// The socket, if an alert was written that the other side should be able to read.
+    pub(crate) fn into_socket(self) -> Option<TcpStream> {
+        match self {
+            Self::NotTls(socket) | Self::Refused(_, socket) => Some(socket),
+            Self::Lost(_) | Self::Stopped | Self::TimedOut => None,
+        }
+    }
+}
+
+/// Sees the close even behind unread data.
+#[cfg(target_os = "linux")]
+fn is_closed(socket: &TcpStream) -> bool {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    let mut asked = [PollFd::new(socket, PollFlags::RDHUP)];
+    matches!(poll(&mut asked, Some(&Timespec::default())), Ok(1..))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_closed(socket: &TcpStream) -> bool {
+    is_at_end(socket)
+}
+
+/// For systems without `POLLRDHUP`. Sees the close only after all data has been read.
+#[cfg(any(test, not(target_os = "linux")))]
+fn is_at_end(socket: &TcpStream) -> bool {
+    use std::io::ErrorKind::{Interrupted, WouldBlock};
+    use std::mem::MaybeUninit;
+
+    match socket2::SockRef::from(socket).peek(&mut [MaybeUninit::uninit()]) {
+        Ok(length) => length == 0,
+        Err(error) => !matches!(error.kind(), WouldBlock | Interrupted),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_portable_check_sees_a_close_and_consumes_nothing() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut far = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (mut near, _) = listener.accept().await.unwrap();
+        assert!(!is_at_end(&near));
+        far.write_all(b"x").await.unwrap();
+        near.readable().await.unwrap();
+        assert!(!is_at_end(&near));
+        drop(far);
+        assert_eq!(near.read_to_end(&mut Vec::new()).await.unwrap(), 1);
+        assert!(is_at_end(&near));
     }
 }

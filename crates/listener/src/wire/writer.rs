@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::AsyncWrite;
-use tokio::task::yield_now;
+use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::acks::{AckTracker, Outstanding, Probed, Unresponsive};
 use super::transport::{WriteHalf, bytes_taken, is_hung_up};
-use crate::guard::is_turn_over;
+use crate::guard::{FairShare, is_turn_over};
 use crate::outbox::{CloseReason, Delivery, Ledger, MAX_SLICES, Outbox, Revoked, Sink};
 use crate::port::ListenerMetrics;
 
@@ -413,6 +413,74 @@ fn poll_write_slices<const N: usize>(
     let mut slices = [IoSlice::new(&[]); N];
     let filled = ledger.slices(&mut slices, limit);
     Pin::new(socket).poll_write_vectored(cx, slices.get(..filled).unwrap_or_default())
+}
+
+/// A running [`Writer`].
+pub(crate) struct WriterTask {
+    task: JoinHandle<Finished>,
+    outbox: Arc<Outbox>,
+    abandon: CancellationToken,
+}
+
+/// How much of its outbox a closing stream still writes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Flush {
+    /// Everything, unless a write times out.
+    All,
+    /// As much as the peer reads in this time.
+    Within(Duration),
+    Nothing,
+}
+
+impl WriterTask {
+    /// Starts `writer`. It writes nothing more once `abandon` is cancelled.
+    pub(crate) fn spawn(writer: Writer, abandon: CancellationToken) -> Self {
+        Self {
+            outbox: Arc::clone(&writer.outbox),
+            task: tokio::spawn(FairShare::new(Box::pin(
+                Box::new(writer).run(abandon.clone()),
+            ))),
+            abandon,
+        }
+    }
+
+    /// Tells the writer to stop, without waiting for it.
+    pub(crate) fn abandon(&self) {
+        self.abandon.cancel();
+    }
+
+    /// A token with the effect of [`Self::abandon`].
+    pub(crate) fn abandon_token(&self) -> CancellationToken {
+        self.abandon.clone()
+    }
+
+    /// Waits for the writer to end; `None` if it panicked. Cancel safe. The task must not be awaited again afterwards.
+    pub(crate) async fn join(&mut self) -> Option<Finished> {
+        let finished = (&mut self.task).await;
+        if let Err(error) = &finished {
+            tracing::error!(event = "writer_failed", %error, "Writer failed");
+            self.outbox.close(CloseReason::Ended);
+        }
+        finished.ok()
+    }
+
+    /// Ends the writer, which leaves the outbox closed; `None` if it panicked.
+    pub(crate) async fn finish(mut self, flush: Flush) -> Option<Finished> {
+        match flush {
+            Flush::All => {
+                self.outbox.close(CloseReason::Ended);
+            }
+            Flush::Within(limit) => {
+                self.outbox.close(CloseReason::Ended);
+                if let Ok(finished) = timeout(limit, self.join()).await {
+                    return finished;
+                }
+                self.abandon();
+            }
+            Flush::Nothing => self.abandon(),
+        }
+        self.join().await
+    }
 }
 
 #[cfg(test)]

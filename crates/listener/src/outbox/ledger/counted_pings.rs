@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::outbox::queue::Delivery;
+use crate::outbox::Delivery;
 
 /// Converts between the ledger's stanza count and the peer's.
 #[derive(Default)]

@@ -9,8 +9,6 @@
 //! delivery is released, and its receipt confirmed, when either count has passed its end.
 
 mod counted_pings;
-mod judge;
-mod parts;
 mod retained;
 #[cfg(test)]
 mod tests;
@@ -21,15 +19,15 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use self::counted_pings::CountedPings;
-use self::judge::Judge;
-use self::parts::{acknowledged_part, scan};
 use self::retained::{Position, Retained};
 pub(crate) use self::unconfirmed::Unconfirmed;
+use super::Delivery;
 use super::account::OutboxAccount;
 use super::compactor::unshare;
-use super::queue::{Delivery, Sink};
-use super::receipt::Progress;
+use super::queue::Sink;
+use super::receipt::{Consignor, Progress, Receipt};
 use crate::meter::Backlog;
+use retained::{acknowledged_part, scan};
 
 /// As many slices as one vectored write takes (`IOV_MAX` on Linux).
 pub(crate) const MAX_SLICES: usize = 1024;
@@ -486,5 +484,31 @@ impl Sink for Ledger {
         self.receipts += usize::from(delivery.receipt.is_some());
         self.has_slices = true;
         self.queue.push_back(delivery);
+    }
+}
+
+/// Asks sending nodes whether their deliveries may be written, once for each run with the same sender.
+#[derive(Default)]
+struct Judge {
+    last: Option<(Arc<dyn Consignor>, bool)>,
+}
+
+impl Judge {
+    fn may_write(&mut self, delivery: &Delivery) -> bool {
+        delivery.receipt.as_ref().is_none_or(|it| self.allows(it))
+    }
+
+    fn allows(&mut self, receipt: &Receipt) -> bool {
+        let Some(consignor) = receipt.consignor() else {
+            return true;
+        };
+        if let Some((last, may_write)) = &self.last
+            && Arc::ptr_eq(last, consignor)
+        {
+            return *may_write;
+        }
+        let may_write = consignor.may_write();
+        self.last = Some((Arc::clone(consignor), may_write));
+        may_write
     }
 }

@@ -1,4 +1,6 @@
 //! Compact storage for the written deliveries of a ledger.
+//!
+//! Finds stanza boundaries inside a delivery.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,9 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::unconfirmed::Unconfirmed;
+use crate::outbox::Delivery;
 use crate::outbox::account::{OutboxAccount, Share};
-use crate::outbox::queue::Delivery;
-use crate::outbox::receipt::Receipt;
+use crate::outbox::receipt::{Progress, Receipt};
+use crate::xmpp::xml::{Framer, Limits};
 
 /// Shorter deliveries are copied, because a slice keeps its whole read buffer allocated.
 pub(super) const COPIED_BELOW: usize = 16 * 1024;
@@ -184,5 +187,40 @@ impl Retained {
             }
             (entry.delivery, start)
         })
+    }
+}
+
+/// The acknowledged stanzas in `bytes`, which begin at `start`. Those in `known` need no parsing.
+pub(super) fn acknowledged_part(
+    bytes: &[u8],
+    start: Position,
+    known: Progress,
+    acknowledged: Position,
+) -> Progress {
+    let end = |part: Progress| Position {
+        bytes: start.bytes + part.bytes as u64,
+        stanzas: start.stanzas + u64::from(part.stanzas),
+    };
+    let known_end = end(known);
+    if acknowledged.bytes <= known_end.bytes && acknowledged.stanzas <= known_end.stanzas {
+        return known;
+    }
+    scan(bytes, known, |part| acknowledged.covers(end(part)))
+}
+
+/// Extends `part` by one whole stanza of `bytes` at a time, while the result `fits`.
+pub(super) fn scan(bytes: &[u8], mut part: Progress, fits: impl Fn(Progress) -> bool) -> Progress {
+    let mut framer = Framer::for_stanzas(Limits::forwarded());
+    let mut found = Vec::with_capacity(1);
+    loop {
+        framer.read_elements(bytes.get(part.bytes..).unwrap_or_default(), 1, &mut found);
+        let longer = found.pop().map(|stanza| Progress {
+            stanzas: part.stanzas + 1,
+            bytes: part.bytes + stanza.span.end as usize,
+        });
+        match longer.filter(|it| fits(*it)) {
+            Some(longer) => part = longer,
+            None => return part,
+        }
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::outbox::account::{OutboxAccount, Share};
 use crate::outbox::compactor::Compactor;
-use crate::outbox::queue::{Delivery, Sender};
+use crate::outbox::{Delivery, Sender};
 
 /// Above this size, the oldest stanzas count as delivered.
 const MAX_BYTES: usize = 4 * 1024 * 1024;
@@ -133,7 +133,7 @@ fn size_of_entry(delivery: &Delivery) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outbox::queue::{Origin, Outbox};
+    use crate::outbox::{Origin, Outbox};
     use crate::settings::OutboxLimits;
 
     #[test]

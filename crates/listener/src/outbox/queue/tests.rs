@@ -1,14 +1,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::Context;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::*;
-use crate::outbox::Ledger;
+use crate::meter::Timestamp;
 use crate::outbox::receipt::{Consignor, Portion, Progress, Receipt};
+use crate::outbox::{Ledger, Origin, OutboxAccount, Sender, Share};
+use crate::settings::OutboxLimits;
 
 const LIMITS: OutboxLimits = OutboxLimits {
     soft: 400,

@@ -3,21 +3,40 @@
 //! - `stream`: what is said on the way, as a state machine
 //! - `connection`: the tasks of one of them; `visitor`: the server as one that sends; `stay`: how long a stranger may
 
-mod connection;
-mod stay;
+mod handler;
 mod stream;
-mod visitor;
 
-pub use stream::{Incoming, Reaction};
+use std::convert::Infallible;
+use std::future::{pending, ready};
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use std::sync::Arc;
-
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use self::connection::Connection;
-use super::server_router::ServerRouter;
-use crate::port::{Accepted, Gauge, Listener, Port};
+use self::handler::{Judge, Visitor};
+use super::ServerRouter;
+use super::inbound_session::Visit;
+use crate::guard::{FairShare, Guest};
+use crate::outbox::Outbox;
+use crate::port::{
+    Accepted, Event, EventKind, Gauge, Listener, ListenerMetrics, Negotiating, Place, Port,
+    proxy_source,
+};
+use crate::settings::ListenerConfig;
+use crate::tls::TlsMode;
+use crate::wire::{
+    AckTracker, Close, Flush, LateInput, ReadEnd, Reader, Shaper, Transport, Writer, WriterTask,
+    close_stream, closing,
+};
+use crate::xmpp::xml::{Framer, Limits};
+use crate::xmpp::{Domain, StreamCondition, StreamError, StreamId};
+
+pub use stream::{Incoming, Reaction};
 
 impl Listener {
     /// Serves other servers until `shutdown` is cancelled; its configuration says what they have to show. Then it stops
@@ -50,4 +69,378 @@ async fn receive<F: ServerRouter>(port: Arc<Port>, federation: Arc<F>, accepted:
     let serving = Box::pin(connection.run(socket, guest, negotiating));
     let span = tracing::debug_span!("server", %peer);
     serving.instrument(span.or_current()).await;
+}
+
+/// How often it is asked whether a server may still speak for its domains.
+const LOOK_AGAIN: Duration = Duration::from_secs(5);
+
+/// One connection of another server.
+struct Connection<F> {
+    port: Arc<Port>,
+    federation: Arc<F>,
+    /// The configuration when it was accepted.
+    config: Arc<ListenerConfig>,
+    peer: SocketAddr,
+}
+
+/// A stream gives way to TLS.
+struct Secured {
+    socket: TcpStream,
+    /// The domain of ours that was asked for.
+    own: Option<Domain>,
+}
+
+// === impl Connection ===
+
+impl<F: ServerRouter> Connection<F> {
+    fn new(port: Arc<Port>, federation: Arc<F>, peer: SocketAddr) -> Self {
+        let config = port.config.current();
+        Self {
+            port,
+            federation,
+            config,
+            peer,
+        }
+    }
+
+    /// Runs until the socket is closed.
+    async fn run(mut self, socket: TcpStream, guest: Guest, negotiating: Negotiating) {
+        let deadline = Instant::now() + self.config.state_timeout;
+        let begun = tokio::select! {
+            begun = self.begin(socket, deadline) => begun,
+            () = guest.sent_away() => None,
+        };
+        let Some((mut transport, mut in_tls)) = begun else {
+            return;
+        };
+        guest.comes_from(self.peer.ip());
+        let guest = Arc::new(guest);
+        let mut stay = Stay::new(Arc::clone(&guest), negotiating, deadline);
+        let serving = async {
+            while let Some(secured) = self.talk(transport, in_tls, &mut stay).await {
+                let Some(next) = self.start_tls(secured, deadline).await else {
+                    return;
+                };
+                (transport, in_tls) = (next, true);
+            }
+        };
+        let sent_away = async {
+            guest.sent_away().await;
+            // Who has proven a domain has time for what is under way; others wait for a stranger's place.
+            if guest.is_in(&self.port.known) {
+                pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            () = serving => {}
+            () = sent_away => tracing::debug!("Connection closed to make room for others"),
+        }
+    }
+
+    /// What comes before the first stream: who connects, if a proxy says it, and TLS, if it begins at once.
+    async fn begin(
+        &mut self,
+        mut socket: TcpStream,
+        deadline: Instant,
+    ) -> Option<(Transport, bool)> {
+        if self.config.proxy_protocol {
+            match timeout_at(deadline, proxy_source::read(&mut socket)).await {
+                Ok(Ok(source)) => self.peer = source.unwrap_or(self.peer),
+                Ok(Err(error)) => {
+                    ListenerMetrics::add(&self.port.metrics.proxy_refused, 1);
+                    self.note(EventKind::ProxyRefused, None, &error.to_string());
+                    return None;
+                }
+                Err(_) => return None,
+            }
+        }
+        let tls = self.config.tls.as_ref();
+        if tls.is_none_or(|tls| tls.mode != TlsMode::Tls) {
+            return Some((Transport::tcp(socket), false));
+        }
+        let secured = Secured { socket, own: None };
+        Some((self.start_tls(secured, deadline).await?, true))
+    }
+
+    async fn start_tls(&self, secured: Secured, deadline: Instant) -> Option<Transport> {
+        let Secured { socket, own } = secured;
+        let mut server = ServerConfig::clone(&self.config.tls.as_ref()?.server);
+        if let Some(rules) = &self.config.servers {
+            let own = own.map(|own| own.as_str().to_owned());
+            server.cert_resolver = rules.certificates.choice(own);
+        }
+        let server = Arc::new(server);
+        match Transport::tls(socket, self.peer.ip(), &server, deadline).await {
+            Ok(transport) => Some(transport),
+            Err(failure) => {
+                ListenerMetrics::add(&self.port.metrics.tls_handshake_failures, 1);
+                let reason = format!("TLS not negotiated: {failure}");
+                self.note(EventKind::ServerRefused, None, &reason);
+                if let Some(socket) = failure.into_socket() {
+                    closing::close_behind_alert(socket).await;
+                }
+                None
+            }
+        }
+    }
+
+    /// Holds streams over `transport` until they are over, or TLS begins.
+    async fn talk(&self, transport: Transport, in_tls: bool, stay: &mut Stay) -> Option<Secured> {
+        let certificates = transport.peer_certificates();
+        let listener = Arc::clone(&self.port.config);
+        let outbox = Arc::new(Outbox::of_listener(
+            listener,
+            Arc::clone(&self.port.outboxes),
+        ));
+        outbox
+            .meter()
+            .connected(self.peer.to_string(), transport.tls_version());
+        let Transport { reading, writing } = transport;
+        let abandon = CancellationToken::new();
+        let _when_dropped = abandon.clone().drop_guard();
+        let writer = Writer {
+            acks: AckTracker::default(),
+            socket: writing,
+            outbox: Arc::clone(&outbox),
+            metrics: Arc::clone(&self.port.metrics),
+            keepalive: self.config.keepalive,
+            write_timeout: self.config.write_timeout,
+            longest: None,
+        };
+        let writer = WriterTask::spawn(writer, abandon);
+        let stream = Incoming::new(Arc::clone(&self.config), StreamId::random().ok()?, in_tls);
+        let judge = Judge {
+            federation: Arc::clone(&self.federation),
+            config: Arc::clone(&self.config),
+            certificates,
+            flaw: OnceLock::new(),
+            port: Arc::clone(&self.port),
+            peer: self.peer,
+        };
+        let visitor = Visitor::new(judge, stream, Arc::clone(&outbox));
+        let visit = Arc::clone(&visitor.visit);
+        let reader = Reader::new(
+            reading,
+            self.framer(),
+            visitor,
+            Arc::clone(&outbox),
+            Shaper::new(Arc::clone(&self.port.config)),
+            Arc::clone(&self.port.metrics),
+        );
+        let stop = self.port.stop.token.child_token();
+        let mut talking = FairShare::new(Box::pin(self.hear(reader, stop.clone())));
+        let (mut reader, end) = tokio::select! {
+            ended = &mut talking => ended,
+            _ = outbox.closed() => {
+                stop.cancel();
+                ((&mut talking).await.0, ReadEnd::Ended)
+            }
+            error = stay.is_over(&visit, &self.port) => {
+                stop.cancel();
+                ((&mut talking).await.0, ReadEnd::Refused(error))
+            }
+            never = self.look_again(&visit) => match never {},
+        };
+        drop(talking);
+        if let ReadEnd::Lost(_) = end {
+            writer.abandon();
+        }
+        let mut finished = writer.finish(Flush::All).await?;
+        let is_secured = matches!(end, ReadEnd::StartTls);
+        let is_stopped = matches!(end, ReadEnd::Stopped);
+        // What was sent ahead was sent in plain text, by anybody on the way perhaps (RFC 6120 §5.4.2.3).
+        let ahead = reader.buffer.as_slice();
+        if is_secured
+            && ahead.iter().all(u8::is_ascii_whitespace)
+            && let Some(writing) = finished.socket.take()
+        {
+            let own = reader.party.stream.own().cloned();
+            let transport = Transport {
+                reading: reader.socket,
+                writing,
+            };
+            let socket = transport.into_tcp()?;
+            return Some(Secured { socket, own });
+        }
+        let error = self.error(end);
+        self.note_end(&reader.party, error.as_ref());
+        let is_counting = reader.party.is_counting;
+        if is_stopped && is_counting {
+            // What comes behind the last acknowledgement is for the server to answer.
+            reader = reader.run_until_pause(closing::DRAIN_TIMEOUT).await.0;
+        }
+        let mut farewell = reader.party.stream.farewell(error);
+        farewell.bytes = [reader.party.acknowledgement(), farewell.bytes]
+            .concat()
+            .into();
+        self.port.metrics.count_farewell(&farewell);
+        let late = if is_stopped && !is_counting {
+            LateInput::Route
+        } else {
+            LateInput::Discard
+        };
+        if finished.socket.is_some() {
+            // This stream carries no stanzas to the server, so none await an acknowledgement.
+            let close = Close {
+                farewell: &farewell,
+                late,
+                count_timeout: ready(()),
+                tcp_timeout: ready(()),
+            };
+            close_stream(finished, reader, close, ready).await;
+        }
+        None
+    }
+
+    /// Sees to it that nobody goes on to speak for a domain that has become one of ours since.
+    async fn look_again(&self, visit: &Visit) -> Infallible {
+        loop {
+            sleep(LOOK_AGAIN).await;
+            visit.check(|domain| self.federation.admits(domain));
+        }
+    }
+
+    /// Hears one stream after the other, until one ends that no other follows.
+    async fn hear(
+        &self,
+        mut reader: Box<Reader<Visitor<F>>>,
+        stop: CancellationToken,
+    ) -> (Box<Reader<Visitor<F>>>, ReadEnd) {
+        loop {
+            let header = tokio::select! {
+                biased;
+                () = stop.cancelled() => return (reader, ReadEnd::Stopped),
+                header = reader.read_header() => header,
+            };
+            let header = match header {
+                Ok(header) => header,
+                Err(end) => return (reader, end),
+            };
+            if let Err(error) = reader.party.greet(&header).await {
+                return (reader, ReadEnd::Refused(error));
+            }
+            let end;
+            (reader, end) = reader.run(stop.clone()).await;
+            match end {
+                ReadEnd::Restart => reader.framer = self.framer(),
+                end => return (reader, end),
+            }
+        }
+    }
+
+    fn framer(&self) -> Framer {
+        Framer::new(Limits {
+            max_stanza_size: self.config.max_stanza_size,
+            ..Limits::routed()
+        })
+        .lenient()
+    }
+
+    /// What the other side is told.
+    fn error(&self, end: ReadEnd) -> Option<StreamError> {
+        match end {
+            ReadEnd::Refused(error) => Some(error),
+            ReadEnd::Stopped => self.port.stop.reason().stream_error(),
+            ReadEnd::Xml(error) => {
+                Some(StreamError::new(error.kind.condition(), error.to_string()))
+            }
+            ReadEnd::Ended | ReadEnd::Lost(_) | ReadEnd::StartTls | ReadEnd::Restart => None,
+        }
+    }
+
+    fn note_end(&self, visitor: &Visitor<F>, error: Option<&StreamError>) {
+        let reason = error.map(ToString::to_string).unwrap_or_default();
+        let known = visitor.visit.name();
+        match (&known, error) {
+            (Some(_), _) => self.note(EventKind::ServerDisconnected, known.as_ref(), &reason),
+            (None, Some(_)) => {
+                self.note(EventKind::ServerRefused, visitor.stream.remote(), &reason);
+            }
+            (None, None) => tracing::debug!("Stream closed"),
+        }
+    }
+
+    fn note(&self, kind: EventKind, domain: Option<&Domain>, reason: &str) {
+        self.port.log.note(Event {
+            kind,
+            peer: self.peer,
+            domain,
+            reason,
+        });
+    }
+}
+
+/// Whether a server may stay: for a moment until it has proven a domain, and then for as long as it is welcome.
+struct Stay {
+    guest: Arc<Guest>,
+    /// When it has to have proven a domain. In TLS, which may follow, it has to do so anew.
+    until: Instant,
+    negotiating: Option<Negotiating>,
+    /// What it has from then on.
+    place: Option<Place>,
+}
+
+impl Stay {
+    const fn new(guest: Arc<Guest>, negotiating: Negotiating, until: Instant) -> Self {
+        Self {
+            guest,
+            until,
+            negotiating: Some(negotiating),
+            place: None,
+        }
+    }
+
+    /// Ready when it has to go, with the reason.
+    async fn is_over(&mut self, visit: &Visit, port: &Port) -> StreamError {
+        let Self {
+            guest,
+            until,
+            negotiating,
+            place,
+        } = self;
+        let over = async {
+            if let Err(error) = prove(until, visit, port).await {
+                return error;
+            }
+            guest.join(&port.known);
+            if place.is_none() {
+                let until = Instant::now() + port.config.load().state_timeout;
+                *place = timeout_at(until, port.places.take()).await.ok().flatten();
+                *negotiating = None;
+            }
+            if place.is_none() {
+                return too_many();
+            }
+            visit.is_unwelcome().await;
+            let text = "Federation with this domain is no longer allowed";
+            StreamError::new(StreamCondition::PolicyViolation, text)
+        };
+        tokio::select! {
+            error = over => error,
+            () = guest.sent_away() => too_many(),
+        }
+    }
+}
+
+/// Waits until a domain is proven. Who asks about keys, or waits for others, has more time.
+async fn prove(until: &mut Instant, visit: &Visit, port: &Port) -> Result<(), StreamError> {
+    loop {
+        tokio::select! {
+            biased;
+            () = visit.any() => return Ok(()),
+            () = sleep_until(*until) => {}
+        }
+        if !visit.is_busy() {
+            let text = "Authentication timed out";
+            return Err(StreamError::new(StreamCondition::ConnectionTimeout, text));
+        }
+        *until = Instant::now() + port.config.load().state_timeout;
+    }
+}
+
+fn too_many() -> StreamError {
+    StreamError::new(
+        StreamCondition::ResourceConstraint,
+        "The connection limit for servers is reached",
+    )
 }

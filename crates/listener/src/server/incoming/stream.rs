@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::server::dialback::Claim;
-use crate::server::words::{
+use crate::server::protocol::{
     ACKS, DIALBACK, DIALBACK_FEATURE, END, LIMITS, SASL, SERVER, TLS, write_header,
 };
 use crate::settings::ListenerConfig;

@@ -13,8 +13,8 @@ use super::stream::Offers;
 use crate::guard::{FairShare, is_turn_over};
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::port::ListenerMetrics;
-use crate::server::proof::Proof;
-use crate::server::words::{ACKS, END};
+use crate::server::dialback::Proof;
+use crate::server::protocol::{ACKS, END};
 use crate::wire::{
     AckPolicy, AckTracker, Close, Finished, Flush, Input, LAST_ACK, LAST_COUNT, LateInput, Longest,
     ReadBuffer, ReadHalf, StanzaAcks, Transport, Writer, WriterTask, close_stream, request_element,

@@ -2,9 +2,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 
-use crate::server::dialback::{Claim, DialbackSecret, Element, Verdict};
-use crate::server::proof::Proof;
-use crate::server::words::{ACKS, DIALBACK, LIMITS, SASL, SERVER, TLS, write_header};
+use crate::server::dialback::{Claim, DialbackSecret, Element, Proof, Verdict};
+use crate::server::protocol::{ACKS, DIALBACK, LIMITS, SASL, SERVER, TLS, write_header};
 use crate::tls::TlsMode;
 use crate::wire::DialError;
 use crate::xmpp::xml::{STREAMS, StreamHeader};

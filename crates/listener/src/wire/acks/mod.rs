@@ -9,20 +9,16 @@
 
 mod outstanding;
 mod prober;
-mod records;
-mod requests;
-mod responses;
 mod sampler;
-mod silence;
+mod schedule;
 mod stanza_acks;
 mod tcp_info;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
 mod tracker;
-mod window;
 
 pub(crate) use outstanding::Outstanding;
 pub(crate) use prober::{Probed, Prober};
-pub(crate) use requests::AckPolicy;
+pub(crate) use schedule::AckPolicy;
 pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, request_element};
 pub(crate) use tracker::{AckTracker, Unresponsive};

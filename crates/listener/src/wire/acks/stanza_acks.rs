@@ -9,8 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::requests::{AckPolicy, Requests};
-use super::responses::Responses;
+use super::schedule::{AckPolicy, Requests, Responses};
 use crate::outbox::{Ledger, Outbox, Sender};
 
 /// The namespace of XEP-0198.

@@ -6,18 +6,20 @@ use std::sync::{Arc, Once};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec};
 use socket2::SockRef;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::outstanding::{Outstanding, Tcp};
 use super::prober::Prober;
-use super::records::Records;
-use super::sampler::{Peer, Sampler};
+use super::sampler::{Peer, Records, Sampler};
 use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
-use super::window;
 use crate::meter::Holdup;
 use crate::outbox::{Delivery, Ledger, Outbox, Share, Sink};
+use crate::port::sockets::limit_unsent;
 use crate::wire::transport::{WriteHalf, ask_tcp, bytes_taken};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,7 +53,7 @@ struct Active {
     /// The end of the peer's receive window, in socket bytes.
     window_end: u64,
     has_unsent: bool,
-    /// The writer waits in [`window::poll_all_sent`].
+    /// The writer waits in [`poll_all_sent`].
     is_paused: bool,
     last_progress: Instant,
     last_shrink: Instant,
@@ -144,6 +146,13 @@ impl AckTracker {
     }
 
     /// Must precede each write. Returns how many bytes it may have.
+    ///
+    /// Keeps stanzas from other nodes out of the kernel's buffer until the peer has room for them (contract D1).
+    /// While memory is short, this applies to all stanzas (contract G3).
+    ///
+    /// The kernel of a killed or frozen process goes on sending its buffer, while the sending node bounces what is
+    /// unacknowledged. A writer therefore stops one byte after the peer's receive window. That byte makes the kernel probe
+    /// the window, and with the lowest `TCP_NOTSENT_LOWAT` the socket becomes writable when the byte is sent.
     pub(crate) fn poll_limit(
         &mut self,
         cx: &mut Context<'_>,
@@ -173,7 +182,7 @@ impl AckTracker {
                 if !std::mem::replace(&mut active.is_paused, true) && is_strained {
                     ledger.shrink();
                 }
-                let sent = ask_tcp(socket, |tcp| window::poll_all_sent(cx, tcp));
+                let sent = ask_tcp(socket, |tcp| poll_all_sent(cx, tcp));
                 let _reported_by_the_write = ready!(sent);
                 self.sample(socket, ledger);
             }
@@ -403,7 +412,7 @@ impl AckTracker {
     fn resume(&mut self, socket: &WriteHalf) {
         if let Some(active) = self.active.as_mut().filter(|it| it.is_paused) {
             active.is_paused = false;
-            ask_tcp(socket, window::resume);
+            ask_tcp(socket, resume);
         }
     }
 
@@ -471,4 +480,29 @@ fn warn_once(error: &io::Error) {
             "Cannot read TCP acknowledgements"
         );
     });
+}
+
+/// Ready when the kernel has sent every byte, or the connection has failed. [`resume`] must follow.
+fn poll_all_sent(cx: &mut Context<'_>, socket: &TcpStream) -> Poll<io::Result<()>> {
+    limit_unsent(socket, Some(1))?;
+    let is_writable = || {
+        // A negative result also makes the kernel send the next readiness event.
+        let mut asked = [PollFd::new(socket, PollFlags::OUT)];
+        match rustix::event::poll(&mut asked, Some(&Timespec::default()))? {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(()),
+        }
+    };
+    loop {
+        ready!(socket.poll_write_ready(cx))?;
+        match socket.try_io(Interest::WRITABLE, is_writable) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            result => return Poll::Ready(result),
+        }
+    }
+}
+
+/// Lets the kernel buffer output again.
+fn resume(socket: &TcpStream) {
+    let _reported_by_the_next_write = limit_unsent(socket, None);
 }

@@ -1,4 +1,4 @@
-mod faults;
+mod partial_stanza;
 mod routing;
 
 use std::future::pending;
@@ -13,17 +13,17 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::handler::{Party, ReadEnd, RouteSession};
 use super::read_buffer::ReadBuffer;
-use super::session::RouteSession;
 use super::shaper::Shaper;
 use super::transport::{ReadHalf, has_input, is_reset};
-use super::unfinished::{Unfinished, given_up};
 use crate::guard::is_turn_over;
 use crate::meter::Holdup;
-use crate::outbox::{Delivery, Outbox, Share};
+use crate::outbox::{Outbox, Share};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
-use crate::xmpp::{SenderRule, Stanza, StreamCondition, StreamError};
+use crate::xmpp::{Stanza, StreamCondition, StreamError};
+use partial_stanza::{Unfinished, given_up};
 
 /// Bytes read at once while a header is waited for.
 const HEADER: usize = 4096;
@@ -33,51 +33,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 const IDLE_CAPACITY: usize = 8;
 /// A TLS session buffers a received record, and the plaintext of one.
 const TLS_BUFFERS: usize = 34 * 1024;
-
-/// Who is read: what may pass, and where it goes.
-pub(crate) trait Party: Send {
-    /// Whether the stream goes on behind a stanza that exceeds a bound (contract F9).
-    const SKIPS: bool = false;
-
-    /// Bytes that it may have sent in all, as things are.
-    fn most(&self) -> u64 {
-        u64::MAX
-    }
-
-    /// Whether an element is no stanza of this party's, but for the stream itself.
-    fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool;
-
-    /// A stanza has come, whatever becomes of it.
-    fn note_stanza(&mut self) {}
-
-    /// Input is about to be handled. True if it must be discarded should the peer have reset the connection.
-    fn note_input(&mut self) -> bool {
-        false
-    }
-
-    /// All input has been handled.
-    fn note_idle(&mut self) {}
-
-    /// Whether stanzas go to [`RouteSession::bounce_uncertain`]. With `Some(0)`, the last such stanza has been noted.
-    fn uncertain(&self) -> Option<u32> {
-        None
-    }
-
-    /// The uncertain stanzas have been bounced.
-    fn end_uncertain(&mut self) {}
-
-    /// Deals with such an element, which may end the stream.
-    fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd>;
-
-    /// What its stanzas must hold.
-    fn rule(&self) -> &SenderRule;
-
-    /// The session that routes the party's valid stanzas.
-    fn session(&mut self) -> &mut impl RouteSession;
-
-    /// Sends the party an error reply. False if that cannot be done.
-    fn answer(&self, reply: Delivery) -> bool;
-}
 
 /// Reads an open stream: frames it, checks the stanzas, answers the bad ones and routes the rest.
 pub(crate) struct Reader<P> {
@@ -112,38 +67,6 @@ pub(crate) struct Reader<P> {
 struct Rewritten {
     bytes: BytesMut,
     stanzas: Vec<Stanza>,
-}
-
-/// Why reading ended.
-#[derive(Debug)]
-pub(crate) enum ReadEnd {
-    /// `</stream:stream>` or a stream error, or the component stopped sending without either.
-    Ended,
-    /// The connection broke.
-    Lost(io::Error),
-    /// The connection is to be closed.
-    Stopped,
-    /// The party sent what no stream may hold.
-    Xml(XmlError),
-    /// It did what ends a stream.
-    Refused(StreamError),
-    /// A new stream begins on the connection, in TLS from now on.
-    StartTls,
-    /// A new stream begins on the connection, since the party has shown who it is.
-    Restart,
-}
-
-// === impl ReadEnd ===
-
-impl ReadEnd {
-    /// What an operator may want to know beyond a stream error.
-    pub(crate) fn lost(&self) -> Option<String> {
-        match self {
-            Self::Lost(error) => Some(format!("connection lost: {error}")),
-            Self::Stopped => Some("connection lost: a write failed".to_owned()),
-            _ => None,
-        }
-    }
 }
 
 // === impl Reader ===
@@ -430,13 +353,4 @@ fn flooded() -> StreamError {
         StreamCondition::PolicyViolation,
         "Too many bytes before authentication",
     )
-}
-
-/// Logs the stream error with which the other side gives its stream up: it is not answered
-/// (RFC 6120 §4.9.1.1).
-pub(crate) fn note_stream_error(buffer: &[u8], stanza: &Stanza) {
-    const LOGGED: usize = 512;
-    let element = stanza.span.of(buffer);
-    let element = element.get(..LOGGED).unwrap_or(element).escape_ascii();
-    tracing::debug!(%element, "The other side ended its stream with an error");
 }

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::proof::Proof;
+use super::dialback::Proof;
 use crate::outbox::Outbox;
 use crate::xmpp::Domain;
 

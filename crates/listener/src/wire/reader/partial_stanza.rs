@@ -14,7 +14,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// A large stanza that has not arrived completely: thousands of connections could each send half of one
 /// and leave it at that (contract G3). The state and the timers are boxed to keep idle connections small.
 #[derive(Debug, Default)]
-pub(crate) struct Unfinished(Option<Box<Large>>);
+pub(super) struct Unfinished(Option<Box<Large>>);
 
 #[derive(Debug)]
 struct Large {
@@ -27,7 +27,7 @@ struct Large {
 impl Unfinished {
     /// Notes that `bytes` wait for the rest of their stanza.
     #[inline]
-    pub(crate) fn note(&mut self, bytes: usize) {
+    pub(super) fn note(&mut self, bytes: usize) {
         if bytes <= LARGE {
             self.0 = None;
         } else if self.0.is_none() {
@@ -41,7 +41,7 @@ impl Unfinished {
     }
 
     /// Ready when more may be read: the budget has room, or lends enough for a stanza of `longest` bytes.
-    pub(crate) async fn wait_for_room(&mut self, account: &Arc<OutboxAccount>, longest: usize) {
+    pub(super) async fn wait_for_room(&mut self, account: &Arc<OutboxAccount>, longest: usize) {
         while let Some(large) = &mut self.0
             && large.loan.is_none()
             && account.is_full()
@@ -59,19 +59,19 @@ impl Unfinished {
 
     /// Starts the time limit again if the node is what delays the stanza: it waits for memory, and more
     /// input `has_arrived`. False if the sender is too slow.
-    pub(crate) fn excuse(&mut self, has_arrived: impl FnOnce() -> bool) -> bool {
+    pub(super) fn excuse(&mut self, has_arrived: impl FnOnce() -> bool) -> bool {
         let waiting = self.0.as_mut().filter(|it| it.is_waiting && has_arrived());
         waiting.map(|it| it.since = Instant::now()).is_some()
     }
 
     /// When the stanza must be complete if memory is short.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         self.0.as_ref().map(|it| it.since + PATIENCE)
     }
 }
 
 /// Ready when `deadline` has passed and memory is short.
-pub(crate) async fn given_up(deadline: Option<Instant>, account: &OutboxAccount) {
+pub(super) async fn given_up(deadline: Option<Instant>, account: &OutboxAccount) {
     let Some(deadline) = deadline else {
         return pending().await;
     };
