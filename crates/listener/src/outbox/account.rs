@@ -4,18 +4,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 /// One queue may hold an eighth of the free space, not counting the last quarter of the budget.
-const PART: usize = 8;
+const PART_DIVISOR: usize = 8;
 /// The last quarter is handed out in much smaller parts, so that it lasts for thousands of stalled connections.
-const SMALL_PART: usize = 512;
+const SMALL_PART_DIVISOR: usize = 512;
 const MIN_PART: usize = 1024;
 /// The least data in flight, which keeps a connection with a long round trip usable.
 const MIN_WINDOW: usize = 16 * 1024;
 /// A larger stanza or delivery needs free space or a [`Loan`].
-pub(crate) const LARGE: usize = 64 * 1024;
+pub(crate) const LARGE_BYTES: usize = 64 * 1024;
 /// Loans for input and for output are each limited to an eighth of the budget.
-const LOAN_PART: usize = 8;
+const LOAN_DIVISOR: usize = 8;
 /// A share reports smaller changes late, so that single stanzas touch nothing that other threads use.
-const STEP: usize = 1024;
+const REPORT_STEP: usize = 1024;
 /// Parts leave this much for each open connection, up to half of the budget. Otherwise the first few hundred connections
 /// to stall would take everything.
 const RESERVE: usize = 4 * 1024;
@@ -27,9 +27,9 @@ const RESERVE: usize = 4 * 1024;
 /// packet switches", 1998). A large stanza cannot move in small steps, so it borrows beyond a full budget.
 #[derive(Debug)]
 pub struct OutboxAccount {
-    most: usize,
+    max_bytes: usize,
     held: AtomicUsize,
-    /// Bytes on loan, by [`Use`].
+    /// Bytes on loan, by [`LoanKind`].
     lent: [AtomicUsize; 2],
     connections: AtomicUsize,
 }
@@ -50,19 +50,19 @@ pub struct Share {
 #[derive(Debug)]
 pub(crate) struct Loan {
     account: Arc<OutboxAccount>,
-    purpose: Use,
+    kind: LoanKind,
     bytes: usize,
 }
 
 /// Separate limits let the stanzas that were read on a loan be delivered.
 #[derive(Debug, Clone, Copy)]
-enum Use {
+enum LoanKind {
     Input,
     Output,
 }
 
 /// A buffer that ends its loan when it is freed.
-struct Borrowed {
+struct LoanedBytes {
     bytes: Bytes,
     _loan: Loan,
 }
@@ -73,12 +73,12 @@ impl OutboxAccount {
     /// The default budget: 256 MiB.
     pub const DEFAULT_BYTES: usize = 256 * 1024 * 1024;
 
-    /// For outboxes that may hold `most` bytes together: so much from senders of their own node and
+    /// For outboxes that may hold `max_bytes` bytes together: so much from senders of their own node and
     /// in replies, and as much again from other nodes, which hear later that they should hold back.
     #[must_use]
-    pub const fn new(most: usize) -> Self {
+    pub const fn new(max_bytes: usize) -> Self {
         Self {
-            most,
+            max_bytes,
             held: AtomicUsize::new(0),
             lent: [AtomicUsize::new(0), AtomicUsize::new(0)],
             connections: AtomicUsize::new(0),
@@ -107,21 +107,21 @@ impl OutboxAccount {
     /// How far [`Self::held`] exceeds the budget.
     #[must_use]
     pub fn excess(&self) -> usize {
-        self.held().saturating_sub(self.most)
+        self.held().saturating_sub(self.max_bytes)
     }
 
     /// True when more than half of the budget is used.
-    pub(crate) fn is_strained(&self) -> bool {
-        self.held() > self.most / 2
+    pub(crate) fn is_under_pressure(&self) -> bool {
+        self.held() > self.max_bytes / 2
     }
 
     /// What one queue may hold now, and one read may bring.
     #[must_use]
     pub fn part(&self) -> usize {
-        let reserved = (self.connections() * RESERVE).min(self.most / 2);
-        let free = (self.most - reserved).saturating_sub(self.held());
-        let small = (free / SMALL_PART).clamp(MIN_PART, MIN_WINDOW);
-        small.max(free.saturating_sub(self.most / 4) / PART)
+        let reserved = (self.connections() * RESERVE).min(self.max_bytes / 2);
+        let free = (self.max_bytes - reserved).saturating_sub(self.held());
+        let small = (free / SMALL_PART_DIVISOR).clamp(MIN_PART, MIN_WINDOW);
+        small.max(free.saturating_sub(self.max_bytes / 4) / PART_DIVISOR)
     }
 
     /// What one connection may have written without an acknowledgement.
@@ -131,18 +131,18 @@ impl OutboxAccount {
 
     /// What one outbox takes from other nodes without a loan.
     pub(super) fn part_for_peers(&self) -> usize {
-        let free = self.most.saturating_mul(2).saturating_sub(self.held());
-        (free / PART).max(MIN_WINDOW)
+        let free = self.max_bytes.saturating_mul(2).saturating_sub(self.held());
+        (free / PART_DIVISOR).max(MIN_WINDOW)
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.held() >= self.most
+        self.held() >= self.max_bytes
     }
 
     /// Whether a delivery of this size is large and exceeds the free space.
     #[must_use]
     pub fn needs_loan(&self, bytes: usize) -> bool {
-        bytes > LARGE && bytes > self.most.saturating_sub(self.held())
+        bytes > LARGE_BYTES && bytes > self.max_bytes.saturating_sub(self.held())
     }
 
     /// Whether an outbox may take a delivery of this size, if need be on a loan.
@@ -152,30 +152,31 @@ impl OutboxAccount {
 
     /// Whether the loans for output are below their limit.
     pub(super) fn may_lend(&self) -> bool {
-        self.is_below_limit(Use::Output)
+        self.is_below_limit(LoanKind::Output)
     }
 
     /// Counts `bytes` as a loan until they are freed. Above the limit, a full node reads no further large stanzas.
     #[must_use]
     pub fn lend(self: &Arc<Self>, bytes: Bytes) -> Bytes {
-        let _loan = self.loan(Use::Output, bytes.len());
-        Bytes::from_owner(Borrowed { bytes, _loan })
+        let _loan = self.loan(LoanKind::Output, bytes.len());
+        Bytes::from_owner(LoanedBytes { bytes, _loan })
     }
 
     /// A loan for reading a stanza of up to `bytes`, unless a limit is reached.
     pub(crate) fn lend_for_input(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
-        (self.may_lend() && self.is_below_limit(Use::Input)).then(|| self.loan(Use::Input, bytes))
+        (self.may_lend() && self.is_below_limit(LoanKind::Input))
+            .then(|| self.loan(LoanKind::Input, bytes))
     }
 
-    fn is_below_limit(&self, purpose: Use) -> bool {
-        self.lent[purpose as usize].load(Ordering::Relaxed) <= self.most / LOAN_PART
+    fn is_below_limit(&self, kind: LoanKind) -> bool {
+        self.lent[kind as usize].load(Ordering::Relaxed) <= self.max_bytes / LOAN_DIVISOR
     }
 
-    fn loan(self: &Arc<Self>, purpose: Use, bytes: usize) -> Loan {
-        self.lent[purpose as usize].fetch_add(bytes, Ordering::Relaxed);
+    fn loan(self: &Arc<Self>, kind: LoanKind, bytes: usize) -> Loan {
+        self.lent[kind as usize].fetch_add(bytes, Ordering::Relaxed);
         Loan {
             account: Arc::clone(self),
-            purpose,
+            kind,
             bytes,
         }
     }
@@ -217,8 +218,8 @@ impl Share {
     pub fn set(&mut self, bytes: usize) {
         let held = &self.account.held;
         match bytes.checked_sub(self.counted) {
-            Some(more) if more >= STEP => held.fetch_add(more, Ordering::Relaxed),
-            None if bytes == 0 || self.counted - bytes >= STEP => {
+            Some(more) if more >= REPORT_STEP => held.fetch_add(more, Ordering::Relaxed),
+            None if bytes == 0 || self.counted - bytes >= REPORT_STEP => {
                 held.fetch_sub(self.counted - bytes, Ordering::Relaxed)
             }
             _ => return,
@@ -237,11 +238,11 @@ impl Drop for Share {
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        self.account.lent[self.purpose as usize].fetch_sub(self.bytes, Ordering::Relaxed);
+        self.account.lent[self.kind as usize].fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
-impl AsRef<[u8]> for Borrowed {
+impl AsRef<[u8]> for LoanedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -254,11 +255,11 @@ mod tests {
 
     use super::*;
 
-    const MOST: usize = 4 * 1024 * 1024;
+    const BUDGET: usize = 4 * 1024 * 1024;
 
     #[test]
     fn contract_g3_queues_that_each_take_their_part_stay_within_the_budget() {
-        let account = Arc::new(OutboxAccount::new(8 * MOST));
+        let account = Arc::new(OutboxAccount::new(8 * BUDGET));
         let take = || {
             let mut share = Share::new(Arc::clone(&account));
             share.set(account.part());
@@ -271,7 +272,7 @@ mod tests {
 
     #[test]
     fn contract_g3_parts_leave_room_for_open_connections() {
-        let account = Arc::new(OutboxAccount::new(MOST));
+        let account = Arc::new(OutboxAccount::new(BUDGET));
         let part_with = |count| {
             let _open: Vec<_> = (0..count).map(|_| account.open()).collect();
             account.part() / 1024
@@ -282,21 +283,21 @@ mod tests {
     proptest! {
         #[test]
         fn contract_g3_loans_are_bounded_and_end_with_their_last_slice(
-            steps in vec((0..4_u8, LARGE + 1..4 * LARGE), 0..100),
+            steps in vec((0..4_u8, LARGE_BYTES + 1..4 * LARGE_BYTES), 0..100),
         ) {
-            let account = Arc::new(OutboxAccount::new(MOST));
+            let account = Arc::new(OutboxAccount::new(BUDGET));
             let mut all = Share::new(Arc::clone(&account));
-            all.set(MOST);
+            all.set(BUDGET);
             let (mut input, mut output) = (Vec::new(), Vec::new());
             for (step, bytes) in steps {
                 let read: usize = input.iter().map(|(_, bytes)| bytes).sum();
                 let queued: usize = output.iter().map(|(_, bytes)| bytes).sum();
-                prop_assert_eq!(account.fits(bytes), queued <= MOST / LOAN_PART);
-                prop_assert!(account.fits(LARGE));
+                prop_assert_eq!(account.fits(bytes), queued <= BUDGET / LOAN_DIVISOR);
+                prop_assert!(account.fits(LARGE_BYTES));
                 match step {
                     0 => {
                         let loan = account.lend_for_input(bytes);
-                        prop_assert_eq!(loan.is_some(), read.max(queued) <= MOST / LOAN_PART);
+                        prop_assert_eq!(loan.is_some(), read.max(queued) <= BUDGET / LOAN_DIVISOR);
                         input.extend(loan.map(|it| (it, bytes)));
                     }
                     1 => output.push((account.lend(vec![0; bytes].into()).slice(..1), bytes)),

@@ -23,7 +23,7 @@ impl Origin {
 }
 
 /// How often to look whether all that a connection has sent has its outcome.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Sender {
     /// One that has sent nothing yet.
@@ -52,7 +52,7 @@ impl Sender {
     /// handle than the caller's and those in deliveries.
     pub async fn until_answered(self: &Arc<Self>) {
         while Arc::strong_count(self) > 1 {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -134,10 +134,10 @@ impl Delivery {
         }
     }
 
-    /// Takes the stanzas out of it that have more than `most` bytes, if there are any.
+    /// Takes the stanzas out of it that have more than `max_bytes` bytes, if there are any.
     #[must_use]
-    pub fn take_longer(&mut self, most: usize) -> Option<Self> {
-        if self.bytes.len() <= most {
+    pub fn take_longer(&mut self, max_bytes: usize) -> Option<Self> {
+        if self.bytes.len() <= max_bytes {
             return None;
         }
         let mut stanzas = Vec::new();
@@ -146,7 +146,9 @@ impl Delivery {
             usize::MAX,
             &mut stanzas,
         );
-        let long = stanzas.iter().filter(|stanza| stanza.span.len() > most);
+        let long = stanzas
+            .iter()
+            .filter(|stanza| stanza.span.len() > max_bytes);
         let portions = long.map(|stanza| Portion {
             offset: stanza.span.start as usize,
             size: Progress {
@@ -221,7 +223,7 @@ impl Delivery {
         let mut parts: Vec<_> = sizes.iter().map(|it| self.take_first(*it)).collect();
         parts.push(self);
         if let Some(receipt) = receipt {
-            let whole: Arc<dyn Consignor> = Arc::new(Whole::new(receipt, sizes));
+            let whole: Arc<dyn Consignor> = Arc::new(SplitReceipt::new(receipt, sizes));
             for (number, part) in (0..).zip(&mut parts) {
                 part.receipt = Some(Receipt::new(Arc::clone(&whole), number));
             }
@@ -231,8 +233,8 @@ impl Delivery {
 }
 
 /// Turns the outcomes of the parts into the outcome of the whole delivery.
-struct Whole {
-    consignor: Option<Arc<dyn Consignor>>,
+struct SplitReceipt {
+    sink: Option<Arc<dyn Consignor>>,
     /// Of each part except the last.
     sizes: Box<[Progress]>,
     state: Mutex<State>,
@@ -251,10 +253,10 @@ struct State {
     is_returned: bool,
 }
 
-impl Whole {
+impl SplitReceipt {
     fn new(receipt: Receipt, sizes: &[Progress]) -> Self {
         Self {
-            consignor: receipt.consignor().cloned(),
+            sink: receipt.consignor().cloned(),
             sizes: sizes.into(),
             state: Mutex::new(State {
                 receipt: Some(receipt),
@@ -277,9 +279,9 @@ impl State {
     }
 }
 
-impl Consignor for Whole {
+impl Consignor for SplitReceipt {
     fn may_write(&self) -> bool {
-        self.consignor.as_ref().is_none_or(|it| it.may_write())
+        self.sink.as_ref().is_none_or(|it| it.may_write())
     }
 
     fn written(&self, number: u64) {
@@ -366,7 +368,7 @@ mod tests {
     }
 
     /// What the sending node hears when `settle` gets the receipts of three parts of two stanzas.
-    fn heard(settle: impl FnOnce([Receipt; 3])) -> String {
+    fn sink_calls(settle: impl FnOnce([Receipt; 3])) -> String {
         let calls = Arc::new(Calls::default());
         let delivery = Delivery {
             receipt: Some(Receipt::new(calls.clone(), 7)),
@@ -383,17 +385,17 @@ mod tests {
     #[test]
     fn contract_d1_the_parts_of_a_delivery_give_it_one_outcome() {
         let all = |parts: [Receipt; 3]| parts.into_iter().for_each(Receipt::written);
-        assert_eq!(heard(all), "2/10 4/20 written");
+        assert_eq!(sink_calls(all), "2/10 4/20 written");
         let closed = |[first, second, third]: [Receipt; 3]| {
             second.partly_written(size(1));
             first.written();
             assert!(!second.lost() && !third.lost());
         };
-        assert_eq!(heard(closed), "3/15 lost");
+        assert_eq!(sink_calls(closed), "3/15 lost");
         let revoked = |[first, second, third]: [Receipt; 3]| {
             assert!(second.lost() && third.lost());
             first.unacknowledged();
         };
-        assert_eq!(heard(revoked), "unacknowledged");
+        assert_eq!(sink_calls(revoked), "unacknowledged");
     }
 }

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::{AccessRule, InstanceOptions, LiveConfig, OutboxLimits};
 
-pub(crate) use account::{LARGE, Loan};
+pub(crate) use account::{LARGE_BYTES, Loan};
 pub use account::{OpenConnection, OutboxAccount, Share};
 pub use close_reason::CloseReason;
 pub use compactor::Compactor;

@@ -58,80 +58,80 @@ pub trait Consignor: Send + Sync + 'static {
 /// says that the delivery was lost.
 pub struct Receipt {
     /// `None` once it has been used.
-    consignor: Option<Arc<dyn Consignor>>,
+    sink: Option<Arc<dyn Consignor>>,
     number: u64,
 }
 
 // === impl Receipt ===
 
 impl Receipt {
-    /// The receipt for delivery `number` of `consignor`.
+    /// The receipt for delivery `number` of `sink`.
     #[must_use]
-    pub fn new(consignor: Arc<dyn Consignor>, number: u64) -> Self {
+    pub fn new(sink: Arc<dyn Consignor>, number: u64) -> Self {
         Self {
-            consignor: Some(consignor),
+            sink: Some(sink),
             number,
         }
     }
 
     /// The delivery was written.
     pub fn written(mut self) {
-        if let Some(consignor) = self.consignor.take() {
-            consignor.written(self.number);
+        if let Some(sink) = self.sink.take() {
+            sink.written(self.number);
         }
     }
 
     /// The delivery will not be written, or not to its end. True if the consignor answers for it.
     #[must_use]
     pub fn lost(mut self) -> bool {
-        let consignor = self.consignor.take();
-        consignor.is_some_and(|consignor| consignor.lost(self.number))
+        let sink = self.sink.take();
+        sink.is_some_and(|sink| sink.lost(self.number))
     }
 
     /// See [`Consignor::unacknowledged`].
     pub(crate) fn unacknowledged(mut self) {
-        if let Some(consignor) = self.consignor.take() {
-            consignor.unacknowledged(self.number);
+        if let Some(sink) = self.sink.take() {
+            sink.unacknowledged(self.number);
         }
     }
 
     /// The delivery was refused, which the consignor learns in another way.
     pub(crate) fn withhold(mut self) {
-        self.consignor = None;
+        self.sink = None;
     }
 
     /// These stanzas of the delivery were denied, and are no longer in it.
     pub fn denied(&self, stanzas: &[Portion]) {
-        if let Some(consignor) = &self.consignor {
-            consignor.denied(self.number, stanzas);
+        if let Some(sink) = &self.sink {
+            sink.denied(self.number, stanzas);
         }
     }
 
     /// A `strict` listener filtered these stanzas out of the delivery.
     pub fn filtered(&self, stanzas: &[Portion]) {
-        if let Some(consignor) = &self.consignor {
-            consignor.filtered(self.number, stanzas);
+        if let Some(sink) = &self.sink {
+            sink.filtered(self.number, stanzas);
         }
     }
 
     /// So much of the delivery was written.
     pub fn partly_written(&self, progress: Progress) {
-        if let Some(consignor) = &self.consignor {
-            consignor.partly_written(self.number, progress);
+        if let Some(sink) = &self.sink {
+            sink.partly_written(self.number, progress);
         }
     }
 
     /// Who is told; `None` once it has been.
     #[must_use]
     pub fn consignor(&self) -> Option<&Arc<dyn Consignor>> {
-        self.consignor.as_ref()
+        self.sink.as_ref()
     }
 }
 
 impl Drop for Receipt {
     fn drop(&mut self) {
-        if let Some(consignor) = self.consignor.take() {
-            consignor.lost(self.number);
+        if let Some(sink) = self.sink.take() {
+            sink.lost(self.number);
         }
     }
 }

@@ -77,14 +77,14 @@ impl fmt::Debug for DialbackSecret {
 
 /// The elements of dialback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Element {
+pub(super) enum DialbackElement {
     /// A claim, or the answer to it.
     Result,
     /// The same between the one who judges a claim and the server of its domain.
     Verify,
 }
 
-impl Element {
+impl DialbackElement {
     const fn name(self) -> &'static str {
         match self {
             Self::Result => "db:result",
@@ -206,7 +206,7 @@ mod tests {
     fn a_verdict_goes_the_other_way_than_its_claim() {
         let mut claim = claim("a.test", "b.test");
         claim.key = "k".to_owned();
-        let written = |element: Element, verdict: Option<Verdict>| {
+        let written = |element: DialbackElement, verdict: Option<Verdict>| {
             let mut out = BytesMut::new();
             match verdict {
                 None => element.write_claim(&claim, &mut out),
@@ -216,27 +216,27 @@ mod tests {
         };
         for (element, verdict, expected) in [
             (
-                Element::Result,
+                DialbackElement::Result,
                 None,
                 "<db:result from='a.test' to='b.test'>k</db:result>",
             ),
             (
-                Element::Result,
+                DialbackElement::Result,
                 Some(Verdict::Valid),
                 "<db:result from='b.test' to='a.test' type='valid'/>",
             ),
             (
-                Element::Verify,
+                DialbackElement::Verify,
                 None,
                 "<db:verify from='b.test' to='a.test' id='D60000229F'>k</db:verify>",
             ),
             (
-                Element::Verify,
+                DialbackElement::Verify,
                 Some(Verdict::Invalid),
                 "<db:verify from='a.test' to='b.test' id='D60000229F' type='invalid'/>",
             ),
             (
-                Element::Result,
+                DialbackElement::Result,
                 Some(Verdict::Error(StanzaCondition::ItemNotFound)),
                 "<db:result from='b.test' to='a.test' type='error'><error type='cancel'>\
                  <item-not-found xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></db:result>",

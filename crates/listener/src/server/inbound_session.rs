@@ -12,11 +12,11 @@ use crate::outbox::Outbox;
 use crate::xmpp::Domain;
 
 /// Claims that are looked into at the same time, for one connection...
-const MOST_PENDING: usize = 16;
+const MAX_PENDING: usize = 16;
 /// ...that has proven none yet.
-const FIRST_PENDING: usize = 4;
+const MAX_PENDING_UNAUTHENTICATED: usize = 4;
 /// Domains that one connection may prove.
-const MOST_PROVEN: usize = 256;
+const MAX_DOMAINS: usize = 256;
 
 /// A server that has connected, and the domains for which it speaks.
 #[derive(Debug)]
@@ -27,14 +27,14 @@ pub struct Visit {
     proven: Mutex<Vec<(Domain, Proof)>>,
     pub(super) local: OnceLock<Domain>,
     first: Notify,
-    unwelcome: CancellationToken,
+    revocation: CancellationToken,
     pending: AtomicUsize,
     /// It has shown lately that it is a server.
-    was_of_use: AtomicBool,
+    was_active: AtomicBool,
 }
 
 /// A claim that is being looked into.
-pub(super) struct Pending(Arc<Visit>);
+pub(super) struct PendingClaim(Arc<Visit>);
 
 impl Visit {
     /// Of a server at `peer`, which has proven nothing.
@@ -46,9 +46,9 @@ impl Visit {
             proven: Mutex::default(),
             local: OnceLock::new(),
             first: Notify::new(),
-            unwelcome: CancellationToken::new(),
+            revocation: CancellationToken::new(),
             pending: AtomicUsize::new(0),
-            was_of_use: AtomicBool::new(false),
+            was_active: AtomicBool::new(false),
         }
     }
 
@@ -78,12 +78,12 @@ impl Visit {
     }
 
     /// Nothing if too many are pending.
-    pub(super) fn begin(self: &Arc<Self>) -> Option<Pending> {
-        let pending = Pending(Arc::clone(self));
+    pub(super) fn begin_claim(self: &Arc<Self>) -> Option<PendingClaim> {
+        let pending = PendingClaim(Arc::clone(self));
         let before = self.pending.fetch_add(1, Ordering::Relaxed);
         let has_room = match self.proven.lock().len() {
-            0 => before < FIRST_PENDING,
-            proven => before < MOST_PENDING && proven < MOST_PROVEN,
+            0 => before < MAX_PENDING_UNAUTHENTICATED,
+            proven => before < MAX_PENDING && proven < MAX_DOMAINS,
         };
         has_room.then_some(pending)
     }
@@ -91,13 +91,13 @@ impl Visit {
     /// Ends the stream if it speaks for a domain that is not let in any more.
     pub fn check(&self, admits: impl Fn(&Domain) -> bool) {
         if !self.proven.lock().iter().all(|(domain, _)| admits(domain)) {
-            self.unwelcome.cancel();
+            self.revocation.cancel();
         }
     }
 
     /// Ready when it has to end for that.
-    pub(super) async fn is_unwelcome(&self) {
-        self.unwelcome.cancelled().await;
+    pub(super) async fn revoked(&self) {
+        self.revocation.cancelled().await;
     }
 
     /// `domain` is proven from here on. True: it is the first.
@@ -126,24 +126,24 @@ impl Visit {
     }
 
     /// Waits for the first.
-    pub(super) async fn any(&self) {
+    pub(super) async fn authenticated(&self) {
         while self.is_empty() {
             self.first.notified().await;
         }
     }
 
     /// It has asked what only a server asks.
-    pub(super) fn note_use(&self) {
-        self.was_of_use.store(true, Ordering::Relaxed);
+    pub(super) fn note_activity(&self) {
+        self.was_active.store(true, Ordering::Relaxed);
     }
 
     /// Whether something is under way, or was since the last call.
     pub(super) fn is_busy(&self) -> bool {
-        self.pending.load(Ordering::Relaxed) > 0 || self.was_of_use.swap(false, Ordering::Relaxed)
+        self.pending.load(Ordering::Relaxed) > 0 || self.was_active.swap(false, Ordering::Relaxed)
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingClaim {
     fn drop(&mut self) {
         self.0.pending.fetch_sub(1, Ordering::Relaxed);
     }

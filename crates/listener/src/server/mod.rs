@@ -2,7 +2,7 @@
 //!
 //! - `incoming`: servers connect, prove domains and write to ours; `outgoing`: ours are proven to others, and what is
 //!   for these is written
-//! - `dialback`: keys that prove a domain, and what is said about them; `words`: what else servers say; `proof`: how a domain is proven; `visit`: which ones a
+//! - `dialback`: keys that prove a domain, and what is said about them; `words`: what else servers say; `proof`: how a domain is proven; `inbound`: which ones a
 //!   server that has connected has proven
 //! - `server_router`: what the program does for both
 
@@ -51,8 +51,8 @@ pub trait ServerRouter: Send + Sync + 'static {
         true
     }
 
-    /// A server has proven its first domain. It is connected for as long as there are others who hold `visit`.
-    fn welcome(&self, visit: &Arc<Visit>);
+    /// A server has proven its first domain. It is connected for as long as there are others who hold `inbound`.
+    fn welcome(&self, inbound: &Arc<Visit>);
 
     /// Asks the server that DNS names for `claim.from` if the key is its own, since a server at `peer` says so.
     fn verify(&self, claim: &Claim, peer: IpAddr) -> impl Future<Output = Verdict> + Send;

@@ -21,9 +21,9 @@ use crate::guard::FairShare;
 use crate::outbox::Delivery;
 use crate::xmpp::Farewell;
 
-/// Each [`FAREWELL_CHUNK`] of the last bytes must be taken within this time.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-const FAREWELL_CHUNK: usize = 64 * 1024;
+/// Each [`CLOSE_CHUNK`] of the last bytes must be taken within this time.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const CLOSE_CHUNK: usize = 64 * 1024;
 /// Input is drained for no longer than this.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// And no more than so many bytes of it.
@@ -31,21 +31,21 @@ const DRAIN_BYTES: usize = 16 * 1024 * 1024;
 
 /// Says farewell, closes the write side, and reads on for a while without looking: to close a
 /// socket with input unread makes the system send a reset, which can overtake the farewell.
-pub(crate) async fn close(transport: Transport, farewell: &Farewell) {
+pub(crate) async fn close(transport: Transport, frame: &Farewell) {
     let Transport {
         mut reading,
         writing,
     } = transport;
-    if say(writing, farewell).await {
+    if write_close_frame(writing, frame).await {
         // How it ends makes no difference: by the component's close, an error, or a bound.
         let _ended = timeout(DRAIN_TIMEOUT, drain(&mut reading)).await;
     }
 }
 
 /// The same, but for the farewell if there is nothing to write it on: the stream has been cut within a stanza.
-async fn part(mut reading: ReadHalf, writing: Option<WriteHalf>, farewell: &Farewell) {
+async fn close_halves(mut reading: ReadHalf, writing: Option<WriteHalf>, frame: &Farewell) {
     match writing {
-        Some(writing) => close(Transport { reading, writing }, farewell).await,
+        Some(writing) => close(Transport { reading, writing }, frame).await,
         None => {
             let _ended = timeout(DRAIN_TIMEOUT, drain(&mut reading)).await;
         }
@@ -53,21 +53,18 @@ async fn part(mut reading: ReadHalf, writing: Option<WriteHalf>, farewell: &Fare
 }
 
 /// Says farewell and closes the write side. False: it could not be said in time.
-async fn say(mut writing: WriteHalf, farewell: &Farewell) -> bool {
-    let chunks = farewell.bytes.len() / FAREWELL_CHUNK + 1;
-    let said = timeout(FAREWELL_TIMEOUT * chunks as u32, async {
-        writing.write_all(&farewell.bytes).await?;
+async fn write_close_frame(mut writing: WriteHalf, frame: &Farewell) -> bool {
+    let chunks = frame.bytes.len() / CLOSE_CHUNK + 1;
+    let written = timeout(CLOSE_TIMEOUT * chunks as u32, async {
+        writing.write_all(&frame.bytes).await?;
         writing.shutdown().await
     });
-    matches!(said.await, Ok(Ok(())))
+    matches!(written.await, Ok(Ok(())))
 }
 
 /// Closes the write side of a socket on which TLS has said why it fails, and drains it likewise.
 pub(crate) async fn close_behind_alert(mut socket: TcpStream) {
-    if matches!(
-        timeout(FAREWELL_TIMEOUT, socket.shutdown()).await,
-        Ok(Ok(()))
-    ) {
+    if matches!(timeout(CLOSE_TIMEOUT, socket.shutdown()).await, Ok(Ok(()))) {
         let _ended = timeout(DRAIN_TIMEOUT, drain(&mut socket)).await;
     }
 }
@@ -116,7 +113,7 @@ pub(crate) trait Input: Send {
     fn into_socket(self) -> ReadHalf;
 }
 
-impl<P: Party> Input for Box<Reader<P>> {
+impl<H: Party> Input for Box<Reader<H>> {
     async fn listen(&mut self, stop: &CancellationToken) {
         if !self.has_ended() {
             self.read(stop).await;
@@ -135,7 +132,7 @@ pub(crate) async fn listen_during<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let stop = CancellationToken::new();
-    let listening = async {
+    let reading = async {
         FairShare::new(Box::pin(input.listen(&stop))).await;
         if !stop.is_cancelled() {
             ended.cancel();
@@ -145,7 +142,7 @@ pub(crate) async fn listen_during<T>(
         let _stop_afterwards = stop.drop_guard_ref();
         work.await
     };
-    tokio::join!(listening, working).1
+    tokio::join!(reading, working).1
 }
 
 /// Closes a stream whose writer has `finished`: collects the last acknowledgements, writes the farewell if the stream is
@@ -165,11 +162,11 @@ pub(crate) async fn close_stream<F: Future>(
     } = finished;
     let ended = CancellationToken::new();
     if let (Some(writing), Some(request)) = (&mut socket, outstanding.request()) {
-        let asking = async {
+        let requesting = async {
             writing.write_all(&request).await?;
             writing.flush().await
         };
-        match timeout(LAST_COUNT, asking).await {
+        match timeout(LAST_COUNT, requesting).await {
             Ok(Ok(())) => {
                 let counted = async {
                     tokio::select! {
@@ -183,21 +180,21 @@ pub(crate) async fn close_stream<F: Future>(
             _ => socket = None,
         }
     }
-    let parting = async {
+    let closing = async {
         if policy.late == LateInput::Discard {
-            return part(input.into_socket(), socket, policy.farewell).await;
+            return close_halves(input.into_socket(), socket, policy.farewell).await;
         }
         if let Some(writing) = socket {
-            say(writing, policy.farewell).await;
+            write_close_frame(writing, policy.farewell).await;
         }
         let draining = ended.run_until_cancelled(sleep(DRAIN_TIMEOUT));
         listen_during(&mut input, &ended, draining).await;
         drop(input);
     };
     if policy.late == LateInput::Discard && !outstanding.awaits_tcp() {
-        return tokio::join!(report(outstanding.finish()), parting).0;
+        return tokio::join!(report(outstanding.finish()), closing).0;
     }
-    parting.await;
+    closing.await;
     if !is_stuck {
         tokio::select! {
             biased;

@@ -12,7 +12,7 @@ pub(crate) trait Party: Send {
     const SKIPS: bool = false;
 
     /// Bytes that it may have sent in all, as things are.
-    fn most(&self) -> u64 {
+    fn max_bytes(&self) -> u64 {
         u64::MAX
     }
 

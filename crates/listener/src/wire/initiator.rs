@@ -10,15 +10,15 @@ use crate::xmpp::Tree;
 use crate::xmpp::xml::{Framer, Limits, Outcome, StreamHeader};
 
 /// Bytes that the other side may send before the stream is of use.
-const MOST: usize = 64 * 1024;
+const MAX_NEGOTIATION_BYTES: usize = 64 * 1024;
 
 /// A connection that was opened from here, while both sides agree on a stream: one element after the other.
 pub(crate) struct Conversation {
     pub(crate) transport: Transport,
     pub(crate) framer: Framer,
     pub(crate) buffer: ReadBuffer,
-    patience: Patience,
-    heard: usize,
+    timeouts: Patience,
+    bytes_read: usize,
 }
 
 /// How long the other side may take.
@@ -34,7 +34,7 @@ pub(crate) struct Patience {
 
 impl Patience {
     /// Until when the next answer has to be there.
-    pub(crate) fn until(self) -> Instant {
+    pub(crate) fn response_deadline(self) -> Instant {
         self.deadline.min(Instant::now() + self.answer)
     }
 }
@@ -43,24 +43,24 @@ impl Patience {
 
 impl Conversation {
     /// One in which nothing has been said. What its stream may hold, `limits` say.
-    pub(crate) fn new(transport: Transport, limits: Limits, patience: Patience) -> Self {
+    pub(crate) fn new(transport: Transport, limits: Limits, timeouts: Patience) -> Self {
         Self {
             transport,
             framer: Framer::new(limits),
             buffer: ReadBuffer::default(),
-            patience,
-            heard: 0,
+            timeouts,
+            bytes_read: 0,
         }
     }
 
     /// Replaces the time limits for what follows.
-    pub(crate) const fn set_patience(&mut self, patience: Patience) {
-        self.patience = patience;
+    pub(crate) const fn set_patience(&mut self, timeouts: Patience) {
+        self.timeouts = timeouts;
     }
 
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), DialError> {
         let writing = &mut self.transport.writing;
-        let written = timeout_at(self.patience.deadline, async {
+        let written = timeout_at(self.timeouts.deadline, async {
             writing.write_all(bytes).await?;
             writing.flush().await
         });
@@ -69,20 +69,20 @@ impl Conversation {
     }
 
     pub(crate) async fn read(&mut self) -> Result<(), DialError> {
-        let left = MOST - self.heard;
+        let left = MAX_NEGOTIATION_BYTES - self.bytes_read;
         if left == 0 {
             return Err(DialError::Refused(
                 "it sent too much data during negotiation".to_owned(),
             ));
         }
         let reading = self.buffer.read_from(&mut self.transport.reading, left);
-        let read = timeout_at(self.patience.until(), reading).await;
+        let read = timeout_at(self.timeouts.response_deadline(), reading).await;
         match read.map_err(|_| DialError::TimedOut)? {
             Ok(0) => Err(DialError::Lost(
                 "it closed the connection during negotiation".to_owned(),
             )),
             Ok(read) => {
-                self.heard += read;
+                self.bytes_read += read;
                 Ok(())
             }
             Err(error) => Err(DialError::Lost(error.to_string())),
@@ -111,11 +111,11 @@ impl Conversation {
             let progress = self.framer.read_elements(buffer, 1, &mut elements);
             let bytes = self.buffer.split_to(progress.consumed);
             if let Some(element) = elements.first() {
-                let mut alone = BytesMut::new();
-                self.framer.rewrite(&bytes, element, &mut alone);
-                let unread =
+                let mut standalone = BytesMut::new();
+                self.framer.rewrite(&bytes, element, &mut standalone);
+                let unparsable =
                     || DialError::Refused("it sent an element that cannot be parsed".to_owned());
-                return Tree::read(&alone).ok_or_else(unread);
+                return Tree::read(&standalone).ok_or_else(unparsable);
             }
             match progress.outcome {
                 Outcome::More | Outcome::Limit => self.read().await?,

@@ -37,4 +37,4 @@ pub(crate) use transport::{
     ReadHalf, TlsFailure, Transport, WriteHalf, ask_tcp, is_hung_up, is_reset,
 };
 pub use when_woken::WhenWoken;
-pub(crate) use writer::{Finished, Flush, Longest, Writer, WriterTask};
+pub(crate) use writer::{Finished, Flush, StanzaSizeLimit, Writer, WriterTask};

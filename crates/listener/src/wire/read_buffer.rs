@@ -75,7 +75,7 @@ impl ReadBuffer {
         share: &mut Share,
     ) -> io::Result<usize> {
         poll_fn(|cx| {
-            let limit = limit.min(self.affordable(share.account()));
+            let limit = limit.min(self.read_limit(share.account()));
             let polled = self.poll_read_from(cx, socket, limit);
             if polled.is_pending() {
                 share.set(self.allocated);
@@ -86,7 +86,7 @@ impl ReadBuffer {
     }
 
     /// The limit for a read. While memory is short, input that may have to wait stays in the kernel.
-    pub(crate) fn affordable(&self, account: &OutboxAccount) -> usize {
+    pub(crate) fn read_limit(&self, account: &OutboxAccount) -> usize {
         account.part().max(self.bytes.len() / 4)
     }
 

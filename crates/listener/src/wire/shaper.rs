@@ -10,7 +10,7 @@ use crate::port::{Gauge, ListenerMetrics};
 use crate::settings::LiveConfig;
 
 /// A pause is counted, and the configuration looked at again, at least this often.
-const STEP: Duration = Duration::from_secs(1);
+const MAX_SLEEP: Duration = Duration::from_secs(1);
 /// What may be read in so much time may come at once.
 const BURST: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ impl Shaper {
 
     /// Bytes that may be read at once: a quarter of a second's worth, so that a rate below the size
     /// of the read buffer is kept from moment to moment and not on average alone.
-    pub(crate) fn portion(&self) -> usize {
+    pub(crate) fn max_read(&self) -> usize {
         self.rate.map_or(usize::MAX, |rate| {
             usize::try_from((rate.get() / 4).max(1)).unwrap_or(usize::MAX)
         })
@@ -65,7 +65,7 @@ impl Shaper {
 
     /// So many bytes have been read.
     pub(crate) fn charge(&mut self, bytes: usize) {
-        self.follow();
+        self.update_rate();
         if let Some(rate) = self.rate {
             self.paid_at = self.paid_at.max(Instant::now()) + time_for(bytes as u64, rate);
         }
@@ -76,9 +76,9 @@ impl Shaper {
         let mut pause = None;
         while let Some(wait) = self.wait() {
             let pause = pause.get_or_insert_with(|| Pause::new(metrics));
-            sleep(wait.min(STEP)).await;
+            sleep(wait.min(MAX_SLEEP)).await;
             pause.count();
-            self.follow();
+            self.update_rate();
         }
     }
 
@@ -92,7 +92,7 @@ impl Shaper {
     }
 
     /// Takes over the rate that is in force now; what is owed stays owed.
-    fn follow(&mut self) {
+    fn update_rate(&mut self) {
         let listener = self.listener.as_ref();
         let rate = listener.and_then(|listener| listener.load().max_rate);
         if rate == self.rate {
@@ -156,22 +156,22 @@ mod tests {
     async fn paused_for(rate: u64, chunks: impl IntoIterator<Item = usize>) -> Duration {
         let metrics = ListenerMetrics::default();
         let mut shaper = Shaper::new(listener(Some(rate)));
-        let began = Instant::now();
+        let start = Instant::now();
         for chunk in chunks {
             shaper.charge(chunk);
             shaper.pause(&metrics).await;
         }
         // Time stands still but for pauses; timers are exact to a millisecond, rounded up.
-        assert_eq!(metrics.paused_time(), began.elapsed());
+        assert_eq!(metrics.paused_time(), start.elapsed());
         assert_eq!(metrics.paused(), 0);
-        began.elapsed()
+        start.elapsed()
     }
 
     #[test]
-    fn contract_l3_no_read_is_larger_than_a_part_of_what_a_second_allows() {
-        assert_eq!(Shaper::new(listener(None)).portion(), usize::MAX);
-        assert_eq!(Shaper::new(listener(Some(1000))).portion(), 250);
-        assert_eq!(Shaper::new(listener(Some(1))).portion(), 1);
+    fn contract_l3_a_read_is_at_most_a_quarter_of_the_rate() {
+        assert_eq!(Shaper::new(listener(None)).max_read(), usize::MAX);
+        assert_eq!(Shaper::new(listener(Some(1000))).max_read(), 250);
+        assert_eq!(Shaper::new(listener(Some(1))).max_read(), 1);
     }
 
     #[tokio::test(start_paused = true)]
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn contract_a4_a_pause_follows_the_rate_of_now() {
+    async fn contract_a4_a_pause_follows_the_current_rate() {
         let listener = listener(Some(1));
         let metrics = ListenerMetrics::default();
         let mut shaper = Shaper::new(Arc::clone(&listener));

@@ -14,23 +14,23 @@ use tokio_rustls::rustls::ProtocolVersion;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::io::InspectWriter;
 
-type Session = TlsStream<Socket>;
+type TlsSession = TlsStream<CountingSocket>;
 
 /// The half that reads.
-pub(crate) struct TlsReadHalf(Arc<Mutex<Session>>);
+pub(crate) struct TlsReadHalf(Arc<Mutex<TlsSession>>);
 
 /// The half that writes. What it has taken may wait in the session until it is flushed.
 pub(crate) struct TlsWriteHalf {
-    session: Arc<Mutex<Session>>,
+    session: Arc<Mutex<TlsSession>>,
     taken: Arc<AtomicU64>,
 }
 
 /// A TCP connection that counts what the system has taken: by that a component which takes nothing
 /// is told from one which is slow.
-pub(crate) type Socket = InspectWriter<TcpStream, Box<dyn FnMut(&[u8]) + Send>>;
+pub(crate) type CountingSocket = InspectWriter<TcpStream, Box<dyn FnMut(&[u8]) + Send>>;
 
 /// Counts what `tcp` takes in `taken`.
-pub(crate) fn counted(tcp: TcpStream, taken: &Arc<AtomicU64>) -> Socket {
+pub(crate) fn counting_socket(tcp: TcpStream, taken: &Arc<AtomicU64>) -> CountingSocket {
     let taken = Arc::clone(taken);
     let count = move |bytes: &[u8]| {
         taken.fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -39,7 +39,10 @@ pub(crate) fn counted(tcp: TcpStream, taken: &Arc<AtomicU64>) -> Socket {
 }
 
 /// Both halves of `session`. No lock is held across an `await`: each is held for one poll.
-pub(crate) fn halves(session: Session, taken: Arc<AtomicU64>) -> (TlsReadHalf, TlsWriteHalf) {
+pub(crate) fn split_session(
+    session: TlsSession,
+    taken: Arc<AtomicU64>,
+) -> (TlsReadHalf, TlsWriteHalf) {
     let session = Arc::new(Mutex::new(session));
     let reading = TlsReadHalf(Arc::clone(&session));
     (reading, TlsWriteHalf { session, taken })
@@ -49,8 +52,8 @@ pub(crate) fn halves(session: Session, taken: Arc<AtomicU64>) -> (TlsReadHalf, T
 
 impl TlsReadHalf {
     /// Asks the TCP connection below.
-    pub(super) fn ask_tcp<T>(&self, question: impl FnOnce(&TcpStream) -> T) -> T {
-        question(self.0.lock().get_ref().0.get_ref())
+    pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(&TcpStream) -> T) -> T {
+        f(self.0.lock().get_ref().0.get_ref())
     }
 
     /// Hands what has arrived to `take`, which says how much of it it has taken; nothing at the end
@@ -66,7 +69,7 @@ impl TlsReadHalf {
     ) -> Poll<io::Result<usize>> {
         let mut session = self.0.lock();
         let arrived = ready!(Pin::new(&mut *session).poll_fill_buf(cx));
-        let taken = take(or_end(arrived)?);
+        let taken = take(ignore_unexpected_eof(arrived)?);
         Pin::new(&mut *session).consume(taken);
         Poll::Ready(Ok(taken))
     }
@@ -89,7 +92,7 @@ impl AsyncRead for TlsReadHalf {
 
 /// Many a component closes its socket without a word of TLS. That cuts nothing off unnoticed: a
 /// stream says itself where it ends, and a stanza that is not complete is none.
-fn or_end(arrived: io::Result<&[u8]>) -> io::Result<&[u8]> {
+fn ignore_unexpected_eof(arrived: io::Result<&[u8]>) -> io::Result<&[u8]> {
     match arrived {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(&[]),
         arrived => arrived,
@@ -107,8 +110,8 @@ impl TlsWriteHalf {
     /// What the other side has shown: its own certificate first.
     pub(super) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
         let session = self.session();
-        let shown = session.get_ref().1.peer_certificates();
-        shown.map(<[_]>::to_vec).unwrap_or_default()
+        let chain = session.get_ref().1.peer_certificates();
+        chain.map(<[_]>::to_vec).unwrap_or_default()
     }
 
     pub(super) fn version(&self) -> Option<&'static str> {
@@ -120,11 +123,11 @@ impl TlsWriteHalf {
     }
 
     /// Asks the TCP connection below.
-    pub(super) fn ask_tcp<T>(&self, question: impl FnOnce(&TcpStream) -> T) -> T {
-        question(self.session().get_ref().0.get_ref())
+    pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(&TcpStream) -> T) -> T {
+        f(self.session().get_ref().0.get_ref())
     }
 
-    fn session(&self) -> MutexGuard<'_, Session> {
+    fn session(&self) -> MutexGuard<'_, TlsSession> {
         self.session.lock()
     }
 }

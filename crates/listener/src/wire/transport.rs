@@ -15,7 +15,9 @@ use tokio_rustls::rustls::{self, ClientConfig, InvalidMessage, ServerConfig};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
-use super::tls_halves::{Socket, TlsReadHalf, TlsWriteHalf, counted, halves};
+use super::tls_halves::{
+    CountingSocket, TlsReadHalf, TlsWriteHalf, counting_socket, split_session,
+};
 use crate::meter::Meter;
 use crate::tls::{self, explain};
 
@@ -53,8 +55,8 @@ impl Transport {
         deadline: Instant,
     ) -> Result<Self, TlsFailure> {
         let taken = Arc::default();
-        let accepting = tls::accept(config, source, counted(socket, &taken));
-        Self::agreed(timeout_at(deadline, accepting).await, taken)
+        let accepting = tls::accept(config, source, counting_socket(socket, &taken));
+        Self::from_handshake(timeout_at(deadline, accepting).await, taken)
     }
 
     /// The same as the side that has dialled, and wants the server called `name`.
@@ -65,20 +67,20 @@ impl Transport {
         deadline: Instant,
     ) -> Result<Self, TlsFailure> {
         let taken = Arc::default();
-        let connecting = TlsConnector::from(config).connect(name, counted(socket, &taken));
-        Self::agreed(
+        let connecting = TlsConnector::from(config).connect(name, counting_socket(socket, &taken));
+        Self::from_handshake(
             timeout_at(deadline, connecting.into_fallible()).await,
             taken,
         )
     }
 
-    fn agreed<S: Into<TlsStream<Socket>>>(
-        outcome: Result<Result<S, (io::Error, Socket)>, Elapsed>,
+    fn from_handshake<S: Into<TlsStream<CountingSocket>>>(
+        outcome: Result<Result<S, (io::Error, CountingSocket)>, Elapsed>,
         taken: Arc<AtomicU64>,
     ) -> Result<Self, TlsFailure> {
         match outcome {
             Ok(Ok(session)) => {
-                let (reading, writing) = halves(session.into(), taken);
+                let (reading, writing) = split_session(session.into(), taken);
                 Ok(Self {
                     reading: Either::Right(reading),
                     writing: Either::Right(writing),
@@ -143,7 +145,7 @@ impl Transport {
 
 /// Bytes that the system has taken of what was written to `half`; `None` where a write that is ready has
 /// been taken.
-pub(super) fn bytes_taken(half: &WriteHalf) -> Option<u64> {
+pub(super) fn socket_bytes_written(half: &WriteHalf) -> Option<u64> {
     match half {
         Either::Left(_) => None,
         Either::Right(half) => Some(half.taken()),
@@ -178,11 +180,11 @@ pub(super) fn has_input(half: &ReadHalf) -> bool {
     }
 }
 
-/// Calls `question` with the TCP connection under `half`.
-pub(crate) fn ask_tcp<T>(half: &WriteHalf, question: impl FnOnce(&TcpStream) -> T) -> T {
+/// Calls `f` with the TCP connection under `half`.
+pub(crate) fn ask_tcp<T>(half: &WriteHalf, f: impl FnOnce(&TcpStream) -> T) -> T {
     match half {
-        Either::Left(half) => question(half.as_ref()),
-        Either::Right(half) => half.ask_tcp(question),
+        Either::Left(half) => f(half.as_ref()),
+        Either::Right(half) => half.ask_tcp(f),
     }
 }
 
@@ -239,8 +241,8 @@ impl TlsFailure {
 fn is_closed(socket: &TcpStream) -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-    let mut asked = [PollFd::new(socket, PollFlags::RDHUP)];
-    matches!(poll(&mut asked, Some(&Timespec::default())), Ok(1..))
+    let mut fds = [PollFd::new(socket, PollFlags::RDHUP)];
+    matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1..))
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::acks::{AckTracker, Outstanding, Probed, Unresponsive};
-use super::transport::{WriteHalf, bytes_taken, is_hung_up};
+use super::transport::{WriteHalf, is_hung_up, socket_bytes_written};
 use crate::guard::{FairShare, is_turn_over};
 use crate::outbox::{CloseReason, Delivery, Ledger, MAX_SLICES, Outbox, Revoked, Sink};
 use crate::port::ListenerMetrics;
@@ -24,12 +24,12 @@ const QUIET: Duration = Duration::from_millis(100);
 /// In this time the system of a component that has gone says so.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The kernel has no event for acknowledgements, so a writer that waits for them polls at least this often.
-const LONGEST_ACK_PAUSE: Duration = Duration::from_millis(250);
+const MAX_ACK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the other side may take nothing of what TLS still has when a connection is given up, and how long all of it
 /// may take.
-const LAST_STANDSTILL: Duration = Duration::from_secs(3);
-const LAST_FLUSH: Duration = Duration::from_secs(10);
+const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(3);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Writes what an outbox holds to its component, until the outbox is closed and empty.
 pub(crate) struct Writer {
@@ -40,11 +40,11 @@ pub(crate) struct Writer {
     pub(crate) keepalive: Duration,
     pub(crate) write_timeout: Duration,
     /// The longest stanza that the other side takes, and who answers for longer ones.
-    pub(crate) longest: Option<Longest>,
+    pub(crate) longest: Option<StanzaSizeLimit>,
 }
 
 /// No stanza of more than so many bytes is written.
-pub(crate) struct Longest {
+pub(crate) struct StanzaSizeLimit {
     pub(crate) bytes: usize,
     /// Takes those that are longer.
     pub(crate) refuse: Box<dyn Fn(Vec<Delivery>) + Send + Sync>,
@@ -66,7 +66,7 @@ pub(crate) struct Finished {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum WriteError {
+enum WriterError {
     #[error("the connection was aborted")]
     Abandoned,
     #[error(transparent)]
@@ -90,19 +90,19 @@ impl Writer {
         let mut is_intact = ledger.is_at_boundary();
         let is_stuck = match &outcome {
             // The system has the same time limit (`TCP_USER_TIMEOUT`), and may be first.
-            Err(WriteError::Io(error)) => error.kind() == io::ErrorKind::TimedOut,
-            Err(WriteError::TimedOut | WriteError::Unresponsive(Unresponsive::Peer)) => true,
+            Err(WriterError::Io(error)) => error.kind() == io::ErrorKind::TimedOut,
+            Err(WriterError::TimedOut | WriterError::Unresponsive(Unresponsive::Peer)) => true,
             _ => false,
         };
         if is_stuck {
             self.acks.note_stuck();
         }
-        let is_silent = matches!(outcome, Err(WriteError::Unresponsive(Unresponsive::Host)));
+        let is_silent = matches!(outcome, Err(WriterError::Unresponsive(Unresponsive::Host)));
         if let Err(error) = outcome {
             tracing::debug!(%error, "Component cannot be written to");
             is_intact &= matches!(
                 error,
-                WriteError::Abandoned | WriteError::Unresponsive(Unresponsive::Peer)
+                WriterError::Abandoned | WriterError::Unresponsive(Unresponsive::Peer)
             ) && Box::pin(self.flush_last(&mut ledger)).await;
         }
         self.outbox.close(CloseReason::Ended);
@@ -125,8 +125,11 @@ impl Writer {
     /// What TLS has taken counts as written: whoever gives the connection up waits until the system has it. False: it has
     /// not.
     async fn flush_last(&mut self, ledger: &mut Ledger) -> bool {
-        self.write_timeout = self.write_timeout.min(LAST_STANDSTILL);
-        matches!(timeout(LAST_FLUSH, self.flush(ledger)).await, Ok(Ok(())))
+        self.write_timeout = self.write_timeout.min(FINAL_STALL_TIMEOUT);
+        matches!(
+            timeout(FINAL_FLUSH_TIMEOUT, self.flush(ledger)).await,
+            Ok(Ok(()))
+        )
     }
 
     /// Futures that components rarely need are boxed to keep idle connections small.
@@ -134,7 +137,7 @@ impl Writer {
         &mut self,
         ledger: &mut Ledger,
         abandon: &CancellationToken,
-    ) -> Result<(), WriteError> {
+    ) -> Result<(), WriterError> {
         let mut abandoned = pin!(abandon.cancelled());
         let mut idle = pin!(sleep(self.keepalive));
         let began = Instant::now();
@@ -148,7 +151,7 @@ impl Writer {
                         return Ok(());
                     }
                 }
-                () = &mut abandoned => return Err(WriteError::Abandoned),
+                () = &mut abandoned => return Err(WriterError::Abandoned),
                 () = &mut idle => {
                     // Moved only when it fires: a busy connection never touches the timer.
                     let due = last_write.unwrap_or(began) + self.keepalive;
@@ -164,8 +167,8 @@ impl Writer {
             let is_quiet = last_write.is_none_or(|it| it.elapsed() > QUIET);
             if is_quiet && is_hung_up(&self.socket) {
                 tokio::select! {
-                    tried = Box::pin(self.try_out(ledger)) => tried?,
-                    () = &mut abandoned => return Err(WriteError::Abandoned),
+                    probed = Box::pin(self.probe_half_closed(ledger)) => probed?,
+                    () = &mut abandoned => return Err(WriterError::Abandoned),
                 }
             }
             while !ledger.is_written() {
@@ -173,18 +176,18 @@ impl Writer {
                     self.outbox.note_stalled(ledger.backlog());
                     tokio::select! {
                         room = Box::pin(self.wait_for_acks(ledger)) => room?,
-                        () = &mut abandoned => return Err(WriteError::Abandoned),
+                        () = &mut abandoned => return Err(WriterError::Abandoned),
                     }
                 }
                 tokio::select! {
                     biased;
                     written = self.write_some(ledger, usize::MAX) => written?,
-                    () = &mut abandoned => return Err(WriteError::Abandoned),
+                    () = &mut abandoned => return Err(WriterError::Abandoned),
                 }
                 tokio::select! {
                     biased;
                     flushed = self.flush(ledger) => flushed?,
-                    () = &mut abandoned => return Err(WriteError::Abandoned),
+                    () = &mut abandoned => return Err(WriterError::Abandoned),
                 }
             }
             last_write = Some(Instant::now());
@@ -193,7 +196,7 @@ impl Writer {
                 yield_now().await;
             }
         }
-        Err(WriteError::Abandoned)
+        Err(WriterError::Abandoned)
     }
 
     /// Queues the next output in `ledger`. False when the outbox is closed and empty.
@@ -201,7 +204,7 @@ impl Writer {
         &mut self,
         cx: &mut Context<'_>,
         ledger: &mut Ledger,
-    ) -> Poll<Result<bool, WriteError>> {
+    ) -> Poll<Result<bool, WriterError>> {
         let (acks, socket, outbox) = (&mut self.acks, &self.socket, &*self.outbox);
         if let Poll::Ready(error) = acks.poll_counted(cx, socket, ledger, outbox) {
             return Poll::Ready(Err(error.into()));
@@ -215,7 +218,7 @@ impl Writer {
                 outbox.note_stalled(ledger.backlog());
                 Poll::Pending
             }
-            Some(longest) => longest.poll_take(cx, outbox, ledger),
+            Some(limit) => limit.poll_take(cx, outbox, ledger),
             None => match &mut acks.prober {
                 Some(prober) => {
                     outbox.poll_take_into(cx.waker(), &mut Probed(&mut **prober, ledger))
@@ -239,21 +242,21 @@ impl Writer {
     }
 
     /// Waits until the retained stanzas fit into the outbox budget. `TCP_USER_TIMEOUT` bounds the wait.
-    async fn wait_for_acks(&mut self, ledger: &mut Ledger) -> Result<(), WriteError> {
+    async fn wait_for_acks(&mut self, ledger: &mut Ledger) -> Result<(), WriterError> {
         let mut pause = Duration::from_millis(1);
         while !self.acks.has_room(&self.socket, ledger, &self.outbox) {
             let failure = poll_fn(|cx| self.acks.poll(cx, &self.socket, ledger, &self.outbox));
             if let Ok(error) = timeout(pause, failure).await {
                 return Err(error.into());
             }
-            pause = LONGEST_ACK_PAUSE.min(pause * 2);
+            pause = MAX_ACK_POLL_INTERVAL.min(pause * 2);
         }
         Ok(())
     }
 
     /// Writes nothing but whitespace to a component that has closed its side. It may still read, or have closed the
     /// whole connection: then the next write fails, and no stanza is lost in this one.
-    async fn try_out(&mut self, ledger: &mut Ledger) -> Result<(), WriteError> {
+    async fn probe_half_closed(&mut self, ledger: &mut Ledger) -> Result<(), WriterError> {
         ledger.interject(Bytes::from_static(b" "));
         self.write_some(ledger, 1).await?;
         self.flush(ledger).await?;
@@ -262,17 +265,14 @@ impl Writer {
     }
 
     /// Writes at most `limit` bytes of the queue.
-    async fn write_some(&mut self, ledger: &mut Ledger, limit: usize) -> Result<(), WriteError> {
-        let taken = bytes_taken(&self.socket);
+    async fn write_some(&mut self, ledger: &mut Ledger, limit: usize) -> Result<(), WriterError> {
+        let taken = socket_bytes_written(&self.socket);
         let write_timeout = self.write_timeout;
         // Most writes are taken at once, and need no timer.
-        let mut patience = pin!(async { sleep(write_timeout).await });
+        let mut timer = pin!(async { sleep(write_timeout).await });
         let writing = poll_fn(|cx| match self.poll_write_valid(cx, ledger, limit) {
             Poll::Pending => match self.poll_stalled(cx, ledger) {
-                Poll::Pending => patience
-                    .as_mut()
-                    .poll(cx)
-                    .map(|()| Err(WriteError::TimedOut)),
+                Poll::Pending => timer.as_mut().poll(cx).map(|()| Err(WriterError::TimedOut)),
                 failed => failed.map(Err),
             },
             written => written,
@@ -297,9 +297,9 @@ impl Writer {
         cx: &mut Context<'_>,
         ledger: &mut Ledger,
         limit: usize,
-    ) -> Poll<Result<usize, WriteError>> {
+    ) -> Poll<Result<usize, WriterError>> {
         // Here, not when the deliveries were taken: the process may have been stopped since then.
-        ledger.revoke(bytes_taken(&self.socket).is_some())?;
+        ledger.revoke(socket_bytes_written(&self.socket).is_some())?;
         if ledger.is_written() {
             return Poll::Ready(Ok(0));
         }
@@ -313,16 +313,16 @@ impl Writer {
     }
 
     /// Follows the acknowledgements while the socket takes nothing. Ready when the connection must end.
-    fn poll_stalled(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) -> Poll<WriteError> {
+    fn poll_stalled(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) -> Poll<WriterError> {
         self.outbox.note_stalled(ledger.backlog());
         let failure = self.acks.poll(cx, &self.socket, ledger, &self.outbox);
-        failure.map(WriteError::from)
+        failure.map(WriterError::from)
     }
 
     /// Waits until the system has what TLS has taken. However slowly it takes it: only a component
     /// that takes no byte for `write_timeout` is given up.
-    async fn flush(&mut self, ledger: &mut Ledger) -> Result<(), WriteError> {
-        let Some(mut taken) = bytes_taken(&self.socket) else {
+    async fn flush(&mut self, ledger: &mut Ledger) -> Result<(), WriterError> {
+        let Some(mut taken) = socket_bytes_written(&self.socket) else {
             return Ok(());
         };
         loop {
@@ -331,7 +331,7 @@ impl Writer {
                 ledger.revoke(true)?;
                 match Pin::new(&mut self.socket).poll_flush(cx) {
                     Poll::Pending => self.poll_stalled(cx, ledger).map(Err),
-                    flushed => flushed.map_err(WriteError::from),
+                    flushed => flushed.map_err(WriterError::from),
                 }
             });
             if let Ok(flushed) = timeout(write_timeout, flushing).await {
@@ -340,9 +340,9 @@ impl Writer {
                 return Ok(());
             }
             let before = taken;
-            taken = bytes_taken(&self.socket).unwrap_or(before);
+            taken = socket_bytes_written(&self.socket).unwrap_or(before);
             if taken == before {
-                return Err(WriteError::TimedOut);
+                return Err(WriterError::TimedOut);
             }
         }
     }
@@ -354,35 +354,35 @@ impl Writer {
     }
 }
 
-impl Longest {
+impl StanzaSizeLimit {
     /// Moves deliveries from `outbox` to `ledger`, and refuses the stanzas that are too long.
     fn poll_take(&self, cx: &Context<'_>, outbox: &Outbox, ledger: &mut Ledger) -> Poll<bool> {
-        let mut sieve = Sieve {
+        let mut filter = SizeFilter {
             ledger,
-            longest: self.bytes,
+            max_bytes: self.bytes,
             too_long: Vec::new(),
         };
-        let taken = outbox.poll_take_into(cx.waker(), &mut sieve);
-        if !sieve.too_long.is_empty() {
-            (self.refuse)(sieve.too_long);
+        let taken = outbox.poll_take_into(cx.waker(), &mut filter);
+        if !filter.too_long.is_empty() {
+            (self.refuse)(filter.too_long);
         }
         taken
     }
 }
 
-struct Sieve<'a> {
+struct SizeFilter<'a> {
     ledger: &'a mut Ledger,
-    longest: usize,
+    max_bytes: usize,
     too_long: Vec<Delivery>,
 }
 
-impl Sink for Sieve<'_> {
+impl Sink for SizeFilter<'_> {
     fn has_room(&self) -> bool {
         self.ledger.has_room()
     }
 
     fn push(&mut self, mut delivery: Delivery) {
-        self.too_long.extend(delivery.take_longer(self.longest));
+        self.too_long.extend(delivery.take_longer(self.max_bytes));
         if !delivery.bytes.is_empty() {
             self.ledger.push(delivery);
         }
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_d1_once_given_up_nothing_more_is_written_however_fast_it_is_taken() {
+    async fn contract_d1_an_abandoned_writer_writes_nothing_more() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (socket, _other) =

@@ -43,7 +43,7 @@ async fn fail(client: &mut Client) {
 }
 
 #[tokio::test]
-async fn contract_l_a_proxy_header_comes_first_in_any_form_and_nothing_behind_it_is_lost() {
+async fn contract_l_every_proxy_header_is_accepted_and_no_input_after_it_is_lost() {
     let fixture = Fixture::configured(proxied).await;
     for (index, start) in [V1.as_bytes(), b"PROXY UNKNOWN\r\n", &v2(1), &v2(0)]
         .into_iter()
@@ -68,7 +68,7 @@ async fn contract_l_a_proxy_header_comes_first_in_any_form_and_nothing_behind_it
 }
 
 #[tokio::test]
-async fn contract_l_a_bad_or_slow_proxy_header_hurts_its_own_connection_alone() {
+async fn contract_l_a_bad_or_slow_proxy_header_affects_only_its_connection() {
     let fixture = Fixture::configured(proxied).await;
     let mut good = Client::dial(fixture.address).await;
     good.send(V1).await;
@@ -133,7 +133,7 @@ async fn contract_s7_every_phase_of_a_negotiation_is_bounded() {
 }
 
 #[tokio::test]
-async fn contract_l_max_connections_is_exact_and_a_free_place_is_taken_at_once() {
+async fn contract_l_max_connections_is_exact_and_a_free_slot_is_taken_at_once() {
     let two = |config: &mut ListenerConfig| config.max_connections = Some(2);
     let fixture = Fixture::configured(two).await;
     let metrics = &fixture.metrics;
@@ -209,7 +209,7 @@ async fn contract_l_the_wildcard_of_ipv6_takes_ipv4_unless_told_otherwise() {
 }
 
 #[tokio::test]
-async fn contract_s5_failures_of_one_source_are_held_back_and_nobody_else() {
+async fn contract_s5_only_the_failures_of_one_source_are_delayed() {
     let fixture = Fixture::configured(proxied).await;
     let from = |number: u8| format!("PROXY TCP4 192.0.2.{number} 127.0.0.1 4660 8888\r\n");
     for _ in 0..4 {
@@ -234,7 +234,7 @@ async fn contract_s5_failures_of_one_source_are_held_back_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_flood_of_silent_connections_is_over_in_time_and_disturbs_nobody() {
+async fn a_flood_of_silent_connections_times_out_and_affects_no_component() {
     let quick = |config: &mut ListenerConfig| config.state_timeout = Duration::from_secs(2);
     let fixture = Fixture::configured(quick).await;
     let mut before = fixture.connect("before.example").await;

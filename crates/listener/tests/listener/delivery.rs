@@ -20,12 +20,12 @@ in_both_setups!(
         flavor = "multi_thread",
         worker_threads = 2
     ),
-    contract_d1_a_sender_that_breaks_away_has_sent_whole_stanzas_alone(
+    contract_d1_only_whole_stanzas_of_a_disconnected_sender_are_routed(
         flavor = "multi_thread",
         worker_threads = 2
     ),
-    contract_g3_errors_that_nobody_reads_are_bounded_in_all,
-    contract_d4_who_does_not_read_its_errors_is_not_read,
+    contract_g3_unread_errors_are_bounded_in_total,
+    contract_d4_unread_errors_stop_the_reader,
     contract_d4_huge_stanzas_cross_without_a_stall(flavor = "multi_thread", worker_threads = 2),
 );
 
@@ -100,18 +100,18 @@ async fn contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory(setu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_d4_who_takes_nothing_is_disconnected_and_its_queue_answered() {
-    let impatient = |config: &mut ListenerConfig| {
+async fn contract_d4_a_stalled_component_is_disconnected_and_its_queue_bounced() {
+    let short_timeout = |config: &mut ListenerConfig| {
         config.write_timeout = Duration::from_millis(300);
         config.outbox.soft = 64 * 1024;
     };
     let fixture = Fixture::start().await;
-    let hasty = fixture.beside(impatient);
+    let strict = fixture.beside(short_timeout);
     fixture
         .switch
         .drops_unacknowledged
         .store(true, Ordering::Relaxed);
-    let deaf = hasty.connect("deaf.example").await;
+    let stalled = strict.connect("deaf.example").await;
     let outbox = fixture.switch.outbox("deaf.example").unwrap();
     let sender = fixture.connect("a.example").await;
     let (mut sender, mut writing) = sender.split();
@@ -127,40 +127,41 @@ async fn contract_d4_who_takes_nothing_is_disconnected_and_its_queue_answered() 
         writing.write_all(marker.as_bytes()).await.unwrap();
         (sent, outbox, writing)
     });
-    let mut answered = BTreeSet::new();
+    let mut bounced = BTreeSet::new();
     loop {
         let element = sender.element().await;
         if !element.contains("type='error'") {
             break;
         }
         assert!(
-            answered.insert(number(&element)),
+            bounced.insert(number(&element)),
             "answered twice: {element}"
         );
     }
     let (sent, outbox, _writing) = bounded("the sender ends", sending).await.unwrap();
     let written = outbox.meter().stanzas_out() as usize;
-    until("the deaf one is gone", || hasty.metrics.components() == 0).await;
-    while written + answered.len() < sent {
-        assert!(answered.insert(number(&sender.element().await)));
+    until("the deaf one is gone", || strict.metrics.components() == 0).await;
+    while written + bounced.len() < sent {
+        assert!(bounced.insert(number(&sender.element().await)));
     }
-    assert_eq!(written + answered.len(), sent);
+    assert_eq!(written + bounced.len(), sent);
     assert_eq!(
-        answered,
+        bounced,
         (written..sent).collect(),
         "the first were written, the rest answered"
     );
-    drop(deaf);
+    drop(stalled);
 }
 
 /// A receiver that goes away at any moment, in any way: each stanza it was sent is written to it
 /// or answered, never both, never neither.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_d1_each_stanza_is_written_or_answered_when_the_receiver_breaks_away() {
+async fn contract_d1_each_stanza_is_written_or_bounced_when_the_receiver_disconnects() {
     const COUNT: usize = 20_000;
     for seed in 0..12 {
-        let hasty = |config: &mut ListenerConfig| config.flush_timeout = Duration::from_millis(500);
-        let fixture = Fixture::configured(hasty).await;
+        let strict =
+            |config: &mut ListenerConfig| config.flush_timeout = Duration::from_millis(500);
+        let fixture = Fixture::configured(strict).await;
         fixture
             .switch
             .drops_unacknowledged
@@ -189,13 +190,13 @@ async fn contract_d1_each_stanza_is_written_or_answered_when_the_receiver_breaks
             2 => receiver.send("</stream:stream>").await,
             _ => receiver.send("<broken></mismatch>").await,
         }
-        let mut answered = BTreeSet::new();
+        let mut bounced = BTreeSet::new();
         loop {
-            let accounted = answered.len();
+            let accounted = bounced.len();
             tokio::select! {
                 element = sender.element() => {
                     assert!(element.contains("type='error'"), "{element}");
-                    assert!(answered.insert(number(&element)), "seed {seed}: answered twice");
+                    assert!(bounced.insert(number(&element)), "seed {seed}: answered twice");
                 }
                 () = until("the rest is written", || {
                     accounted + outbox.meter().stanzas_out() as usize >= COUNT
@@ -204,13 +205,13 @@ async fn contract_d1_each_stanza_is_written_or_answered_when_the_receiver_breaks
         }
         // Those that were written are the first.
         let written = outbox.meter().stanzas_out() as usize;
-        assert_eq!(answered, (written..COUNT).collect(), "seed {seed}");
-        assert_eq!(fixture.switch.unanswered.load(Ordering::Relaxed), 0);
+        assert_eq!(bounced, (written..COUNT).collect(), "seed {seed}");
+        assert_eq!(fixture.switch.unbounced.load(Ordering::Relaxed), 0);
         bounded("the sender ends", sending).await.unwrap();
     }
 }
 
-async fn contract_d1_a_sender_that_breaks_away_has_sent_whole_stanzas_alone(setup: Setup) {
+async fn contract_d1_only_whole_stanzas_of_a_disconnected_sender_are_routed(setup: Setup) {
     let fixture = setup.start().await;
     let mut receiver = fixture.connect("b.example").await;
     for cut in [1, 30, 60, 90] {
@@ -234,12 +235,12 @@ async fn contract_d1_a_sender_that_breaks_away_has_sent_whole_stanzas_alone(setu
     assert_eq!(receiver.next().await, Event::End, "nothing else had come");
 }
 
-async fn contract_g3_errors_that_nobody_reads_are_bounded_in_all(setup: Setup) {
+async fn contract_g3_unread_errors_are_bounded_in_total(setup: Setup) {
     const SENDERS: usize = 10;
-    const MOST: usize = 1024 * 1024;
-    let account = Arc::new(OutboxAccount::new(MOST));
+    const BUDGET: usize = 1024 * 1024;
+    let account = Arc::new(OutboxAccount::new(BUDGET));
     let fixture = setup.apply(Fixture::accounted(&account));
-    let mut deaf = Vec::new();
+    let mut stalled = Vec::new();
     for number in 0..SENDERS {
         let name = format!("deaf{number}.example");
         let (client, mut writing) = fixture.connect(&name).await.split();
@@ -249,24 +250,24 @@ async fn contract_g3_errors_that_nobody_reads_are_bounded_in_all(setup: Setup) {
             let bad = "<message/>".repeat(1000);
             while writing.write_all(bad.as_bytes()).await.is_ok() {}
         });
-        deaf.push((client, outbox, sending));
+        stalled.push((client, outbox, sending));
     }
     until("nobody is read any more", || {
-        let mut holdups = deaf.iter().map(|(_, outbox, _)| outbox.meter().holdup());
+        let mut holdups = stalled.iter().map(|(_, outbox, _)| outbox.meter().holdup());
         holdups.all(|it| it == Some(Holdup::Replies))
     })
     .await;
     let held = account.held();
-    assert!(held < 3 * MOST, "{held}");
+    assert!(held < 3 * BUDGET, "{held}");
     // Whoever reads his errors is read again.
-    let (mut client, _, sending) = deaf.pop().unwrap();
+    let (mut client, _, sending) = stalled.pop().unwrap();
     for _ in 0..40_000 {
         assert!(client.element().await.contains("<bad-request "));
     }
     sending.abort();
 }
 
-async fn contract_d4_who_does_not_read_its_errors_is_not_read(setup: Setup) {
+async fn contract_d4_unread_errors_stop_the_reader(setup: Setup) {
     let small = |config: &mut ListenerConfig| {
         config.outbox.soft = 16 * 1024;
         config.outbox.hard = 64 * 1024;

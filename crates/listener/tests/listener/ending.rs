@@ -11,11 +11,11 @@ use crate::fixture::{Fixture, Setup, bounded, in_both_setups, until};
 in_both_setups!(
     contract_s9_a_second_header_is_a_policy_violation,
     contract_s10_pending_stanzas_come_before_the_end,
-    rfc6120_4_9_a_stream_error_of_the_component_ends_its_stream_unanswered,
+    rfc6120_4_9_a_stream_error_of_the_component_gets_no_error_in_response,
     contract_x4_no_element_of_the_streams_namespace_is_sent_back,
     a_component_that_stops_sending_still_gets_what_is_pending,
-    contract_s3_input_that_still_flows_does_not_eat_the_error,
-    contract_s11_silence_is_broken_by_white_space,
+    contract_s3_a_stream_error_arrives_despite_further_input,
+    contract_s11_an_idle_stream_gets_whitespace_keepalives,
     contract_s10_d1_bounces_precede_the_end_however_the_component_ends,
     contract_d1_a_script_that_never_reads_loses_nothing,
     contract_s11_a_component_that_never_reads_its_errors_is_disconnected,
@@ -53,7 +53,7 @@ async fn contract_s10_pending_stanzas_come_before_the_end(setup: Setup) {
     client.end(None).await;
 }
 
-async fn rfc6120_4_9_a_stream_error_of_the_component_ends_its_stream_unanswered(setup: Setup) {
+async fn rfc6120_4_9_a_stream_error_of_the_component_gets_no_error_in_response(setup: Setup) {
     const ERROR: &str = "<stream:error><conflict xmlns='urn:ietf:params:xml:ns:xmpp-streams'/>\
          </stream:error>";
     let fixture = setup.start().await;
@@ -93,7 +93,7 @@ async fn a_component_that_stops_sending_still_gets_what_is_pending(setup: Setup)
     .await;
 }
 
-async fn contract_s3_input_that_still_flows_does_not_eat_the_error(setup: Setup) {
+async fn contract_s3_a_stream_error_arrives_despite_further_input(setup: Setup) {
     let fixture = setup.start().await;
     for _ in 0..20 {
         let mut client = fixture.connect("a.example").await;
@@ -116,7 +116,7 @@ async fn contract_s3_input_that_still_flows_does_not_eat_the_error(setup: Setup)
     }
 }
 
-async fn contract_s11_silence_is_broken_by_white_space(setup: Setup) {
+async fn contract_s11_an_idle_stream_gets_whitespace_keepalives(setup: Setup) {
     let keepalive = Duration::from_millis(50);
     let fixture = setup
         .configured(|config| config.keepalive = keepalive)
@@ -133,7 +133,7 @@ async fn contract_s11_silence_is_broken_by_white_space(setup: Setup) {
 }
 
 #[tokio::test]
-async fn contract_s12_a_shutdown_flushes_and_says_so() {
+async fn contract_s12_a_shutdown_flushes_and_sends_system_shutdown() {
     let fixture = Fixture::start().await;
     let mut client = fixture.connect("a.example").await;
     let mut waiting = fixture.open("b.example").await.0;
@@ -159,28 +159,28 @@ async fn contract_s12_a_shutdown_flushes_and_says_so() {
 }
 
 #[tokio::test]
-async fn contract_d1_what_a_component_wrote_before_it_knew_that_it_has_to_go_is_routed() {
+async fn contract_d1_late_input_of_a_replaced_component_is_routed() {
     let kick = |config: &mut ListenerConfig| config.conflict = ConflictBehaviour::KickOld;
     let fixture = Fixture::configured(kick).await;
     let mut reader = fixture.connect("b.example").await;
-    let mut former = fixture.connect("a.example").await;
+    let mut old = fixture.connect("a.example").await;
     let _present = fixture.connect("a.example").await;
-    former.end(Some("conflict")).await;
+    old.end(Some("conflict")).await;
     // More than are routed at a time.
     let late: Vec<String> = (0..600)
         .map(|number| message("a.example", "b.example", number))
         .collect();
-    former.send(&late.concat()).await;
+    old.send(&late.concat()).await;
     for expected in late {
         assert_eq!(reader.element().await, expected);
     }
 }
 
 #[tokio::test]
-async fn contract_s12_a_component_that_does_not_read_cannot_hold_up_the_shutdown() {
+async fn contract_s12_a_stalled_component_cannot_block_the_shutdown() {
     let quick = |config: &mut ListenerConfig| config.flush_timeout = Duration::from_millis(100);
     let fixture = Fixture::configured(quick).await;
-    let mut deaf = fixture.connect("deaf.example").await;
+    let mut stalled = fixture.connect("deaf.example").await;
     let mut sender = fixture.connect("a.example").await;
     let sent = fixture.congest(&mut sender, "deaf.example").await;
     fixture.shutdown.cancel();
@@ -196,8 +196,8 @@ async fn contract_s12_a_component_that_does_not_read_cannot_hold_up_the_shutdown
     bounded("the listener ends", fixture.serving).await.unwrap();
     assert!(outcomes.contains(&1));
     // The listener resets a connection with unacknowledged stanzas.
-    while let Ok(1..) = deaf.try_read().await {}
-    while let Event::Element(element) = deaf.next().await {
+    while let Ok(1..) = stalled.try_read().await {}
+    while let Event::Element(element) = stalled.next().await {
         outcomes[number(&element)] += 1;
     }
     assert!(outcomes.iter().all(|outcomes| *outcomes == 1));

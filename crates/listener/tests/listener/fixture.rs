@@ -107,14 +107,14 @@ impl Fixture {
         Self::prepared(|_| {}, |listener| listener.within(budget), switch)
     }
 
-    /// One whose connections are `strangers` at first.
-    pub(crate) fn visited_by(
+    /// One whose connections are `limiter` at first.
+    pub(crate) fn with_limiter(
         configure: impl FnOnce(&mut ListenerConfig),
-        strangers: &Arc<Crowd>,
+        limiter: &Arc<Crowd>,
     ) -> Self {
-        let strangers = Arc::clone(strangers);
+        let limiter = Arc::clone(limiter);
         let switch = Arc::new(Switch::new());
-        Self::prepared(configure, |listener| listener.beside(strangers), switch)
+        Self::prepared(configure, |listener| listener.beside(limiter), switch)
     }
 
     /// One whose outboxes have a part in `account`.

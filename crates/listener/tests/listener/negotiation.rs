@@ -11,22 +11,22 @@ use crate::fixture::{Fixture, Setup, bounded, in_both_setups, until};
 use crate::switch::Switch;
 
 in_both_setups!(
-    contract_s1_s7_a_header_byte_by_byte_is_answered_when_it_is_complete,
+    contract_s1_s7_a_header_sent_byte_by_byte_gets_a_response,
     contract_s2_every_stream_has_its_own_id,
     contract_s3_s4_errors_before_the_stream_come_with_a_header,
     contract_s5_wrong_handshakes_of_every_length,
     contract_s5_exotic_forms_of_a_valid_handshake,
-    contract_s5_s6_what_is_pipelined_behind_the_handshake_follows_it,
+    contract_s5_s6_stanzas_pipelined_after_the_handshake_are_routed,
     contract_s7_bytes_before_the_handshake_are_bounded,
     contract_s7_not_a_byte_beyond_8_kib_is_taken_for_the_handshake,
-    contract_s8_the_newcomer_is_refused,
+    contract_s8_the_new_connection_is_refused,
     contract_s8_r1_whether_a_component_takes_a_served_host_is_the_registrars_decision,
     contract_s8_the_old_connection_is_kicked,
     contract_s5_v1_a_pipelined_enable_is_refused_after_the_handshake,
     contract_s5_pipelined_stanzas_are_routed_although_their_sender_has_left,
 );
 
-async fn contract_s1_s7_a_header_byte_by_byte_is_answered_when_it_is_complete(setup: Setup) {
+async fn contract_s1_s7_a_header_sent_byte_by_byte_gets_a_response(setup: Setup) {
     let fixture = setup.start().await;
     let mut client = Client::dial(fixture.address).await;
     for byte in header("Gateway.Example").bytes() {
@@ -141,7 +141,7 @@ async fn contract_s5_exotic_forms_of_a_valid_handshake(setup: Setup) {
     }
 }
 
-async fn contract_s5_s6_what_is_pipelined_behind_the_handshake_follows_it(setup: Setup) {
+async fn contract_s5_s6_stanzas_pipelined_after_the_handshake_are_routed(setup: Setup) {
     let mut switch = Switch::new();
     switch.registrations = Semaphore::new(0);
     let fixture = setup.with(|_| {}, switch).await;
@@ -218,7 +218,7 @@ async fn contract_s7_not_a_byte_beyond_8_kib_is_taken_for_the_handshake(setup: S
     assert_eq!(accepted.element().await, "<handshake/>");
 }
 
-async fn contract_s8_the_newcomer_is_refused(setup: Setup) {
+async fn contract_s8_the_new_connection_is_refused(setup: Setup) {
     let fixture = setup.start().await;
     let mut first = fixture.connect("a.example").await;
     let (mut second, id) = fixture.open("A.example").await;
@@ -267,7 +267,7 @@ async fn contract_s8_the_old_connection_is_kicked(setup: Setup) {
 }
 
 #[tokio::test]
-async fn contract_r5_who_leaves_while_being_registered_is_unregistered() {
+async fn contract_r5_a_component_that_leaves_during_registration_is_unregistered() {
     let mut switch = Switch::new();
     switch.registrations = Semaphore::new(0);
     let fixture = Fixture::with(|_| {}, switch).await;
@@ -280,11 +280,11 @@ async fn contract_r5_who_leaves_while_being_registered_is_unregistered() {
     .await;
     fixture.switch.registrations.add_permits(1);
     fixture.connect("a.example").await;
-    assert_eq!(fixture.switch.unanswered.load(Ordering::Relaxed), 0);
+    assert_eq!(fixture.switch.unbounced.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test]
-async fn contract_d1_what_came_for_a_name_that_was_refused_at_last_is_given_back() {
+async fn contract_d1_stanzas_queued_for_a_refused_registration_bounce() {
     let mut switch = Switch::new();
     switch.registrations = Semaphore::new(1);
     let fixture = Fixture::with(|_| {}, switch).await;
@@ -301,8 +301,8 @@ async fn contract_d1_what_came_for_a_name_that_was_refused_at_last_is_given_back
     assert_eq!(sender.element().await, message("a.example", "a.example", 2));
     fixture.switch.registrations.close();
     refused.end(Some("resource-constraint")).await;
-    let answer = sender.element().await;
-    assert!(answer.contains("type='error'"), "{answer}");
+    let bounce = sender.element().await;
+    assert!(bounce.contains("type='error'"), "{bounce}");
     assert_eq!(fixture.metrics.undelivered(), 1);
 }
 

@@ -18,7 +18,7 @@ use switchyard_listener::tls::{
 /// The name of the listener in its certificate.
 pub(crate) const SERVER_NAME: &str = "router.example";
 
-pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
 
 /// A certificate and its key, as PEM.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(crate) struct Issued {
     key: String,
 }
 
-impl Authority {
+impl Ca {
     pub(crate) fn new(name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -84,7 +84,7 @@ impl Authority {
     }
 
     /// The same with a key that takes milliseconds to sign: RSA of 4096 bits.
-    pub(crate) fn dear_server(&self) -> ServerTls {
+    pub(crate) fn slow_server(&self) -> ServerTls {
         let key = KeyPair::from_pem(include_str!("../../testdata/tls/rsa-4096.key")).unwrap();
         let params = CertificateParams::new(vec![SERVER_NAME.to_owned()]).unwrap();
         let certificate = params.signed_by(&key, &self.0).unwrap();

@@ -139,12 +139,12 @@ async fn contract_d1_with_tls_a_stalled_receiver_leaves_no_written_stanza_unconf
 
     use crate::client::{SECRET, handshake, header};
     use crate::fixture::bounded;
-    use crate::pki::{Authority, listener_tls};
+    use crate::pki::{Ca, listener_tls};
 
-    let authority = Authority::new("ours");
-    let tls = listener_tls(TlsMode::Tls, authority.server());
+    let ca = Ca::new("ours");
+    let tls = listener_tls(TlsMode::Tls, ca.server());
     let fixture = Fixture::configured(|config| config.tls = tls).await;
-    let connecting = crate::tls_client::connect(fixture.address, authority.client(None));
+    let connecting = crate::tls_client::connect(fixture.address, ca.client(None));
     let mut session = connecting.await.unwrap();
     session
         .write_all(header("slow.example").as_bytes())

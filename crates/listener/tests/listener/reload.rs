@@ -46,7 +46,7 @@ async fn a_listener_cannot_move() {
 }
 
 #[tokio::test]
-async fn contract_a4_a_removed_listener_ends_its_connections_alone() {
+async fn contract_a4_a_removed_listener_ends_only_its_own_connections() {
     let fixture = Fixture::start().await;
     let beside = fixture.beside(|_| {});
     let mut open = fixture.connect("a.example").await;
@@ -90,7 +90,7 @@ async fn contract_a4_a_secret_that_is_revoked_during_a_negotiation_opens_nothing
 }
 
 #[tokio::test]
-async fn contract_a4_who_could_not_connect_again_by_any_secret_is_told_to() {
+async fn contract_a4_a_domain_left_without_a_secret_is_reset() {
     let fixture = Fixture::start().await;
     let mut kept = fixture.connect("kept.example").await;
     let mut gone = fixture.connect("gone.example").await;
@@ -108,7 +108,7 @@ async fn contract_a4_who_could_not_connect_again_by_any_secret_is_told_to() {
 }
 
 #[tokio::test]
-async fn contract_a4_a_revoked_secret_ends_its_connections_where_that_is_asked_for() {
+async fn contract_a4_disconnect_revoked_ends_the_connections_of_a_revoked_secret() {
     let fixture = Fixture::configured(|config| config.disconnect_revoked = true).await;
     let mut old = fixture.connect("a.example").await;
     let both = || Secrets::new(Some(rotating("new", SECRET)), BTreeMap::new());

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
 use crate::fixture::bounded;
-use crate::pki::Authority;
+use crate::pki::Ca;
 use crate::switch::{Switch, SwitchRouter};
 
 /// Who dials, and who is dialled.
@@ -28,19 +28,19 @@ const DIALLED: &str = "b.test";
 
 /// What a side shows to prove its domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shown {
-    Nothing,
+enum Certificate {
+    Missing,
     /// A certificate that nobody else vouches for.
     SelfSigned,
     /// A good one for somebody else.
-    OfAnother,
-    Good,
+    WrongName,
+    Valid,
 }
 
 /// The side that dials.
 #[derive(Debug, Clone, Copy)]
 struct Dialler {
-    shown: Shown,
+    certificate: Certificate,
     requires_tls: bool,
     /// The certificate of the other side has to be good.
     wants_proof: bool,
@@ -52,7 +52,7 @@ struct Dialler {
 #[derive(Debug, Clone, Copy)]
 struct Port {
     tls: Option<TlsMode>,
-    shown: Shown,
+    certificate: Certificate,
     /// Dialback proves what a certificate does not.
     dialback: bool,
 }
@@ -64,26 +64,26 @@ type Outcome = Option<(bool, Proof)>;
 fn expected(dialler: Dialler, port: Port) -> Outcome {
     let in_tls = port.tls.is_some();
     let is_refused = match in_tls {
-        true => dialler.wants_proof && port.shown != Shown::Good,
+        true => dialler.wants_proof && port.certificate != Certificate::Valid,
         false => dialler.wants_proof || dialler.requires_tls,
     };
     if is_refused {
         return None;
     }
-    if in_tls && dialler.shown == Shown::Good {
+    if in_tls && dialler.certificate == Certificate::Valid {
         return Some((in_tls, Proof::Certificate));
     }
     (port.dialback && dialler.confirms).then_some((in_tls, Proof::Dialback))
 }
 
 /// A program behind a port for servers, which asks the dialler's own server for its keys.
-struct Program {
+struct TestRouter {
     switch: Arc<Switch>,
     /// `None`: the dialler's server cannot be reached.
     secret: Option<DialbackSecret>,
 }
 
-impl ServerRouter for Program {
+impl ServerRouter for TestRouter {
     type Session = <SwitchRouter as Router>::Session;
 
     fn session(&self, _: Arc<Meter>) -> Self::Session {
@@ -118,47 +118,47 @@ impl ServerRouter for Program {
 
 /// The certificates of all combinations: making them takes longer than all else.
 struct Identities {
-    authority: Authority,
-    of_dialler: [Identity; 3],
-    of_port: [Identity; 2],
+    ca: Ca,
+    dialler: [Identity; 3],
+    port: [Identity; 2],
 }
 
 impl Identities {
     fn new() -> Self {
-        let (authority, nobody) = (Authority::new("known"), Authority::new("unknown"));
-        let issue = |authority: &Authority, name| authority.issue(name, 2).identity();
+        let (ca, unknown_ca) = (Ca::new("known"), Ca::new("unknown"));
+        let issue = |ca: &Ca, name| ca.issue(name, 2).identity();
         Self {
-            of_dialler: [
-                issue(&nobody, DIALLER),
-                issue(&authority, "c.test"),
-                issue(&authority, DIALLER),
+            dialler: [
+                issue(&unknown_ca, DIALLER),
+                issue(&ca, "c.test"),
+                issue(&ca, DIALLER),
             ],
-            of_port: [issue(&nobody, DIALLED), issue(&authority, DIALLED)],
-            authority,
+            port: [issue(&unknown_ca, DIALLED), issue(&ca, DIALLED)],
+            ca,
         }
     }
 
     fn proof(&self) -> ServerProof {
-        ServerProof::new(self.authority.anchors(), &RevocationLists::default()).unwrap()
+        ServerProof::new(self.ca.anchors(), &RevocationLists::default()).unwrap()
     }
 
-    fn of_dialler(&self, shown: Shown) -> Option<&Identity> {
-        let [self_signed, of_another, good] = &self.of_dialler;
-        match shown {
-            Shown::Nothing => None,
-            Shown::SelfSigned => Some(self_signed),
-            Shown::OfAnother => Some(of_another),
-            Shown::Good => Some(good),
+    fn dialler(&self, certificate: Certificate) -> Option<&Identity> {
+        let [self_signed, wrong_name, valid] = &self.dialler;
+        match certificate {
+            Certificate::Missing => None,
+            Certificate::SelfSigned => Some(self_signed),
+            Certificate::WrongName => Some(wrong_name),
+            Certificate::Valid => Some(valid),
         }
     }
 
     fn listen(
         &self,
         port: Port,
-        program: Program,
-        strangers: &Arc<Crowd>,
+        router: TestRouter,
+        limiter: &Arc<Crowd>,
     ) -> (SocketAddr, CancellationToken) {
-        let identity = self.of_port[usize::from(port.shown == Shown::Good)].clone();
+        let identity = self.port[usize::from(port.certificate == Certificate::Valid)].clone();
         let server = ServerTls {
             identity: identity.clone(),
             clients: None,
@@ -179,9 +179,9 @@ impl Identities {
             certificates: Certificates::new(vec![identity]),
         });
         let listener = Listener::bind(config).unwrap();
-        let listener = listener.beside(Arc::clone(strangers));
+        let listener = listener.beside(Arc::clone(limiter));
         let (address, stop) = (listener.local_addr(), CancellationToken::new());
-        tokio::spawn(listener.serve_servers(Arc::new(program), stop.clone()));
+        tokio::spawn(listener.serve_servers(Arc::new(router), stop.clone()));
         (address, stop)
     }
 
@@ -192,7 +192,7 @@ impl Identities {
         address: SocketAddr,
         secret: DialbackSecret,
     ) -> Outcome {
-        let identity = self.of_dialler(dialler.shown);
+        let identity = self.dialler(dialler.certificate);
         let tls = DialTls {
             wanted: match dialler.wants_proof {
                 true => Wanted::Proof(self.proof()),
@@ -201,7 +201,7 @@ impl Identities {
             versions: TlsVersion::ALL.to_vec(),
             ciphers: CipherSuites::default(),
         };
-        let spoken = Dial {
+        let options = Dial {
             own: DIALLER.parse().unwrap(),
             remote: DIALLED.parse().unwrap(),
             mode: match port.tls {
@@ -217,14 +217,14 @@ impl Identities {
             deadline: Instant::now() + Duration::from_secs(20),
         };
         let socket = TcpStream::connect(address).await.unwrap();
-        let established = dial(socket, &spoken, secret).await.ok()?;
+        let established = dial(socket, &options, secret).await.ok()?;
         Some((established.tls_version().is_some(), established.proof()))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn contract_f3_f5_every_combination_of_certificates_dialback_and_tls() {
-    use Shown::{Good, Nothing, OfAnother, SelfSigned};
+    use Certificate::{Missing, SelfSigned, Valid, WrongName};
     let both = [false, true];
     let identities = Identities::new();
     let secret = DialbackSecret::new(b"nobody can guess it");
@@ -234,30 +234,30 @@ async fn contract_f3_f5_every_combination_of_certificates_dialback_and_tls() {
         Some(TlsMode::StartTlsRequired),
         Some(TlsMode::Tls),
     ];
-    let strangers = Crowd::new("test", 100);
+    let limiter = Crowd::new("test", 100);
     let mut tried = 0;
     for (tls, dialback) in tls.into_iter().flat_map(|tls| both.map(|it| (tls, it))) {
-        for shown in [SelfSigned, Good]
+        for certificate in [SelfSigned, Valid]
             .into_iter()
-            .filter(|it| tls.is_some() || *it == Good)
+            .filter(|it| tls.is_some() || *it == Valid)
         {
             let port = Port {
                 tls,
-                shown,
+                certificate,
                 dialback,
             };
             for confirms in both {
-                let program = Program {
+                let router = TestRouter {
                     switch: Arc::new(Switch::new()),
                     secret: confirms.then(|| secret.clone()),
                 };
-                let (address, stop) = identities.listen(port, program, &strangers);
-                for shown in [Nothing, SelfSigned, OfAnother, Good] {
+                let (address, stop) = identities.listen(port, router, &limiter);
+                for certificate in [Missing, SelfSigned, WrongName, Valid] {
                     for (requires_tls, wants_proof) in
                         both.map(|it| (it, false)).into_iter().chain([(true, true)])
                     {
                         let dialler = Dialler {
-                            shown,
+                            certificate,
                             requires_tls,
                             wants_proof,
                             confirms,
@@ -277,19 +277,19 @@ async fn contract_f3_f5_every_combination_of_certificates_dialback_and_tls() {
 
 /// Neither those who stop in the midst of something, nor those who do not read how they are sent away.
 #[tokio::test]
-async fn contract_g4_servers_that_prove_nothing_keep_nobody_out() {
+async fn contract_g4_unauthenticated_servers_do_not_block_new_connections() {
     let identities = Identities::new();
     let port = Port {
         tls: Some(TlsMode::StartTls),
-        shown: Shown::Good,
+        certificate: Certificate::Valid,
         dialback: true,
     };
-    let program = Program {
+    let router = TestRouter {
         switch: Arc::new(Switch::new()),
         secret: None,
     };
-    let strangers = Crowd::new("test", 16);
-    let (address, _stop) = identities.listen(port, program, &strangers);
+    let limiter = Crowd::new("test", 16);
+    let (address, _stop) = identities.listen(port, router, &limiter);
     let header = format!(
         "<stream:stream xmlns='jabber:server' xmlns:stream='http://etherx.jabber.org/streams' \
          from='{DIALLER}' to='{DIALLED}' version='1.0'>"

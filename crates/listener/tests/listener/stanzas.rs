@@ -9,18 +9,18 @@ use crate::client::{Client, Event, SECRET, handshake, message};
 use crate::fixture::{Setup, in_both_setups, until};
 
 in_both_setups!(
-    contract_v1_v2_v3_bad_stanzas_are_answered_and_the_stream_stays_open,
-    contract_v5_errors_and_results_are_never_answered,
-    contract_v3_a_subdomain_component_speaks_under_served_hosts,
-    contract_x5_what_is_forwarded_stands_on_its_own_in_order,
-    contract_g3_what_a_header_adds_is_bounded_and_paid_for,
-    contract_x4_malformed_input_is_the_senders_own_affair,
+    contract_v1_v2_v3_bad_stanzas_bounce_and_the_stream_stays_open,
+    contract_v5_errors_and_results_never_bounce,
+    contract_v3_a_subdomain_component_may_send_under_served_hosts,
+    contract_x5_forwarded_stanzas_are_self_contained_and_in_order,
+    contract_g3_bytes_inherited_from_the_header_are_bounded_and_shaped,
+    contract_x4_malformed_input_affects_only_its_sender,
     contract_x3_an_oversized_stanza_ends_its_stream_early,
     contract_x3_v5_an_unfinished_stanza_is_refused_as_soon_as_it_is_too_long,
     contract_b6_a_response_that_looks_like_a_ping_reply_is_routed,
 );
 
-async fn contract_v1_v2_v3_bad_stanzas_are_answered_and_the_stream_stays_open(setup: Setup) {
+async fn contract_v1_v2_v3_bad_stanzas_bounce_and_the_stream_stays_open(setup: Setup) {
     let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     let good = message("a.example", "a.example", 7);
@@ -58,7 +58,7 @@ async fn contract_v1_v2_v3_bad_stanzas_are_answered_and_the_stream_stays_open(se
     assert_eq!(fixture.metrics.stanza_errors(), 11);
 }
 
-async fn contract_v5_errors_and_results_are_never_answered(setup: Setup) {
+async fn contract_v5_errors_and_results_never_bounce(setup: Setup) {
     let fixture = setup.start().await;
     let mut client = fixture.connect("a.example").await;
     for silent in [
@@ -75,7 +75,7 @@ async fn contract_v5_errors_and_results_are_never_answered(setup: Setup) {
     assert_eq!(client.element().await, marker);
 }
 
-async fn contract_v3_a_subdomain_component_speaks_under_served_hosts(setup: Setup) {
+async fn contract_v3_a_subdomain_component_may_send_under_served_hosts(setup: Setup) {
     let fixture = setup.start().await;
     let mut client = Client::dial(fixture.address).await;
     client
@@ -96,7 +96,7 @@ async fn contract_v3_a_subdomain_component_speaks_under_served_hosts(setup: Setu
     assert!(client.element().await.contains("<bad-request "));
 }
 
-async fn contract_x5_what_is_forwarded_stands_on_its_own_in_order(setup: Setup) {
+async fn contract_x5_forwarded_stanzas_are_self_contained_and_in_order(setup: Setup) {
     let fixture = setup.start().await;
     let mut receiver = fixture.connect("b.example").await;
     let mut sender = Client::dial(fixture.address).await;
@@ -135,7 +135,7 @@ async fn contract_x5_what_is_forwarded_stands_on_its_own_in_order(setup: Setup) 
     }
 }
 
-async fn contract_g3_what_a_header_adds_is_bounded_and_paid_for(setup: Setup) {
+async fn contract_g3_bytes_inherited_from_the_header_are_bounded_and_shaped(setup: Setup) {
     const RATE: u64 = 20_000;
     let fixture = setup
         .configured(|config| config.max_rate = NonZeroU64::new(RATE))
@@ -173,7 +173,7 @@ async fn contract_g3_what_a_header_adds_is_bounded_and_paid_for(setup: Setup) {
     until("a pause", || fixture.metrics.paused_time() > Duration::ZERO).await;
 }
 
-async fn contract_x4_malformed_input_is_the_senders_own_affair(setup: Setup) {
+async fn contract_x4_malformed_input_affects_only_its_sender(setup: Setup) {
     let fixture = setup.start().await;
     let mut victim = fixture.connect("victim.example").await;
     let to = "from='evil.example' to='victim.example'";

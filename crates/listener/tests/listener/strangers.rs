@@ -10,22 +10,22 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::client::{Client, SECRET, handshake, header, message};
 use crate::fixture::{Fixture, bounded, until};
-use crate::pki::{Authority, listener_tls};
+use crate::pki::{Ca, listener_tls};
 use crate::tls_client::{connect, secure};
 
 /// Far longer than these tests take: nobody gets in because somebody's time is over.
-fn patient(config: &mut ListenerConfig) {
+fn long_timeout(config: &mut ListenerConfig) {
     config.state_timeout = Duration::from_secs(600);
 }
 
 #[tokio::test]
-async fn contract_g4_silent_strangers_keep_no_component_out() {
-    let strangers = Crowd::new("test", 8);
+async fn contract_g4_silent_unauthenticated_clients_keep_no_component_out() {
+    let limiter = Crowd::new("test", 8);
     let one = |config: &mut ListenerConfig| {
-        patient(config);
+        long_timeout(config);
         config.max_connections = Some(1);
     };
-    let fixture = Fixture::visited_by(one, &strangers);
+    let fixture = Fixture::with_limiter(one, &limiter);
     let mut flood = Vec::new();
     for index in 0..100 {
         let mut client = Client::dial(fixture.address).await;
@@ -49,7 +49,7 @@ async fn contract_g4_silent_strangers_keep_no_component_out() {
 }
 
 #[tokio::test]
-async fn contract_l_max_connections_is_exact_for_those_who_come_at_once() {
+async fn contract_l_max_connections_is_exact_for_concurrent_handshakes() {
     let two = |config: &mut ListenerConfig| {
         config.max_connections = Some(2);
         config.state_timeout = Duration::from_secs(3);
@@ -73,69 +73,69 @@ async fn contract_l_max_connections_is_exact_for_those_who_come_at_once() {
 }
 
 /// What a client greets with, recorded.
-async fn greeting(authority: &Authority) -> Vec<u8> {
+async fn client_hello(ca: &Ca) -> Vec<u8> {
     let recorder = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let client = TcpStream::connect(recorder.local_addr().unwrap())
         .await
         .unwrap();
     let (mut recorded, _) = recorder.accept().await.unwrap();
-    let greeting = tokio::spawn(async move {
-        let mut greeting = vec![0; 4096];
-        let length = recorded.read(&mut greeting).await.unwrap();
-        greeting.truncate(length);
-        greeting
+    let client_hello = tokio::spawn(async move {
+        let mut client_hello = vec![0; 4096];
+        let length = recorded.read(&mut client_hello).await.unwrap();
+        client_hello.truncate(length);
+        client_hello
     });
     // In vain.
-    let _ = secure(client, authority.client(None)).await;
-    greeting.await.unwrap()
+    let _ = secure(client, ca.client(None)).await;
+    client_hello.await.unwrap()
 }
 
 /// The runtime has one thread: a signature that is made there holds up everybody.
 #[tokio::test]
-async fn contract_g3_handshakes_of_tls_hold_up_neither_stanzas_nor_each_other() {
+async fn contract_g3_tls_handshakes_block_neither_stanzas_nor_each_other() {
     const FLOOD: usize = 100;
-    let authority = Authority::new("ours");
+    let ca = Ca::new("ours");
     let secured = Fixture::configured(|config| {
-        patient(config);
-        config.tls = listener_tls(TlsMode::Tls, authority.dear_server());
+        long_timeout(config);
+        config.tls = listener_tls(TlsMode::Tls, ca.slow_server());
     })
     .await;
-    let plain = secured.beside(patient);
+    let plain = secured.beside(long_timeout);
     let mut component = plain.connect("a.example").await;
-    let recorded = greeting(&authority).await;
+    let recorded = client_hello(&ca).await;
     for is_replayed in [true, false] {
-        let mut answers = FuturesUnordered::new();
+        let mut responses = FuturesUnordered::new();
         for number in 0..FLOOD {
-            let mut greeting = recorded.clone();
+            let mut client_hello = recorded.clone();
             if !is_replayed {
                 // Another random number: nobody can tell that it was recorded.
-                greeting[11..19].copy_from_slice(&number.to_be_bytes());
+                client_hello[11..19].copy_from_slice(&number.to_be_bytes());
             }
             let mut socket = TcpStream::connect(secured.address).await.unwrap();
-            socket.write_all(&greeting).await.unwrap();
-            answers.push(async move {
+            socket.write_all(&client_hello).await.unwrap();
+            responses.push(async move {
                 socket.read_u8().await.unwrap();
             });
         }
-        let answered = tokio::spawn(async move {
+        let responded = tokio::spawn(async move {
             let mut count = 0;
-            while answers.next().await.is_some() {
+            while responses.next().await.is_some() {
                 count += 1;
             }
             count
         });
-        let pending = |what: &str| assert!(!answered.is_finished(), "{what} came after the flood");
+        let pending = |what: &str| assert!(!responded.is_finished(), "{what} came after the flood");
         for number in 0..10 {
             let stanza = message("a.example", "a.example", number);
             component.send(&stanza).await;
             assert_eq!(component.element().await, stanza);
         }
         pending("a stanza");
-        let session = connect(secured.address, authority.client(None)).await;
+        let session = connect(secured.address, ca.client(None)).await;
         session.unwrap();
         pending("another handshake");
         // Whoever waits is served in the end.
-        let count = bounded("the flood is answered", answered).await.unwrap();
+        let count = bounded("the flood is answered", responded).await.unwrap();
         assert_eq!(count, FLOOD);
     }
 }

@@ -23,9 +23,9 @@ pub(crate) struct Switch {
     /// hold that up; closed: it is refused then.
     pub(crate) registrations: Semaphore,
     /// How long a sender waits for a slow receiver.
-    pub(crate) patience: Duration,
+    pub(crate) push_timeout: Duration,
     /// Stanzas that could not be answered, because of what they are or because the sender left.
-    pub(crate) unanswered: AtomicU64,
+    pub(crate) unbounced: AtomicU64,
     /// Set by tests that compare bounces with the number of written stanzas.
     pub(crate) drops_unacknowledged: AtomicBool,
     /// Whether `admit` grants resumption.
@@ -48,9 +48,9 @@ impl Switch {
         Self {
             table: Mutex::default(),
             registrations: Semaphore::new(Semaphore::MAX_PERMITS),
-            patience: Duration::from_secs(60),
+            push_timeout: Duration::from_secs(60),
             drops_unacknowledged: AtomicBool::new(false),
-            unanswered: AtomicU64::new(0),
+            unbounced: AtomicU64::new(0),
             resumes: AtomicBool::new(true),
             is_isolated: AtomicBool::new(false),
             arrivals: Mutex::default(),
@@ -98,13 +98,13 @@ impl Switch {
         assert_eq!(stanzas.len(), delivery.count as usize, "{delivery:?}");
         for stanza in stanzas {
             let mut reply = BytesMut::new();
-            let answered = error_reply(&delivery.bytes, &stanza, condition, None, &mut reply)
+            let bounced = error_reply(&delivery.bytes, &stanza, condition, None, &mut reply)
                 && delivery.origin.as_ref().is_some_and(|origin| {
                     let reply = Delivery::reply(reply.freeze(), 1);
                     origin.sender.outbox.push_reply(reply).is_ok()
                 });
-            if !answered {
-                self.unanswered.fetch_add(1, Ordering::Relaxed);
+            if !bounced {
+                self.unbounced.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
@@ -262,7 +262,7 @@ impl Session {
                 Err(PushError::Full(delivery)) => delivery,
             };
             if timeout(
-                self.switch.patience,
+                self.switch.push_timeout,
                 outbox.wait_for_room(delivery.bytes.len()),
             )
             .await

@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 
 use crate::client::{Client, Event, SECRET, handshake, header, message, number};
 use crate::fixture::{Fixture, bounded, until};
-use crate::pki::{Authority, Issued, listener_tls};
-use crate::tls_client::{client_over, connect, is_let_in, read_until, secure};
+use crate::pki::{Ca, Issued, listener_tls};
+use crate::tls_client::{client_over, connect, is_admitted, read_until, secure};
 
 const START_TLS: &str = "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
 const PROCEED: &str = "<proceed xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
@@ -35,16 +35,16 @@ async fn authenticate(client: &mut Client, domain: &str) {
 
 #[tokio::test]
 async fn contract_l_tls_from_the_first_byte_in_both_versions() {
-    let authority = Authority::new("ours");
-    let fixture = listener(TlsMode::Tls, authority.server()).await;
-    for (index, (spoken, expected)) in [
+    let ca = Ca::new("ours");
+    let fixture = listener(TlsMode::Tls, ca.server()).await;
+    for (index, (offered, expected)) in [
         (&version::TLS12, ProtocolVersion::TLSv1_2),
         (&version::TLS13, ProtocolVersion::TLSv1_3),
     ]
     .into_iter()
     .enumerate()
     {
-        let config = authority.client_of(None, &[spoken]);
+        let config = ca.client_of(None, &[offered]);
         let session = connect(fixture.address, config).await.unwrap();
         assert_eq!(session.get_ref().1.protocol_version(), Some(expected));
         let (mut client, bridged) = client_over(session).await;
@@ -71,9 +71,9 @@ async fn contract_l_tls_from_the_first_byte_in_both_versions() {
 
 #[tokio::test]
 async fn contract_s3_a_stream_error_in_tls_arrives_whole() {
-    let authority = Authority::new("ours");
-    let fixture = listener(TlsMode::Tls, authority.server()).await;
-    let session = connect(fixture.address, authority.client(None)).await;
+    let ca = Ca::new("ours");
+    let fixture = listener(TlsMode::Tls, ca.server()).await;
+    let session = connect(fixture.address, ca.client(None)).await;
     let (mut client, _bridged) = client_over(session.unwrap()).await;
     client.send(header("a.example")).await;
     client.header().await;
@@ -85,9 +85,9 @@ async fn contract_s3_a_stream_error_in_tls_arrives_whole() {
 
 #[tokio::test]
 async fn rfc_6120_5_starttls_begins_another_stream_in_tls() {
-    let authority = Authority::new("ours");
+    let ca = Ca::new("ours");
     for mode in [TlsMode::StartTls, TlsMode::StartTlsRequired] {
-        let fixture = listener(mode, authority.server()).await;
+        let fixture = listener(mode, ca.server()).await;
         let mut socket = TcpStream::connect(fixture.address).await.unwrap();
         let opening = header_1_0("a.example");
         socket.write_all(opening.as_bytes()).await.unwrap();
@@ -103,13 +103,13 @@ async fn rfc_6120_5_starttls_begins_another_stream_in_tls() {
             .unwrap();
         read_until(&mut socket, PROCEED).await;
 
-        let session = secure(socket, authority.client(None)).await.unwrap();
+        let session = secure(socket, ca.client(None)).await.unwrap();
         let (mut client, _bridged) = client_over(session).await;
         client.send(opening).await;
-        let answer = client.header().await;
-        let id = answer.id.unwrap();
+        let response = client.header().await;
+        let id = response.id.unwrap();
         assert!(!plain_header.contains(&id), "the id is fresh");
-        assert_eq!(answer.version, None, "no features follow in TLS");
+        assert_eq!(response.version, None, "no features follow in TLS");
         client.send(handshake(&id, SECRET)).await;
         assert_eq!(client.element().await, "<handshake/>");
     }
@@ -117,8 +117,8 @@ async fn rfc_6120_5_starttls_begins_another_stream_in_tls() {
 
 #[tokio::test]
 async fn rfc_6120_5_nothing_is_smuggled_in_behind_starttls() {
-    let authority = Authority::new("ours");
-    let fixture = listener(TlsMode::StartTls, authority.server()).await;
+    let ca = Ca::new("ours");
+    let fixture = listener(TlsMode::StartTls, ca.server()).await;
     let (mut client, id) = fixture.open("a.example").await;
     client
         .send(format!("{START_TLS}{}", handshake(&id, SECRET)))
@@ -137,15 +137,15 @@ async fn rfc_6120_5_nothing_is_smuggled_in_behind_starttls() {
 }
 
 #[tokio::test]
-async fn contract_s1_l_a_component_without_starttls_goes_on_where_it_may() {
-    let authority = Authority::new("ours");
-    let fixture = listener(TlsMode::StartTls, authority.server()).await;
+async fn contract_s1_l_a_component_may_skip_optional_starttls() {
+    let ca = Ca::new("ours");
+    let fixture = listener(TlsMode::StartTls, ca.server()).await;
     let mut client = Client::dial(fixture.address).await;
     client.send(header("old.example")).await;
-    let answer = client.header().await;
-    assert_eq!(answer.version, None);
+    let response = client.header().await;
+    assert_eq!(response.version, None);
     assert_eq!(client.unread(), b"", "XEP-0114 knows no features");
-    client.send(handshake(&answer.id.unwrap(), SECRET)).await;
+    client.send(handshake(&response.id.unwrap(), SECRET)).await;
     assert_eq!(client.element().await, "<handshake/>");
     let mut client = Client::dial(fixture.address).await;
     client.send(header_1_0("new.example")).await;
@@ -157,8 +157,8 @@ async fn contract_s1_l_a_component_without_starttls_goes_on_where_it_may() {
 
 #[tokio::test]
 async fn contract_l_starttls_required_is_never_plain_text() {
-    let authority = Authority::new("ours");
-    let fixture = listener(TlsMode::StartTlsRequired, authority.server()).await;
+    let ca = Ca::new("ours");
+    let fixture = listener(TlsMode::StartTlsRequired, ca.server()).await;
     for opening in [header("a.example"), header_1_0("a.example")] {
         let mut client = Client::dial(fixture.address).await;
         client.send(opening).await;
@@ -186,8 +186,8 @@ async fn contract_s5_starttls_without_tls_is_an_element_like_any_other() {
 
 #[tokio::test]
 async fn contract_l_client_certificates_are_verified() {
-    let ours = Authority::new("ours");
-    let theirs = Authority::new("theirs");
+    let ours = Ca::new("ours");
+    let theirs = Ca::new("theirs");
     let verified = || ClientVerification {
         anchors: ours.anchors(),
         revoked: RevocationLists::default(),
@@ -244,7 +244,7 @@ async fn contract_l_client_certificates_are_verified() {
             ..ours.server()
         };
         let fixture = listener(TlsMode::Tls, server).await;
-        for spoken in [&version::TLS12, &version::TLS13] {
+        for offered in [&version::TLS12, &version::TLS13] {
             let identities = [
                 None,
                 Some(ours.issue("a.example", 6)),
@@ -254,19 +254,19 @@ async fn contract_l_client_certificates_are_verified() {
                 Some(Issued::self_signed(true)),
                 Some(Issued::version_1()),
             ];
-            let mut let_in = [false; 7];
-            for (let_in, identity) in let_in.iter_mut().zip(identities) {
-                let config = ours.client_of(identity, &[spoken]);
-                *let_in = is_let_in(fixture.address, config).await;
+            let mut admitted = [false; 7];
+            for (admitted, identity) in admitted.iter_mut().zip(identities) {
+                let config = ours.client_of(identity, &[offered]);
+                *admitted = is_admitted(fixture.address, config).await;
             }
-            assert_eq!(let_in, expected, "{what}, {spoken:?}");
+            assert_eq!(admitted, expected, "{what}, {offered:?}");
         }
     }
 }
 
 #[tokio::test]
 async fn contract_l_a_client_certificate_that_cacertfile_lists_is_fine() {
-    let ours = Authority::new("ours");
+    let ours = Ca::new("ours");
     let listed = Issued::self_signed(true);
     let expired = Issued::expired();
     let anchors = format!("{}{}", listed.certificate(), expired.certificate());
@@ -290,24 +290,24 @@ async fn contract_l_a_client_certificate_that_cacertfile_lists_is_fine() {
         };
         let fixture = listener(TlsMode::Tls, server).await;
         let identities = [&listed, &expired, &Issued::self_signed(true)];
-        let mut let_in = [false; 3];
-        for (let_in, identity) in let_in.iter_mut().zip(identities) {
+        let mut admitted = [false; 3];
+        for (admitted, identity) in admitted.iter_mut().zip(identities) {
             let config = ours.client(Some(identity.clone()));
-            *let_in = is_let_in(fixture.address, config).await;
+            *admitted = is_admitted(fixture.address, config).await;
         }
-        assert_eq!(let_in, expected);
+        assert_eq!(admitted, expected);
     }
 }
 
 #[tokio::test]
-async fn contract_s4_s7_a_client_without_tls_on_a_tls_port_ends_alone_and_soon() {
-    let authority = Authority::new("ours");
+async fn contract_s4_s7_a_plaintext_client_on_a_tls_port_is_closed_promptly() {
+    let ca = Ca::new("ours");
     let fixture = Fixture::configured(|config| {
-        config.tls = listener_tls(TlsMode::Tls, authority.server());
+        config.tls = listener_tls(TlsMode::Tls, ca.server());
         config.state_timeout = Duration::from_millis(300);
     })
     .await;
-    let long_ago = TcpStream::connect(fixture.address).await.unwrap();
+    let silent = TcpStream::connect(fixture.address).await.unwrap();
     for input in [
         header("a.example").into_bytes(),
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
@@ -319,25 +319,25 @@ async fn contract_s4_s7_a_client_without_tls_on_a_tls_port_ends_alone_and_soon()
         let mut socket = TcpStream::connect(fixture.address).await.unwrap();
         socket.write_all(&input).await.unwrap();
         let reading = async {
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             // A reset is an end as well.
-            let _ended = socket.read_to_end(&mut answer).await;
-            answer
+            let _ended = socket.read_to_end(&mut response).await;
+            response
         };
-        let answer = bounded("the listener closes", reading).await;
+        let response = bounded("the listener closes", reading).await;
         assert!(
-            answer.is_empty() || answer[0] == 0x15,
-            "an alert: {answer:?}"
+            response.is_empty() || response[0] == 0x15,
+            "an alert: {response:?}"
         );
     }
     until("all have failed", || {
         fixture.metrics.tls_handshake_failures() == 6
     })
     .await;
-    drop(long_ago);
+    drop(silent);
     // Again, if a busy machine does not shake hands within so short a time.
     bounded("one with TLS is let in", async {
-        while !is_let_in(fixture.address, authority.client(None)).await {}
+        while !is_admitted(fixture.address, ca.client(None)).await {}
     })
     .await;
     until("no connection is left", || {
@@ -348,20 +348,18 @@ async fn contract_s4_s7_a_client_without_tls_on_a_tls_port_ends_alone_and_soon()
 
 /// What TLS has in its buffers counts as written. The system has to get it, although the node does not wait for the rest.
 #[tokio::test]
-async fn contract_d1_a_slow_component_that_is_given_up_gets_what_tls_has_taken() {
-    const GIVEN_UP: Duration = Duration::from_millis(100);
+async fn contract_d1_an_abandoned_slow_component_gets_what_tls_has_buffered() {
+    const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
     /// Longer than a farewell may take.
     const PAUSE: Duration = Duration::from_millis(1500);
-    let authority = Authority::new("ours");
+    let ca = Ca::new("ours");
     let secured = Fixture::configured(|config| {
-        config.flush_timeout = GIVEN_UP;
-        config.tls = listener_tls(TlsMode::Tls, authority.server());
+        config.flush_timeout = FLUSH_TIMEOUT;
+        config.tls = listener_tls(TlsMode::Tls, ca.server());
     })
     .await;
     let plain = secured.beside(|_| {});
-    let session = connect(secured.address, authority.client(None))
-        .await
-        .unwrap();
+    let session = connect(secured.address, ca.client(None)).await.unwrap();
     let (mut slow, _bridged) = client_over(session).await;
     authenticate(&mut slow, "slow.example").await;
     let mut sender = plain.connect("a.example").await;

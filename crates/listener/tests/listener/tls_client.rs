@@ -34,13 +34,13 @@ pub(crate) async fn connect(
 }
 
 /// Whether the listener lets `config` in: in TLS 1.3 a client hears of it only by what follows.
-pub(crate) async fn is_let_in(address: SocketAddr, config: Arc<ClientConfig>) -> bool {
-    let answered = async {
+pub(crate) async fn is_admitted(address: SocketAddr, config: Arc<ClientConfig>) -> bool {
+    let responded = async {
         let mut session = connect(address, config).await?;
         session.write_all(header("a.example").as_bytes()).await?;
         session.read(&mut [0; 64]).await
     };
-    matches!(bounded("an answer", answered).await, Ok(1..))
+    matches!(bounded("an answer", responded).await, Ok(1..))
 }
 
 /// A client whose bytes travel over `session`; and how the session ends: well, if both sides say

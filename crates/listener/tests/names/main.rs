@@ -63,7 +63,7 @@ impl Part {
 /// A process that compares what it reads to what is prepared here.
 struct Python {
     process: Child,
-    questions: BufWriter<ChildStdin>,
+    input: BufWriter<ChildStdin>,
     differences: JoinHandle<String>,
 }
 
@@ -76,12 +76,12 @@ impl Python {
             .stdout(Stdio::piped())
             .spawn();
         let mut process = process.expect("python3 is needed for its tables: install it");
-        let mut answers = process.stdout.take().unwrap();
+        let mut output = process.stdout.take().unwrap();
         Self {
-            questions: BufWriter::new(process.stdin.take().unwrap()),
+            input: BufWriter::new(process.stdin.take().unwrap()),
             differences: thread::spawn(move || {
                 let mut text = String::new();
-                answers.read_to_string(&mut text).unwrap();
+                output.read_to_string(&mut text).unwrap();
                 text
             }),
             process,
@@ -90,11 +90,11 @@ impl Python {
 
     fn compare(&mut self, part: Part, written: &str, prepared: &str) {
         let part = format!("{part:?}").to_lowercase();
-        writeln!(self.questions, "{part}\t{written}\t{prepared}").unwrap();
+        writeln!(self.input, "{part}\t{written}\t{prepared}").unwrap();
     }
 
     fn differences(mut self) -> String {
-        drop(self.questions);
+        drop(self.input);
         let differences = self.differences.join().unwrap();
         assert!(self.process.wait().unwrap().success());
         differences

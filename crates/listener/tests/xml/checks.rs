@@ -22,9 +22,9 @@ pub(crate) fn rxml(parse: &mut dyn FnMut(&[u8]) -> Option<Vec<Seen>>) -> Parser<
         parse,
         // It lets an element declare a prefix twice, and any prefix be bound to the namespace of xmlns.
         accepts_too_much: |error, at| {
-            let of_declaration =
+            let is_declaration =
                 error.text.contains("a duplicate attribute") || error.text.contains("declaration");
-            of_declaration && at.starts_with(b"xmlns")
+            is_declaration && at.starts_with(b"xmlns")
         },
     }
 }
@@ -72,7 +72,7 @@ fn is_known_difference(whole: &[u8], reading: &Reading, other: &Parser<'_>) -> b
 }
 
 /// Bytes that an error reply has beside those of the stanza that it answers.
-const OF_REPLY: usize = 300;
+const REPLY_OVERHEAD: usize = 300;
 
 /// Contract X4 and X5: every stanza in `input` that is not refused can stand on another stream, where
 /// `parse`, of another parser, sees what the sender meant; contract G2 and G3: nor does anybody see
@@ -84,23 +84,23 @@ pub(crate) fn check_forwarding(
 ) {
     let (mut framer, mut found) = (framer(header), Vec::new());
     framer.read_elements(input, usize::MAX, &mut found);
-    let mut behind = |header: &str, stanza: &[u8]| {
+    let mut parse_after = |header: &str, stanza: &[u8]| {
         let seen = parse(&[header.as_bytes(), stanza, END.as_bytes()].concat());
         seen.unwrap_or_else(|| panic!("not well-formed: {}", stanza.escape_ascii()))
     };
     for stanza in found {
         let sent = stanza.span.of(input);
         // What is shorter than the shortest stanza with two addresses is answered and not delivered.
-        let most = 3 * sent.len().max("<message to='a' from='b'/>".len());
+        let max_len = 3 * sent.len().max("<message to='a' from='b'/>".len());
         let (mut reply, text) = (BytesMut::new(), Some("<&>"));
         let condition = StanzaCondition::BadRequest;
         if stanza.is_hazardous() {
             assert!(!framer.needs_rewrite(&stanza));
             if error_reply(input, &stanza, condition, text, &mut reply) {
-                let answer = only_stanza(&reply);
-                assert!(answer.kind == stanza.kind && !answer.is_hazardous());
-                assert!(reply.len() <= sent.len() + OF_REPLY);
-                behind(PLAIN_HEADER, &reply);
+                let bounce = only_stanza(&reply);
+                assert!(bounce.kind == stanza.kind && !bounce.is_hazardous());
+                assert!(reply.len() <= sent.len() + REPLY_OVERHEAD);
+                parse_after(PLAIN_HEADER, &reply);
             }
             continue;
         }
@@ -108,8 +108,8 @@ pub(crate) fn check_forwarding(
             let (bytes, forwarded) = forward(&framer, input, &stanza);
             let sent_on = without_final_dots(input, &stanza);
             let meant = expected(&[header.as_bytes(), &sent_on, END.as_bytes()].concat());
-            let received = behind(PLAIN_HEADER, forwarded.span.of(&bytes));
-            assert!(bytes.len() <= most, "{}", sent.escape_ascii());
+            let received = parse_after(PLAIN_HEADER, forwarded.span.of(&bytes));
+            assert!(bytes.len() <= max_len, "{}", sent.escape_ascii());
             check_names(&bytes);
             if let Some(meant) = meant {
                 assert_eq!(meant, received, "{}", sent.escape_ascii());
@@ -123,8 +123,8 @@ pub(crate) fn check_forwarding(
         let rewritten_stanza = framer.rewrite(input, &stanza, &mut rewritten);
         if error_reply(&rewritten, &rewritten_stanza, condition, text, &mut reply) {
             assert_eq!(only_stanza(&reply).kind, stanza.kind);
-            assert!(reply.len() <= most + OF_REPLY);
-            behind(PLAIN_HEADER, &reply);
+            assert!(reply.len() <= max_len + REPLY_OVERHEAD);
+            parse_after(PLAIN_HEADER, &reply);
         }
     }
 }

@@ -253,7 +253,7 @@ fn contract_x_elements_have_the_outcome_that_the_corpus_says() {
 }
 
 /// The outcome of a stream, from its first byte to its last.
-fn of_stream(input: &[u8], step: usize) -> String {
+fn stream_outcome(input: &[u8], step: usize) -> String {
     let mut framer = Framer::new(Limits::default());
     let ends = (step..input.len()).step_by(step).chain([input.len()]);
     let reads = ends.map(|end| framer.read_header(&input[..end]));
@@ -286,7 +286,12 @@ fn contract_s4_headers_have_the_outcome_that_the_corpus_says() {
     assert!(cases.len() > 50, "{}", cases.len());
     for case in cases {
         for step in [usize::MAX, 1, 3] {
-            assert_eq!(of_stream(&case.bytes, step), case.outcome, "{}", case.name);
+            assert_eq!(
+                stream_outcome(&case.bytes, step),
+                case.outcome,
+                "{}",
+                case.name
+            );
         }
         check_others(&case, &case.bytes, &mut expat);
     }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 /// Declarations and language of a stream header.
-const OF_HEADER: [&str; 10] = [
+const HEADER_ATTRIBUTES: [&str; 10] = [
     " xml:lang='pl'",
     " xmlns:h='urn:&#104;'",
     " xmlns:c='jabber:client'",
@@ -155,8 +155,8 @@ fn element() -> impl Strategy<Value = String> {
 
 /// A stream header: with all that it may declare half of the time, else with some of it.
 pub(crate) fn header() -> impl Strategy<Value = String> {
-    let all = Just(OF_HEADER.to_vec());
-    let some = prop::sample::subsequence(OF_HEADER.to_vec(), 0..OF_HEADER.len());
+    let all = Just(HEADER_ATTRIBUTES.to_vec());
+    let some = prop::sample::subsequence(HEADER_ATTRIBUTES.to_vec(), 0..HEADER_ATTRIBUTES.len());
     prop_oneof![all, some].prop_map(|declarations| {
         format!(
             "<stream:stream xmlns='jabber:component:accept'{} \
@@ -167,8 +167,11 @@ pub(crate) fn header() -> impl Strategy<Value = String> {
 }
 
 /// Where `input` may be cut, from numbers that know nothing of its length.
-pub(crate) fn cuts(input: &[u8], of: &[prop::sample::Index]) -> Vec<usize> {
-    let mut cuts: Vec<usize> = of.iter().map(|cut| cut.index(input.len() + 1)).collect();
+pub(crate) fn cuts(input: &[u8], indices: &[prop::sample::Index]) -> Vec<usize> {
+    let mut cuts: Vec<usize> = indices
+        .iter()
+        .map(|cut| cut.index(input.len() + 1))
+        .collect();
     cuts.sort_unstable();
     cuts
 }

@@ -37,7 +37,7 @@ fn refused(
 }
 
 #[test]
-fn contract_x3_what_never_ends_is_refused_at_the_largest_size_of_a_stanza() {
+fn contract_x3_an_endless_stanza_is_refused_at_the_size_limit() {
     let max = Limits::default().max_stanza_size as usize;
     for (start, more) in [
         ("<", "a"),
@@ -74,7 +74,7 @@ fn contract_x3_elements_that_end_and_white_space_may_go_on_for_ever() {
 }
 
 #[test]
-fn contract_x2_too_much_of_something_is_refused_as_soon_as_it_is_there() {
+fn contract_x2_an_exceeded_limit_is_detected_at_once() {
     let attributes = |count: usize| {
         let attributes: String = (0..count).map(|i| format!(" a{i}=''")).collect();
         format!("<iq{attributes}/>")

@@ -47,20 +47,20 @@ fn inputs() -> impl Strategy<Value = (String, Vec<u8>, Vec<Index>)> {
 
 #[test]
 fn contract_x1_x2_x3_x5_as_rxml_reads_it() {
-    try_each(3000, inputs(), |(header, input, of)| {
-        check_with_rxml(&header, &input, &cuts(&input, &of));
+    try_each(3000, inputs(), |(header, input, indices)| {
+        check_with_rxml(&header, &input, &cuts(&input, &indices));
     });
 }
 
 #[test]
 fn contract_x1_x2_x3_x5_as_expat_reads_it() {
     let mut expat = ParserProcess::expat();
-    try_each(3000, inputs(), |(header, input, of)| {
+    try_each(3000, inputs(), |(header, input, indices)| {
         let mut parser = Parser {
             parse: &mut |document| expat.seen(document),
             accepts_too_much: |_, _| false,
         };
-        check_acceptance(&header, &input, &cuts(&input, &of), &mut parser);
+        check_acceptance(&header, &input, &cuts(&input, &indices), &mut parser);
         check_forwarding(&header, &input, &mut |document| expat.seen(document));
     });
 }

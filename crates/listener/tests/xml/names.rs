@@ -28,7 +28,7 @@ fn document(names: &[String]) -> Vec<u8> {
 }
 
 #[test]
-fn contract_x4_names_of_the_fifth_edition_alone_are_told_from_what_is_no_name() {
+fn contract_x4_fifth_edition_names_are_distinguished_from_invalid_names() {
     // rxml goes by the fifth edition. It lacks a range of it.
     let is_lacking =
         |name: &String| name.contains(|char| ('\u{FDF0}'..='\u{FFFD}').contains(&char));

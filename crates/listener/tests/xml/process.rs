@@ -9,7 +9,7 @@ use crate::seen::{Seen, add_text};
 pub(crate) struct ParserProcess {
     process: Child,
     documents: Option<ChildStdin>,
-    answers: ChildStdout,
+    responses: ChildStdout,
 }
 
 /// What it says to a document.
@@ -51,7 +51,7 @@ impl ParserProcess {
         let mut process = command.spawn()?;
         Ok(Self {
             documents: process.stdin.take(),
-            answers: process.stdout.take().unwrap(),
+            responses: process.stdout.take().unwrap(),
             process,
         })
     }
@@ -62,10 +62,10 @@ impl ParserProcess {
         let request = [&len.to_be_bytes(), document].concat();
         documents.write_all(&request).unwrap();
         let mut len = [0; 4];
-        self.answers.read_exact(&mut len).unwrap();
-        let mut answer = vec![0; u32::from_be_bytes(len) as usize];
-        self.answers.read_exact(&mut answer).unwrap();
-        verdict(&String::from_utf8(answer).unwrap())
+        self.responses.read_exact(&mut len).unwrap();
+        let mut response = vec![0; u32::from_be_bytes(len) as usize];
+        self.responses.read_exact(&mut response).unwrap();
+        verdict(&String::from_utf8(response).unwrap())
     }
 
     /// What is within the root of `document`, if the parser accepts it and XMPP does not forbid it.
@@ -85,8 +85,8 @@ impl Drop for ParserProcess {
     }
 }
 
-fn verdict(answer: &str) -> Verdict {
-    let mut records = answer.split_terminator('\x1e').map(|record| {
+fn verdict(response: &str) -> Verdict {
+    let mut records = response.split_terminator('\x1e').map(|record| {
         let fields: Vec<&str> = record.split_terminator('\x1f').collect();
         fields
     });
@@ -95,7 +95,7 @@ fn verdict(answer: &str) -> Verdict {
         ["ok"] => {}
         ["restricted", what] => return Verdict::Restricted(what.to_owned()),
         ["error", why] => return Verdict::Refused(why.to_owned()),
-        _ => panic!("{answer}"),
+        _ => panic!("{response}"),
     }
     let mut seen = Vec::new();
     for fields in records {

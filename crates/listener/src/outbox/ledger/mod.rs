@@ -19,7 +19,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use self::counted_pings::CountedPings;
-use self::retained::{Position, Retained};
+use self::retained::{Retained, StreamPosition};
 pub(crate) use self::unconfirmed::Unconfirmed;
 use super::Delivery;
 use super::account::OutboxAccount;
@@ -52,11 +52,11 @@ pub(crate) struct Ledger {
     /// `None` while the connection is idle.
     retained: Option<Box<Retained>>,
     /// Its stanzas exclude those of a partly written delivery.
-    written: Position,
+    written: StreamPosition,
     /// The byte position up to which the output has left the TLS session's buffer.
     flushed: u64,
     /// May be ahead of `written`, because a peer can respond before the write is recorded.
-    acknowledged: Position,
+    acknowledged: StreamPosition,
     /// The part of the oldest delivery that is known to be acknowledged.
     front: Progress,
     account: Arc<OutboxAccount>,
@@ -83,9 +83,9 @@ impl Ledger {
             receipts: 0,
             has_slices: false,
             retained: None,
-            written: Position::default(),
+            written: StreamPosition::default(),
             flushed: 0,
-            acknowledged: Position::default(),
+            acknowledged: StreamPosition::default(),
             front: Progress::default(),
             account,
             unconfirmed: None,
@@ -237,7 +237,7 @@ impl Ledger {
             return;
         }
         self.written.stanzas += u64::from(delivery.count);
-        let end = Position {
+        let end = StreamPosition {
             bytes: self.written.bytes - self.offset as u64,
             stanzas: self.written.stanzas,
         };
@@ -281,24 +281,24 @@ impl Ledger {
     ///
     /// When part of a stanza of such a delivery is written or buffered.
     pub(crate) fn revoke(&mut self, is_buffered: bool) -> Result<(), Revoked> {
-        let mut judge = Judge::default();
+        let mut lease = LeaseCheck::default();
         if let Some(retained) = self.retained.as_ref().filter(|_| is_buffered)
             && !retained
                 .receipts_after(self.flushed)
-                .all(|it| judge.allows(it))
+                .all(|it| lease.allows(it))
         {
             return Err(Revoked);
         }
-        if self.receipts == 0 || self.queue.iter().all(|it| judge.may_write(it)) {
+        if self.receipts == 0 || self.queue.iter().all(|it| lease.may_write(it)) {
             return Ok(());
         }
-        if self.offset > 0 && self.queue.front().is_some_and(|it| !judge.may_write(it)) {
+        if self.offset > 0 && self.queue.front().is_some_and(|it| !lease.may_write(it)) {
             if is_buffered || self.written_part().bytes != self.offset {
                 return Err(Revoked);
             }
             self.split_first();
         }
-        self.queue.retain(|delivery| judge.may_write(delivery));
+        self.queue.retain(|delivery| lease.may_write(delivery));
         self.unwritten = self.queue.iter().map(|it| it.bytes.len()).sum::<usize>() - self.offset;
         self.receipts = self.queue.iter().filter(|it| it.receipt.is_some()).count();
         Ok(())
@@ -336,7 +336,7 @@ impl Ledger {
         {
             receipt.partly_written(part);
         }
-        let is_revoked = !Judge::default().may_write(first);
+        let is_revoked = !LeaseCheck::default().may_write(first);
         let written = first.take_first(part);
         self.offset -= part.bytes;
         if !is_revoked {
@@ -417,7 +417,7 @@ impl Ledger {
                 else {
                     return;
                 };
-                let start = Position {
+                let start = StreamPosition {
                     bytes: self.written.bytes - self.offset as u64,
                     stanzas: self.written.stanzas,
                 };
@@ -445,9 +445,9 @@ impl Ledger {
 
     /// Confirms the retained receipts, except those whose sending node may have bounced the stanzas already.
     fn take_over(&mut self) {
-        let mut judge = Judge::default();
+        let mut lease = LeaseCheck::default();
         if let Some(retained) = &mut self.retained {
-            retained.confirm_receipts(|receipt| judge.allows(receipt));
+            retained.confirm_receipts(|receipt| lease.allows(receipt));
         }
     }
 
@@ -456,7 +456,7 @@ impl Ledger {
         self.take_over();
         self.report_progress();
         let retained = self.retained.map(|it| it.into_deliveries());
-        let rest = |(mut delivery, start): (Delivery, Position)| {
+        let rest = |(mut delivery, start): (Delivery, StreamPosition)| {
             if let Some(receipt) = delivery.receipt.take() {
                 receipt.unacknowledged();
                 return None;
@@ -489,26 +489,26 @@ impl Sink for Ledger {
 
 /// Asks sending nodes whether their deliveries may be written, once for each run with the same sender.
 #[derive(Default)]
-struct Judge {
+struct LeaseCheck {
     last: Option<(Arc<dyn Consignor>, bool)>,
 }
 
-impl Judge {
+impl LeaseCheck {
     fn may_write(&mut self, delivery: &Delivery) -> bool {
         delivery.receipt.as_ref().is_none_or(|it| self.allows(it))
     }
 
     fn allows(&mut self, receipt: &Receipt) -> bool {
-        let Some(consignor) = receipt.consignor() else {
+        let Some(sink) = receipt.consignor() else {
             return true;
         };
         if let Some((last, may_write)) = &self.last
-            && Arc::ptr_eq(last, consignor)
+            && Arc::ptr_eq(last, sink)
         {
             return *may_write;
         }
-        let may_write = consignor.may_write();
-        self.last = Some((Arc::clone(consignor), may_write));
+        let may_write = sink.may_write();
+        self.last = Some((Arc::clone(sink), may_write));
         may_write
     }
 }

@@ -18,12 +18,12 @@ pub(super) const COPIED_BELOW: usize = 16 * 1024;
 
 /// A place in the stream. Bytes are counted before encryption.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Position {
+pub(super) struct StreamPosition {
     pub(super) bytes: u64,
     pub(super) stanzas: u64,
 }
 
-impl Position {
+impl StreamPosition {
     /// Whether either count has reached `end`.
     pub(super) const fn covers(self, end: Self) -> bool {
         end.bytes <= self.bytes || end.stanzas <= self.stanzas
@@ -44,7 +44,7 @@ struct Entry {
     /// Its `bytes` are empty if they were copied.
     delivery: Delivery,
     copied: usize,
-    end: Position,
+    end: StreamPosition,
 }
 
 impl Entry {
@@ -52,8 +52,8 @@ impl Entry {
         self.delivery.bytes.len() + self.copied + size_of::<Self>()
     }
 
-    fn start(&self) -> Position {
-        Position {
+    fn start(&self) -> StreamPosition {
+        StreamPosition {
             bytes: self.end.bytes - (self.delivery.bytes.len() + self.copied) as u64,
             stanzas: self.end.stanzas - u64::from(self.delivery.count),
         }
@@ -85,7 +85,7 @@ impl Retained {
         self.receipts > 0
     }
 
-    pub(super) fn push(&mut self, mut delivery: Delivery, end: Position, may_copy: bool) {
+    pub(super) fn push(&mut self, mut delivery: Delivery, end: StreamPosition, may_copy: bool) {
         let mut copied = 0;
         if may_copy && delivery.bytes.len() < COPIED_BELOW {
             copied = delivery.bytes.len();
@@ -104,7 +104,11 @@ impl Retained {
 
     /// Drops the acknowledged deliveries and confirms their receipts. True if there were any.
     /// They go to `next` if there is one, and must not have been copied then.
-    pub(super) fn release(&mut self, acknowledged: Position, next: Option<&Unconfirmed>) -> bool {
+    pub(super) fn release(
+        &mut self,
+        acknowledged: StreamPosition,
+        next: Option<&Unconfirmed>,
+    ) -> bool {
         let (before, mut copied) = (self.size, 0);
         while let Some(mut entry) = self.entries.pop_front_if(|it| acknowledged.covers(it.end)) {
             copied += entry.copied;
@@ -156,7 +160,7 @@ impl Retained {
     }
 
     /// The receipt, bytes and start of the oldest delivery, if it has a receipt.
-    pub(super) fn oldest_with_receipt(&self) -> Option<(&Receipt, Bytes, Position)> {
+    pub(super) fn oldest_with_receipt(&self) -> Option<(&Receipt, Bytes, StreamPosition)> {
         let entry = self.entries.front()?;
         let receipt = entry.delivery.receipt.as_ref()?;
         let bytes = match entry.copied {
@@ -178,7 +182,7 @@ impl Retained {
     }
 
     /// The deliveries, each with its start.
-    pub(super) fn into_deliveries(self) -> impl Iterator<Item = (Delivery, Position)> {
+    pub(super) fn into_deliveries(self) -> impl Iterator<Item = (Delivery, StreamPosition)> {
         let mut copies = Bytes::from(Vec::from(self.copies));
         self.entries.into_iter().map(move |mut entry| {
             let start = entry.start();
@@ -193,11 +197,11 @@ impl Retained {
 /// The acknowledged stanzas in `bytes`, which begin at `start`. Those in `known` need no parsing.
 pub(super) fn acknowledged_part(
     bytes: &[u8],
-    start: Position,
+    start: StreamPosition,
     known: Progress,
-    acknowledged: Position,
+    acknowledged: StreamPosition,
 ) -> Progress {
-    let end = |part: Progress| Position {
+    let end = |part: Progress| StreamPosition {
         bytes: start.bytes + part.bytes as u64,
         stanzas: start.stanzas + u64::from(part.stanzas),
     };

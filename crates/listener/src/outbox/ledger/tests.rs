@@ -118,8 +118,8 @@ proptest! {
                     let bytes = model.stanzas[numbers.clone()].concat();
                     let mut delivery = Delivery::reply(bytes.into(), count);
                     if remote {
-                        let consignor = Arc::clone(&peer) as Arc<dyn Consignor>;
-                        delivery.receipt = Some(Receipt::new(consignor, numbers.start as u64));
+                        let sink = Arc::clone(&peer) as Arc<dyn Consignor>;
+                        delivery.receipt = Some(Receipt::new(sink, numbers.start as u64));
                         model.remote.push(numbers);
                     }
                     ledger.push(delivery);

@@ -19,20 +19,20 @@ use crate::meter::Backlog;
 
 /// Once this much is queued, small deliveries are copied, so that memory stays in proportion to the
 /// bytes that the limits count.
-const COMPACT_FROM: usize = 16 * 1024;
+const COMPACT_MIN_BYTES: usize = 16 * 1024;
 /// The same from so many deliveries on: each may keep a whole read buffer alive.
-const COMPACT_BEHIND: usize = 4;
+const COMPACT_MIN_DELIVERIES: usize = 4;
 /// An idle outbox keeps room for no more than so many deliveries.
 const IDLE_CAPACITY: usize = 16;
 /// How often a large delivery looks whether it fits into what all outboxes together may hold.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A draining queue releases unused capacity above this many deliveries.
 const SHRINK_ABOVE: usize = 1024;
 /// Bytes charged per stanza beyond its length: about what a bounce adds. This also covers its queue slot.
-const ANSWER: usize = 256;
+const BOUNCE_OVERHEAD: usize = 256;
 /// Bytes charged for the queue slot of a reply. The queue grows by doubling.
-const SLOT: usize = 2 * size_of::<Delivery>();
+const SLOT_SIZE: usize = 2 * size_of::<Delivery>();
 
 /// Receives the deliveries that a writer takes from an outbox.
 pub(crate) trait Sink {
@@ -63,7 +63,7 @@ impl PushError {
 
 /// Which bound a push obeys.
 #[derive(Clone, Copy)]
-enum Way {
+enum PushSource {
     Local,
     Peer,
     Reply,
@@ -79,7 +79,7 @@ impl Outbox {
     /// [`PushError::Full`] while the outbox is congested: wait with [`Self::wait_for_room`], then
     /// try again. [`PushError::Closed`] once it is closed.
     pub fn push(&self, delivery: Delivery) -> Result<(), PushError> {
-        self.push_by(Way::Local, delivery)
+        self.push_from(PushSource::Local, delivery)
     }
 
     /// Queues what came over a link from another node, up to the hard limit.
@@ -88,7 +88,7 @@ impl Outbox {
     ///
     /// [`PushError::Full`] at the hard limit, [`PushError::Closed`] once it is closed.
     pub fn push_from_peer(&self, delivery: Delivery) -> Result<(), PushError> {
-        self.push_by(Way::Peer, delivery)
+        self.push_from(PushSource::Peer, delivery)
     }
 
     /// Queues an error reply. It always fits: the number of replies is bounded by what the
@@ -98,7 +98,7 @@ impl Outbox {
     ///
     /// Gives the reply back once the outbox is closed.
     pub fn push_reply(&self, reply: Delivery) -> Result<(), Delivery> {
-        self.push_by(Way::Reply, reply)
+        self.push_from(PushSource::Reply, reply)
             .map_err(PushError::into_delivery)
     }
 
@@ -108,7 +108,7 @@ impl Outbox {
         self.wait_while(Self::is_congested).await;
         // Rare, and nobody is told when another outbox has drained.
         while !self.account.fits(bytes) && self.close_reason().is_none() {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -138,22 +138,25 @@ impl Outbox {
     }
 
     /// True when the outboxes of the node hold so much that their readers go by small steps.
-    pub(crate) fn is_strained(&self) -> bool {
-        self.account.is_strained()
+    pub(crate) fn is_under_pressure(&self) -> bool {
+        self.account.is_under_pressure()
     }
 
-    fn push_by(&self, way: Way, mut delivery: Delivery) -> Result<(), PushError> {
+    fn push_from(&self, source: PushSource, mut delivery: Delivery) -> Result<(), PushError> {
         let writer = {
             let mut state = self.state.lock();
             if state.closed.is_some() {
                 return Err(PushError::Closed(delivery));
             }
             let (account, length) = (&self.account, delivery.bytes.len());
-            let is_excess = matches!(way, Way::Peer) && state.cost >= account.part_for_peers();
-            let full = match way {
-                Way::Local => self.is_congested() || !account.fits(length),
-                Way::Peer => state.bytes >= self.limits.hard || is_excess && !account.may_lend(),
-                Way::Reply => false,
+            let is_excess =
+                matches!(source, PushSource::Peer) && state.cost >= account.part_for_peers();
+            let full = match source {
+                PushSource::Local => self.is_congested() || !account.fits(length),
+                PushSource::Peer => {
+                    state.bytes >= self.limits.hard || is_excess && !account.may_lend()
+                }
+                PushSource::Reply => false,
             };
             if full {
                 return Err(PushError::Full(delivery));
@@ -394,8 +397,9 @@ impl fmt::Debug for Outbox {
 impl OutboxState {
     /// Copies a slice that may have to wait.
     fn compact(&mut self, bytes: &mut Bytes) {
-        let is_backlogged = self.bytes >= COMPACT_FROM || self.queue.len() >= COMPACT_BEHIND;
-        if self.share.account().is_strained() {
+        let is_backlogged =
+            self.bytes >= COMPACT_MIN_BYTES || self.queue.len() >= COMPACT_MIN_DELIVERIES;
+        if self.share.account().is_under_pressure() {
             // A chunk of the compactor may be larger than the whole queue.
             unshare(bytes);
         } else if is_backlogged && bytes.len() < COPIED_BELOW {
@@ -450,8 +454,8 @@ impl Delivery {
     /// reply.
     fn cost(&self) -> usize {
         let overhead = match self.reply_bytes() {
-            0 => ANSWER * self.count as usize,
-            _ => SLOT,
+            0 => BOUNCE_OVERHEAD * self.count as usize,
+            _ => SLOT_SIZE,
         };
         self.bytes.len() + overhead
     }

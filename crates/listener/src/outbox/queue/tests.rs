@@ -29,21 +29,21 @@ fn run(first: u32, count: u32) -> Delivery {
 
 /// Keeps account of deliveries that came from afar, numbered as their first stanzas are.
 #[derive(Default)]
-struct Book {
+struct RecordingSink {
     revoked: AtomicBool,
     progress: Mutex<BTreeMap<u64, u32>>,
     /// Whether each was written.
     settled: Mutex<BTreeMap<u64, bool>>,
 }
 
-impl Book {
+impl RecordingSink {
     fn settle(&self, number: u64, written: bool) {
         let before = self.settled.lock().insert(number, written);
         assert_eq!(before, None, "{number} is settled twice");
     }
 }
 
-impl Consignor for Book {
+impl Consignor for RecordingSink {
     fn may_write(&self) -> bool {
         !self.revoked.load(Ordering::Relaxed)
     }
@@ -68,10 +68,10 @@ impl Consignor for Book {
 }
 
 /// A run that came from afar.
-fn consigned(book: &Arc<Book>, first: u32, count: u32) -> Delivery {
-    let consignor = Arc::clone(book) as Arc<dyn Consignor>;
+fn remote_run(sink: &Arc<RecordingSink>, first: u32, count: u32) -> Delivery {
+    let sink = Arc::clone(sink) as Arc<dyn Consignor>;
     Delivery {
-        receipt: Some(Receipt::new(consignor, first.into())),
+        receipt: Some(Receipt::new(sink, first.into())),
         since: Timestamp::now(),
         ..run(first, count)
     }
@@ -152,8 +152,8 @@ proptest! {
         }
         let outbox = Outbox::new(LIMITS);
         let mut batch = Ledger::default();
-        let book = Arc::new(Book::default());
-        let mut consignments = Vec::new();
+        let sink = Arc::new(RecordingSink::default());
+        let mut remote_runs = Vec::new();
         let (mut next, mut accepted, mut wire, mut counted) = (0, Vec::new(), Vec::new(), 0);
         for step in steps {
             let (count, push) = match step {
@@ -178,13 +178,13 @@ proptest! {
             };
             let queued = outbox.queued_bytes();
             let delivery = match step {
-                Step::PushFromPeer(_) => consigned(&book, next, count),
+                Step::PushFromPeer(_) => remote_run(&sink, next, count),
                 _ => run(next, count),
             };
             match push(&outbox, delivery) {
                 Ok(()) => {
                     if let Step::PushFromPeer(_) = step {
-                        consignments.push(next..next + count);
+                        remote_runs.push(next..next + count);
                     }
                     accepted.extend(next..next + count);
                     match step {
@@ -217,15 +217,15 @@ proptest! {
                 prop_assert!(receipt.lost());
             }
         }
-        for consigned in consignments {
-            let written = consigned.clone().filter(|number| seen.contains(number)).count();
-            let number = u64::from(consigned.start);
-            let told = match book.settled.lock().get(&number) {
-                Some(true) => consigned.len(),
-                Some(false) => book.progress.lock().get(&number).map_or(0, |told| *told as usize),
+        for remote_run in remote_runs {
+            let written = remote_run.clone().filter(|number| seen.contains(number)).count();
+            let number = u64::from(remote_run.start);
+            let reported = match sink.settled.lock().get(&number) {
+                Some(true) => remote_run.len(),
+                Some(false) => sink.progress.lock().get(&number).map_or(0, |reported| *reported as usize),
                 None => return Err(TestCaseError::fail(format!("{number} is not settled"))),
             };
-            prop_assert_eq!(told, written, "of {}", number);
+            prop_assert_eq!(reported, written, "of {}", number);
         }
         seen.extend(numbers_of(&unwritten));
         prop_assert_eq!(seen, accepted);
@@ -233,11 +233,11 @@ proptest! {
 }
 
 #[test]
-fn contract_d1_what_its_sender_has_answered_is_not_written() {
+fn contract_d1_a_delivery_that_its_sender_may_have_bounced_is_not_written() {
     for cut in [None, Some(0), Some(3)] {
-        let book = Arc::new(Book::default());
+        let sink = Arc::new(RecordingSink::default());
         let mut batch = Ledger::default();
-        let (first, revoked) = (run(0, 2), consigned(&book, 2, 2));
+        let (first, revoked) = (run(0, 2), remote_run(&sink, 2, 2));
         // After the first of its stanzas, and so many bytes of the second.
         let stanza = revoked.bytes.len() / 2;
         let limit = cut.map_or(0, |cut| first.bytes.len() + stanza + cut);
@@ -248,7 +248,7 @@ fn contract_d1_what_its_sender_has_answered_is_not_written() {
         write(&mut batch, limit, &mut wire);
         batch.revoke(false).expect("everybody's lease runs");
 
-        book.revoked.store(true, Ordering::Relaxed);
+        sink.revoked.store(true, Ordering::Relaxed);
         let revoked = batch.revoke(false);
         assert_eq!(revoked.is_err(), cut == Some(3), "half a stanza is out");
         if revoked.is_ok() {
@@ -262,9 +262,9 @@ fn contract_d1_what_its_sender_has_answered_is_not_written() {
             assert!(batch.is_written());
         }
         drop(batch.take_unwritten());
-        assert_eq!(*book.settled.lock(), BTreeMap::from([(2, false)]));
-        let told = book.progress.lock().get(&2).copied();
-        assert_eq!(told, cut.map(|_| 1), "what was written is known");
+        assert_eq!(*sink.settled.lock(), BTreeMap::from([(2, false)]));
+        let reported = sink.progress.lock().get(&2).copied();
+        assert_eq!(reported, cut.map(|_| 1), "what was written is known");
     }
 }
 
@@ -303,10 +303,10 @@ fn outboxes(account: &Arc<OutboxAccount>, count: usize) -> Vec<Outbox> {
 }
 
 #[test]
-fn contract_g3_components_that_do_not_read_share_what_there_is() {
-    const MOST: usize = 16 * 1024 * 1024;
+fn contract_g3_stalled_components_share_the_budget() {
+    const BUDGET: usize = 16 * 1024 * 1024;
     let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
-    let account = Arc::new(OutboxAccount::new(MOST));
+    let account = Arc::new(OutboxAccount::new(BUDGET));
     let slow = outboxes(&account, 500);
     let mut batches: Vec<Ledger> = Vec::new();
     for outbox in &slow {
@@ -318,10 +318,10 @@ fn contract_g3_components_that_do_not_read_share_what_there_is() {
         while outbox.push(run_of(4000, &sender)).is_ok() {}
     }
     let held = account.held();
-    assert!(held < MOST, "{held}");
-    let in_all: usize = slow.iter().map(Outbox::queued_bytes).sum();
-    let in_all = in_all + slow.len() * 4000;
-    assert!(held.abs_diff(in_all) < in_all / 5, "{held}, {in_all}");
+    assert!(held < BUDGET, "{held}");
+    let total: usize = slow.iter().map(Outbox::queued_bytes).sum();
+    let total = total + slow.len() * 4000;
+    assert!(held.abs_diff(total) < total / 5, "{held}, {total}");
 
     // One that reads is sent to as ever, and one that causes replies and does not read them is not read.
     let reader = outboxes(&account, 1).remove(0);
@@ -346,7 +346,7 @@ fn contract_g3_components_that_do_not_read_share_what_there_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn contract_g3_a_large_delivery_waits_until_it_fits_into_what_is_left_for_all() {
+async fn contract_g3_a_large_delivery_waits_until_it_fits_into_the_budget() {
     const LARGE: usize = 1024 * 1024;
     let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
     let account = Arc::new(OutboxAccount::new(10 * LARGE));
@@ -448,17 +448,17 @@ fn a_writer_that_stalls_frees_the_read_buffers_of_what_it_has_not_written() {
 }
 
 /// An outbox of an account that others have filled `times` over.
-fn crowded(times: usize) -> (Outbox, Share) {
-    const MOST: usize = 4 * 1024 * 1024;
-    let account = Arc::new(OutboxAccount::new(MOST));
+fn outbox_with_full_budget(times: usize) -> (Outbox, Share) {
+    const BUDGET: usize = 4 * 1024 * 1024;
+    let account = Arc::new(OutboxAccount::new(BUDGET));
     let mut others = Share::new(Arc::clone(&account));
-    others.set(times * MOST);
+    others.set(times * BUDGET);
     (Outbox::within(OutboxLimits::default(), account), others)
 }
 
 #[test]
 fn contract_g3_with_a_full_budget_an_outbox_has_one_delivery_until_that_is_written() {
-    let ((outbox, _others), mut ledger) = (crowded(1), Ledger::default());
+    let ((outbox, _others), mut ledger) = (outbox_with_full_budget(1), Ledger::default());
     let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
     outbox.push(run_of(2000, &sender)).unwrap();
     outbox.take_into(&mut ledger).now_or_never();
@@ -471,7 +471,7 @@ fn contract_g3_with_a_full_budget_an_outbox_has_one_delivery_until_that_is_writt
 
 #[test]
 fn contract_g3_unwritten_replies_stop_the_reader_unless_the_writer_needs_input() {
-    let (outbox, _others) = crowded(1);
+    let (outbox, _others) = outbox_with_full_budget(1);
     outbox.push_reply(run(0, 100)).unwrap();
     outbox.take_into(&mut Ledger::default()).now_or_never();
     assert!(outbox.is_overfull());
@@ -481,7 +481,7 @@ fn contract_g3_unwritten_replies_stop_the_reader_unless_the_writer_needs_input()
 
 #[test]
 fn contract_d4_a_full_node_takes_a_flow_in_flight_from_a_peer_and_no_more() {
-    let (outbox, _others) = crowded(2);
+    let (outbox, _others) = outbox_with_full_budget(2);
     let sender = Sender::new(Arc::new(Outbox::new(LIMITS)));
     while outbox.push_from_peer(run_of(4096, &sender)).is_ok() {}
     assert!((512..600).contains(&(outbox.queued_bytes() / 1024)));

@@ -12,7 +12,7 @@ use crate::guard::FairShare;
 use crate::outbox::{Delivery, Outbox};
 use crate::port::{Event, EventKind, Port};
 use crate::server::ServerRouter;
-use crate::server::dialback::{Claim, Element, Proof, Verdict};
+use crate::server::dialback::{Claim, DialbackElement, Proof, Verdict};
 use crate::server::inbound_session::Visit;
 use crate::settings::{ListenerConfig, ServerRules};
 use crate::tls::{check_name, explain};
@@ -24,18 +24,18 @@ use crate::xmpp::{
 };
 
 /// Bytes that may come before a domain is proven.
-const STRANGER: u64 = 16 * 1024;
+const MAX_UNAUTHENTICATED_BYTES: u64 = 16 * 1024;
 
 /// A server that has connected, as one that sends.
-pub(super) struct Visitor<F: ServerRouter> {
+pub(super) struct ServerHandler<F: ServerRouter> {
     pub(super) stream: Incoming,
-    pub(super) visit: Arc<Visit>,
-    judge: Arc<Judge<F>>,
+    pub(super) inbound: Arc<Visit>,
+    verifier: Arc<ClaimVerifier<F>>,
     session: F::Session,
     outbox: Arc<Outbox>,
     rule: SenderRule,
     /// A domain, as written, that is known to be proven.
-    known: Vec<u8>,
+    authenticated_domain: Vec<u8>,
     /// Stanzas that have come since they are counted (XEP-0198): each is dealt with before the next element is heard.
     handled: u32,
     /// Whether the server counts on acknowledgements.
@@ -45,36 +45,36 @@ pub(super) struct Visitor<F: ServerRouter> {
 }
 
 /// What it takes to judge claims.
-pub(super) struct Judge<F> {
+pub(super) struct ClaimVerifier<F> {
     pub(super) federation: Arc<F>,
     pub(super) config: Arc<ListenerConfig>,
     /// What the server has shown.
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    /// See [`Self::flaw`]. It is looked for once, before the first claim: a stranger can make it much work.
-    pub(super) flaw: OnceLock<Option<String>>,
+    /// See [`Self::chain_error`]. It is looked for once, before the first claim: a stranger can make it much work.
+    pub(super) chain_error: OnceLock<Option<String>>,
     pub(super) port: Arc<Port>,
     pub(super) peer: SocketAddr,
 }
 
 // === impl Judge ===
 
-impl<F: ServerRouter> Judge<F> {
+impl<F: ServerRouter> ClaimVerifier<F> {
     fn rules(&self) -> Option<&ServerRules> {
         self.config.servers.as_ref()
     }
 
     /// Whether the certificate that was shown proves `domain`.
     fn check_certificate(&self, domain: &Domain) -> Result<(), String> {
-        if let Some(flaw) = self.flaw() {
-            return Err(flaw.to_owned());
+        if let Some(chain_error) = self.chain_error() {
+            return Err(chain_error.to_owned());
         }
         let named = check_name(&self.certificates, domain.as_str());
         named.map_err(|error| explain(&error))
     }
 
     /// What is to be said against the certificates, whatever they are to prove.
-    fn flaw(&self) -> Option<&str> {
-        let look = || {
+    fn chain_error(&self) -> Option<&str> {
+        let check = || {
             if self.certificates.is_empty() {
                 return Some("it presented no certificate".to_owned());
             }
@@ -84,11 +84,11 @@ impl<F: ServerRouter> Judge<F> {
             let checked = rules.proof.check_chain(&self.certificates);
             checked.err().map(|error| explain(&error))
         };
-        self.flaw.get_or_init(look).as_deref()
+        self.chain_error.get_or_init(check).as_deref()
     }
 
     /// Whether a claim is believed, and for which proof.
-    async fn judge(&self, claim: &Claim) -> Result<Proof, Verdict> {
+    async fn verify(&self, claim: &Claim) -> Result<Proof, Verdict> {
         if !self.federation.admits(&claim.from) {
             self.refuse(
                 &claim.from,
@@ -118,26 +118,26 @@ impl<F: ServerRouter> Judge<F> {
             return Err(Verdict::Error(StanzaCondition::NotAuthorized));
         }
         let verdict = self.federation.verify(claim, self.peer.ip()).await;
-        let said = match verdict {
+        let detail = match verdict {
             Verdict::Valid => return Ok(Proof::Dialback),
             Verdict::Invalid => "the authoritative server rejected the dialback key",
             Verdict::Error(_) => "the authoritative server is unreachable",
         };
-        self.refuse(&claim.from, &format!("{reason}, and {said}"));
+        self.refuse(&claim.from, &format!("{reason}, and {detail}"));
         Err(verdict)
     }
 
-    fn accept(&self, visit: &Arc<Visit>, domain: &Domain, proof: Proof) {
-        if visit.add(domain.clone(), proof) {
+    fn accept(&self, inbound: &Arc<Visit>, domain: &Domain, proof: Proof) {
+        if inbound.add(domain.clone(), proof) {
             self.note(
                 EventKind::ServerConnected,
                 Some(domain),
                 &format!("by {proof}"),
             );
-            self.federation.welcome(visit);
+            self.federation.welcome(inbound);
         }
         // Much may have changed while it was looked into.
-        visit.check(|domain| self.federation.admits(domain));
+        inbound.check(|domain| self.federation.admits(domain));
     }
 
     fn refuse(&self, domain: &Domain, reason: &str) {
@@ -157,16 +157,16 @@ impl<F: ServerRouter> Judge<F> {
 
 // === impl Visitor ===
 
-impl<F: ServerRouter> Visitor<F> {
-    pub(super) fn new(judge: Judge<F>, stream: Incoming, outbox: Arc<Outbox>) -> Self {
+impl<F: ServerRouter> ServerHandler<F> {
+    pub(super) fn new(verifier: ClaimVerifier<F>, stream: Incoming, outbox: Arc<Outbox>) -> Self {
         Self {
             stream,
-            visit: Arc::new(Visit::new(judge.peer, Arc::clone(&outbox))),
-            session: judge.federation.session(Arc::clone(outbox.meter())),
+            inbound: Arc::new(Visit::new(verifier.peer, Arc::clone(&outbox))),
+            session: verifier.federation.session(Arc::clone(outbox.meter())),
             outbox,
             rule: SenderRule::of_server(),
-            judge: Arc::new(judge),
-            known: Vec::new(),
+            verifier: Arc::new(verifier),
+            authenticated_domain: Vec::new(),
             handled: 0,
             is_counting: false,
             claims: JoinSet::new(),
@@ -174,21 +174,21 @@ impl<F: ServerRouter> Visitor<F> {
     }
 
     /// A header has arrived.
-    pub(super) async fn greet(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
+    pub(super) async fn handle_header(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         self.stream.greet(header)?;
-        self.judge.flaw();
+        self.verifier.chain_error();
         if let Some(own) = self.stream.own()
-            && !self.judge.federation.serves(own).await
+            && !self.verifier.federation.serves(own).await
         {
             let text = "No such domain is served here";
             return Err(StreamError::new(StreamCondition::HostUnknown, text));
         }
         if let Some(own) = self.stream.own() {
-            self.visit.local.get_or_init(|| own.clone());
+            self.inbound.local.get_or_init(|| own.clone());
         }
         let mut is_proven = false;
         if let Some(remote) = self.stream.remote() {
-            let federation = &self.judge.federation;
+            let federation = &self.verifier.federation;
             if !federation.admits(remote)
                 || self
                     .stream
@@ -198,15 +198,15 @@ impl<F: ServerRouter> Visitor<F> {
                 let text = "Federation with this domain is not allowed";
                 return Err(StreamError::new(StreamCondition::PolicyViolation, text));
             }
-            is_proven = self.judge.check_certificate(remote).is_ok();
+            is_proven = self.verifier.check_certificate(remote).is_ok();
         }
-        let answer = self.stream.open(header, is_proven);
-        self.say(answer);
+        let response = self.stream.open(header, is_proven);
+        self.send(response);
         Ok(())
     }
 
     /// Writes what is no stanza.
-    fn say(&self, bytes: Bytes) {
+    fn send(&self, bytes: Bytes) {
         if !bytes.is_empty() {
             // If the stream has ended, nobody waits for it.
             let _ended = self.outbox.push_reply(Delivery::reply(bytes, 0));
@@ -215,27 +215,28 @@ impl<F: ServerRouter> Visitor<F> {
 
     fn react(&mut self, reaction: Reaction) -> ControlFlow<ReadEnd> {
         match reaction {
-            Reaction::Write(bytes) => self.say(bytes),
+            Reaction::Write(bytes) => self.send(bytes),
             Reaction::StartTls(bytes) => {
-                self.say(bytes);
+                self.send(bytes);
                 return ControlFlow::Break(ReadEnd::StartTls);
             }
             Reaction::Restart(bytes, domain) => {
                 let Ok(id) = StreamId::random() else {
                     return ControlFlow::Break(ReadEnd::Ended);
                 };
-                self.judge.accept(&self.visit, &domain, Proof::Certificate);
-                self.say(bytes);
+                self.verifier
+                    .accept(&self.inbound, &domain, Proof::Certificate);
+                self.send(bytes);
                 self.stream.restart(id);
                 return ControlFlow::Break(ReadEnd::Restart);
             }
-            Reaction::Judge(claim) => self.look_into(claim),
+            Reaction::Judge(claim) => self.spawn_verification(claim),
             Reaction::Verify(claim) => self.verify(&claim),
             Reaction::Count(bytes) => {
                 (self.handled, self.is_counting) = (0, true);
-                self.say(bytes);
+                self.send(bytes);
             }
-            Reaction::Acknowledge => self.say(self.acknowledgement()),
+            Reaction::Acknowledge => self.send(self.acknowledgement()),
         }
         ControlFlow::Continue(())
     }
@@ -249,51 +250,51 @@ impl<F: ServerRouter> Visitor<F> {
     }
 
     /// Answers a claim in its own time: others may follow on the stream.
-    fn look_into(&mut self, claim: Claim) {
-        let answer = |claim: &Claim, verdict| {
+    fn spawn_verification(&mut self, claim: Claim) {
+        let response = |claim: &Claim, verdict| {
             let mut out = BytesMut::new();
-            Element::Result.write_verdict(claim, verdict, &mut out);
+            DialbackElement::Result.write_verdict(claim, verdict, &mut out);
             Delivery::reply(out.freeze(), 0)
         };
-        let Some(pending) = self.visit.begin() else {
+        let Some(pending) = self.inbound.begin_claim() else {
             let busy = Verdict::Error(StanzaCondition::ResourceConstraint);
-            let _ended = self.outbox.push_reply(answer(&claim, busy));
+            let _ended = self.outbox.push_reply(response(&claim, busy));
             return;
         };
-        let (judge, visit) = (Arc::clone(&self.judge), Arc::clone(&self.visit));
+        let (verifier, inbound) = (Arc::clone(&self.verifier), Arc::clone(&self.inbound));
         let outbox = Arc::clone(&self.outbox);
         // Those that are done are forgotten.
         while self.claims.try_join_next().is_some() {}
         self.claims.spawn(FairShare::new(Box::pin(async move {
-            let verdict = match judge.judge(&claim).await {
+            let verdict = match verifier.verify(&claim).await {
                 Ok(proof) => {
-                    visit.local.get_or_init(|| claim.to.clone());
-                    judge.accept(&visit, &claim.from, proof);
+                    inbound.local.get_or_init(|| claim.to.clone());
+                    verifier.accept(&inbound, &claim.from, proof);
                     Verdict::Valid
                 }
                 Err(verdict) => verdict,
             };
-            let _ended = outbox.push_reply(answer(&claim, verdict));
+            let _ended = outbox.push_reply(response(&claim, verdict));
             drop(pending);
         })));
     }
 
     fn verify(&self, claim: &Claim) {
-        let verdict = match self.judge.federation.has_made(claim) {
+        let verdict = match self.verifier.federation.has_made(claim) {
             true => Verdict::Valid,
             false => Verdict::Invalid,
         };
         if verdict == Verdict::Valid {
-            self.visit.note_use();
+            self.inbound.note_activity();
         }
         let mut out = BytesMut::new();
-        Element::Verify.write_verdict(claim, verdict, &mut out);
-        self.say(out.freeze());
+        DialbackElement::Verify.write_verdict(claim, verdict, &mut out);
+        self.send(out.freeze());
     }
 
     /// Why a stanza ends the stream: nobody has shown that he may speak for its sender (RFC 6120 §8.1.2.2).
-    fn impostor(&self) -> StreamError {
-        match self.visit.is_empty() {
+    fn unauthenticated_sender(&self) -> StreamError {
+        match self.inbound.is_empty() {
             true => StreamError::new(
                 StreamCondition::NotAuthorized,
                 "Authenticate a domain before sending stanzas",
@@ -306,12 +307,12 @@ impl<F: ServerRouter> Visitor<F> {
     }
 }
 
-impl<F: ServerRouter> Party for Visitor<F> {
+impl<F: ServerRouter> Party for ServerHandler<F> {
     const SKIPS: bool = true;
 
-    fn most(&self) -> u64 {
-        match self.visit.is_empty() {
-            true => STRANGER,
+    fn max_bytes(&self) -> u64 {
+        match self.inbound.is_empty() {
+            true => MAX_UNAUTHENTICATED_BYTES,
             false => u64::MAX,
         }
     }
@@ -322,12 +323,12 @@ impl<F: ServerRouter> Party for Visitor<F> {
         }
         let from = element.from.map_or(&[][..], |from| from.of(buffer));
         let domain = jid::domain_bytes(from);
-        if !domain.is_empty() && domain == &*self.known {
+        if !domain.is_empty() && domain == &*self.authenticated_domain {
             return false;
         }
-        let is_proven = jid::prepared_domain(domain).is_ok_and(|domain| self.visit.has(&domain));
+        let is_proven = jid::prepared_domain(domain).is_ok_and(|domain| self.inbound.has(&domain));
         if is_proven {
-            self.known = domain.to_vec();
+            self.authenticated_domain = domain.to_vec();
         }
         !is_proven
     }
@@ -342,18 +343,18 @@ impl<F: ServerRouter> Party for Visitor<F> {
             return ControlFlow::Break(ReadEnd::Ended);
         }
         if element.kind != StanzaKind::Other {
-            return ControlFlow::Break(ReadEnd::Refused(self.impostor()));
+            return ControlFlow::Break(ReadEnd::Refused(self.unauthenticated_sender()));
         }
-        let mut alone = BytesMut::new();
-        framer.rewrite(buffer, element, &mut alone);
-        let heard = match Tree::read(&alone) {
+        let mut standalone = BytesMut::new();
+        framer.rewrite(buffer, element, &mut standalone);
+        let reaction = match Tree::read(&standalone) {
             Some(element) => self.stream.hear(&element),
             None => {
                 let text = "An element cannot be parsed";
                 Err(StreamError::new(StreamCondition::BadFormat, text))
             }
         };
-        match heard {
+        match reaction {
             Ok(reaction) => self.react(reaction),
             Err(error) => ControlFlow::Break(ReadEnd::Refused(error)),
         }
@@ -368,7 +369,7 @@ impl<F: ServerRouter> Party for Visitor<F> {
     }
 
     fn answer(&self, reply: Delivery) -> bool {
-        self.judge.federation.reply(reply);
+        self.verifier.federation.reply(reply);
         true
     }
 }

@@ -1,7 +1,7 @@
 //! Servers that connect, prove domains, and write to ours (contract F3).
 //!
 //! - `stream`: what is said on the way, as a state machine
-//! - `connection`: the tasks of one of them; `visitor`: the server as one that sends; `stay`: how long a stranger may
+//! - `connection`: the tasks of one of them; `handler`: the server as one that sends; `gate`: how long a stranger may
 
 mod handler;
 mod stream;
@@ -18,7 +18,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use self::handler::{Judge, Visitor};
+use self::handler::{ClaimVerifier, ServerHandler};
 use super::ServerRouter;
 use super::inbound_session::Visit;
 use crate::guard::{FairShare, Guest};
@@ -47,14 +47,19 @@ impl Listener {
         federation: Arc<F>,
         shutdown: CancellationToken,
     ) {
-        let door = self.open(&shutdown);
-        let port = Arc::clone(&door.port);
-        door.run(|accepted| receive(Arc::clone(&port), Arc::clone(&federation), accepted))
+        let acceptor = self.open(&shutdown);
+        let port = Arc::clone(&acceptor.port);
+        acceptor
+            .run(|accepted| serve_connection(Arc::clone(&port), Arc::clone(&federation), accepted))
             .await;
     }
 }
 
-async fn receive<F: ServerRouter>(port: Arc<Port>, federation: Arc<F>, accepted: Accepted) {
+async fn serve_connection<F: ServerRouter>(
+    port: Arc<Port>,
+    federation: Arc<F>,
+    accepted: Accepted,
+) {
     let Some(negotiating) = port.let_in(&accepted).await else {
         return;
     };
@@ -63,19 +68,19 @@ async fn receive<F: ServerRouter>(port: Arc<Port>, federation: Arc<F>, accepted:
     let Accepted {
         socket,
         peer,
-        guest,
+        guest: permit,
     } = accepted;
-    let connection = Connection::new(port, federation, peer);
-    let serving = Box::pin(connection.run(socket, guest, negotiating));
+    let connection = ServerConnection::new(port, federation, peer);
+    let serving = Box::pin(connection.run(socket, permit, negotiating));
     let span = tracing::debug_span!("server", %peer);
     serving.instrument(span.or_current()).await;
 }
 
 /// How often it is asked whether a server may still speak for its domains.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One connection of another server.
-struct Connection<F> {
+struct ServerConnection<F> {
     port: Arc<Port>,
     federation: Arc<F>,
     /// The configuration when it was accepted.
@@ -84,7 +89,7 @@ struct Connection<F> {
 }
 
 /// A stream gives way to TLS.
-struct Secured {
+struct TlsUpgrade {
     socket: TcpStream,
     /// The domain of ours that was asked for.
     own: Option<Domain>,
@@ -92,7 +97,7 @@ struct Secured {
 
 // === impl Connection ===
 
-impl<F: ServerRouter> Connection<F> {
+impl<F: ServerRouter> ServerConnection<F> {
     fn new(port: Arc<Port>, federation: Arc<F>, peer: SocketAddr) -> Self {
         let config = port.config.current();
         Self {
@@ -104,41 +109,41 @@ impl<F: ServerRouter> Connection<F> {
     }
 
     /// Runs until the socket is closed.
-    async fn run(mut self, socket: TcpStream, guest: Guest, negotiating: Negotiating) {
+    async fn run(mut self, socket: TcpStream, permit: Guest, negotiating: Negotiating) {
         let deadline = Instant::now() + self.config.state_timeout;
-        let begun = tokio::select! {
-            begun = self.begin(socket, deadline) => begun,
-            () = guest.sent_away() => None,
+        let prepared = tokio::select! {
+            prepared = self.prepare(socket, deadline) => prepared,
+            () = permit.sent_away() => None,
         };
-        let Some((mut transport, mut in_tls)) = begun else {
+        let Some((mut transport, mut in_tls)) = prepared else {
             return;
         };
-        guest.comes_from(self.peer.ip());
-        let guest = Arc::new(guest);
-        let mut stay = Stay::new(Arc::clone(&guest), negotiating, deadline);
+        permit.comes_from(self.peer.ip());
+        let permit = Arc::new(permit);
+        let mut gate = AuthGate::new(Arc::clone(&permit), negotiating, deadline);
         let serving = async {
-            while let Some(secured) = self.talk(transport, in_tls, &mut stay).await {
-                let Some(next) = self.start_tls(secured, deadline).await else {
+            while let Some(upgrade) = self.serve_transport(transport, in_tls, &mut gate).await {
+                let Some(next) = self.start_tls(upgrade, deadline).await else {
                     return;
                 };
                 (transport, in_tls) = (next, true);
             }
         };
-        let sent_away = async {
-            guest.sent_away().await;
+        let evicted = async {
+            permit.sent_away().await;
             // Who has proven a domain has time for what is under way; others wait for a stranger's place.
-            if guest.is_in(&self.port.known) {
+            if permit.is_in(&self.port.known) {
                 pending::<()>().await;
             }
         };
         tokio::select! {
             () = serving => {}
-            () = sent_away => tracing::debug!("Connection closed to make room for others"),
+            () = evicted => tracing::debug!("Connection closed to make room for others"),
         }
     }
 
     /// What comes before the first stream: who connects, if a proxy says it, and TLS, if it begins at once.
-    async fn begin(
+    async fn prepare(
         &mut self,
         mut socket: TcpStream,
         deadline: Instant,
@@ -158,12 +163,12 @@ impl<F: ServerRouter> Connection<F> {
         if tls.is_none_or(|tls| tls.mode != TlsMode::Tls) {
             return Some((Transport::tcp(socket), false));
         }
-        let secured = Secured { socket, own: None };
-        Some((self.start_tls(secured, deadline).await?, true))
+        let upgrade = TlsUpgrade { socket, own: None };
+        Some((self.start_tls(upgrade, deadline).await?, true))
     }
 
-    async fn start_tls(&self, secured: Secured, deadline: Instant) -> Option<Transport> {
-        let Secured { socket, own } = secured;
+    async fn start_tls(&self, upgrade: TlsUpgrade, deadline: Instant) -> Option<Transport> {
+        let TlsUpgrade { socket, own } = upgrade;
         let mut server = ServerConfig::clone(&self.config.tls.as_ref()?.server);
         if let Some(rules) = &self.config.servers {
             let own = own.map(|own| own.as_str().to_owned());
@@ -185,7 +190,12 @@ impl<F: ServerRouter> Connection<F> {
     }
 
     /// Holds streams over `transport` until they are over, or TLS begins.
-    async fn talk(&self, transport: Transport, in_tls: bool, stay: &mut Stay) -> Option<Secured> {
+    async fn serve_transport(
+        &self,
+        transport: Transport,
+        in_tls: bool,
+        gate: &mut AuthGate,
+    ) -> Option<TlsUpgrade> {
         let certificates = transport.peer_certificates();
         let listener = Arc::clone(&self.port.config);
         let outbox = Arc::new(Outbox::of_listener(
@@ -209,49 +219,49 @@ impl<F: ServerRouter> Connection<F> {
         };
         let writer = WriterTask::spawn(writer, abandon);
         let stream = Incoming::new(Arc::clone(&self.config), StreamId::random().ok()?, in_tls);
-        let judge = Judge {
+        let verifier = ClaimVerifier {
             federation: Arc::clone(&self.federation),
             config: Arc::clone(&self.config),
             certificates,
-            flaw: OnceLock::new(),
+            chain_error: OnceLock::new(),
             port: Arc::clone(&self.port),
             peer: self.peer,
         };
-        let visitor = Visitor::new(judge, stream, Arc::clone(&outbox));
-        let visit = Arc::clone(&visitor.visit);
+        let handler = ServerHandler::new(verifier, stream, Arc::clone(&outbox));
+        let inbound = Arc::clone(&handler.inbound);
         let reader = Reader::new(
             reading,
             self.framer(),
-            visitor,
+            handler,
             Arc::clone(&outbox),
             Shaper::new(Arc::clone(&self.port.config)),
             Arc::clone(&self.port.metrics),
         );
         let stop = self.port.stop.token.child_token();
-        let mut talking = FairShare::new(Box::pin(self.hear(reader, stop.clone())));
+        let mut reading = FairShare::new(Box::pin(self.read_streams(reader, stop.clone())));
         let (mut reader, end) = tokio::select! {
-            ended = &mut talking => ended,
+            ended = &mut reading => ended,
             _ = outbox.closed() => {
                 stop.cancel();
-                ((&mut talking).await.0, ReadEnd::Ended)
+                ((&mut reading).await.0, ReadEnd::Ended)
             }
-            error = stay.is_over(&visit, &self.port) => {
+            error = gate.until_rejected(&inbound, &self.port) => {
                 stop.cancel();
-                ((&mut talking).await.0, ReadEnd::Refused(error))
+                ((&mut reading).await.0, ReadEnd::Refused(error))
             }
-            never = self.look_again(&visit) => match never {},
+            never = self.recheck_domains(&inbound) => match never {},
         };
-        drop(talking);
+        drop(reading);
         if let ReadEnd::Lost(_) = end {
             writer.abandon();
         }
         let mut finished = writer.finish(Flush::All).await?;
-        let is_secured = matches!(end, ReadEnd::StartTls);
+        let is_start_tls = matches!(end, ReadEnd::StartTls);
         let is_stopped = matches!(end, ReadEnd::Stopped);
         // What was sent ahead was sent in plain text, by anybody on the way perhaps (RFC 6120 §5.4.2.3).
-        let ahead = reader.buffer.as_slice();
-        if is_secured
-            && ahead.iter().all(u8::is_ascii_whitespace)
+        let pipelined = reader.buffer.as_slice();
+        if is_start_tls
+            && pipelined.iter().all(u8::is_ascii_whitespace)
             && let Some(writing) = finished.socket.take()
         {
             let own = reader.party.stream.own().cloned();
@@ -260,20 +270,20 @@ impl<F: ServerRouter> Connection<F> {
                 writing,
             };
             let socket = transport.into_tcp()?;
-            return Some(Secured { socket, own });
+            return Some(TlsUpgrade { socket, own });
         }
-        let error = self.error(end);
+        let error = self.stream_error(end);
         self.note_end(&reader.party, error.as_ref());
         let is_counting = reader.party.is_counting;
         if is_stopped && is_counting {
             // What comes behind the last acknowledgement is for the server to answer.
             reader = reader.run_until_pause(closing::DRAIN_TIMEOUT).await.0;
         }
-        let mut farewell = reader.party.stream.farewell(error);
-        farewell.bytes = [reader.party.acknowledgement(), farewell.bytes]
+        let mut frame = reader.party.stream.close_frame(error);
+        frame.bytes = [reader.party.acknowledgement(), frame.bytes]
             .concat()
             .into();
-        self.port.metrics.count_farewell(&farewell);
+        self.port.metrics.count_farewell(&frame);
         let late = if is_stopped && !is_counting {
             LateInput::Route
         } else {
@@ -282,7 +292,7 @@ impl<F: ServerRouter> Connection<F> {
         if finished.socket.is_some() {
             // This stream carries no stanzas to the server, so none await an acknowledgement.
             let close = Close {
-                farewell: &farewell,
+                farewell: &frame,
                 late,
                 count_timeout: ready(()),
                 tcp_timeout: ready(()),
@@ -293,19 +303,19 @@ impl<F: ServerRouter> Connection<F> {
     }
 
     /// Sees to it that nobody goes on to speak for a domain that has become one of ours since.
-    async fn look_again(&self, visit: &Visit) -> Infallible {
+    async fn recheck_domains(&self, inbound: &Visit) -> Infallible {
         loop {
-            sleep(LOOK_AGAIN).await;
-            visit.check(|domain| self.federation.admits(domain));
+            sleep(RECHECK_INTERVAL).await;
+            inbound.check(|domain| self.federation.admits(domain));
         }
     }
 
     /// Hears one stream after the other, until one ends that no other follows.
-    async fn hear(
+    async fn read_streams(
         &self,
-        mut reader: Box<Reader<Visitor<F>>>,
+        mut reader: Box<Reader<ServerHandler<F>>>,
         stop: CancellationToken,
-    ) -> (Box<Reader<Visitor<F>>>, ReadEnd) {
+    ) -> (Box<Reader<ServerHandler<F>>>, ReadEnd) {
         loop {
             let header = tokio::select! {
                 biased;
@@ -316,7 +326,7 @@ impl<F: ServerRouter> Connection<F> {
                 Ok(header) => header,
                 Err(end) => return (reader, end),
             };
-            if let Err(error) = reader.party.greet(&header).await {
+            if let Err(error) = reader.party.handle_header(&header).await {
                 return (reader, ReadEnd::Refused(error));
             }
             let end;
@@ -337,7 +347,7 @@ impl<F: ServerRouter> Connection<F> {
     }
 
     /// What the other side is told.
-    fn error(&self, end: ReadEnd) -> Option<StreamError> {
+    fn stream_error(&self, end: ReadEnd) -> Option<StreamError> {
         match end {
             ReadEnd::Refused(error) => Some(error),
             ReadEnd::Stopped => self.port.stop.reason().stream_error(),
@@ -348,13 +358,13 @@ impl<F: ServerRouter> Connection<F> {
         }
     }
 
-    fn note_end(&self, visitor: &Visitor<F>, error: Option<&StreamError>) {
+    fn note_end(&self, handler: &ServerHandler<F>, error: Option<&StreamError>) {
         let reason = error.map(ToString::to_string).unwrap_or_default();
-        let known = visitor.visit.name();
+        let known = handler.inbound.name();
         match (&known, error) {
             (Some(_), _) => self.note(EventKind::ServerDisconnected, known.as_ref(), &reason),
             (None, Some(_)) => {
-                self.note(EventKind::ServerRefused, visitor.stream.remote(), &reason);
+                self.note(EventKind::ServerRefused, handler.stream.remote(), &reason);
             }
             (None, None) => tracing::debug!("Stream closed"),
         }
@@ -371,70 +381,77 @@ impl<F: ServerRouter> Connection<F> {
 }
 
 /// Whether a server may stay: for a moment until it has proven a domain, and then for as long as it is welcome.
-struct Stay {
-    guest: Arc<Guest>,
+struct AuthGate {
+    permit: Arc<Guest>,
     /// When it has to have proven a domain. In TLS, which may follow, it has to do so anew.
-    until: Instant,
+    deadline: Instant,
     negotiating: Option<Negotiating>,
     /// What it has from then on.
-    place: Option<Place>,
+    slot: Option<Place>,
 }
 
-impl Stay {
-    const fn new(guest: Arc<Guest>, negotiating: Negotiating, until: Instant) -> Self {
+impl AuthGate {
+    const fn new(permit: Arc<Guest>, negotiating: Negotiating, deadline: Instant) -> Self {
         Self {
-            guest,
-            until,
+            permit,
+            deadline,
             negotiating: Some(negotiating),
-            place: None,
+            slot: None,
         }
     }
 
     /// Ready when it has to go, with the reason.
-    async fn is_over(&mut self, visit: &Visit, port: &Port) -> StreamError {
+    async fn until_rejected(&mut self, inbound: &Visit, port: &Port) -> StreamError {
         let Self {
-            guest,
-            until,
+            permit,
+            deadline,
             negotiating,
-            place,
+            slot,
         } = self;
-        let over = async {
-            if let Err(error) = prove(until, visit, port).await {
+        let rejected = async {
+            if let Err(error) = wait_for_auth(deadline, inbound, port).await {
                 return error;
             }
-            guest.join(&port.known);
-            if place.is_none() {
-                let until = Instant::now() + port.config.load().state_timeout;
-                *place = timeout_at(until, port.places.take()).await.ok().flatten();
+            permit.join(&port.known);
+            if slot.is_none() {
+                let deadline = Instant::now() + port.config.load().state_timeout;
+                *slot = timeout_at(deadline, port.places.take())
+                    .await
+                    .ok()
+                    .flatten();
                 *negotiating = None;
             }
-            if place.is_none() {
+            if slot.is_none() {
                 return too_many();
             }
-            visit.is_unwelcome().await;
+            inbound.revoked().await;
             let text = "Federation with this domain is no longer allowed";
             StreamError::new(StreamCondition::PolicyViolation, text)
         };
         tokio::select! {
-            error = over => error,
-            () = guest.sent_away() => too_many(),
+            error = rejected => error,
+            () = permit.sent_away() => too_many(),
         }
     }
 }
 
 /// Waits until a domain is proven. Who asks about keys, or waits for others, has more time.
-async fn prove(until: &mut Instant, visit: &Visit, port: &Port) -> Result<(), StreamError> {
+async fn wait_for_auth(
+    deadline: &mut Instant,
+    inbound: &Visit,
+    port: &Port,
+) -> Result<(), StreamError> {
     loop {
         tokio::select! {
             biased;
-            () = visit.any() => return Ok(()),
-            () = sleep_until(*until) => {}
+            () = inbound.authenticated() => return Ok(()),
+            () = sleep_until(*deadline) => {}
         }
-        if !visit.is_busy() {
+        if !inbound.is_busy() {
             let text = "Authentication timed out";
             return Err(StreamError::new(StreamCondition::ConnectionTimeout, text));
         }
-        *until = Instant::now() + port.config.load().state_timeout;
+        *deadline = Instant::now() + port.config.load().state_timeout;
     }
 }
 

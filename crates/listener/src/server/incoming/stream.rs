@@ -20,7 +20,7 @@ pub struct Incoming {
     id: StreamId,
     in_tls: bool,
     /// A header has been sent.
-    has_begun: bool,
+    has_sent_header: bool,
     /// The domain of ours that it has asked for.
     own: Option<Domain>,
     /// Who it says it is.
@@ -59,7 +59,7 @@ impl Incoming {
             config,
             id,
             in_tls,
-            has_begun: false,
+            has_sent_header: false,
             own: None,
             remote: None,
             is_proven: false,
@@ -93,7 +93,7 @@ impl Incoming {
             header.namespace.as_deref(),
             header.content_namespace.as_deref(),
         ) {
-            (Some(STREAMS), Some(SERVER)) => return self.take_names(header),
+            (Some(STREAMS), Some(SERVER)) => return self.read_domains(header),
             (Some(STREAMS), Some("jabber:client")) => {
                 "This port is for servers, not for clients: it speaks jabber:server"
             }
@@ -104,7 +104,7 @@ impl Incoming {
     }
 
     /// Servers of old name nobody, and say so by dialback.
-    fn take_names(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
+    fn read_domains(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         let domain = |name: &str, value: &Option<String>| {
             let prepared = value.as_deref().map(Domain::of_address).transpose();
             prepared.map_err(|error| {
@@ -113,10 +113,10 @@ impl Incoming {
             })
         };
         let (own, remote) = (domain("to", &header.to)?, domain("from", &header.from)?);
-        let is_another = |new: &Option<Domain>, old: &Option<Domain>| {
+        let has_changed = |new: &Option<Domain>, old: &Option<Domain>| {
             self.is_authenticated && old.is_some() && new != old
         };
-        if is_another(&own, &self.own) || is_another(&remote, &self.remote) {
+        if has_changed(&own, &self.own) || has_changed(&remote, &self.remote) {
             let text = "A restarted stream must use the same domains (RFC 6120 section 4.3.3)";
             return Err(StreamError::new(StreamCondition::InvalidFrom, text));
         }
@@ -146,11 +146,11 @@ impl Incoming {
             let text = "This port requires TLS: ask for it with <starttls/> before anything else";
             return Err(StreamError::new(StreamCondition::PolicyViolation, text));
         }
-        let is_answer = element.attribute("type").is_some();
+        let is_response = element.attribute("type").is_some();
         match element.name() {
             "auth" if element.is("auth", SASL) => Ok(self.authenticate(element)),
             // Nothing was asked on this stream (CVE-2012-3525).
-            "result" | "verify" if element.is(element.name(), DIALBACK) && is_answer => {
+            "result" | "verify" if element.is(element.name(), DIALBACK) && is_response => {
                 tracing::debug!("An answer of dialback to no question is ignored");
                 Ok(Reaction::Write(Bytes::new()))
             }
@@ -219,13 +219,13 @@ impl Incoming {
     /// A new stream begins on the same connection, with an id of its own.
     pub fn restart(&mut self, id: StreamId) {
         self.id = id;
-        self.has_begun = false;
+        self.has_sent_header = false;
     }
 
     /// The last words of the stream.
-    pub(super) fn farewell(&mut self, error: Option<StreamError>) -> Farewell {
+    pub(super) fn close_frame(&mut self, error: Option<StreamError>) -> Farewell {
         let mut out = BytesMut::new();
-        if !self.has_begun {
+        if !self.has_sent_header {
             self.write_header(true, &mut out);
         }
         if let Some(error) = &error {
@@ -239,7 +239,7 @@ impl Incoming {
     }
 
     fn write_header(&mut self, has_version: bool, out: &mut BytesMut) {
-        self.has_begun = true;
+        self.has_sent_header = true;
         let (from, to) = (self.own.as_ref(), self.remote.as_ref());
         write_header(from, to, Some(self.id.as_str()), has_version, out);
     }

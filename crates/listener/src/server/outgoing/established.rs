@@ -16,14 +16,15 @@ use crate::port::ListenerMetrics;
 use crate::server::dialback::Proof;
 use crate::server::protocol::{ACKS, END};
 use crate::wire::{
-    AckPolicy, AckTracker, Close, Finished, Flush, Input, LAST_ACK, LAST_COUNT, LateInput, Longest,
-    ReadBuffer, ReadHalf, StanzaAcks, Transport, Writer, WriterTask, close_stream, request_element,
+    AckPolicy, AckTracker, Close, Finished, Flush, Input, LAST_ACK, LAST_COUNT, LateInput,
+    ReadBuffer, ReadHalf, StanzaAcks, StanzaSizeLimit, Transport, Writer, WriterTask, close_stream,
+    request_element,
 };
 use crate::xmpp::xml::{Framer, Limits, Outcome};
 use crate::xmpp::{Farewell, SenderRule, Stanza, Tree};
 
 /// Bytes that are read at once: a server that has been dialled says little.
-const PORTION: usize = 4096;
+const READ_SIZE: usize = 4096;
 
 /// Prosody and Debian's ejabberd end the stream at 524,288 bytes. ejabberd also counts the bytes that follow the stanza
 /// in the same read, so this leaves room for one TLS record.
@@ -42,7 +43,7 @@ pub struct Established {
 type OnBounce = Box<dyn Fn(Bytes, &Stanza) + Send + Sync>;
 
 /// How long a server may take to read what is left when a stream is closed.
-const LAST_WRITES: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes that may be unacknowledged (XEP-0198). A server that is limited to 30 kB a second reads them in nine seconds.
 const WINDOW: usize = 256 * 1024;
 
@@ -119,7 +120,7 @@ impl Established {
         self,
         outbox: Arc<Outbox>,
         metrics: Arc<ListenerMetrics>,
-        pace: Pace,
+        timings: Pace,
         refuse: impl Fn(Vec<Delivery>) + Send + Sync + 'static,
         abandon: CancellationToken,
     ) -> StreamEnd {
@@ -127,7 +128,7 @@ impl Established {
             keepalive,
             write_timeout,
             idle,
-        } = pace;
+        } = timings;
         self.transport.note_dialled(outbox.meter());
         let Transport {
             reading,
@@ -146,7 +147,7 @@ impl Established {
             // A stream that has broken already says so when it is written to next.
             let _broken = writing.write_all(b"<enable xmlns='urn:xmpp:sm:3'/>").await;
         }
-        let mut listener = Listening {
+        let mut reader = ResponseReader {
             socket: reading,
             framer: self.framer,
             buffer: self.buffer,
@@ -155,13 +156,13 @@ impl Established {
             has_ended: false,
         };
         // What is written behind the end is lost.
-        if let Ok(reason) = timeout(Duration::ZERO, listener.until_end()).await {
+        if let Ok(reason) = timeout(Duration::ZERO, reader.until_end()).await {
             outbox.close(CloseReason::Ended);
             let finished = Finished {
                 socket: Some(writing),
                 ..Finished::default()
             };
-            return listener.close(finished, reason, &abandon).await;
+            return reader.close(finished, reason, &abandon).await;
         }
         let writer = Writer {
             acks: AckTracker::dialled(&writing).counting(acks.clone()),
@@ -170,7 +171,7 @@ impl Established {
             metrics,
             keepalive,
             write_timeout,
-            longest: self.offers.max_bytes.map(|bytes| Longest {
+            longest: self.offers.max_bytes.map(|bytes| StanzaSizeLimit {
                 bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
                 refuse: Box::new(refuse),
             }),
@@ -183,12 +184,12 @@ impl Established {
                 _ = outbox.closed() => {}
             }
             outbox.close(CloseReason::Ended);
-            sleep(LAST_WRITES).await;
+            sleep(FLUSH_TIMEOUT).await;
         };
         let mut is_slow = false;
         let reason = tokio::select! {
             finished = writer.join() => Err(finished),
-            reason = FairShare::new(Box::pin(listener.until_end())) => Ok(reason),
+            reason = FairShare::new(Box::pin(reader.until_end())) => Ok(reason),
             () = closing => {
                 is_slow = true;
                 Ok("it reads too slowly".to_owned())
@@ -204,7 +205,7 @@ impl Established {
             true => "it stopped reading".to_owned(),
             false => reason,
         };
-        let mut end = listener.close(finished, reason, &abandon).await;
+        let mut end = reader.close(finished, reason, &abandon).await;
         end.is_stuck |= is_slow;
         end
     }
@@ -222,7 +223,7 @@ async fn until_idle(outbox: &Outbox, idle: Duration) {
 }
 
 /// What a server says on a stream on which it is written to.
-struct Listening {
+struct ResponseReader {
     socket: ReadHalf,
     framer: Framer,
     buffer: ReadBuffer,
@@ -231,7 +232,7 @@ struct Listening {
     has_ended: bool,
 }
 
-impl Input for Listening {
+impl Input for ResponseReader {
     async fn listen(&mut self, stop: &CancellationToken) {
         if !self.has_ended {
             stop.run_until_cancelled(self.until_end()).await;
@@ -243,7 +244,7 @@ impl Input for Listening {
     }
 }
 
-impl Listening {
+impl ResponseReader {
     /// Ends the connection, and waits a moment for the server to have read all of it: what follows on a new one must not
     /// overtake it.
     async fn close(
@@ -287,21 +288,21 @@ impl Listening {
             let progress = self.framer.read_elements(buffer, 1, &mut elements);
             let bytes = self.buffer.split_to(progress.consumed);
             if let Some(element) = elements.pop() {
-                let mut alone = BytesMut::new();
-                let stanza = self.framer.rewrite(&bytes, &element, &mut alone);
+                let mut standalone = BytesMut::new();
+                let stanza = self.framer.rewrite(&bytes, &element, &mut standalone);
                 if let Some(route) = &self.on_bounce
                     && element.type_in(&bytes) == "error"
                     && SenderRule::of_server().check(&bytes, &element).is_ok()
                 {
-                    route(alone.split().freeze(), &stanza);
+                    route(standalone.split().freeze(), &stanza);
                 }
-                let heard = Tree::read(&alone).unwrap_or_default();
+                let tree = Tree::read(&standalone).unwrap_or_default();
                 if element.is_stream_error() {
-                    return heard.error_words();
+                    return tree.error_words();
                 }
-                match (&self.acks, acknowledged(&heard)) {
+                match (&self.acks, acknowledged(&tree)) {
                     (Some(acks), Some(handled)) => acks.acknowledge(handled),
-                    (Some(acks), None) if heard.is("failed", ACKS) => acks.refuse(),
+                    (Some(acks), None) if tree.is("failed", ACKS) => acks.refuse(),
                     _ => {}
                 }
                 // It may say such things without end.
@@ -315,7 +316,7 @@ impl Listening {
                 Outcome::End => return "it ended the stream".to_owned(),
                 Outcome::Error(error) => return error.to_string(),
             }
-            match self.buffer.read_from(&mut self.socket, PORTION).await {
+            match self.buffer.read_from(&mut self.socket, READ_SIZE).await {
                 Ok(0) => return "it closed the connection".to_owned(),
                 Ok(_) => {}
                 Err(error) => return format!("the connection was lost: {error}"),
@@ -325,7 +326,7 @@ impl Listening {
 }
 
 /// How many stanzas the server says that it has dealt with (XEP-0198).
-fn acknowledged(answer: &Tree) -> Option<u32> {
-    let handled = answer.attribute("h").filter(|_| answer.is("a", ACKS))?;
+fn acknowledged(element: &Tree) -> Option<u32> {
+    let handled = element.attribute("h").filter(|_| element.is("a", ACKS))?;
     handled.parse().ok()
 }

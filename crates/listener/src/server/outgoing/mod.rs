@@ -25,7 +25,7 @@ pub use established::{Established, Pace, StreamEnd};
 pub use stream::{Offers, Outgoing, Purpose, Step};
 
 /// The longest element that a server may send, in bytes.
-const MOST: u32 = 64 * 1024;
+const MAX_ELEMENT_SIZE: u32 = 64 * 1024;
 
 /// How another server is spoken to.
 #[derive(Debug, Clone)]
@@ -69,10 +69,9 @@ pub async fn dial(
 ///
 /// When it does not say.
 pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict, DialError> {
-    let (mut conversation, step) =
-        converse(socket, dial, Purpose::Ask(claim), dial.deadline).await?;
+    let (mut initiator, step) = negotiate(socket, dial, Purpose::Ask(claim), dial.deadline).await?;
     // Whether it hears that makes no difference.
-    let _unheard = conversation.write(END).await;
+    let _best_effort = initiator.write(END).await;
     match step {
         Step::Answered(verdict) => Ok(verdict),
         _ => Err(DialError::Lost(
@@ -81,7 +80,7 @@ pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict
     }
 }
 
-async fn converse(
+async fn negotiate(
     socket: TcpStream,
     dial: &Dial,
     purpose: Purpose,
@@ -101,43 +100,43 @@ async fn converse(
         TlsMode::Tls => start_tls(socket, dial).await?,
         _ => Transport::tcp(socket),
     };
-    let mut conversation = Conversation::new(transport, limits(), dial.patience());
+    let mut initiator = Conversation::new(transport, limits(), dial.timeouts());
     loop {
-        conversation.write(&stream.open()).await?;
-        let header = conversation.header().await?;
+        initiator.write(&stream.open()).await?;
+        let header = initiator.header().await?;
         let mut step = stream.header(&header)?;
         loop {
             match step {
                 Step::Wait => {
                     if stream.awaits_verdict() {
-                        conversation.set_patience(Patience {
+                        initiator.set_patience(Patience {
                             answer: verdict_deadline.saturating_duration_since(Instant::now()),
                             deadline: verdict_deadline,
                         });
                     }
-                    let element = conversation.element().await;
+                    let element = initiator.element().await;
                     let element = element.map_err(|error| stream.explain(error))?;
                     step = stream.hear(&element)?;
                 }
                 Step::Write(bytes) => {
-                    conversation.write(&bytes).await?;
+                    initiator.write(&bytes).await?;
                     step = Step::Wait;
                 }
                 Step::StartTls => {
                     // What was read before TLS is forgotten: anybody may have written it.
                     let lost =
                         || DialError::Lost("the connection was lost during STARTTLS".to_owned());
-                    let socket = conversation.transport.into_tcp().ok_or_else(lost)?;
+                    let socket = initiator.transport.into_tcp().ok_or_else(lost)?;
                     let transport = start_tls(socket, dial).await?;
-                    conversation = Conversation::new(transport, limits(), dial.patience());
+                    initiator = Conversation::new(transport, limits(), dial.timeouts());
                     stream.secured();
                     break;
                 }
                 Step::Restart => {
-                    conversation.framer = Framer::new(limits());
+                    initiator.framer = Framer::new(limits());
                     break;
                 }
-                Step::Open(..) | Step::Answered(_) => return Ok((conversation, step)),
+                Step::Open(..) | Step::Answered(_) => return Ok((initiator, step)),
             }
         }
     }
@@ -145,14 +144,14 @@ async fn converse(
 
 async fn start_tls(socket: TcpStream, dial: &Dial) -> Result<Transport, DialError> {
     let (tls, name) = (Arc::clone(&dial.tls), dial.name.clone());
-    let dialled = Transport::dial_tls(socket, tls, name, dial.patience().until()).await;
+    let dialled = Transport::dial_tls(socket, tls, name, dial.timeouts().response_deadline()).await;
     dialled.map_err(|failure| DialError::Tls(failure.to_string()))
 }
 
 /// A server that is dialled sends no stanzas.
 fn limits() -> Limits {
     Limits {
-        max_stanza_size: MOST,
+        max_stanza_size: MAX_ELEMENT_SIZE,
         features: true,
         ..Limits::default()
     }
@@ -171,14 +170,14 @@ impl Dial {
         secret: DialbackSecret,
         verdict_deadline: Instant,
     ) -> Result<Established, DialError> {
-        let (conversation, step) =
-            converse(socket, self, Purpose::Write(secret), verdict_deadline).await?;
+        let (initiator, step) =
+            negotiate(socket, self, Purpose::Write(secret), verdict_deadline).await?;
         match step {
             Step::Open(offers, proof) => Ok(Established {
                 proof,
-                transport: conversation.transport,
-                framer: conversation.framer,
-                buffer: conversation.buffer,
+                transport: initiator.transport,
+                framer: initiator.framer,
+                buffer: initiator.buffer,
                 offers,
                 on_bounce: None,
             }),
@@ -188,7 +187,7 @@ impl Dial {
         }
     }
 
-    const fn patience(&self) -> Patience {
+    const fn timeouts(&self) -> Patience {
         Patience {
             answer: self.state_timeout,
             deadline: self.deadline,

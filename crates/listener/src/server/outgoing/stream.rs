@@ -2,7 +2,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 
-use crate::server::dialback::{Claim, DialbackSecret, Element, Proof, Verdict};
+use crate::server::dialback::{Claim, DialbackElement, DialbackSecret, Proof, Verdict};
 use crate::server::protocol::{ACKS, DIALBACK, LIMITS, SASL, SERVER, TLS, write_header};
 use crate::tls::TlsMode;
 use crate::wire::DialError;
@@ -25,7 +25,7 @@ pub struct Outgoing {
     offers: Offers,
     /// The id of the last stream, for which keys are made.
     id: String,
-    awaited: Awaited,
+    phase: Phase,
 }
 
 /// What a stream is for.
@@ -48,7 +48,7 @@ pub struct Offers {
 
 /// What comes next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Awaited {
+enum Phase {
     Header,
     Features,
     Proceed,
@@ -94,13 +94,13 @@ impl Outgoing {
             is_authenticated: false,
             offers: Offers::default(),
             id: String::new(),
-            awaited: Awaited::Header,
+            phase: Phase::Header,
         }
     }
 
     /// What a stream begins with.
     pub fn open(&mut self) -> Bytes {
-        self.awaited = Awaited::Header;
+        self.phase = Phase::Header;
         let mut out = BytesMut::new();
         write_header(Some(&self.own), Some(&self.remote), None, true, &mut out);
         out.freeze()
@@ -120,12 +120,12 @@ impl Outgoing {
         }
         self.id = header.id.clone().unwrap_or_default();
         if header.version.is_some() {
-            self.awaited = Awaited::Features;
+            self.phase = Phase::Features;
             return Ok(Step::Wait);
         }
         // It is of the time before there were features, and knows no TLS.
         match self.in_tls || self.mode == TlsMode::StartTls {
-            true => self.prove(),
+            true => self.start_dialback(),
             false => Err(DialError::Tls(
                 "the server does not offer STARTTLS".to_owned(),
             )),
@@ -137,35 +137,35 @@ impl Outgoing {
         if element.is("error", STREAMS) {
             return Err(refused(&element.error_words()));
         }
-        match self.awaited {
-            Awaited::Features if element.is("features", STREAMS) => self.features(element),
-            Awaited::Proceed if element.is("proceed", TLS) => Ok(Step::StartTls),
-            Awaited::Proceed if element.is("failure", TLS) => {
+        match self.phase {
+            Phase::Features if element.is("features", STREAMS) => self.features(element),
+            Phase::Proceed if element.is("proceed", TLS) => Ok(Step::StartTls),
+            Phase::Proceed if element.is("failure", TLS) => {
                 Err(DialError::Tls("the server refused STARTTLS".to_owned()))
             }
-            Awaited::Success if element.is("success", SASL) => {
+            Phase::Success if element.is("success", SASL) => {
                 self.is_authenticated = true;
                 Ok(Step::Restart)
             }
             // What a certificate has not proven, dialback may (XEP-0178 §3).
-            Awaited::Success if element.is("failure", SASL) => {
+            Phase::Success if element.is("failure", SASL) => {
                 tracing::debug!(reason = %element.error_words(), "Certificate not accepted");
-                self.prove()
+                self.start_dialback()
             }
-            Awaited::Verdict => self.verdict(element),
+            Phase::Verdict => self.verdict(element),
             _ => Ok(Step::Wait),
         }
     }
 
     /// Whether the server is verifying our dialback key.
     pub(super) fn awaits_verdict(&self) -> bool {
-        self.awaited == Awaited::Verdict && matches!(self.purpose, Purpose::Write(_))
+        self.phase == Phase::Verdict && matches!(self.purpose, Purpose::Write(_))
     }
 
     /// What it means that the server says nothing more.
     pub(super) fn explain(&self, error: DialError) -> DialError {
-        match self.awaited {
-            Awaited::Proceed => DialError::Tls(format!("no reply to STARTTLS: {error}")),
+        match self.phase {
+            Phase::Proceed => DialError::Tls(format!("no reply to STARTTLS: {error}")),
             _ => error,
         }
     }
@@ -177,7 +177,7 @@ impl Outgoing {
             let wants_tls =
                 self.mode != TlsMode::StartTls || features.child("starttls", TLS).is_some();
             if wants_tls {
-                self.awaited = Awaited::Proceed;
+                self.phase = Phase::Proceed;
                 return Ok(Step::Write(format!("<starttls xmlns='{TLS}'/>").into()));
             }
         }
@@ -189,25 +189,25 @@ impl Outgoing {
         let has_external = mechanisms.any(|it| it.text.trim() == "EXTERNAL");
         let may_write = matches!(self.purpose, Purpose::Write(_));
         if has_external && self.has_certificate && may_write && self.in_tls {
-            self.awaited = Awaited::Success;
+            self.phase = Phase::Success;
             let own = STANDARD.encode(self.own.as_str());
             let auth = format!("<auth xmlns='{SASL}' mechanism='EXTERNAL'>{own}</auth>");
             return Ok(Step::Write(auth.into()));
         }
-        self.prove()
+        self.start_dialback()
     }
 
     /// Claims `own` by a key, or asks about that of somebody else.
-    fn prove(&mut self) -> Result<Step, DialError> {
+    fn start_dialback(&mut self) -> Result<Step, DialError> {
         if self.id.is_empty() {
             return Err(DialError::Lost(
                 "the server's stream header has no id".to_owned(),
             ));
         }
-        self.awaited = Awaited::Verdict;
+        self.phase = Phase::Verdict;
         let mut out = BytesMut::new();
         match &self.purpose {
-            Purpose::Write(secret) => Element::Result.write_claim(
+            Purpose::Write(secret) => DialbackElement::Result.write_claim(
                 &Claim {
                     from: self.own.clone(),
                     to: self.remote.clone(),
@@ -216,7 +216,7 @@ impl Outgoing {
                 },
                 &mut out,
             ),
-            Purpose::Ask(claim) => Element::Verify.write_claim(claim, &mut out),
+            Purpose::Ask(claim) => DialbackElement::Verify.write_claim(claim, &mut out),
         }
         Ok(Step::Write(out.freeze()))
     }

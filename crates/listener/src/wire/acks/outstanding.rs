@@ -9,7 +9,7 @@ use bytes::Bytes;
 use socket2::Socket;
 use tokio::time::{Instant, sleep};
 
-use super::sampler::{Peer, Sampler};
+use super::sampler::{PeerStatus, TcpSampler};
 use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
 use crate::outbox::{Delivery, Ledger};
@@ -18,17 +18,17 @@ const INTERVAL: Duration = Duration::from_millis(50);
 
 /// The ledger of a writer that has ended with unacknowledged stanzas.
 #[derive(Default)]
-pub(crate) struct Outstanding(Option<Box<Closing>>);
+pub(crate) struct Outstanding(Option<Box<ClosingLedger>>);
 
-struct Closing {
+struct ClosingLedger {
     ledger: Ledger,
     /// While this is set, TCP acknowledges nothing.
     counted: Option<StanzaAcks>,
-    tcp: Option<Tcp>,
+    tcp: Option<DetachedTcp>,
 }
 
-pub(super) struct Tcp {
-    pub(super) sampler: Sampler,
+pub(super) struct DetachedTcp {
+    pub(super) sampler: TcpSampler,
     pub(super) offset: u64,
     /// A duplicate, which outlives the stream.
     pub(super) socket: Socket,
@@ -36,8 +36,12 @@ pub(super) struct Tcp {
 
 impl Outstanding {
     /// `tcp` is `None` if the kernel's counters or a file descriptor are not available.
-    pub(super) fn new(ledger: Ledger, counted: Option<StanzaAcks>, tcp: Option<Tcp>) -> Self {
-        Self(Some(Box::new(Closing {
+    pub(super) fn new(
+        ledger: Ledger,
+        counted: Option<StanzaAcks>,
+        tcp: Option<DetachedTcp>,
+    ) -> Self {
+        Self(Some(Box::new(ClosingLedger {
             ledger,
             counted,
             tcp,
@@ -95,7 +99,7 @@ impl Outstanding {
     }
 }
 
-impl Closing {
+impl ClosingLedger {
     /// Applies the peer's count. True if stanzas remain that it can acknowledge in this way.
     fn count(&mut self, waker: &Waker) -> bool {
         self.counted
@@ -114,6 +118,6 @@ impl Closing {
         };
         let (position, peer) = tcp.sampler.apply(&info, tcp.offset, Instant::now());
         self.ledger.acknowledge_bytes(position);
-        peer == Peer::Behind && !self.ledger.is_acknowledged()
+        peer == PeerStatus::Behind && !self.ledger.is_acknowledged()
     }
 }

@@ -12,15 +12,15 @@ use tokio::time::Instant;
 
 use super::tcp_info::TcpInfo;
 
-pub(super) struct Sampler {
+pub(super) struct TcpSampler {
     /// `None` without TLS.
-    pub(super) records: Option<Records>,
-    silence: Silence,
+    pub(super) records: Option<TlsRecords>,
+    silence: SilenceDetector,
 }
 
 /// What a sample says about the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Peer {
+pub(super) enum PeerStatus {
     /// It has acknowledged every byte.
     CaughtUp,
     Behind,
@@ -28,30 +28,30 @@ pub(super) enum Peer {
     Closed,
 }
 
-impl Sampler {
+impl TcpSampler {
     /// Starts at the plaintext position `written`.
     pub(super) fn new(written: u64, has_tls: bool) -> Self {
         Self {
-            records: has_tls.then(|| Records::new(written)),
-            silence: Silence::default(),
+            records: has_tls.then(|| TlsRecords::new(written)),
+            silence: SilenceDetector::default(),
         }
     }
 
     /// Returns the acknowledged plaintext position. The kernel's byte count is `offset` ahead of the writer's.
-    pub(super) fn apply(&mut self, info: &TcpInfo, offset: u64, now: Instant) -> (u64, Peer) {
+    pub(super) fn apply(&mut self, info: &TcpInfo, offset: u64, now: Instant) -> (u64, PeerStatus) {
         let wire = info.acknowledged.saturating_sub(offset);
         let plain = self
             .records
             .as_mut()
             .map_or(wire, |it| it.acknowledge(wire));
         let peer = if info.is_closed {
-            Peer::Closed
+            PeerStatus::Closed
         } else if self.silence.observe(info, now) {
-            Peer::Silent
-        } else if info.is_drained && self.records.as_ref().is_none_or(Records::is_empty) {
-            Peer::CaughtUp
+            PeerStatus::Silent
+        } else if info.is_drained && self.records.as_ref().is_none_or(TlsRecords::is_empty) {
+            PeerStatus::CaughtUp
         } else {
-            Peer::Behind
+            PeerStatus::Behind
         };
         (plain, peer)
     }
@@ -69,21 +69,21 @@ const OVERHEAD: u64 = 29;
 
 /// The unacknowledged writes to a TLS session. Each must be flushed before the next.
 #[derive(Debug)]
-pub(super) struct Records {
-    writes: VecDeque<Write>,
+pub(super) struct TlsRecords {
+    writes: VecDeque<TlsWrite>,
     acknowledged: u64,
     /// What a record added in the latest write.
     overhead: u64,
 }
 
 #[derive(Debug)]
-struct Write {
+struct TlsWrite {
     plain: Range<u64>,
     /// Its end is an upper bound until the write is flushed.
     wire: Range<u64>,
 }
 
-impl Records {
+impl TlsRecords {
     /// Starts at the plaintext position `acknowledged`.
     pub(super) const fn new(acknowledged: u64) -> Self {
         Self {
@@ -107,7 +107,7 @@ impl Records {
     pub(super) fn wrote(&mut self, plain: Range<u64>, start: u64) {
         let length = plain.end - plain.start;
         let wire = start..start + length + length.div_ceil(RECORD) * OVERHEAD;
-        self.writes.push_back(Write { plain, wire });
+        self.writes.push_back(TlsWrite { plain, wire });
     }
 
     /// The session is flushed, and the socket has taken `end` bytes.
@@ -138,15 +138,15 @@ impl Records {
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
-struct Silence {
+struct SilenceDetector {
     since: Option<Instant>,
 }
 
-impl Silence {
+impl SilenceDetector {
     /// Takes a sample. True if the peer has owed an acknowledgement for too long.
     fn observe(&mut self, info: &TcpInfo, now: Instant) -> bool {
-        let unanswered = self.since.filter(|since| info.since_ack >= now - *since);
-        self.since = info.awaits_ack.then(|| unanswered.unwrap_or(now));
+        let unacked_since = self.since.filter(|since| info.since_ack >= now - *since);
+        self.since = info.awaits_ack.then(|| unacked_since.unwrap_or(now));
         self.since.is_some_and(|since| now - since >= TIMEOUT)
     }
 
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn contract_d1_only_complete_records_count() {
-        let mut records = Records::new(0);
+        let mut records = TlsRecords::new(0);
         records.wrote(0..100, 1000);
         records.flushed(1122);
         records.wrote(100..40_100, 1122);
@@ -175,7 +175,7 @@ mod tests {
 
     /// The first of ten seconds in which the peer counts as silent.
     fn detected(awaits_ack: bool, since_ack: impl Fn(u64) -> u64) -> Option<u64> {
-        let (mut silence, start) = (Silence::default(), Instant::now());
+        let (mut silence, start) = (SilenceDetector::default(), Instant::now());
         (0..10).find(|second| {
             let info = TcpInfo {
                 awaits_ack,

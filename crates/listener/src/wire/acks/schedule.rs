@@ -30,16 +30,16 @@ pub(crate) struct AckPolicy {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Requests {
+pub(super) struct AckRequests {
     /// Stanzas that the peer has acknowledged.
     acknowledged: u64,
-    last: Option<Request>,
+    last: Option<SentRequest>,
     /// When the first request since the latest progress was sent.
     waiting_since: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Request {
+struct SentRequest {
     at: Instant,
     /// The positions when it was sent.
     bytes: u64,
@@ -48,7 +48,7 @@ struct Request {
     has_response: bool,
 }
 
-impl Requests {
+impl AckRequests {
     pub(super) const fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
@@ -80,8 +80,8 @@ impl Requests {
         let Some(last) = &self.last else {
             return Some(now);
         };
-        let has_news = written > last.written || self.acknowledged > last.acknowledged;
-        if !last.has_response || !has_news {
+        let has_progress = written > last.written || self.acknowledged > last.acknowledged;
+        if !last.has_response || !has_progress {
             policy.retry.map(|retry| last.at + retry)
         } else if bytes - last.bytes >= EARLY_BYTES {
             Some(now)
@@ -92,7 +92,7 @@ impl Requests {
 
     pub(super) fn sent(&mut self, (written, bytes): (u64, u64), now: Instant) {
         self.waiting_since.get_or_insert(now);
-        self.last = Some(Request {
+        self.last = Some(SentRequest {
             at: now,
             bytes,
             written,
@@ -107,18 +107,18 @@ impl Requests {
     }
 
     /// Restarts the timeout, because this node may have missed a response.
-    pub(super) fn excuse(&mut self, now: Instant) {
+    pub(super) fn restart_timeout(&mut self, now: Instant) {
         self.waiting_since = self.waiting_since.map(|_| now);
     }
 }
 
 /// Checkpoints have no event, so they are polled: at this interval at first, and less often as they age.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The list is not searched for settled checkpoints below this length.
-const SWEEP_FROM: usize = 32;
+const SWEEP_MIN_LEN: usize = 32;
 
 #[derive(Debug, Default)]
-pub(super) struct Responses {
+pub(super) struct AckResponses {
     /// The stanza count of each open request, and a marker that lives until the stanzas since the previous one are
     /// delivered or bounced.
     checkpoints: VecDeque<(u32, Weak<Sender>)>,
@@ -131,7 +131,7 @@ pub(super) struct Responses {
     acknowledged: u32,
 }
 
-impl Responses {
+impl AckResponses {
     /// The count that may be repeated at any time.
     pub(super) const fn acknowledged(&self) -> u32 {
         self.acknowledged
@@ -149,7 +149,7 @@ impl Responses {
     pub(super) fn request(&mut self, count: u32, marker: Weak<Sender>, now: Instant) {
         self.since.get_or_insert(now);
         self.checkpoints.push_back((count, marker));
-        if self.checkpoints.len() < SWEEP_FROM.max(2 * self.swept) {
+        if self.checkpoints.len() < SWEEP_MIN_LEN.max(2 * self.swept) {
             return;
         }
         for (count, marker) in std::mem::take(&mut self.checkpoints) {
@@ -204,7 +204,7 @@ impl Responses {
     /// When to call [`Self::advance`] again if nothing else happens.
     pub(super) fn next_poll(&self, now: Instant) -> Option<Instant> {
         let since = self.since.filter(|_| self.waiting.is_none())?;
-        Some(now + POLL.max((now - since) / 4))
+        Some(now + POLL_INTERVAL.max((now - since) / 4))
     }
 }
 
@@ -227,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn contract_f8_a_request_needs_a_response_and_news_or_a_retry() {
-        let (mut requests, now) = (Requests::default(), Instant::now());
+    fn contract_f8_a_request_needs_a_response_and_progress_or_a_retry() {
+        let (mut requests, now) = (AckRequests::default(), Instant::now());
         let (once, retrying) = (policy(None), policy(Some(INTERVAL * 10)));
         assert_eq!(requests.due(&once, (0, 0), now), None);
         assert_eq!(requests.due(&once, (9, 90), now), Some(now));
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn contract_f8_the_count_wraps_around() {
-        let mut requests = Requests::default();
+        let mut requests = AckRequests::default();
         for h in [u32::MAX / 2, u32::MAX - 1, 1] {
             assert!(requests.acknowledge(h, u64::MAX));
         }
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_requests_is_merged_and_none_overtakes_an_open_one() {
-        let (mut responses, now) = (Responses::default(), Instant::now());
+        let (mut responses, now) = (AckResponses::default(), Instant::now());
         let [first, second] = [(); 2].map(|()| Sender::server(Arc::default(), false));
         for count in 1..=10_000 {
             let marker = match count {
@@ -269,7 +269,7 @@ mod tests {
                 _ => Weak::new(),
             };
             responses.request(count, marker, now);
-            assert!(responses.checkpoints.len() <= SWEEP_FROM);
+            assert!(responses.checkpoints.len() <= SWEEP_MIN_LEN);
         }
         assert!(!responses.advance(0, || 0, now));
         drop(first);

@@ -9,21 +9,21 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::schedule::{AckPolicy, Requests, Responses};
+use super::schedule::{AckPolicy, AckRequests, AckResponses};
 use crate::outbox::{Ledger, Outbox, Sender};
 
 /// The namespace of XEP-0198.
 pub(crate) const SM: &str = "urn:xmpp:sm:3";
 /// Clients are promised a heartbeat every 500 ms.
-const HEARTBEAT: Duration = Duration::from_millis(450);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(450);
 /// A longer gap between heartbeats means that this process was not running.
-const STALL: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A reader that has not caught up with its input for this long is behind, so acknowledgements reach it late.
-const BEHIND: Duration = Duration::from_millis(100);
+const BEHIND_THRESHOLD: Duration = Duration::from_millis(100);
 /// The window is this many times larger then. Otherwise two clients that block each other would deadlock.
 const WINDOW_WHEN_BEHIND: usize = 4;
 /// Only a single stanza makes a delivery larger than this.
-const HUGE: usize = 512 * 1024;
+const HUGE_DELIVERY: usize = 512 * 1024;
 
 pub(crate) fn request_element() -> Bytes {
     Bytes::from_static(b"<r xmlns='urn:xmpp:sm:3'/>")
@@ -39,7 +39,7 @@ pub(crate) struct StanzaAcks(Arc<Mutex<State>>);
 
 struct State {
     policy: AckPolicy,
-    requests: Requests,
+    requests: AckRequests,
     /// Stanzas that the writer has written or is writing.
     queued: u64,
     /// The peer does not count stanzas after all.
@@ -48,13 +48,13 @@ struct State {
     is_stuck: bool,
     /// Since when the reader has had input to work on.
     busy_since: Option<Instant>,
-    client: Option<Client>,
+    client: Option<MutualAcks>,
     writer: Option<Waker>,
 }
 
 /// The state of a stream on which the node acknowledges stanzas too.
-struct Client {
-    responses: Responses,
+struct MutualAcks {
+    responses: AckResponses,
     last_heartbeat: Instant,
     is_heartbeat_due: bool,
     /// What follows each heartbeat, given `has_notified`.
@@ -67,7 +67,7 @@ struct Client {
 
 /// What the writer must do.
 #[derive(Default)]
-pub(super) struct Turn {
+pub(super) struct AckActions {
     /// Elements to write at once.
     pub(super) output: Vec<u8>,
     pub(super) is_window_full: bool,
@@ -83,7 +83,7 @@ impl StanzaAcks {
     pub(crate) fn new(policy: AckPolicy) -> Self {
         Self(Arc::new(Mutex::new(State {
             policy,
-            requests: Requests::default(),
+            requests: AckRequests::default(),
             queued: 0,
             is_refused: false,
             is_overdue: false,
@@ -100,8 +100,8 @@ impl StanzaAcks {
         status: impl Fn(bool) -> String + Send + Sync + 'static,
     ) -> Self {
         let acks = Self::new(policy);
-        acks.0.lock().client = Some(Client {
-            responses: Responses::default(),
+        acks.0.lock().client = Some(MutualAcks {
+            responses: AckResponses::default(),
             last_heartbeat: Instant::now(),
             is_heartbeat_due: false,
             status: Box::new(status),
@@ -114,22 +114,22 @@ impl StanzaAcks {
 
     /// The peer has handled the first `h` stanzas, modulo 2³². A count below an earlier one is ignored.
     pub(crate) fn acknowledge(&self, h: u32) {
-        self.change(|state| state.requests.acknowledge(h, u64::MAX));
+        self.update(|state| state.requests.acknowledge(h, u64::MAX));
     }
 
     /// Like [`Self::acknowledge`], but returns false if `h` is below an earlier count or above what was sent.
     pub(crate) fn acknowledge_checked(&self, h: u32) -> bool {
-        self.change(|state| state.requests.acknowledge(h, state.queued))
+        self.update(|state| state.requests.acknowledge(h, state.queued))
     }
 
     /// The peer does not count stanzas. Its TCP acknowledges them instead, including those already written.
     pub(crate) fn refuse(&self) {
-        self.change(|state| state.is_refused = true);
+        self.update(|state| state.is_refused = true);
     }
 
     /// Acknowledges `count` stanzas once `marker` and all earlier ones have no strong references.
     pub(crate) fn respond(&self, count: u32, marker: Weak<Sender>) {
-        self.change_client(|it| it.responses.request(count, marker, Instant::now()));
+        self.update_client(|it| it.responses.request(count, marker, Instant::now()));
     }
 
     /// The client's stanza count at its latest request, and the count that the node has acknowledged.
@@ -141,12 +141,12 @@ impl StanzaAcks {
 
     /// Responds to no open request.
     pub(crate) fn cancel_responses(&self) {
-        self.change_client(|client| client.responses.clear());
+        self.update_client(|client| client.responses.clear());
     }
 
     /// Writes a heartbeat and `element` ahead of the outbox.
     pub(crate) fn notify(&self, element: &'static str) {
-        self.change_client(|client| {
+        self.update_client(|client| {
             (client.notice, client.has_notified) = (element, true);
             client.is_heartbeat_due = true;
         });
@@ -154,7 +154,7 @@ impl StanzaAcks {
 
     /// Writes a heartbeat now, because the status has changed.
     pub(crate) fn send_heartbeat(&self) {
-        self.change_client(|client| client.is_heartbeat_due = true);
+        self.update_client(|client| client.is_heartbeat_due = true);
     }
 
     /// Whether [`Self::notify`] has been called.
@@ -171,7 +171,7 @@ impl StanzaAcks {
         let (state, now) = (&mut *self.0.lock(), Instant::now());
         state.busy_since.get_or_insert(now);
         state.client.as_mut().is_some_and(|client| {
-            std::mem::take(&mut client.has_stalled) || now - client.last_heartbeat > STALL
+            std::mem::take(&mut client.has_stalled) || now - client.last_heartbeat > STALL_THRESHOLD
         })
     }
 
@@ -195,9 +195,9 @@ impl StanzaAcks {
         self.0.lock().is_stuck
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn update<T>(&self, update: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.0.lock();
-        let result = change(&mut state);
+        let result = update(&mut state);
         let writer = state.writer.take();
         drop(state);
         if let Some(writer) = writer {
@@ -206,8 +206,8 @@ impl StanzaAcks {
         result
     }
 
-    fn change_client(&self, change: impl FnOnce(&mut Client)) {
-        self.change(|state| state.client.as_mut().map(change));
+    fn update_client(&self, update: impl FnOnce(&mut MutualAcks)) {
+        self.update(|state| state.client.as_mut().map(update));
     }
 }
 
@@ -243,16 +243,21 @@ impl StanzaAcks {
     }
 
     /// There is output only while `ledger` has nothing else to write.
-    pub(super) fn turn(&self, ledger: &Ledger, outbox: &Outbox, now: Instant) -> Turn {
+    pub(super) fn next_actions(
+        &self,
+        ledger: &Ledger,
+        outbox: &Outbox,
+        now: Instant,
+    ) -> AckActions {
         let state = &mut *self.0.lock();
-        let mut turn = Turn::default();
+        let mut actions = AckActions::default();
         if let Some(client) = &mut state.client {
             if client.tick(now) {
-                state.requests.excuse(now);
+                state.requests.restart_timeout(now);
             }
-            turn.wake_at(Some(client.last_heartbeat + HEARTBEAT));
+            actions.wake_at(Some(client.last_heartbeat + HEARTBEAT_INTERVAL));
             if ledger.is_written() {
-                client.write(ledger, outbox, now, &mut turn);
+                client.write(ledger, outbox, now, &mut actions);
             }
         }
         if ledger.is_written() {
@@ -260,10 +265,12 @@ impl StanzaAcks {
             if let Some(due) = state.requests.due(&state.policy, written, now)
                 && due <= now
             {
-                turn.output.extend((state.policy.request)(written.0 as u32));
+                actions
+                    .output
+                    .extend((state.policy.request)(written.0 as u32));
                 state.requests.sent(written, now);
             }
-            turn.wake_at(state.requests.due(&state.policy, written, now));
+            actions.wake_at(state.requests.due(&state.policy, written, now));
         }
         let (retained, budget) = (ledger.retained_size(), outbox.account().window());
         let mut window = state.policy.window.min(budget);
@@ -271,60 +278,63 @@ impl StanzaAcks {
             window = (state.policy.window * WINDOW_WHEN_BEHIND).min(budget);
             // Acknowledgements wait behind whole stanzas, so the window must hold several, whatever their size.
             let largest = (retained >= window).then(|| ledger.largest_retained());
-            if let Some(largest) = largest.filter(|it| *it > HUGE) {
+            if let Some(largest) = largest.filter(|it| *it > HUGE_DELIVERY) {
                 window = (state.policy.window + largest) * WINDOW_WHEN_BEHIND;
             }
             // A client that blocks the reader by ignoring its bounces has no excuse.
             if !outbox.is_overfull() {
-                state.requests.excuse(now);
+                state.requests.restart_timeout(now);
             }
         } else if retained >= state.policy.window && state.client.is_some() {
-            turn.wake_at(Some(state.busy_since.unwrap_or(now) + BEHIND));
+            actions.wake_at(Some(state.busy_since.unwrap_or(now) + BEHIND_THRESHOLD));
         }
-        turn.is_window_full = retained >= window;
+        actions.is_window_full = retained >= window;
         let deadline = state.requests.deadline(&state.policy);
         state.is_overdue |= deadline.is_some_and(|deadline| deadline <= now);
-        turn.is_overdue = state.is_overdue;
-        turn.wake_at(deadline);
-        turn
+        actions.is_overdue = state.is_overdue;
+        actions.wake_at(deadline);
+        actions
     }
 }
 
 impl State {
     fn is_reader_behind(&self, now: Instant) -> bool {
-        self.busy_since.is_some_and(|since| now - since >= BEHIND)
+        self.busy_since
+            .is_some_and(|since| now - since >= BEHIND_THRESHOLD)
     }
 }
 
-impl Client {
+impl MutualAcks {
     /// Runs the heartbeat clock, also while the socket is full. True if this process has stalled.
     fn tick(&mut self, now: Instant) -> bool {
         let gap = now - self.last_heartbeat;
-        if gap >= HEARTBEAT {
+        if gap >= HEARTBEAT_INTERVAL {
             (self.last_heartbeat, self.is_heartbeat_due) = (now, true);
         }
-        self.has_stalled |= gap > STALL;
-        gap > STALL
+        self.has_stalled |= gap > STALL_THRESHOLD;
+        gap > STALL_THRESHOLD
     }
 
-    fn write(&mut self, ledger: &Ledger, outbox: &Outbox, now: Instant, turn: &mut Turn) {
+    fn write(&mut self, ledger: &Ledger, outbox: &Outbox, now: Instant, actions: &mut AckActions) {
         let written = ledger.written_stanzas();
         let replies = || outbox.stanzas_until_last_reply();
         if self.responses.advance(written, replies, now) || self.is_heartbeat_due {
             let ack = ack_element(self.responses.acknowledged());
-            turn.output.extend(ack.as_bytes());
+            actions.output.extend(ack.as_bytes());
         }
         if std::mem::take(&mut self.is_heartbeat_due) {
-            turn.output
+            actions
+                .output
                 .extend((self.status)(self.has_notified).as_bytes());
         }
-        turn.output
+        actions
+            .output
             .extend(std::mem::take(&mut self.notice).as_bytes());
-        turn.wake_at(self.responses.next_poll(now));
+        actions.wake_at(self.responses.next_poll(now));
     }
 }
 
-impl Turn {
+impl AckActions {
     fn wake_at(&mut self, time: Option<Instant>) {
         self.deadline = self.deadline.into_iter().chain(time).min();
     }

@@ -12,22 +12,22 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::outstanding::{Outstanding, Tcp};
+use super::outstanding::{DetachedTcp, Outstanding};
 use super::prober::Prober;
-use super::sampler::{Peer, Records, Sampler};
+use super::sampler::{PeerStatus, TcpSampler, TlsRecords};
 use super::stanza_acks::StanzaAcks;
 use super::tcp_info::TcpInfo;
 use crate::meter::Holdup;
 use crate::outbox::{Delivery, Ledger, Outbox, Share, Sink};
 use crate::port::sockets::limit_unsent;
-use crate::wire::transport::{WriteHalf, ask_tcp, bytes_taken};
+use crate::wire::transport::{WriteHalf, ask_tcp, socket_bytes_written};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while another node waits for receipts. It grows if the peer makes no progress.
 const RECEIPT_INTERVAL: Duration = Duration::from_millis(10);
 const SAMPLE_BYTES: usize = 256 * 1024;
 /// See [`Outbox::is_silent`].
-const SUSPICIOUS: Duration = Duration::from_secs(1);
+const SILENCE_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// By default, stanzas count as acknowledged when the kernel has them.
 #[derive(Default)]
@@ -35,15 +35,15 @@ pub(crate) struct AckTracker {
     /// How far the kernel's byte count is ahead of the writer's. `None` turns TCP sampling off.
     offset: Option<u64>,
     /// `None` while the connection is idle.
-    active: Option<Box<Active>>,
+    active: Option<Box<ActiveSampling>>,
     /// While this is set, TCP acknowledges nothing.
-    counted: Option<Box<Counted>>,
+    counted: Option<Box<CountedAcks>>,
     pub(crate) prober: Option<Box<dyn Prober>>,
     is_replaceable: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
-struct Active {
-    sampler: Sampler,
+struct ActiveSampling {
+    sampler: TcpSampler,
     timer: Pin<Box<Sleep>>,
     /// The timer runs at [`RECEIPT_INTERVAL`].
     is_fast: bool,
@@ -61,7 +61,7 @@ struct Active {
     buffered: Share,
 }
 
-struct Counted {
+struct CountedAcks {
     acks: StanzaAcks,
     timer: Pin<Box<Sleep>>,
     is_window_full: bool,
@@ -104,7 +104,7 @@ impl AckTracker {
     /// With `acks`, the peer acknowledges by stanza count, and TCP only shows whether its host is alive.
     pub(crate) fn counting(mut self, acks: Option<StanzaAcks>) -> Self {
         self.counted = acks.map(|acks| {
-            Box::new(Counted {
+            Box::new(CountedAcks {
                 acks,
                 timer: Box::pin(sleep(Duration::ZERO)),
                 is_window_full: false,
@@ -170,16 +170,16 @@ impl AckTracker {
         }
         let mut limit = usize::MAX;
         // Bytes beyond the peer's window would stay retained, and in the kernel, for as long as it does not read.
-        let is_strained = ledger.account().is_strained();
-        if (ledger.has_queued_receipts() || is_strained)
+        let is_under_pressure = ledger.account().is_under_pressure();
+        if (ledger.has_queued_receipts() || is_under_pressure)
             && self.counted.is_none()
             && self.window(socket, ledger) < ledger.unwritten_bytes()
-            && self.sample(socket, ledger) != Peer::Closed
+            && self.sample(socket, ledger) != PeerStatus::Closed
         {
             if self.window(socket, ledger) == 0
                 && let Some(active) = self.active.as_mut().filter(|it| it.has_unsent)
             {
-                if !std::mem::replace(&mut active.is_paused, true) && is_strained {
+                if !std::mem::replace(&mut active.is_paused, true) && is_under_pressure {
                     ledger.shrink();
                 }
                 let sent = ask_tcp(socket, |tcp| poll_all_sent(cx, tcp));
@@ -192,14 +192,14 @@ impl AckTracker {
         Poll::Ready(limit)
     }
 
-    /// Records a write in `ledger`, and returns the stanzas that it completes. `taken` is the result of [`bytes_taken`]
+    /// Records a write in `ledger`, and returns the stanzas that it completes. `taken` is the result of [`socket_bytes_written`]
     /// before it.
     pub(crate) fn wrote(&mut self, ledger: &mut Ledger, bytes: usize, taken: Option<u64>) -> u64 {
         let plain = ledger.written_bytes()..ledger.written_bytes() + bytes as u64;
-        let is_blind = self.is_blind();
+        let has_no_ack_source = self.has_no_ack_source();
         match (taken, self.records()) {
             (Some(taken), Some(records)) => records.wrote(plain, taken),
-            (None, _) if is_blind => ledger.acknowledge_bytes(plain.end),
+            (None, _) if has_no_ack_source => ledger.acknowledge_bytes(plain.end),
             _ => {}
         }
         let stanzas = ledger.wrote(bytes);
@@ -222,10 +222,10 @@ impl AckTracker {
         if let Some(active) = &mut self.active {
             active.buffered.set(0);
         }
-        if let (Some(records), Some(taken)) = (self.records(), bytes_taken(socket)) {
+        if let (Some(records), Some(taken)) = (self.records(), socket_bytes_written(socket)) {
             records.flushed(taken);
         }
-        if self.is_blind() {
+        if self.has_no_ack_source() {
             ledger.acknowledge_bytes(ledger.written_bytes());
             ledger.shrink();
         }
@@ -244,7 +244,7 @@ impl AckTracker {
         let account = outbox.account();
         ledger.retained_size() < account.part().min(active.retained_size + SAMPLE_BYTES)
             // The next write reports why it closed.
-            || self.sample(socket, ledger) == Peer::Closed
+            || self.sample(socket, ledger) == PeerStatus::Closed
             || ledger.retained_size() < account.window()
     }
 
@@ -275,16 +275,16 @@ impl AckTracker {
                 self.fall_back(socket, ledger);
                 break;
             }
-            let turn = counted.acks.turn(ledger, outbox, Instant::now());
-            if turn.is_overdue {
+            let actions = counted.acks.next_actions(ledger, outbox, Instant::now());
+            if actions.is_overdue {
                 return Poll::Ready(Unresponsive::Peer);
             }
-            counted.is_window_full = turn.is_window_full;
-            if !turn.output.is_empty() {
-                ledger.push(Delivery::reply(turn.output.into(), 0));
+            counted.is_window_full = actions.is_window_full;
+            if !actions.output.is_empty() {
+                ledger.push(Delivery::reply(actions.output.into(), 0));
             }
             // The reader waits for these replies to drain, so it cannot reach their acknowledgement.
-            if turn.is_window_full
+            if actions.is_window_full
                 && outbox.meter().holdup() == Some(Holdup::Replies)
                 && ledger.forget_replies()
             {
@@ -293,7 +293,9 @@ impl AckTracker {
             if self.active.is_none() && ledger.is_acknowledged() {
                 ledger.shrink();
             }
-            let Some(deadline) = turn.deadline else { break };
+            let Some(deadline) = actions.deadline else {
+                break;
+            };
             // A timer that fires too early is harmless, and saves a busy connection most resets.
             if deadline < counted.timer.deadline() || counted.timer.is_elapsed() {
                 counted.timer.as_mut().reset(deadline);
@@ -316,7 +318,7 @@ impl AckTracker {
             let (peer, now) = (self.sample(socket, ledger), Instant::now());
             ledger.report_progress();
             let silent_for = self.active.as_ref().map(|it| it.sampler.silent_for(now));
-            outbox.set_silent(silent_for >= Some(SUSPICIOUS));
+            outbox.set_silent(silent_for >= Some(SILENCE_THRESHOLD));
             let Some(active) = &mut self.active else {
                 break;
             };
@@ -326,7 +328,7 @@ impl AckTracker {
             }
             active.is_fast = pause == RECEIPT_INTERVAL;
             active.timer.as_mut().reset(now + pause);
-            if peer == Peer::Silent && self.is_replaceable.as_ref().is_some_and(|ask| ask()) {
+            if peer == PeerStatus::Silent && self.is_replaceable.as_ref().is_some_and(|ask| ask()) {
                 return Poll::Ready(Unresponsive::Host);
             }
             if now - active.last_shrink >= SAMPLE_INTERVAL {
@@ -334,17 +336,17 @@ impl AckTracker {
                 ledger.shrink();
                 ledger.unshare();
                 outbox.unshare();
-                if bytes_taken(socket).is_some() {
+                if socket_bytes_written(socket).is_some() {
                     active.buffered.set(ledger.unflushed_bytes());
                 }
                 // A write that is under way relies on the sampler.
-                if peer == Peer::CaughtUp && ledger.is_written() {
+                if peer == PeerStatus::CaughtUp && ledger.is_written() {
                     self.resume(socket);
                     self.active = None;
                 }
             }
         }
-        if self.is_blind() {
+        if self.has_no_ack_source() {
             ledger.report_progress();
         }
         Poll::Pending
@@ -364,7 +366,7 @@ impl AckTracker {
             return (unwritten, Outstanding::default());
         }
         let tcp = self.active.take().and_then(|active| {
-            Some(Tcp {
+            Some(DetachedTcp {
                 sampler: active.sampler,
                 offset: self.offset?,
                 socket: ask_tcp(socket, |tcp| SockRef::from(tcp).try_clone()).ok()?,
@@ -376,7 +378,7 @@ impl AckTracker {
     }
 
     /// Whether nothing acknowledges stanzas.
-    const fn is_blind(&self) -> bool {
+    const fn has_no_ack_source(&self) -> bool {
         self.offset.is_none() && self.counted.is_none()
     }
 
@@ -385,8 +387,11 @@ impl AckTracker {
             return;
         }
         let now = Instant::now();
-        self.active = Some(Box::new(Active {
-            sampler: Sampler::new(ledger.written_bytes(), bytes_taken(socket).is_some()),
+        self.active = Some(Box::new(ActiveSampling {
+            sampler: TcpSampler::new(
+                ledger.written_bytes(),
+                socket_bytes_written(socket).is_some(),
+            ),
             timer: Box::pin(sleep_until(now + SAMPLE_INTERVAL)),
             is_fast: false,
             acknowledged: 0,
@@ -404,7 +409,7 @@ impl AckTracker {
     fn fall_back(&mut self, socket: &WriteHalf, ledger: &mut Ledger) {
         self.counted = None;
         self.activate(socket, ledger);
-        if self.is_blind() {
+        if self.has_no_ack_source() {
             ledger.acknowledge_bytes(ledger.written_bytes());
         }
     }
@@ -412,7 +417,7 @@ impl AckTracker {
     fn resume(&mut self, socket: &WriteHalf) {
         if let Some(active) = self.active.as_mut().filter(|it| it.is_paused) {
             active.is_paused = false;
-            ask_tcp(socket, resume);
+            ask_tcp(socket, unlimit_unsent);
         }
     }
 
@@ -421,27 +426,27 @@ impl AckTracker {
         let Some(active) = &self.active else {
             return usize::MAX;
         };
-        let written = bytes_taken(socket).unwrap_or_else(|| ledger.written_bytes());
+        let written = socket_bytes_written(socket).unwrap_or_else(|| ledger.written_bytes());
         let room = active.window_end.saturating_sub(written);
         let records = active.sampler.records.as_ref();
         let room = records.map_or(room, |records| records.capacity(room));
         usize::try_from(room).unwrap_or(usize::MAX)
     }
 
-    fn records(&mut self) -> Option<&mut Records> {
+    fn records(&mut self) -> Option<&mut TlsRecords> {
         self.active.as_mut()?.sampler.records.as_mut()
     }
 
-    fn sample(&mut self, socket: &WriteHalf, ledger: &mut Ledger) -> Peer {
+    fn sample(&mut self, socket: &WriteHalf, ledger: &mut Ledger) -> PeerStatus {
         let (Some(active), Some(offset)) = (&mut self.active, &mut self.offset) else {
-            return Peer::CaughtUp;
+            return PeerStatus::CaughtUp;
         };
         let counters = read_counters(socket, ledger.written_bytes());
         let Ok((info, wire)) = counters.inspect_err(warn_once) else {
             self.resume(socket);
             (self.offset, self.active) = (None, None);
             self.flushed(socket, ledger);
-            return Peer::CaughtUp;
+            return PeerStatus::CaughtUp;
         };
         if info.is_drained {
             // Exact, unlike the initial value.
@@ -467,7 +472,10 @@ impl AckTracker {
 /// The kernel's counters and the writer's count of socket bytes. The TLS lock covers both, because reading can write.
 fn read_counters(socket: &WriteHalf, written: u64) -> io::Result<(TcpInfo, u64)> {
     ask_tcp(socket, |tcp| {
-        Ok((TcpInfo::of(tcp)?, bytes_taken(socket).unwrap_or(written)))
+        Ok((
+            TcpInfo::of(tcp)?,
+            socket_bytes_written(socket).unwrap_or(written),
+        ))
     })
 }
 
@@ -482,13 +490,13 @@ fn warn_once(error: &io::Error) {
     });
 }
 
-/// Ready when the kernel has sent every byte, or the connection has failed. [`resume`] must follow.
+/// Ready when the kernel has sent every byte, or the connection has failed. [`unlimit_unsent`] must follow.
 fn poll_all_sent(cx: &mut Context<'_>, socket: &TcpStream) -> Poll<io::Result<()>> {
     limit_unsent(socket, Some(1))?;
     let is_writable = || {
         // A negative result also makes the kernel send the next readiness event.
-        let mut asked = [PollFd::new(socket, PollFlags::OUT)];
-        match rustix::event::poll(&mut asked, Some(&Timespec::default()))? {
+        let mut fds = [PollFd::new(socket, PollFlags::OUT)];
+        match rustix::event::poll(&mut fds, Some(&Timespec::default()))? {
             0 => Err(io::ErrorKind::WouldBlock.into()),
             _ => Ok(()),
         }
@@ -503,6 +511,6 @@ fn poll_all_sent(cx: &mut Context<'_>, socket: &TcpStream) -> Poll<io::Result<()
 }
 
 /// Lets the kernel buffer output again.
-fn resume(socket: &TcpStream) {
+fn unlimit_unsent(socket: &TcpStream) {
     let _reported_by_the_next_write = limit_unsent(socket, None);
 }

@@ -23,10 +23,10 @@ use crate::outbox::{Outbox, Share};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
 use crate::xmpp::{Stanza, StreamCondition, StreamError};
-use partial_stanza::{Unfinished, given_up};
+use partial_stanza::{PartialStanza, expired};
 
 /// Bytes read at once while a header is waited for.
-const HEADER: usize = 4096;
+const HEADER_READ_SIZE: usize = 4096;
 /// Silence after which a component has written what it had to write.
 const PAUSE: Duration = Duration::from_millis(50);
 /// An idle connection keeps room for no more than so many stanzas.
@@ -35,20 +35,20 @@ const IDLE_CAPACITY: usize = 8;
 const TLS_BUFFERS: usize = 34 * 1024;
 
 /// Reads an open stream: frames it, checks the stanzas, answers the bad ones and routes the rest.
-pub(crate) struct Reader<P> {
+pub(crate) struct Reader<H> {
     pub(crate) socket: ReadHalf,
     pub(crate) framer: Framer,
     pub(crate) buffer: ReadBuffer,
     pub(crate) shaper: Shaper,
-    pub(crate) party: P,
-    unfinished: Unfinished,
+    pub(crate) party: H,
+    partial: PartialStanza,
     /// The memory for input that is not routed yet.
     share: Share,
     /// What is written to the party: whoever does not read that is not read.
     outbox: Arc<Outbox>,
     metrics: Arc<ListenerMetrics>,
     /// Bytes read from the open stream.
-    heard: u64,
+    bytes_read: u64,
     /// The session has received stanzas since the last read that it buffered across.
     has_fed: bool,
     /// Reading ended for another reason than [`ReadEnd::Stopped`].
@@ -71,12 +71,12 @@ struct Rewritten {
 
 // === impl Reader ===
 
-impl<P: Party> Reader<P> {
+impl<H: Party> Reader<H> {
     /// Reads `party` from `socket`, and keeps to what may wait in `outbox`, which is written to it.
     pub(crate) fn new(
         socket: ReadHalf,
         framer: Framer,
-        party: P,
+        handler: H,
         outbox: Arc<Outbox>,
         shaper: Shaper,
         metrics: Arc<ListenerMetrics>,
@@ -86,12 +86,12 @@ impl<P: Party> Reader<P> {
             framer,
             buffer: ReadBuffer::default(),
             shaper,
-            party,
-            unfinished: Unfinished::default(),
+            party: handler,
+            partial: PartialStanza::default(),
             share: Share::new(Arc::clone(outbox.account())),
             outbox,
             metrics,
-            heard: 0,
+            bytes_read: 0,
             has_fed: false,
             has_ended: false,
             is_cut_off: false,
@@ -109,10 +109,10 @@ impl<P: Party> Reader<P> {
                 drop(self.buffer.split_to(header.len));
                 return Ok(header);
             }
-            let reading = self.buffer.read_from(&mut self.socket, HEADER);
+            let reading = self.buffer.read_from(&mut self.socket, HEADER_READ_SIZE);
             match reading.await.map_err(ReadEnd::Lost)? {
                 0 => return Err(ReadEnd::Ended),
-                read => self.heard += read as u64,
+                read => self.bytes_read += read as u64,
             }
         }
     }
@@ -147,16 +147,16 @@ impl<P: Party> Reader<P> {
     }
 
     /// Continues a stopped reader with the party that `replace` makes of this one.
-    pub(crate) fn map_party<Q: Party, T>(
+    pub(crate) fn map_party<N: Party, T>(
         self,
-        replace: impl FnOnce(P) -> (Q, T),
-    ) -> (Box<Reader<Q>>, T) {
-        let (party, rest) = replace(self.party);
+        replace: impl FnOnce(H) -> (N, T),
+    ) -> (Box<Reader<N>>, T) {
+        let (handler, rest) = replace(self.party);
         let (outbox, metrics) = (self.outbox, self.metrics);
         let mut reader = Reader::new(
             self.socket,
             self.framer,
-            party,
+            handler,
             outbox,
             self.shaper,
             metrics,
@@ -181,14 +181,14 @@ impl<P: Party> Reader<P> {
     /// Runs until the component pauses, which may not know yet that it has to go, for so long at most.
     pub(crate) async fn run_until_pause(
         mut self: Box<Self>,
-        most: Duration,
+        limit: Duration,
     ) -> (Box<Self>, ReadEnd) {
-        let deadline = Instant::now() + most;
+        let deadline = Instant::now() + limit;
         loop {
-            let heard = self.heard;
+            let bytes_read = self.bytes_read;
             let (reader, end) = self.run_for(PAUSE).await;
-            let goes_on = reader.heard > heard && Instant::now() < deadline;
-            if !goes_on || !matches!(end, ReadEnd::Stopped) {
+            let has_more = reader.bytes_read > bytes_read && Instant::now() < deadline;
+            if !has_more || !matches!(end, ReadEnd::Stopped) {
                 return (reader, end);
             }
             self = reader;
@@ -230,22 +230,22 @@ impl<P: Party> Reader<P> {
                 Outcome::More => {}
                 Outcome::Limit => continue,
                 Outcome::End => return ReadEnd::Ended,
-                Outcome::Error(error) if self.may_skip(&error) => match self.begin_to_skip(error) {
+                Outcome::Error(error) if self.may_skip(&error) => match self.start_skip(error) {
                     ControlFlow::Continue(()) => continue,
                     ControlFlow::Break(end) => return end,
                 },
                 Outcome::Error(error) => return ReadEnd::Xml(error),
             }
-            let left = self.party.most().saturating_sub(self.heard);
+            let left = self.party.max_bytes().saturating_sub(self.bytes_read);
             if left == 0 {
-                return ReadEnd::Refused(flooded());
+                return ReadEnd::Refused(too_many_bytes());
             }
-            let portion = self
+            let max_read = self
                 .shaper
-                .portion()
+                .max_read()
                 .min(usize::try_from(left).unwrap_or(usize::MAX));
             self.shrink();
-            self.unfinished.note(self.buffer.as_slice().len());
+            self.partial.note(self.buffer.as_slice().len());
             let is_shaped = self.shaper.wait().is_some();
             if self.party.session().is_buffering() {
                 // The session keeps coalescing only while more stanzas are ready to be read.
@@ -253,9 +253,9 @@ impl<P: Party> Reader<P> {
                     && !stop.is_cancelled()
                     && self.skipper.is_none()
                     && std::mem::take(&mut self.has_fed);
-                let portion = portion.min(self.buffer.affordable(self.outbox.account()));
+                let max_read = max_read.min(self.buffer.read_limit(self.outbox.account()));
                 if may_read
-                    && let Some(read) = self.buffer.try_read_from(&mut self.socket, portion).await
+                    && let Some(read) = self.buffer.try_read_from(&mut self.socket, max_read).await
                 {
                     match self.count_read(read) {
                         ControlFlow::Continue(()) => continue,
@@ -272,26 +272,26 @@ impl<P: Party> Reader<P> {
                     () = Box::pin(self.shaper.pause(&self.metrics)) => {}
                 }
             }
-            let deadline = self.unfinished.deadline();
+            let deadline = self.partial.deadline();
             tokio::select! {
                 biased;
                 () = &mut stopped => return ReadEnd::Stopped,
-                () = given_up(deadline, self.outbox.account()) => {
-                    if self.unfinished.excuse(|| has_input(&self.socket)) {
+                () = expired(deadline, self.outbox.account()) => {
+                    if self.partial.restart_timeout(|| has_input(&self.socket)) {
                         continue;
                     }
-                    if !P::SKIPS {
+                    if !H::SKIPS {
                         return ReadEnd::Xml(too_slow());
                     }
-                    if let ControlFlow::Break(end) = self.begin_to_skip(too_slow()) {
+                    if let ControlFlow::Break(end) = self.start_skip(too_slow()) {
                         return end;
                     }
                     continue;
                 }
                 read = async {
-                    let longest = self.framer.limits.max_stanza_size as usize;
-                    self.unfinished.wait_for_room(self.outbox.account(), longest).await;
-                    self.buffer.read_counted(&mut self.socket, portion, &mut self.share).await
+                    let max_size = self.framer.limits.max_stanza_size as usize;
+                    self.partial.wait_for_room(self.outbox.account(), max_size).await;
+                    self.buffer.read_counted(&mut self.socket, max_read, &mut self.share).await
                 } => if let ControlFlow::Break(end) = self.count_read(read) {
                     return end;
                 },
@@ -320,7 +320,7 @@ impl<P: Party> Reader<P> {
             }
             Ok(read) => {
                 ListenerMetrics::add(&self.metrics.bytes_in, read as u64);
-                self.heard += read as u64;
+                self.bytes_read += read as u64;
                 self.shaper.charge(read);
                 ControlFlow::Continue(())
             }
@@ -348,7 +348,7 @@ fn too_slow() -> XmlError {
 }
 
 /// More than may come from somebody who has not shown who he is (contract S7, F3).
-fn flooded() -> StreamError {
+fn too_many_bytes() -> StreamError {
     StreamError::new(
         StreamCondition::PolicyViolation,
         "Too many bytes before authentication",

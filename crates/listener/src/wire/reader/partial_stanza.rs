@@ -4,35 +4,35 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::outbox::{LARGE, Loan, OutboxAccount};
+use crate::outbox::{LARGE_BYTES, Loan, OutboxAccount};
 
 /// How long a large stanza may take to arrive where others need the memory.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often somebody who waits for memory looks for it.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A large stanza that has not arrived completely: thousands of connections could each send half of one
 /// and leave it at that (contract G3). The state and the timers are boxed to keep idle connections small.
 #[derive(Debug, Default)]
-pub(super) struct Unfinished(Option<Box<Large>>);
+pub(super) struct PartialStanza(Option<Box<LargeStanza>>);
 
 #[derive(Debug)]
-struct Large {
+struct LargeStanza {
     since: Instant,
     loan: Option<Loan>,
     /// Reading has stopped until there is memory.
     is_waiting: bool,
 }
 
-impl Unfinished {
+impl PartialStanza {
     /// Notes that `bytes` wait for the rest of their stanza.
     #[inline]
     pub(super) fn note(&mut self, bytes: usize) {
-        if bytes <= LARGE {
+        if bytes <= LARGE_BYTES {
             self.0 = None;
         } else if self.0.is_none() {
             let since = Instant::now();
-            self.0 = Some(Box::new(Large {
+            self.0 = Some(Box::new(LargeStanza {
                 since,
                 loan: None,
                 is_waiting: false,
@@ -40,16 +40,16 @@ impl Unfinished {
         }
     }
 
-    /// Ready when more may be read: the budget has room, or lends enough for a stanza of `longest` bytes.
-    pub(super) async fn wait_for_room(&mut self, account: &Arc<OutboxAccount>, longest: usize) {
+    /// Ready when more may be read: the budget has room, or lends enough for a stanza of `max_size` bytes.
+    pub(super) async fn wait_for_room(&mut self, account: &Arc<OutboxAccount>, max_size: usize) {
         while let Some(large) = &mut self.0
             && large.loan.is_none()
             && account.is_full()
         {
-            large.loan = account.lend_for_input(longest);
+            large.loan = account.lend_for_input(max_size);
             if large.loan.is_none() {
                 large.is_waiting = true;
-                Box::pin(sleep(LOOK_AGAIN)).await;
+                Box::pin(sleep(POLL_INTERVAL)).await;
             }
         }
         if let Some(large) = self.0.as_mut().filter(|it| it.is_waiting) {
@@ -59,25 +59,25 @@ impl Unfinished {
 
     /// Starts the time limit again if the node is what delays the stanza: it waits for memory, and more
     /// input `has_arrived`. False if the sender is too slow.
-    pub(super) fn excuse(&mut self, has_arrived: impl FnOnce() -> bool) -> bool {
+    pub(super) fn restart_timeout(&mut self, has_arrived: impl FnOnce() -> bool) -> bool {
         let waiting = self.0.as_mut().filter(|it| it.is_waiting && has_arrived());
         waiting.map(|it| it.since = Instant::now()).is_some()
     }
 
     /// When the stanza must be complete if memory is short.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.0.as_ref().map(|it| it.since + PATIENCE)
+        self.0.as_ref().map(|it| it.since + ARRIVAL_TIMEOUT)
     }
 }
 
 /// Ready when `deadline` has passed and memory is short.
-pub(super) async fn given_up(deadline: Option<Instant>, account: &OutboxAccount) {
+pub(super) async fn expired(deadline: Option<Instant>, account: &OutboxAccount) {
     let Some(deadline) = deadline else {
         return pending().await;
     };
     Box::pin(sleep_until(deadline)).await;
-    while !account.is_strained() {
-        Box::pin(sleep(LOOK_AGAIN)).await;
+    while !account.is_under_pressure() {
+        Box::pin(sleep(POLL_INTERVAL)).await;
     }
 }
 
@@ -90,24 +90,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn contract_d4_g3_only_the_senders_own_delay_counts() {
-        let account = Arc::new(OutboxAccount::new(8 * LARGE));
+        let account = Arc::new(OutboxAccount::new(8 * LARGE_BYTES));
         let mut full = Share::new(Arc::clone(&account));
-        full.set(8 * LARGE);
-        let others = account.lend_for_input(2 * LARGE);
-        let mut unfinished = Unfinished::default();
-        unfinished.note(LARGE + 1);
-        assert!(!unfinished.excuse(|| true));
+        full.set(8 * LARGE_BYTES);
+        let others = account.lend_for_input(2 * LARGE_BYTES);
+        let mut partial = PartialStanza::default();
+        partial.note(LARGE_BYTES + 1);
+        assert!(!partial.restart_timeout(|| true));
 
-        let waiting = unfinished.wait_for_room(&account, LARGE);
-        assert!(timeout(PATIENCE, waiting).await.is_err());
-        assert!(!unfinished.excuse(|| false));
-        assert!(unfinished.excuse(|| true));
-        assert_eq!(unfinished.deadline(), Some(Instant::now() + PATIENCE));
+        let waiting = partial.wait_for_room(&account, LARGE_BYTES);
+        assert!(timeout(ARRIVAL_TIMEOUT, waiting).await.is_err());
+        assert!(!partial.restart_timeout(|| false));
+        assert!(partial.restart_timeout(|| true));
+        assert_eq!(partial.deadline(), Some(Instant::now() + ARRIVAL_TIMEOUT));
 
-        sleep(PATIENCE / 2).await;
+        sleep(ARRIVAL_TIMEOUT / 2).await;
         drop(others);
-        unfinished.wait_for_room(&account, LARGE).await;
-        assert_eq!(unfinished.deadline(), Some(Instant::now() + PATIENCE));
-        assert!(!unfinished.excuse(|| true));
+        partial.wait_for_room(&account, LARGE_BYTES).await;
+        assert_eq!(partial.deadline(), Some(Instant::now() + ARRIVAL_TIMEOUT));
+        assert!(!partial.restart_timeout(|| true));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::task::yield_now;
 
-use super::{HEADER, Reader, Rewritten};
+use super::{HEADER_READ_SIZE, Reader, Rewritten};
 use crate::guard::is_turn_over;
 use crate::outbox::{Delivery, Share};
 use crate::port::ListenerMetrics;
@@ -25,23 +25,23 @@ const BATCH: usize = 256;
 /// before the replies are looked at.
 const SMALL_BATCH: usize = 16;
 /// About what the boxed futures of a blocked reader take.
-const FUTURES: usize = 4 * 1024;
+const FUTURES_SIZE: usize = 4 * 1024;
 
-impl<P: Party> Reader<P> {
+impl<H: Party> Reader<H> {
     /// Deals with the complete stanzas in the buffer, one batch of them.
     pub(super) async fn route_buffered(&mut self) -> ControlFlow<ReadEnd, Outcome> {
         let mut stanzas = std::mem::take(&mut self.stanzas);
-        let most = match self.outbox.is_strained() {
+        let max_stanzas = match self.outbox.is_under_pressure() {
             true => SMALL_BATCH,
             false => BATCH,
         };
         let progress = self
             .framer
-            .read_elements(self.buffer.as_slice(), most, &mut stanzas);
+            .read_elements(self.buffer.as_slice(), max_stanzas, &mut stanzas);
         let chunk = self.buffer.split_to(progress.consumed);
         self.outbox.meter().count_in(0, chunk.len() as u64);
         let batch = stanzas.capacity() * size_of::<Stanza>();
-        self.share.set(self.input_size() + batch + FUTURES);
+        self.share.set(self.input_size() + batch + FUTURES_SIZE);
         if !stanzas.is_empty() {
             ListenerMetrics::add(&self.metrics.stanzas_in, stanzas.len() as u64);
             // Boxed, like the other futures that an idle connection does not need.
@@ -92,7 +92,7 @@ impl<P: Party> Reader<P> {
             match checked {
                 Ok(_) => self.rewrite(chunk, stanza),
                 Err(fault) if stanza.is_hazardous() => self.reject_payload(chunk, stanza, &fault),
-                Err(fault) => self.answer(chunk, stanza, &fault),
+                Err(fault) => self.bounce(chunk, stanza, &fault),
             }
             // An answer is much more work than a stanza of four bytes.
             if is_turn_over() {
@@ -116,7 +116,7 @@ impl<P: Party> Reader<P> {
         match self.party.rule().check(&self.rewritten.bytes, &rewritten) {
             Ok(_) => self.rewritten.stanzas.push(rewritten),
             Err(fault) => {
-                self.answer(&self.rewritten.bytes, &rewritten, &fault);
+                self.bounce(&self.rewritten.bytes, &rewritten, &fault);
                 self.rewritten.bytes.truncate(start);
             }
         }
@@ -150,20 +150,20 @@ impl<P: Party> Reader<P> {
 }
 
 /// Bytes that most error replies have room in.
-const REPLY: usize = 512;
+const REPLY_CAPACITY: usize = 512;
 
-impl<P: Party> Reader<P> {
+impl<H: Party> Reader<H> {
     /// Rejects a stanza for its content or size.
     fn reject_payload(&mut self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
         let is_broadcast = stanza.kind == StanzaKind::Presence
             && matches!(&*stanza.type_in(buffer), "" | "unavailable");
-        if P::SKIPS && is_broadcast {
+        if H::SKIPS && is_broadcast {
             // A room removes an occupant that bounces presence, so any other occupant could remove the component.
             self.count_invalid(buffer, stanza, fault);
             ListenerMetrics::add(&self.metrics.faults_unanswered, 1);
             return;
         }
-        self.answer(buffer, stanza, fault);
+        self.bounce(buffer, stanza, fault);
         self.replace_response(buffer, stanza, fault.condition, &fault.text);
     }
 
@@ -200,16 +200,16 @@ impl<P: Party> Reader<P> {
     }
 
     /// Answers a faulty stanza, unless it must not be answered (contract V1 to V6).
-    fn answer(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
+    fn bounce(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
         self.count_invalid(buffer, stanza, fault);
-        let mut reply = BytesMut::with_capacity(REPLY);
+        let mut reply = BytesMut::with_capacity(REPLY_CAPACITY);
         let text = Some(&*fault.text);
         // The copy drops spare capacity, which the outbox budget does not count.
-        let answered = error_reply(buffer, stanza, fault.condition, text, &mut reply)
+        let bounced = error_reply(buffer, stanza, fault.condition, text, &mut reply)
             && self
                 .party
                 .answer(Delivery::reply(Bytes::copy_from_slice(&reply), 1));
-        let count = if answered {
+        let count = if bounced {
             &self.metrics.stanza_errors
         } else {
             &self.metrics.faults_unanswered
@@ -220,7 +220,7 @@ impl<P: Party> Reader<P> {
     /// Shows the observer which stanza ends the stream, if its addresses can be read.
     pub(super) fn note_fatal(&mut self, error: &XmlError) {
         let rest = self.buffer.as_slice();
-        let rest = rest.get(..HEADER).unwrap_or(rest);
+        let rest = rest.get(..HEADER_READ_SIZE).unwrap_or(rest);
         let head = rest
             .starts_with(b"<")
             .then(|| self.framer.without_content(rest));
@@ -240,11 +240,11 @@ impl<P: Party> Reader<P> {
         let is_stanza = !self.buffer.as_slice().starts_with(b"</");
         // Prosody and ejabberd write `<xml:x/>` in a way that no namespace permits.
         let is_bounded = matches!(error.kind, XmlErrorKind::Policy | XmlErrorKind::Namespace);
-        P::SKIPS && is_stanza && is_bounded
+        H::SKIPS && is_stanza && is_bounded
     }
 
     /// Answers the stanza at the front of the buffer, of which nothing is kept.
-    pub(super) fn begin_to_skip(&mut self, error: XmlError) -> ControlFlow<ReadEnd> {
+    pub(super) fn start_skip(&mut self, error: XmlError) -> ControlFlow<ReadEnd> {
         match self.framer.without_content(self.buffer.as_slice()) {
             Some((_, element)) if element.kind == StanzaKind::Other => {
                 return ControlFlow::Break(ReadEnd::Xml(error));

@@ -149,7 +149,7 @@ async fn a_move_loses_and_bounces_nothing() {
     peer.send(message("b.example", "b.example", 11)).await;
     assert_eq!(number(&peer.element().await), 11, "nothing bounced");
     assert_eq!(
-        switch.unanswered.load(std::sync::atomic::Ordering::Relaxed),
+        switch.unbounced.load(std::sync::atomic::Ordering::Relaxed),
         0
     );
 }
