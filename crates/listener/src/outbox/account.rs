@@ -1,3 +1,5 @@
+//! The node's memory budget for stanzas, and the shares and loans that are charged to it.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -5,26 +7,29 @@ use bytes::Bytes;
 
 /// One queue may hold an eighth of the free space, not counting the last quarter of the budget.
 const PART_DIVISOR: usize = 8;
-/// The last quarter is handed out in much smaller parts, so that it lasts for thousands of stalled connections.
+/// The last quarter is handed out in much smaller parts, so that it lasts for thousands of stalled
+/// connections.
 const SMALL_PART_DIVISOR: usize = 512;
 const MIN_PART: usize = 1024;
-/// The least data in flight, which keeps a connection with a long round trip usable.
+/// Minimum unacknowledged bytes per connection, so that a long round trip stays usable.
 const MIN_WINDOW: usize = 16 * 1024;
 /// A larger stanza or delivery needs free space or a [`Loan`].
 pub(crate) const LARGE_BYTES: usize = 64 * 1024;
 /// Loans for input and for output are each limited to an eighth of the budget.
 const LOAN_DIVISOR: usize = 8;
-/// A share reports smaller changes late, so that single stanzas touch nothing that other threads use.
+/// A share reports smaller changes late, so that single stanzas do not touch the shared counter.
 const REPORT_STEP: usize = 1024;
-/// Parts leave this much for each open connection, up to half of the budget. Otherwise the first few hundred connections
-/// to stall would take everything.
+/// Parts leave this much for each open connection, up to half of the budget. Otherwise the first
+/// few hundred connections to stall would take everything.
 const RESERVE: usize = 4 * 1024;
 
-/// The memory that a node's connections hold for stanzas, and its budget (contract G3).
+/// The memory budget for stanzas, shared by all connections of a node (contract G3).
 ///
-/// The fuller it is, the less each connection may read and queue. Stalled connections share the budget that way, and the
-/// others continue in small steps (A. K. Choudhury and E. L. Hahne, "Dynamic queue length thresholds for shared-memory
-/// packet switches", 1998). A large stanza cannot move in small steps, so it borrows beyond a full budget.
+/// Each queue and buffer reports its size through a [`Share`], and is limited to one
+/// [part](Self::part) of the budget. Parts shrink as the budget fills, so stalled connections share
+/// it and the others continue in small steps (A. K. Choudhury and E. L. Hahne, "Dynamic queue
+/// length thresholds for shared-memory packet switches", 1998). A large stanza cannot move in small
+/// steps, so it borrows beyond a full budget.
 #[derive(Debug)]
 pub struct OutboxAccount {
     max_bytes: usize,
@@ -42,7 +47,7 @@ pub struct OpenConnection(Arc<OutboxAccount>);
 #[derive(Debug)]
 pub struct Share {
     account: Arc<OutboxAccount>,
-    /// What the account knows of.
+    /// The size last reported to the account.
     counted: usize,
 }
 
@@ -54,7 +59,7 @@ pub(crate) struct Loan {
     bytes: usize,
 }
 
-/// Separate limits let the stanzas that were read on a loan be delivered.
+/// Input and output have separate limits, so that stanzas read on a loan can be delivered.
 #[derive(Debug, Clone, Copy)]
 enum LoanKind {
     Input,
@@ -73,8 +78,8 @@ impl OutboxAccount {
     /// The default budget: 256 MiB.
     pub const DEFAULT_BYTES: usize = 256 * 1024 * 1024;
 
-    /// For outboxes that may hold `max_bytes` bytes together: so much from senders of their own node and
-    /// in replies, and as much again from other nodes, which hear later that they should hold back.
+    /// Creates a budget of `max_bytes` for local senders and replies. Backpressure reaches other
+    /// nodes later, so their stanzas may raise the total to twice that.
     #[must_use]
     pub const fn new(max_bytes: usize) -> Self {
         Self {
@@ -85,7 +90,8 @@ impl OutboxAccount {
         }
     }
 
-    /// The bytes of all shares, exact to 1 KiB each. Queued stanzas include what their bounces would add.
+    /// The sum of all shares, each exact to 1 KiB. Queued stanzas include the overhead of their
+    /// possible bounces.
     #[must_use]
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
@@ -115,7 +121,7 @@ impl OutboxAccount {
         self.held() > self.max_bytes / 2
     }
 
-    /// What one queue may hold now, and one read may bring.
+    /// The current byte limit for one queue, and for one read.
     #[must_use]
     pub fn part(&self) -> usize {
         let reserved = (self.connections() * RESERVE).min(self.max_bytes / 2);
@@ -124,12 +130,12 @@ impl OutboxAccount {
         small.max(free.saturating_sub(self.max_bytes / 4) / PART_DIVISOR)
     }
 
-    /// What one connection may have written without an acknowledgement.
+    /// The current limit on one connection's unacknowledged bytes.
     pub(crate) fn window(&self) -> usize {
         self.part().max(MIN_WINDOW)
     }
 
-    /// What one outbox takes from other nodes without a loan.
+    /// The bytes that one outbox accepts from other nodes without a loan.
     pub(super) fn part_for_peers(&self) -> usize {
         let free = self.max_bytes.saturating_mul(2).saturating_sub(self.held());
         (free / PART_DIVISOR).max(MIN_WINDOW)
@@ -155,7 +161,8 @@ impl OutboxAccount {
         self.is_below_limit(LoanKind::Output)
     }
 
-    /// Counts `bytes` as a loan until they are freed. Above the limit, a full node reads no further large stanzas.
+    /// Counts `bytes` as a loan until they are freed. Above the limit, a full node reads no further
+    /// large stanzas.
     #[must_use]
     pub fn lend(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         let _loan = self.loan(LoanKind::Output, bytes.len());
@@ -207,13 +214,13 @@ impl Share {
         }
     }
 
-    /// The account that it counts in.
+    /// The account that this share is charged to.
     #[must_use]
     pub const fn account(&self) -> &Arc<OutboxAccount> {
         &self.account
     }
 
-    /// Sets its size.
+    /// Sets the size of the share.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
         let held = &self.account.held;

@@ -3,7 +3,7 @@ use crate::xmpp::{StreamCondition, StreamError};
 /// Why an outbox was closed, which ends its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseReason {
-    /// An operator has asked for it.
+    /// An operator requested the disconnect.
     Disconnected,
     /// The connection ended by itself: the component left, broke the stream or was lost.
     Ended,
@@ -11,12 +11,12 @@ pub enum CloseReason {
     Replaced,
     /// The secret, certificate or listener that the connection relied on is gone (contract A4).
     Reset,
-    /// The node shuts down (contract S12).
+    /// The node is shutting down (contract S12).
     SystemShutdown,
 }
 
 impl CloseReason {
-    /// What the component is told, if anything but `</stream:stream>`.
+    /// The stream error to send before `</stream:stream>`, if any.
     pub(crate) fn stream_error(self) -> Option<StreamError> {
         let (condition, text) = match self {
             Self::Disconnected => (

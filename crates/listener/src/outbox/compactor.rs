@@ -1,20 +1,23 @@
+//! Copies queued slices, so that they do not keep whole read buffers allocated.
+
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Longer runs of bytes are left where they are.
+/// Slices of this size or more are not compacted.
 pub(super) const COPIED_BELOW: usize = 4 * 1024;
-/// Shorter slices leave too much of a 64 KiB read buffer unused to wait for a stalled receiver.
+/// A shorter slice would waste too much of a 64 KiB read buffer while its receiver is stalled.
 const UNSHARE_BELOW: usize = 56 * 1024;
-/// What copies are allocated in.
+/// The size of the allocations that hold the copies.
 const CHUNK: usize = 16 * 1024;
 
-/// Copies small runs of bytes together. A small slice keeps the whole buffer alive that it was read
-/// into: where many of them wait, memory is in proportion to their bytes only if they are copied.
+/// Packs small slices into shared chunks. A slice keeps its whole read buffer allocated, so a
+/// queue's memory is proportional to its bytes only if small slices are copied.
 #[derive(Debug, Default)]
 pub struct Compactor {
     chunk: BytesMut,
 }
 
-/// Gives a short slice an allocation of its own size. Even a buffer that is not shared can have spare capacity.
+/// Gives a short slice an allocation of its own size. Even a buffer that is not shared can have
+/// spare capacity.
 pub(super) fn unshare(bytes: &mut Bytes) {
     if bytes.len() < UNSHARE_BELOW {
         *bytes = Bytes::copy_from_slice(bytes);
@@ -22,7 +25,7 @@ pub(super) fn unshare(bytes: &mut Bytes) {
 }
 
 impl Compactor {
-    /// The same bytes; a copy if there are few of them.
+    /// Returns a packed copy of `bytes` if they are short, and `bytes` otherwise.
     #[must_use]
     pub fn compact(&mut self, bytes: Bytes) -> Bytes {
         if bytes.len() >= COPIED_BELOW {
@@ -35,7 +38,7 @@ impl Compactor {
         self.chunk.split().freeze()
     }
 
-    /// Gives back the memory that no copy uses.
+    /// Releases the unused rest of the current chunk.
     pub fn shrink(&mut self) {
         self.chunk = BytesMut::new();
     }

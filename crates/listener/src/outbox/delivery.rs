@@ -1,6 +1,5 @@
-//! Constructing, splitting and timing deliveries.
-//!
-//! Splits a delivery into parts, so that other output can go between its stanzas.
+//! Constructing and splitting deliveries. A split lets other output, such as a ping, go between
+//! their stanzas.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,15 +17,15 @@ use crate::settings::OutboxLimits;
 use crate::xmpp::xml::{Framer, Limits};
 
 impl Origin {
-    /// More than a run has stanzas.
+    /// The gap between the numbers of consecutive runs. It exceeds the stanza count of any run.
     pub const STEP: u64 = 1 << 20;
 }
 
-/// How often to look whether all that a connection has sent has its outcome.
+/// How often [`Sender::until_answered`] checks for outstanding deliveries.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Sender {
-    /// One that has sent nothing yet.
+    /// Creates the sender for the connection that `outbox` writes to.
     #[must_use]
     pub fn new(outbox: Arc<Outbox>) -> Arc<Self> {
         Arc::new(Self {
@@ -36,7 +35,8 @@ impl Sender {
         })
     }
 
-    /// A server, which speaks for many: replies to them find their way as other stanzas do.
+    /// Creates the sender for a server, which sends for many addresses. Its outbox is closed, so
+    /// replies are routed by address.
     #[must_use]
     pub fn server(meter: Arc<Meter>, is_outside: bool) -> Arc<Self> {
         let outbox = Outbox::new(OutboxLimits::default());
@@ -48,8 +48,8 @@ impl Sender {
         })
     }
 
-    /// Waits until everything that it has sent has been written or answered. There must be no other copy of this
-    /// handle than the caller's and those in deliveries.
+    /// Waits until every delivery of this sender is written or bounced. Only the caller and those
+    /// deliveries may hold this `Arc`.
     pub async fn until_answered(self: &Arc<Self>) {
         while Arc::strong_count(self) > 1 {
             sleep(POLL_INTERVAL).await;
@@ -58,7 +58,7 @@ impl Sender {
 }
 
 impl Delivery {
-    /// Replies, `count` of them: they come from no component.
+    /// Creates a delivery of `count` replies, which has no origin and no receipt.
     #[must_use]
     pub fn reply(bytes: Bytes, count: u32) -> Self {
         Self {
@@ -70,7 +70,7 @@ impl Delivery {
         }
     }
 
-    /// What it amounts to while it waits.
+    /// The delivery's contribution to a queue's backlog.
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         Backlog {
@@ -80,14 +80,14 @@ impl Delivery {
         }
     }
 
-    /// Whether these are replies, which come from no component and are never answered.
+    /// Whether these are replies, which come from no component and never bounce.
     #[must_use]
     pub fn is_reply(&self) -> bool {
         self.origin.is_none() && self.receipt.is_none()
     }
 
-    /// Tells the observers of their senders how long `written` have taken. Neighbours that were read
-    /// together cost one call.
+    /// Reports the latency of `written` to the observers of their senders, with one call for
+    /// adjacent deliveries that were read together.
     pub fn note_delivered<'a>(written: impl Iterator<Item = &'a Self>) {
         let mut written = written
             .filter_map(|it| Some((it.origin.as_ref()?, it)))
@@ -107,7 +107,8 @@ impl Delivery {
         }
     }
 
-    /// Takes `portions`, ascending, out of it. They have the same origin, and no receipt.
+    /// Removes `portions`, which must be in ascending order. The result has the same origin and no
+    /// receipt.
     #[must_use]
     pub fn take_out(&mut self, portions: &[Portion]) -> Self {
         let (mut taken, mut rest) = (BytesMut::new(), BytesMut::new());
@@ -134,7 +135,7 @@ impl Delivery {
         }
     }
 
-    /// Takes the stanzas out of it that have more than `max_bytes` bytes, if there are any.
+    /// Removes and returns the stanzas longer than `max_bytes`, if any.
     #[must_use]
     pub fn take_longer(&mut self, max_bytes: usize) -> Option<Self> {
         if self.bytes.len() <= max_bytes {
@@ -160,8 +161,8 @@ impl Delivery {
         (!portions.is_empty()).then(|| self.take_out(&portions))
     }
 
-    /// Takes the first stanzas out of it, `size` in all. What remains is later than they are. For deliveries
-    /// without a receipt.
+    /// Splits off the first stanzas, which measure `size`. The rest gets a later origin number. The
+    /// result has no receipt.
     #[must_use]
     pub fn take_first(&mut self, size: Progress) -> Self {
         let first = Self {
@@ -178,8 +179,8 @@ impl Delivery {
         first
     }
 
-    /// Drops what was not accepted: its consignor learns of that in another way than by the
-    /// receipt.
+    /// Drops a rejected delivery without using its receipt. The caller must inform the sending
+    /// node.
     pub fn refuse(self) {
         if let Some(receipt) = self.receipt {
             receipt.withhold();
@@ -213,8 +214,9 @@ impl Delivery {
             .collect()
     }
 
-    /// One part for each of `sizes`, and a last one with the rest, which must not be empty. The receipts of the parts
-    /// settle the original receipt together, and must be used in order.
+    /// Splits into one part for each of `sizes`, and a last one with the rest, which must not be
+    /// empty. The receipts of the parts settle the original receipt together, and must be used in
+    /// order.
     pub(crate) fn split(mut self, sizes: &[Progress]) -> Vec<Self> {
         if sizes.is_empty() {
             return vec![self];
@@ -235,7 +237,7 @@ impl Delivery {
 /// Turns the outcomes of the parts into the outcome of the whole delivery.
 struct SplitReceipt {
     sink: Option<Arc<dyn Consignor>>,
-    /// Of each part except the last.
+    /// The size of each part except the last.
     sizes: Box<[Progress]>,
     state: Mutex<State>,
 }
@@ -367,7 +369,7 @@ mod tests {
         Progress { stanzas, bytes }
     }
 
-    /// What the sending node hears when `settle` gets the receipts of three parts of two stanzas.
+    /// The calls that the sink gets when `settle` uses the receipts of three parts of two stanzas.
     fn sink_calls(settle: impl FnOnce([Receipt; 3])) -> String {
         let calls = Arc::new(Calls::default());
         let delivery = Delivery {

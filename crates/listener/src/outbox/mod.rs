@@ -1,9 +1,19 @@
-//! What waits to be written to a component.
+//! Holds each stanza from its routing until the receiver acknowledges it, within a memory budget.
 //!
-//! - `queue`: the [`Outbox`] and its entries; `delivery`, `split`: split entries
-//! - `receipt`: tells who sent a delivery from afar what became of it
-//! - `ledger`: what its writer has taken, until the peer acknowledges it
-//! - `account`: what all connections of a node may hold together
+//! | What | Owner | File |
+//! |---|---|---|
+//! | a stanza that waits for the writer | [`Outbox`], one per connection | `queue/` |
+//! | an unacknowledged stanza | [`Ledger`], held by the writer | `ledger/` |
+//! | a stanza that TCP has acknowledged, until a ping confirms it | [`Unconfirmed`] | `ledger/` |
+//! | the duty to report to the sending node | [`Receipt`] | `receipt.rs` |
+//! | the memory budget | [`OutboxAccount`], one per node | `account.rs` |
+//!
+//! Does no I/O: `wire` writes the stanzas and supplies the acknowledgements. Calls `meter`,
+//! `settings` and `xmpp`. Start at [`Outbox`] below.
+//!
+//! [`Outbox`], [`Delivery`], [`Origin`] and [`Sender`] are defined together here because they are
+//! mutually recursive: a delivery refers to its sender's outbox, which receives its bounces. Their
+//! operations are in `queue/` and `delivery.rs`.
 
 mod account;
 mod close_reason;
@@ -34,22 +44,25 @@ pub use queue::PushError;
 pub(crate) use queue::Sink;
 pub use receipt::{Consignor, Portion, Progress, Receipt};
 
-/// The bounded queue between everybody who sends to one component and its one writer.
+/// The bounded queue between all senders to one connection and its single writer.
 ///
-/// Every stanza that was accepted is in exactly one place (contract D1): in the queue, in the
-/// batch of the writer, written, or in what [`Self::finish`] gave back.
+/// Every accepted stanza is in exactly one place (contract D1): queued here, taken by the writer,
+/// or returned by [`Self::finish`].
 ///
-/// Three ways lead in, with three bounds (contract D4): [`Self::push`] for senders of this node,
-/// who wait when it is full; [`Self::push_from_peer`] for stanzas that already crossed a link,
-/// which get some room beyond; [`Self::push_reply`] for error replies, which always fit. The bounds
-/// are lower while the outboxes of the node hold much together: see [`OutboxAccount`].
+/// Each kind of sender has its own bound (contract D4):
+///
+/// - [`Self::push`] is for local senders, which wait at the soft limit.
+/// - [`Self::push_from_peer`] is for stanzas that have crossed a link, up to the hard limit.
+/// - [`Self::push_reply`] is for error replies, which always fit.
+///
+/// The bounds shrink as the node's memory budget fills: see [`OutboxAccount`].
 pub struct Outbox {
     limits: OutboxLimits,
     account: Arc<OutboxAccount>,
-    /// The configuration of its component's listener; none in tests.
+    /// The configuration of the listener that accepted the connection, if any.
     listener: Option<Arc<LiveConfig>>,
     state: Mutex<OutboxState>,
-    /// Mirrors the state's condition, written under its lock, so that asking takes no lock.
+    /// Written under the `state` lock, and read without it.
     congested: AtomicBool,
     room: Notify,
     closed: Notify,
@@ -69,13 +82,13 @@ struct OutboxState {
     bytes: usize,
     /// The part of `bytes` that is replies.
     replies: usize,
-    /// What `queue` counts with in the account.
+    /// The bytes that `queue` is charged in the account.
     cost: usize,
-    /// What the writer took last counts with: it is written when the writer comes again.
+    /// The charge for the writer's latest batch. The batch is written when the writer polls again.
     taken: usize,
-    /// The bytes of the replies in that.
+    /// The reply bytes in that batch.
     taken_replies: usize,
-    /// What the writer still had of that when the socket last took no more.
+    /// The unwritten rest of that batch when the socket was last full.
     stalled: Backlog,
     /// False before the writer starts and while the socket is full.
     is_draining: bool,
@@ -84,54 +97,55 @@ struct OutboxState {
     share: Share,
     closed: Option<CloseReason>,
     reset_text: Option<&'static str>,
-    /// The writer, if it waits for something to write.
+    /// Set while the writer waits for deliveries.
     writer: Option<Waker>,
     compactor: Compactor,
 }
 
-/// Whole stanzas on their way to one component: a run that came from one connection.
+/// A run of whole stanzas from one connection to one destination.
 pub struct Delivery {
-    /// The stanzas, adjacent, self-contained (contract X5), ready to be written.
+    /// The adjacent, self-contained stanzas (contract X5), ready to be written.
     pub bytes: Bytes,
     /// How many stanzas `bytes` holds.
     pub count: u32,
     /// The connection that sent them, if it is on this node.
     pub origin: Option<Origin>,
-    /// For what came from another node: tells it what became of the stanzas.
+    /// Reports the outcome to the sending node, if the stanzas came from another one.
     pub receipt: Option<Receipt>,
-    /// When the stanzas came to this node, or were made here.
+    /// When the stanzas arrived at this node, or were created here.
     pub since: Timestamp,
 }
 
-/// Where a run of stanzas came from.
+/// The local source of a delivery, and its position in that source's order.
 #[derive(Clone)]
 pub struct Origin {
-    /// The connection that sent it.
+    /// The connection that sent the delivery.
     pub sender: Arc<Sender>,
-    /// Counts the runs that the connection has sent, in steps of [`Self::STEP`]: a larger number is later. Those
-    /// between are for the parts of a run that is split.
+    /// The sequence number of the run within its connection. Runs are [`Self::STEP`] apart, which
+    /// leaves numbers for the parts of a split run.
     pub number: u64,
 }
 
-/// A connection of this node as one that sends. It is held by each delivery from it that has no outcome yet.
+/// The sending side of a local connection. Each of its deliveries holds a reference until it has an
+/// outcome.
 #[derive(Debug)]
 pub struct Sender {
-    /// Error replies go there. Closed: they are routed as other stanzas are, by their address.
+    /// Receives error replies. If it is closed, they are routed by address.
     pub outbox: Arc<Outbox>,
-    /// What becomes of its stanzas is counted there.
+    /// Counts the outcomes of the sender's stanzas.
     pub meter: Arc<Meter>,
     /// The sender is a remote server (contract F2).
     pub is_outside: bool,
 }
 
 impl Outbox {
-    /// An empty, open outbox that everybody may send to.
+    /// Creates an empty outbox with no access rule and a memory budget of its own.
     #[must_use]
     pub fn new(limits: OutboxLimits) -> Self {
         Self::within(limits, Arc::default())
     }
 
-    /// The same, within what the outboxes of `account` may hold together.
+    /// Like [`Self::new`], but charged to `account`.
     #[must_use]
     pub fn within(limits: OutboxLimits, account: Arc<OutboxAccount>) -> Self {
         Self {
@@ -165,7 +179,7 @@ impl Outbox {
         }
     }
 
-    /// The outbox of a component, or a server, that is connected to the listener with this configuration.
+    /// Creates the outbox of a component or server that has connected to `listener`.
     #[must_use]
     pub fn of_listener(listener: Arc<LiveConfig>, account: Arc<OutboxAccount>) -> Self {
         let limits = listener.load().outbox;
@@ -177,8 +191,8 @@ impl Outbox {
         }
     }
 
-    /// The rule in force about who may send to the component (contract L2); `None`: everybody.
-    /// Whoever pushes asks it first: the outbox itself does not look into what it is given.
+    /// The current rule on who may send to the component (contract L2), or `None` if all may.
+    /// Callers must apply it before they push, because the outbox does not inspect stanzas.
     #[must_use]
     pub fn access(&self) -> Option<Arc<AccessRule>> {
         let config = self.listener.as_ref()?.load();
@@ -191,7 +205,7 @@ impl Outbox {
         self.is_strict
     }
 
-    /// Whether its component may be reached by servers of elsewhere, and reach them (contract F2).
+    /// Whether the component may exchange stanzas with remote servers (contract F2).
     #[must_use]
     pub fn is_federated(&self) -> bool {
         self.listener
@@ -212,19 +226,18 @@ impl Outbox {
         listener.map(|it| it.instance_options()).unwrap_or_default()
     }
 
-    /// What it is counted in.
     pub(crate) fn account(&self) -> &Arc<OutboxAccount> {
         &self.account
     }
 
-    /// What its connection has carried.
+    /// The connection's traffic counters.
     #[must_use]
     pub fn meter(&self) -> &Arc<Meter> {
         &self.meter
     }
 
-    /// Whether the component's host has owed a TCP acknowledgement for more than about a second. A component that only
-    /// reads slowly, or that is not written to, is not silent.
+    /// Whether the component's host has owed a TCP acknowledgement for more than about a second. A
+    /// component that only reads slowly, or that is not written to, is not silent.
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.silent.load(Ordering::Relaxed)

@@ -1,42 +1,46 @@
+//! Receipts, which report the outcome of a delivery to the node that sent it.
+
 use std::fmt;
 use std::sync::Arc;
 
 /// How much of a delivery has reached its component, in whole stanzas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// How many stanzas.
+    /// The number of stanzas.
     pub stanzas: u32,
-    /// Their bytes.
+    /// Their total length.
     pub bytes: usize,
 }
 
-/// Some adjacent stanzas of a delivery.
+/// A range of adjacent stanzas in a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Portion {
-    /// What lies before them.
+    /// The byte offset of the first stanza.
     pub offset: usize,
-    /// How many they are, and their bytes.
+    /// The number and total length of the stanzas.
     pub size: Progress,
 }
 
-/// Who sent deliveries here from afar, keeps them until they are written, and answers for those
-/// that are not (contract D1). Implemented by the node.
+/// Receives the outcomes of deliveries from another node. That node keeps them until they are
+/// written, and is responsible for those that are not (contract D1). Implemented by the node.
 ///
-/// Each delivery has a number, and ends with exactly one call of [`Self::written`] or
-/// [`Self::lost`] for it.
+/// Each delivery has a number, and ends with exactly one call of [`Self::written`], [`Self::lost`]
+/// or [`Self::unacknowledged`].
 pub trait Consignor: Send + Sync + 'static {
-    /// Whether its deliveries may still be written. Once this is false the consignor may have
-    /// answered them. Asked before every write.
+    /// Whether the deliveries may still be written. Once this is false, the sending node may have
+    /// bounced them. Checked before every write.
     fn may_write(&self) -> bool;
 
-    /// The component has acknowledged the delivery, or this node has become responsible for bouncing it.
+    /// The component has acknowledged the delivery, or this node has become responsible for
+    /// bouncing it.
     fn written(&self, number: u64);
 
-    /// Like [`Self::written`], for the first part of the delivery. The rest waits, or is about to be lost.
+    /// Like [`Self::written`], for the first part of the delivery. The rest waits, or is about to
+    /// be lost.
     fn partly_written(&self, number: u64, progress: Progress);
 
-    /// These stanzas of the delivery will not be written, since an access rule denies them: the consignor answers
-    /// them. What becomes of the others is said later, and counted without them.
+    /// An access rule denies these stanzas of the delivery, so the sending node bounces them. Later
+    /// reports on the delivery do not count them.
     fn denied(&self, number: u64, stanzas: &[Portion]);
 
     /// Like [`Self::denied`], for stanzas that a `strict` listener filters.
@@ -44,18 +48,18 @@ pub trait Consignor: Send + Sync + 'static {
         self.denied(number, stanzas);
     }
 
-    /// Nothing more of the delivery will be written. True if the consignor answers for the rest of
-    /// it, false if that is left to this node.
+    /// No more of the delivery will be written. Returns true if the sending node is responsible for
+    /// the rest, and false if this node must bounce it.
     fn lost(&self, number: u64) -> bool;
 
-    /// Like [`Self::lost`], but the rest may have arrived, so the consignor must not send it again.
+    /// Like [`Self::lost`], but the rest may have arrived, so it must not be sent again.
     fn unacknowledged(&self, number: u64) {
         self.lost(number);
     }
 }
 
-/// Tells a [`Consignor`] what became of one delivery. Dropped unused, as by a task that panicked, it
-/// says that the delivery was lost.
+/// Reports the outcome of one delivery to a [`Consignor`]. If it is dropped unused, for example in
+/// a panic, it reports the delivery as lost.
 pub struct Receipt {
     /// `None` once it has been used.
     sink: Option<Arc<dyn Consignor>>,
@@ -74,14 +78,15 @@ impl Receipt {
         }
     }
 
-    /// The delivery was written.
+    /// Reports that the delivery was written.
     pub fn written(mut self) {
         if let Some(sink) = self.sink.take() {
             sink.written(self.number);
         }
     }
 
-    /// The delivery will not be written, or not to its end. True if the consignor answers for it.
+    /// Reports that the rest of the delivery will not be written. Returns true if the sending node
+    /// is responsible for it.
     #[must_use]
     pub fn lost(mut self) -> bool {
         let sink = self.sink.take();
@@ -95,33 +100,33 @@ impl Receipt {
         }
     }
 
-    /// The delivery was refused, which the consignor learns in another way.
+    /// Reports nothing. The caller informs the sending node that the delivery was rejected.
     pub(crate) fn withhold(mut self) {
         self.sink = None;
     }
 
-    /// These stanzas of the delivery were denied, and are no longer in it.
+    /// Reports that an access rule removed these stanzas from the delivery.
     pub fn denied(&self, stanzas: &[Portion]) {
         if let Some(sink) = &self.sink {
             sink.denied(self.number, stanzas);
         }
     }
 
-    /// A `strict` listener filtered these stanzas out of the delivery.
+    /// Reports that a `strict` listener filtered these stanzas out of the delivery.
     pub fn filtered(&self, stanzas: &[Portion]) {
         if let Some(sink) = &self.sink {
             sink.filtered(self.number, stanzas);
         }
     }
 
-    /// So much of the delivery was written.
+    /// Reports how much of the delivery was written.
     pub fn partly_written(&self, progress: Progress) {
         if let Some(sink) = &self.sink {
             sink.partly_written(self.number, progress);
         }
     }
 
-    /// Who is told; `None` once it has been.
+    /// The sink that gets the reports, or `None` once the receipt is used.
     #[must_use]
     pub fn consignor(&self) -> Option<&Arc<dyn Consignor>> {
         self.sink.as_ref()

@@ -1,3 +1,5 @@
+//! Server dialback (XEP-0220): its keys, claims, verdicts and elements.
+
 use std::fmt;
 
 use bytes::{BufMut, BytesMut};
@@ -8,60 +10,61 @@ use subtle::ConstantTimeEq;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Domain, StanzaCondition};
 
-/// A key by which a server claims to speak for a domain, and what it was made for.
+/// A server's claim to a domain: a dialback key, and the values that it was generated from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// The domain that is claimed (XEP-0220: originating).
+    /// The claimed domain (XEP-0220: originating).
     pub from: Domain,
-    /// The domain to which it wants to write (receiving).
+    /// The domain that the server wants to send to (XEP-0220: receiving).
     pub to: Domain,
-    /// The id of the stream on which it does.
+    /// The id of the stream that carries the claim.
     pub id: String,
-    /// The key.
+    /// The dialback key.
     pub key: String,
 }
 
-/// What is said about a claim.
+/// The result of verifying a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is right.
+    /// The claim is valid.
     Valid,
-    /// It is wrong.
+    /// The claim is invalid.
     Invalid,
-    /// It cannot be said, or does not matter.
+    /// The claim could not be verified, or was refused for another reason.
     Error(StanzaCondition),
 }
 
-/// What keys are made with (XEP-0185). `Debug` does not show it.
+/// The secret from which dialback keys are generated (XEP-0185). `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DialbackSecret(String);
 
 impl DialbackSecret {
-    /// Of at least 128 bits that nobody can guess.
+    /// Hashes `secret`, which must have at least 128 unpredictable bits.
     #[must_use]
     pub fn new(secret: &[u8]) -> Self {
         Self(hex::encode(Sha256::digest(secret)))
     }
 
-    /// The secret itself, for a digest alone.
+    /// The secret value, only for use in a digest.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// The key that proves to `to` on its stream `id` that `from` is ours.
+    /// Generates the key that authenticates our domain `from` to `to` on the stream `id`.
     #[must_use]
     pub fn key(&self, from: &Domain, to: &Domain, id: &str) -> String {
         let Ok(mut key) = Hmac::<Sha256>::new_from_slice(self.0.as_bytes()) else {
-            // It takes keys of any length.
+            // Unreachable: HMAC accepts keys of any length.
             return String::new();
         };
-        // Spaces, which no domain has, keep the names apart: else one domain could speak for another (CVE-2016-0756).
+        // No domain contains a space, so the input is unambiguous. Otherwise one domain could
+        // impersonate another (CVE-2016-0756).
         key.update(format!("{to} {from} {id}").as_bytes());
         hex::encode(key.finalize().into_bytes())
     }
 
-    /// Whether the key of `claim` is made with this secret.
+    /// Whether this secret generated the key of `claim`.
     #[must_use]
     pub fn has_made(&self, claim: &Claim) -> bool {
         let key = self.key(&claim.from, &claim.to, &claim.id);
@@ -75,12 +78,12 @@ impl fmt::Debug for DialbackSecret {
     }
 }
 
-/// The elements of dialback.
+/// The two dialback elements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DialbackElement {
-    /// A claim, or the answer to it.
+    /// A claim or its verdict, between the originating and the receiving server.
     Result,
-    /// The same between the one who judges a claim and the server of its domain.
+    /// A claim or its verdict, between the receiving and the authoritative server.
     Verify,
 }
 
@@ -92,7 +95,7 @@ impl DialbackElement {
         }
     }
 
-    /// Appends `claim`, as its own side says it, or as who judges it asks.
+    /// Appends the request for `claim`.
     pub(super) fn write_claim(self, claim: &Claim, out: &mut BytesMut) {
         let (from, to) = match self {
             Self::Result => (&claim.from, &claim.to),
@@ -104,7 +107,7 @@ impl DialbackElement {
         self.end(out);
     }
 
-    /// Appends what is answered.
+    /// Appends the response to `claim`.
     pub(super) fn write_verdict(self, claim: &Claim, verdict: Verdict, out: &mut BytesMut) {
         let (from, to) = match self {
             Self::Result => (&claim.to, &claim.from),
@@ -143,10 +146,11 @@ impl DialbackElement {
     }
 }
 
-/// How a domain was proven on a stream between servers.
+/// How a domain was authenticated on a server-to-server stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
-    /// By its certificate: in TLS, with SASL EXTERNAL or dialback on top of it (XEP-0178, XEP-0344).
+    /// By its certificate: in TLS, with SASL EXTERNAL or dialback on top of it (XEP-0178,
+    /// XEP-0344).
     Certificate,
     /// By dialback: the server that DNS names for the domain has confirmed a key (XEP-0220).
     Dialback,
@@ -186,7 +190,7 @@ mod tests {
         assert!(!DialbackSecret::new(b"another").has_made(&claim));
     }
 
-    /// CVE-2016-0756: `bber.example` must not speak for `jabber.example`.
+    /// CVE-2016-0756: `bber.example` must not be able to impersonate `jabber.example`.
     #[test]
     fn contract_f3_a_key_for_one_pair_of_names_is_good_for_no_other() {
         let secret = DialbackSecret::new(b"secret");

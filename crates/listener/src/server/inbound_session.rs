@@ -1,3 +1,5 @@
+//! The authentication state of an incoming connection, which the node can inspect.
+
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,14 +13,14 @@ use super::dialback::Proof;
 use crate::outbox::Outbox;
 use crate::xmpp::Domain;
 
-/// Claims that are looked into at the same time, for one connection...
+/// The most claims that one connection may have under verification.
 const MAX_PENDING: usize = 16;
-/// ...that has proven none yet.
+/// The same limit before any domain is authenticated.
 const MAX_PENDING_UNAUTHENTICATED: usize = 4;
-/// Domains that one connection may prove.
+/// The most domains that one connection may authenticate.
 const MAX_DOMAINS: usize = 256;
 
-/// A server that has connected, and the domains for which it speaks.
+/// An incoming connection from a remote server, and the domains that it has authenticated.
 #[derive(Debug)]
 pub struct Visit {
     peer: SocketAddr,
@@ -29,15 +31,14 @@ pub struct Visit {
     first: Notify,
     revocation: CancellationToken,
     pending: AtomicUsize,
-    /// It has shown lately that it is a server.
+    /// The peer has recently had a valid key verified, which shows that it is a server.
     was_active: AtomicBool,
 }
 
-/// A claim that is being looked into.
+/// Counts one claim as under verification until it is dropped.
 pub(super) struct PendingClaim(Arc<Visit>);
 
 impl Visit {
-    /// Of a server at `peer`, which has proven nothing.
     pub(super) fn new(peer: SocketAddr, outbox: Arc<Outbox>) -> Self {
         Self {
             peer,
@@ -52,12 +53,12 @@ impl Visit {
         }
     }
 
-    /// Where it comes from.
+    /// The remote server's address.
     pub const fn peer(&self) -> SocketAddr {
         self.peer
     }
 
-    /// What is written to it, which is no stanzas, and the meter of its connection.
+    /// The connection's outbox, which holds its meter. It carries no stanzas.
     pub const fn outbox(&self) -> &Arc<Outbox> {
         &self.outbox
     }
@@ -67,17 +68,17 @@ impl Visit {
         self.local.get()
     }
 
-    /// When its stream began.
+    /// When the stream began.
     pub const fn since(&self) -> Instant {
         self.since
     }
 
-    /// The domains that it has proven, in this order, and how.
+    /// The authenticated domains in order, each with its proof.
     pub fn proven(&self) -> Vec<(Domain, Proof)> {
         self.proven.lock().clone()
     }
 
-    /// Nothing if too many are pending.
+    /// Starts the verification of a claim. `None` if a limit is reached.
     pub(super) fn begin_claim(self: &Arc<Self>) -> Option<PendingClaim> {
         let pending = PendingClaim(Arc::clone(self));
         let before = self.pending.fetch_add(1, Ordering::Relaxed);
@@ -88,19 +89,19 @@ impl Visit {
         has_room.then_some(pending)
     }
 
-    /// Ends the stream if it speaks for a domain that is not let in any more.
+    /// Ends the stream if `admits` rejects one of its authenticated domains.
     pub fn check(&self, admits: impl Fn(&Domain) -> bool) {
         if !self.proven.lock().iter().all(|(domain, _)| admits(domain)) {
             self.revocation.cancel();
         }
     }
 
-    /// Ready when it has to end for that.
+    /// Waits until [`Self::check`] has rejected a domain.
     pub(super) async fn revoked(&self) {
         self.revocation.cancelled().await;
     }
 
-    /// `domain` is proven from here on. True: it is the first.
+    /// Marks `domain` as authenticated. True if it is the only one.
     pub(super) fn add(&self, domain: Domain, proof: Proof) -> bool {
         let mut proven = self.proven.lock();
         if !proven.iter().any(|(known, _)| *known == domain) {
@@ -120,24 +121,24 @@ impl Visit {
         self.proven.lock().is_empty()
     }
 
-    /// The first domain that it has proven, by which the connection is known.
+    /// The first authenticated domain, which identifies the connection.
     pub fn name(&self) -> Option<Domain> {
         self.proven.lock().first().map(|(domain, _)| domain.clone())
     }
 
-    /// Waits for the first.
+    /// Waits until a domain is authenticated.
     pub(super) async fn authenticated(&self) {
         while self.is_empty() {
             self.first.notified().await;
         }
     }
 
-    /// It has asked what only a server asks.
+    /// Records a successful `db:verify`, which only a real server can send.
     pub(super) fn note_activity(&self) {
         self.was_active.store(true, Ordering::Relaxed);
     }
 
-    /// Whether something is under way, or was since the last call.
+    /// Whether a claim is pending, or there was activity since the last call.
     pub(super) fn is_busy(&self) -> bool {
         self.pending.load(Ordering::Relaxed) > 0 || self.was_active.swap(false, Ordering::Relaxed)
     }

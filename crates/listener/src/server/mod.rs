@@ -1,10 +1,9 @@
-//! Streams between servers (RFC 6120, XEP-0220), in both directions.
+//! Server-to-server streams (RFC 6120, XEP-0220), in both directions.
 //!
-//! - `incoming`: servers connect, prove domains and write to ours; `outgoing`: ours are proven to others, and what is
-//!   for these is written
-//! - `dialback`: keys that prove a domain, and what is said about them; `words`: what else servers say; `proof`: how a domain is proven; `inbound`: which ones a
-//!   server that has connected has proven
-//! - `server_router`: what the program does for both
+//! Owns their negotiation and the authentication of domains, by certificate or dialback. Calls
+//! `wire`, `outbox`, `port`, `tls`, `guard`, `meter`, `settings` and `xmpp`, and reaches the node
+//! through [`ServerRouter`]. Start at `Listener::serve_servers` in `incoming/mod.rs` for streams
+//! that remote servers open, and at [`Dial`] in `outgoing/mod.rs` for those that this node opens.
 
 mod dialback;
 mod inbound_session;
@@ -28,35 +27,38 @@ pub use outgoing::{
     Dial, Established, Offers, Outgoing, Pace, Purpose, Step, StreamEnd, ask, dial,
 };
 
-/// What servers that connect are answered by. Implemented by the node.
+/// The routing and policy behind a server-to-server listener. Implemented by the node.
 pub trait ServerRouter: Send + Sync + 'static {
     /// Routing state of one connection.
     type Session: RouteSession;
 
-    /// Starts routing for a server, whose connection has `meter`. Nothing that it sends goes to another server
-    /// (contract F3).
+    /// Starts routing for an incoming connection with this `meter`. Its stanzas are never relayed
+    /// to another server (contract F3).
     fn session(&self, meter: Arc<Meter>) -> Self::Session;
 
-    /// Takes error replies to whoever they are for.
+    /// Routes error replies by their addresses.
     fn reply(&self, reply: Delivery);
 
-    /// Whether `domain` is ours and may be reached from outside, as far as the cluster knows at this moment.
+    /// Whether `domain` is local and open to federation, according to the cluster's current state.
     fn serves(&self, domain: &Domain) -> impl Future<Output = bool> + Send;
 
-    /// Whether the server of `domain` may connect. Never for what is ours.
+    /// Whether the server of `domain` may connect. Always false for a local domain.
     fn admits(&self, domain: &Domain) -> bool;
 
-    /// Whether an admitted `remote` domain may authenticate towards the domain `local`. Default: true.
+    /// Whether an admitted `remote` domain may authenticate towards the domain `local`. Default:
+    /// true.
     fn admits_pair(&self, _local: &Domain, _remote: &Domain) -> bool {
         true
     }
 
-    /// A server has proven its first domain. It is connected for as long as there are others who hold `inbound`.
+    /// Called when a server has authenticated its first domain. It is connected while other
+    /// references to `inbound` exist.
     fn welcome(&self, inbound: &Arc<Visit>);
 
-    /// Asks the server that DNS names for `claim.from` if the key is its own, since a server at `peer` says so.
+    /// Asks the authoritative server of `claim.from` to verify the key, which a server at `peer`
+    /// has presented.
     fn verify(&self, claim: &Claim, peer: IpAddr) -> impl Future<Output = Verdict> + Send;
 
-    /// Whether this cluster has made the key of `claim`.
+    /// Whether this cluster generated the key of `claim`.
     fn has_made(&self, claim: &Claim) -> bool;
 }

@@ -1,4 +1,4 @@
-//! What servers say to each other beside stanzas.
+//! The namespaces and stream header of server-to-server streams.
 
 use bytes::{BufMut, BytesMut};
 
@@ -9,7 +9,7 @@ use crate::xmpp::xml::{STREAMS, escape};
 pub(super) const SERVER: &str = "jabber:server";
 /// Dialback (XEP-0220).
 pub(super) const DIALBACK: &str = "jabber:server:dialback";
-/// That errors of dialback are understood (XEP-0220 §2.5).
+/// The stream feature for dialback with errors (XEP-0220 §2.5).
 pub(super) const DIALBACK_FEATURE: &str = "urn:xmpp:features:dialback";
 /// STARTTLS (RFC 6120 §5).
 pub(super) const TLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
@@ -22,7 +22,7 @@ pub(super) const LIMITS: &str = "urn:xmpp:stream-limits:0";
 
 pub(super) const END: &[u8] = b"</stream:stream>";
 
-/// Appends the header of a stream. Only the side that is dialled gives it an `id`.
+/// Appends a stream header. Only the receiving side sets an `id`.
 pub(super) fn write_header(
     from: Option<&Domain>,
     to: Option<&Domain>,

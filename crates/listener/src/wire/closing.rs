@@ -1,9 +1,8 @@
-//! The end of a connection (contract S3, S10).
+//! Closes a connection (contract S3, S10).
 //!
-//! The lifecycle of an open stream: start the writer, flush the outbox, close the connection.
-//!
-//! Each protocol decides when its stream ends, and chooses a [`Flush`] and a [`Close`] policy. [`WriterTask::finish`]
-//! reports the unwritten stanzas, which can be routed again at once. [`close_stream`] reports the unacknowledged ones.
+//! Each protocol decides when its stream ends. It first stops the writer with
+//! [`WriterTask::finish`](super::WriterTask::finish), which returns the unwritten stanzas so that
+//! they can be routed again at once. [`close_stream`] then reports the unacknowledged ones.
 
 use std::io;
 use std::time::Duration;
@@ -21,28 +20,29 @@ use crate::guard::FairShare;
 use crate::outbox::Delivery;
 use crate::xmpp::Farewell;
 
-/// Each [`CLOSE_CHUNK`] of the last bytes must be taken within this time.
+/// The time allowed for writing each [`CLOSE_CHUNK`] of the close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_CHUNK: usize = 64 * 1024;
-/// Input is drained for no longer than this.
+/// The maximum time for draining input.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// And no more than so many bytes of it.
+/// The maximum input to drain.
 const DRAIN_BYTES: usize = 16 * 1024 * 1024;
 
-/// Says farewell, closes the write side, and reads on for a while without looking: to close a
-/// socket with input unread makes the system send a reset, which can overtake the farewell.
+/// Writes the close frame, shuts down the write side and drains the input. Closing a socket with
+/// unread input makes the kernel send a reset, which can overtake the close frame.
 pub(crate) async fn close(transport: Transport, frame: &Farewell) {
     let Transport {
         mut reading,
         writing,
     } = transport;
     if write_close_frame(writing, frame).await {
-        // How it ends makes no difference: by the component's close, an error, or a bound.
+        // EOF, an error and a limit all end the connection alike.
         let _ended = timeout(DRAIN_TIMEOUT, drain(&mut reading)).await;
     }
 }
 
-/// The same, but for the farewell if there is nothing to write it on: the stream has been cut within a stanza.
+/// Like [`close`], but only drains if there is no write half, because the output was cut off inside
+/// a stanza.
 async fn close_halves(mut reading: ReadHalf, writing: Option<WriteHalf>, frame: &Farewell) {
     match writing {
         Some(writing) => close(Transport { reading, writing }, frame).await,
@@ -52,7 +52,7 @@ async fn close_halves(mut reading: ReadHalf, writing: Option<WriteHalf>, frame: 
     }
 }
 
-/// Says farewell and closes the write side. False: it could not be said in time.
+/// Writes the close frame and shuts down the write side. False on an error or a timeout.
 async fn write_close_frame(mut writing: WriteHalf, frame: &Farewell) -> bool {
     let chunks = frame.bytes.len() / CLOSE_CHUNK + 1;
     let written = timeout(CLOSE_TIMEOUT * chunks as u32, async {
@@ -62,14 +62,14 @@ async fn write_close_frame(mut writing: WriteHalf, frame: &Farewell) -> bool {
     matches!(written.await, Ok(Ok(())))
 }
 
-/// Closes the write side of a socket on which TLS has said why it fails, and drains it likewise.
+/// Shuts down the write side after a TLS alert, and drains the input so that the alert arrives.
 pub(crate) async fn close_behind_alert(mut socket: TcpStream) {
     if matches!(timeout(CLOSE_TIMEOUT, socket.shutdown()).await, Ok(Ok(()))) {
         let _ended = timeout(DRAIN_TIMEOUT, drain(&mut socket)).await;
     }
 }
 
-/// Reads without looking, to the end of the input or a bound. True at the end of the input.
+/// Discards input until EOF or [`DRAIN_BYTES`]. Returns true at EOF.
 pub(crate) async fn drain(reading: &mut (impl AsyncRead + Unpin)) -> io::Result<bool> {
     let mut scratch = vec![0; 16 * 1024];
     let mut drained = 0;
@@ -82,9 +82,9 @@ pub(crate) async fn drain(reading: &mut (impl AsyncRead + Unpin)) -> io::Result<
     Ok(false)
 }
 
-/// The usual time that a peer's TCP gets to acknowledge the rest of a closing stream.
+/// The default time for a peer's TCP to acknowledge the rest of a closing stream.
 pub(crate) const LAST_ACK: Duration = Duration::from_secs(5);
-/// The usual time that a peer gets to respond to the last request for a stanza count.
+/// The default time for a peer to respond to the last request for a stanza count.
 pub(crate) const LAST_COUNT: Duration = Duration::from_secs(2);
 
 /// What happens to input that arrives after the closing tag is written.
@@ -99,7 +99,8 @@ pub(crate) enum LateInput {
 pub(crate) struct Close<'a, C, T> {
     pub(crate) farewell: &'a Farewell,
     pub(crate) late: LateInput,
-    /// Completes when the closing tag has waited long enough for a peer that acknowledges by stanza count.
+    /// Completes when the closing tag has waited long enough for a peer that acknowledges by stanza
+    /// count.
     pub(crate) count_timeout: C,
     /// Completes when the peer's TCP has had enough time to acknowledge.
     pub(crate) tcp_timeout: T,
@@ -107,7 +108,8 @@ pub(crate) struct Close<'a, C, T> {
 
 /// The reading side of a closing stream.
 pub(crate) trait Input: Send {
-    /// Handles input until `stop` is cancelled or the peer's stream has ended, which it may have already.
+    /// Handles input until `stop` is cancelled or the peer's stream has ended, which it may have
+    /// already.
     fn listen(&mut self, stop: &CancellationToken) -> impl Future<Output = ()> + Send;
 
     fn into_socket(self) -> ReadHalf;
@@ -145,9 +147,9 @@ pub(crate) async fn listen_during<T>(
     tokio::join!(reading, working).1
 }
 
-/// Closes a stream whose writer has `finished`: collects the last acknowledgements, writes the farewell if the stream is
-/// still writable, and reads until the peer closes or a timeout expires. Passes the stanzas that remain unacknowledged
-/// to `report`, as soon as they are certain.
+/// Closes a stream whose writer has `finished`: collects the last acknowledgements, writes the
+/// close frame if the stream is still writable, and reads until the peer closes or a timeout
+/// expires. Passes the stanzas that remain unacknowledged to `report`, as soon as they are certain.
 pub(crate) async fn close_stream<F: Future>(
     finished: Finished,
     mut input: impl Input,

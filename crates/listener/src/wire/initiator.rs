@@ -1,3 +1,5 @@
+//! The I/O of stream negotiation on a connection that this node opened.
+
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -9,10 +11,10 @@ use super::transport::Transport;
 use crate::xmpp::Tree;
 use crate::xmpp::xml::{Framer, Limits, Outcome, StreamHeader};
 
-/// Bytes that the other side may send before the stream is of use.
+/// The most that the peer may send during negotiation.
 const MAX_NEGOTIATION_BYTES: usize = 64 * 1024;
 
-/// A connection that was opened from here, while both sides agree on a stream: one element after the other.
+/// The initiating side of a stream during negotiation. It exchanges one element at a time.
 pub(crate) struct Conversation {
     pub(crate) transport: Transport,
     pub(crate) framer: Framer,
@@ -21,19 +23,19 @@ pub(crate) struct Conversation {
     bytes_read: usize,
 }
 
-/// How long the other side may take.
+/// The time limits of a negotiation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
-    /// For each answer.
+    /// The limit for each response.
     pub(crate) answer: Duration,
-    /// When all of it must be over.
+    /// The deadline for the whole negotiation.
     pub(crate) deadline: Instant,
 }
 
 // === impl Patience ===
 
 impl Patience {
-    /// Until when the next answer has to be there.
+    /// The deadline for the next response.
     pub(crate) fn response_deadline(self) -> Instant {
         self.deadline.min(Instant::now() + self.answer)
     }
@@ -42,7 +44,7 @@ impl Patience {
 // === impl Conversation ===
 
 impl Conversation {
-    /// One in which nothing has been said. What its stream may hold, `limits` say.
+    /// Starts a negotiation. `limits` apply to the peer's XML.
     pub(crate) fn new(transport: Transport, limits: Limits, timeouts: Patience) -> Self {
         Self {
             transport,
@@ -89,7 +91,7 @@ impl Conversation {
         }
     }
 
-    /// The header of the other side's stream.
+    /// Reads the peer's stream header.
     pub(crate) async fn header(&mut self) -> Result<StreamHeader, DialError> {
         loop {
             match self.framer.read_header(self.buffer.as_slice()) {
@@ -103,7 +105,7 @@ impl Conversation {
         }
     }
 
-    /// The next element.
+    /// Reads the next element.
     pub(crate) async fn element(&mut self) -> Result<Tree, DialError> {
         let mut elements = Vec::with_capacity(1);
         loop {
@@ -126,19 +128,19 @@ impl Conversation {
     }
 }
 
-/// Why there is no stream to another server.
+/// Why a stream to another server could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
     /// The connection broke, or no XMPP server is at the other end.
     #[error("no connection: {0}")]
     Lost(String),
-    /// TLS was not agreed on, or the certificate proves another domain.
+    /// The TLS handshake failed, or the certificate is for another domain.
     #[error("TLS with the server failed: {0}")]
     Tls(String),
-    /// The server does not believe who dials, or does not want him.
+    /// The server rejected the stream or its authentication.
     #[error("the server refused the stream: {0}")]
     Refused(String),
-    /// It took too long.
+    /// A time limit expired.
     #[error("timed out waiting for the server")]
     TimedOut,
 }

@@ -1,12 +1,11 @@
-//! Bytes in and out of one connection.
+//! Reads and writes one connection, for any of the stream protocols.
 //!
-//! - `transport`: TCP, or TLS over it (`tls_halves`, `tls_failure`)
-//! - `read_buffer`: what has arrived; `shaper`: how fast it is read; `unfinished`: half of a large stanza
-//! - `conversation`: how both sides agree on a stream that was opened from here; `dial_error`: why they do not
-//! - `reader`: finds the stanzas in it; `writer`: writes what an outbox holds; `closing`: the last bytes
-//! - `acks`: which written stanzas the peer has acknowledged
-//! - `lifecycle`: starts, flushes and closes a stream of any protocol
-//! - `when_woken`: saves polls and wake-ups
+//! Owns the socket and its TLS session ([`Transport`]), the read buffer, and the reader and writer
+//! tasks. Each [`Writer`] holds its connection's ledger of unacknowledged stanzas, which `acks`
+//! advances. Calls `outbox`, `xmpp`, `tls`, `port`, `guard`, `meter` and `settings`, and reaches
+//! the protocol only through the traits in `handler.rs`. Start at [`Reader`] in `reader/mod.rs` and
+//! [`Writer`] in `writer.rs`. `initiator.rs` opens outgoing streams, and `closing.rs` ends all
+//! streams.
 
 mod acks;
 pub(crate) mod closing;

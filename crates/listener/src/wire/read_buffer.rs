@@ -1,3 +1,5 @@
+//! A read buffer that adapts to the connection's rate and to the memory budget.
+
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
@@ -12,20 +14,20 @@ use super::tls_halves::TlsReadHalf;
 use super::transport::ReadHalf;
 use crate::outbox::{OutboxAccount, Share};
 
-/// The buffer of a connection that sends little.
+/// The allocation size for a quiet connection.
 const MIN_SIZE: usize = 4 * 1024;
-/// The buffer of a connection that sends much.
+/// The allocation size for a busy connection.
 const MAX_SIZE: usize = 64 * 1024;
 
-/// Bytes that have arrived and are not yet dealt with.
+/// Received bytes that are not processed yet.
 ///
-/// It adapts: a connection that fills its buffer gets a larger one, up to 64 KiB, and one that
-/// does not a smaller one; an idle one has none. What is split off shares the memory, so a small
-/// buffer also bounds what a stanza in a slow component's queue keeps alive.
+/// The buffer grows up to 64 KiB while reads fill it, and shrinks otherwise. An idle connection has
+/// none. Slices share the allocation, so a small buffer also bounds the memory that a stanza in a
+/// slow component's queue keeps alive.
 #[derive(Debug)]
 pub(crate) struct ReadBuffer {
     bytes: BytesMut,
-    /// How large the next allocation is to be.
+    /// The size of the next allocation.
     size: usize,
     /// The size of the allocation that `bytes` is a part of.
     allocated: usize,
@@ -51,13 +53,13 @@ impl ReadBuffer {
         self.allocated
     }
 
-    /// Takes the first `length` bytes out, without a copy.
+    /// Removes the first `length` bytes without copying them.
     pub(crate) fn split_to(&mut self, length: usize) -> Bytes {
         self.bytes.split_to(length).freeze()
     }
 
-    /// Reads what has arrived, `limit` bytes (one at least) at most, or waits until something does;
-    /// 0 at the end of the input. Nothing is lost when the future is dropped before it is ready.
+    /// Waits for input and reads up to `limit` bytes, which must be at least 1. Returns 0 at EOF.
+    /// Cancel safe.
     pub(crate) async fn read_from(
         &mut self,
         socket: &mut ReadHalf,
@@ -66,8 +68,8 @@ impl ReadBuffer {
         poll_fn(|cx| self.poll_read_from(cx, socket, limit)).await
     }
 
-    /// Like [`Self::read_from`], within what the account can afford when the input arrives. Sets `share` to what it
-    /// keeps while it waits.
+    /// Like [`Self::read_from`], but also limited by the budget at the time when input arrives.
+    /// Sets `share` to the memory that it holds while it waits.
     pub(crate) async fn read_counted(
         &mut self,
         socket: &mut ReadHalf,
@@ -85,7 +87,8 @@ impl ReadBuffer {
         .await
     }
 
-    /// The limit for a read. While memory is short, input that may have to wait stays in the kernel.
+    /// The limit for a read. While memory is short, input that may have to wait stays in the
+    /// kernel.
     pub(crate) fn read_limit(&self, account: &OutboxAccount) -> usize {
         account.part().max(self.bytes.len() / 4)
     }
@@ -124,7 +127,7 @@ impl ReadBuffer {
         socket: &mut OwnedReadHalf,
         limit: usize,
     ) -> Poll<io::Result<usize>> {
-        // Memory only once there is something to put into it.
+        // Allocate only once there is input.
         ready!(socket.as_ref().poll_read_ready(cx))?;
         let offered = self.make_room(limit);
         let mut room = (&mut self.bytes).limit(offered);
@@ -148,7 +151,7 @@ impl ReadBuffer {
         })
     }
 
-    /// Bytes that fit in, some at least, and no more than `limit`.
+    /// Ensures spare capacity, and returns how much to read: at least 1 and at most `limit`.
     fn make_room(&mut self, limit: usize) -> usize {
         let length = self.bytes.len();
         if limit < self.size {
@@ -189,7 +192,7 @@ impl ReadBuffer {
 mod tests {
     use super::*;
 
-    /// Reads as much as it offers, and returns that.
+    /// Simulates a read that fills the offered room, and returns its length.
     fn fill(buffer: &mut ReadBuffer, limit: usize) -> usize {
         let offered = buffer.make_room(limit);
         buffer.bytes.put_bytes(b'x', offered);

@@ -1,4 +1,4 @@
-//! How fast a connection is read (contract L3).
+//! Limits the rate at which a connection is read (contract L3).
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -9,24 +9,24 @@ use tokio::time::{Instant, sleep};
 use crate::port::{Gauge, ListenerMetrics};
 use crate::settings::LiveConfig;
 
-/// A pause is counted, and the configuration looked at again, at least this often.
+/// During a pause, the metrics and the configured rate are updated at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
-/// What may be read in so much time may come at once.
+/// The bytes allowed for this much time may arrive at once.
 const BURST: Duration = Duration::from_secs(1);
 
-/// Holds one connection to the rate of its listener, as MongooseIM does: what has been read is dealt
-/// with at once, and reading pauses until it has been paid for. A second's worth may come at once.
+/// Limits one connection to its listener's rate, as MongooseIM does: input is processed at once,
+/// and reading then pauses until the average is back within the rate. The burst is one second.
 #[derive(Debug, Clone)]
 pub(crate) struct Shaper {
-    /// `None`: nobody limits it.
+    /// `None` for an unlimited connection.
     listener: Option<Arc<LiveConfig>>,
     /// Bytes per second.
     rate: Option<NonZeroU64>,
-    /// When everything is paid for that has been read: in the past if nothing is owed.
+    /// When the rate will have covered all bytes read so far. In the past if there is no debt.
     paid_at: Instant,
 }
 
-/// Reading pauses as long as this lives; counts as it goes.
+/// Adds a pause to the metrics while it lasts.
 struct Pause<'a> {
     metrics: &'a ListenerMetrics,
     _paused: Gauge<'a>,
@@ -36,7 +36,7 @@ struct Pause<'a> {
 // === impl Shaper ===
 
 impl Shaper {
-    /// For a connection to the listener with this configuration.
+    /// Creates the shaper for a connection to `listener`.
     pub(crate) fn new(listener: Arc<LiveConfig>) -> Self {
         let rate = listener.load().max_rate;
         Self {
@@ -46,7 +46,7 @@ impl Shaper {
         }
     }
 
-    /// For a connection that was opened from here.
+    /// Creates the shaper for a connection that this node opened.
     pub(crate) fn unlimited() -> Self {
         Self {
             listener: None,
@@ -55,15 +55,15 @@ impl Shaper {
         }
     }
 
-    /// Bytes that may be read at once: a quarter of a second's worth, so that a rate below the size
-    /// of the read buffer is kept from moment to moment and not on average alone.
+    /// The limit for one read: a quarter of a second at the rate. A rate below the read buffer's
+    /// size then holds over short periods too, not only on average.
     pub(crate) fn max_read(&self) -> usize {
         self.rate.map_or(usize::MAX, |rate| {
             usize::try_from((rate.get() / 4).max(1)).unwrap_or(usize::MAX)
         })
     }
 
-    /// So many bytes have been read.
+    /// Records that `bytes` were read.
     pub(crate) fn charge(&mut self, bytes: usize) {
         self.update_rate();
         if let Some(rate) = self.rate {
@@ -71,7 +71,7 @@ impl Shaper {
         }
     }
 
-    /// Waits until what has been read is paid for. Nothing is lost if the future is dropped.
+    /// Waits until the rate allows another read. Cancel safe.
     pub(crate) async fn pause(&mut self, metrics: &ListenerMetrics) {
         let mut pause = None;
         while let Some(wait) = self.wait() {
@@ -82,16 +82,16 @@ impl Shaper {
         }
     }
 
-    /// How long until more may be read; none: now.
+    /// The time until the next read is allowed, or `None` if it is allowed now.
     pub(crate) fn wait(&self) -> Option<Duration> {
-        // Without a rate nobody has to look at the clock.
+        // Avoids reading the clock when there is no limit.
         self.rate?;
         let owed = self.paid_at.saturating_duration_since(Instant::now());
         let wait = owed.checked_sub(BURST)?;
         (!wait.is_zero()).then_some(wait)
     }
 
-    /// Takes over the rate that is in force now; what is owed stays owed.
+    /// Applies the currently configured rate, and keeps the debt in bytes.
     fn update_rate(&mut self) {
         let listener = self.listener.as_ref();
         let rate = listener.and_then(|listener| listener.load().max_rate);
@@ -108,7 +108,7 @@ impl Shaper {
     }
 }
 
-/// How long it takes to read so many bytes at this rate.
+/// The time that `bytes` take at `rate`.
 fn time_for(bytes: u64, rate: NonZeroU64) -> Duration {
     let nanos = u128::from(bytes % rate) * 1_000_000_000 / u128::from(rate.get());
     Duration::from_secs(bytes / rate) + Duration::from_nanos(nanos as u64)
@@ -152,7 +152,7 @@ mod tests {
         Arc::new(LiveConfig::new(config))
     }
 
-    /// The time that reading pauses for, in all, when `chunks` are read.
+    /// The total pause caused by reading `chunks`.
     async fn paused_for(rate: u64, chunks: impl IntoIterator<Item = usize>) -> Duration {
         let metrics = ListenerMetrics::default();
         let mut shaper = Shaper::new(listener(Some(rate)));
@@ -161,7 +161,7 @@ mod tests {
             shaper.charge(chunk);
             shaper.pause(&metrics).await;
         }
-        // Time stands still but for pauses; timers are exact to a millisecond, rounded up.
+        // The clock advances only in pauses. Timers round up to a millisecond.
         assert_eq!(metrics.paused_time(), start.elapsed());
         assert_eq!(metrics.paused(), 0);
         start.elapsed()
@@ -184,7 +184,7 @@ mod tests {
             (3_000_000_000, 1 << 20, 100_000),
         ] {
             let paused = paused_for(rate, std::iter::repeat_n(chunk, count)).await;
-            // One second's worth is free.
+            // The burst covers one second.
             let due = (chunk * count) as f64 / rate as f64 - 1.0;
             let ratio = paused.as_secs_f64() / due;
             assert!((0.998..1.02).contains(&ratio), "{rate} {chunk}: {ratio}");

@@ -16,20 +16,20 @@ use tokio_util::io::InspectWriter;
 
 type TlsSession = TlsStream<CountingSocket>;
 
-/// The half that reads.
+/// The read half of a TLS session.
 pub(crate) struct TlsReadHalf(Arc<Mutex<TlsSession>>);
 
-/// The half that writes. What it has taken may wait in the session until it is flushed.
+/// The write half of a TLS session. Written bytes may stay buffered until it is flushed.
 pub(crate) struct TlsWriteHalf {
     session: Arc<Mutex<TlsSession>>,
     taken: Arc<AtomicU64>,
 }
 
-/// A TCP connection that counts what the system has taken: by that a component which takes nothing
-/// is told from one which is slow.
+/// A TCP stream that counts the bytes that the kernel accepts. The count distinguishes a stalled
+/// peer from a slow one.
 pub(crate) type CountingSocket = InspectWriter<TcpStream, Box<dyn FnMut(&[u8]) + Send>>;
 
-/// Counts what `tcp` takes in `taken`.
+/// Wraps `tcp` to count its written bytes in `taken`.
 pub(crate) fn counting_socket(tcp: TcpStream, taken: &Arc<AtomicU64>) -> CountingSocket {
     let taken = Arc::clone(taken);
     let count = move |bytes: &[u8]| {
@@ -38,7 +38,8 @@ pub(crate) fn counting_socket(tcp: TcpStream, taken: &Arc<AtomicU64>) -> Countin
     InspectWriter::new(tcp, Box::new(count))
 }
 
-/// Both halves of `session`. No lock is held across an `await`: each is held for one poll.
+/// Splits `session` into halves that share a lock. The lock is held for one poll at a time, never
+/// across an `await`.
 pub(crate) fn split_session(
     session: TlsSession,
     taken: Arc<AtomicU64>,
@@ -51,13 +52,13 @@ pub(crate) fn split_session(
 // === impl TlsReadHalf ===
 
 impl TlsReadHalf {
-    /// Asks the TCP connection below.
+    /// Calls `f` with the underlying TCP stream.
     pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(&TcpStream) -> T) -> T {
         f(self.0.lock().get_ref().0.get_ref())
     }
 
-    /// Hands what has arrived to `take`, which says how much of it it has taken; nothing at the end
-    /// of the input. The session keeps the bytes until then: whoever waits needs no buffer.
+    /// Passes the available plaintext to `take`, which returns how much it consumed. The slice is
+    /// empty at EOF. The session holds the bytes until then, so a waiting reader needs no buffer.
     #[allow(
         clippy::needless_pass_by_ref_mut,
         reason = "two tasks that read would take bytes from each other"
@@ -90,8 +91,8 @@ impl AsyncRead for TlsReadHalf {
     }
 }
 
-/// Many a component closes its socket without a word of TLS. That cuts nothing off unnoticed: a
-/// stream says itself where it ends, and a stanza that is not complete is none.
+/// Many components close their socket without `close_notify`. That cannot truncate data unnoticed,
+/// because a stream has an end tag and an incomplete stanza is discarded.
 fn ignore_unexpected_eof(arrived: io::Result<&[u8]>) -> io::Result<&[u8]> {
     match arrived {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(&[]),
@@ -102,12 +103,12 @@ fn ignore_unexpected_eof(arrived: io::Result<&[u8]>) -> io::Result<&[u8]> {
 // === impl TlsWriteHalf ===
 
 impl TlsWriteHalf {
-    /// Bytes that the system has taken, TLS's own included.
+    /// The bytes that the kernel has accepted, including TLS overhead.
     pub(crate) fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// What the other side has shown: its own certificate first.
+    /// The peer's certificate chain, leaf first.
     pub(super) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
         let session = self.session();
         let chain = session.get_ref().1.peer_certificates();
@@ -122,7 +123,7 @@ impl TlsWriteHalf {
         }
     }
 
-    /// Asks the TCP connection below.
+    /// Calls `f` with the underlying TCP stream.
     pub(super) fn ask_tcp<T>(&self, f: impl FnOnce(&TcpStream) -> T) -> T {
         f(self.session().get_ref().0.get_ref())
     }
@@ -141,7 +142,7 @@ impl AsyncWrite for TlsWriteHalf {
         Pin::new(&mut *self.session()).poll_write(cx, bytes)
     }
 
-    /// Small slices are put together before they are encrypted: one record holds many stanzas.
+    /// Small slices are joined before encryption, so one record holds many stanzas.
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -158,7 +159,7 @@ impl AsyncWrite for TlsWriteHalf {
         Pin::new(&mut *self.session()).poll_flush(cx)
     }
 
-    /// Says `close_notify`, and closes the write side of the socket.
+    /// Sends `close_notify`, and shuts down the write side of the socket.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.session()).poll_shutdown(cx)
     }

@@ -1,4 +1,4 @@
-//! What carries a stream: a TCP connection, or TLS over one.
+//! The transport of a stream: a TCP connection, with or without TLS.
 
 use std::io;
 use std::net::IpAddr;
@@ -27,10 +27,10 @@ pub(crate) struct Transport {
     pub(crate) writing: WriteHalf,
 }
 
-/// What comes from the component: over plain TCP (left), or over TLS (right).
+/// The read half of a connection: plain TCP (left) or TLS (right).
 pub(crate) type ReadHalf = Either<OwnedReadHalf, TlsReadHalf>;
 
-/// What goes to the component: over plain TCP (left), or over TLS (right).
+/// The write half of a connection: plain TCP (left) or TLS (right).
 pub(crate) type WriteHalf = Either<OwnedWriteHalf, TlsWriteHalf>;
 
 // === impl Transport ===
@@ -45,9 +45,9 @@ impl Transport {
         }
     }
 
-    /// TLS over `socket`, on which nothing of it has been read, once the two sides have agreed.
-    /// `source` is the client's address: see [`tls::accept`].
-    /// When that fails, the failure has the socket on which TLS's own words were said.
+    /// Performs the server side of a TLS handshake. No TLS bytes may have been read from `socket`.
+    /// `source` is the client's address: see [`tls::accept`]. The error holds the socket if an
+    /// alert was written to it.
     pub(crate) async fn tls(
         socket: TcpStream,
         source: IpAddr,
@@ -59,7 +59,7 @@ impl Transport {
         Self::from_handshake(timeout_at(deadline, accepting).await, taken)
     }
 
-    /// The same as the side that has dialled, and wants the server called `name`.
+    /// Performs the client side of a TLS handshake with the server `name`.
     pub(crate) async fn dial_tls(
         socket: TcpStream,
         config: Arc<ClientConfig>,
@@ -91,7 +91,7 @@ impl Transport {
         }
     }
 
-    /// The certificates that the other side has shown, if it has.
+    /// The peer's certificate chain, which may be empty.
     pub(crate) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
         match &self.writing {
             Either::Left(_) => Vec::new(),
@@ -99,7 +99,7 @@ impl Transport {
         }
     }
 
-    /// The version of TLS, if there is any.
+    /// The TLS version, or `None` for plain TCP.
     pub(crate) fn tls_version(&self) -> Option<&'static str> {
         match &self.writing {
             Either::Left(_) => None,
@@ -107,7 +107,7 @@ impl Transport {
         }
     }
 
-    /// Tells `meter` whom this connection has dialled.
+    /// Records the peer's address and the TLS version of an outgoing connection in `meter`.
     pub(crate) fn note_dialled(&self, meter: &Meter) {
         let peer = match &self.writing {
             Either::Left(half) => half.peer_addr(),
@@ -125,8 +125,9 @@ impl Transport {
         }
     }
 
-    /// Turns off the delayed acknowledgements that a negotiation has turned on. They make Nagle's algorithm hold a
-    /// script's last stanzas back, and its kernel discards those if it closes over an unread ping.
+    /// Turns off the delayed acknowledgements that a negotiation has turned on. They make Nagle's
+    /// algorithm hold a script's last stanzas back, and its kernel discards those if it closes over
+    /// an unread ping.
     pub(crate) fn acknowledge_promptly(&self) {
         #[cfg(target_os = "linux")]
         let _best_effort = ask_tcp(&self.writing, |tcp| {
@@ -143,8 +144,8 @@ impl Transport {
     }
 }
 
-/// Bytes that the system has taken of what was written to `half`; `None` where a write that is ready has
-/// been taken.
+/// The bytes that TLS has passed to the kernel. `None` for plain TCP, where a completed write is
+/// already in the kernel.
 pub(super) fn socket_bytes_written(half: &WriteHalf) -> Option<u64> {
     match half {
         Either::Left(_) => None,
@@ -152,12 +153,14 @@ pub(super) fn socket_bytes_written(half: &WriteHalf) -> Option<u64> {
     }
 }
 
-/// Whether the component has closed its side of the connection, whatever is left to be read.
+/// Whether the peer has closed its side, even if input is unread. This asks the kernel, because the
+/// runtime may not know yet.
 pub(crate) fn is_hung_up(half: &WriteHalf) -> bool {
     ask_tcp(half, is_closed)
 }
 
-/// Whether the peer has reset the connection, even if input from before the reset is still readable.
+/// Whether the peer has reset the connection, even if input from before the reset is still
+/// readable.
 pub(crate) fn is_reset(half: &ReadHalf) -> bool {
     match half {
         Either::Left(half) => half.peer_addr().is_err(),
@@ -188,23 +191,22 @@ pub(crate) fn ask_tcp<T>(half: &WriteHalf, f: impl FnOnce(&TcpStream) -> T) -> T
     }
 }
 
-/// How the negotiation of TLS fails.
+/// Why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsFailure {
-    /// The other side has left, or the connection broke.
+    /// The peer closed the connection, or it broke.
     #[error("the connection was lost: {0}")]
     Lost(io::Error),
-    /// What arrived is no TLS: XML or HTTP in plain text, for example.
+    /// The input is not TLS, but for example plain XML or HTTP.
     #[error("the data received is not TLS")]
     NotTls(TcpStream),
-    /// The two sides do not come together: no common version or cipher suite, a certificate that
-    /// one of them refuses.
+    /// There is no common version or cipher suite, or one side rejected a certificate.
     #[error("{}", explain(.0))]
     Refused(rustls::Error, TcpStream),
-    /// The listener ends.
+    /// The listener is stopping.
     #[error("the listener is stopping")]
     Stopped,
-    /// It has taken longer than `state_timeout`.
+    /// The handshake took longer than `state_timeout`.
     #[error("the handshake timed out")]
     TimedOut,
 }
@@ -212,8 +214,7 @@ pub(crate) enum TlsFailure {
 // === impl TlsFailure ===
 
 impl TlsFailure {
-    /// Why a handshake over `socket` failed with `error`, in which tokio-rustls wraps what rustls
-    /// says.
+    /// Classifies a handshake error of tokio-rustls, which wraps that of rustls.
     pub(crate) fn new(error: io::Error, socket: TcpStream) -> Self {
         let found = error
             .get_ref()
@@ -227,7 +228,7 @@ impl TlsFailure {
         }
     }
 
-    /// The socket, if an alert was written that the other side should be able to read.
+    /// The socket, if an alert was written that the peer should be able to read.
     pub(crate) fn into_socket(self) -> Option<TcpStream> {
         match self {
             Self::NotTls(socket) | Self::Refused(_, socket) => Some(socket),
@@ -236,7 +237,7 @@ impl TlsFailure {
     }
 }
 
-/// Sees the close even behind unread data.
+/// Detects the close even if data is unread.
 #[cfg(target_os = "linux")]
 fn is_closed(socket: &TcpStream) -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -7,12 +7,14 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures::task::AtomicWaker;
 
-/// After this many polls in a row, other tasks get their turn.
+/// The future yields to other tasks after this many consecutive polls.
 const MAX_POLLS: usize = 4;
 
-/// Polls a future only after it has been woken itself, however often its task runs for other reasons.
+/// Polls a future only after it has been woken itself, however often its task runs for other
+/// reasons.
 ///
-/// A future that wakes itself is polled again at once. Tokio would take that for a yield, and wake another thread.
+/// A future that wakes itself is polled again at once. Tokio would take that for a yield, and wake
+/// another thread.
 #[derive(Debug)]
 pub struct WhenWoken<F> {
     future: F,

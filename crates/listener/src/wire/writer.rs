@@ -1,3 +1,5 @@
+//! The task that drains an outbox into a socket.
+
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -17,21 +19,22 @@ use crate::guard::{FairShare, is_turn_over};
 use crate::outbox::{CloseReason, Delivery, Ledger, MAX_SLICES, Outbox, Revoked, Sink};
 use crate::port::ListenerMetrics;
 
-/// Slices that a small write prepares room for.
+/// The size of the slice array for a small write.
 const FEW_SLICES: usize = 16;
-/// After so long without a write, a component may have gone and nobody has noticed, if this process stood still.
+/// After this long without a write, check for a hangup: it may have gone unnoticed while this
+/// process was suspended.
 const QUIET: Duration = Duration::from_millis(100);
-/// In this time the system of a component that has gone says so.
+/// The time allowed for the peer's kernel to reset a closed connection.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
-/// The kernel has no event for acknowledgements, so a writer that waits for them polls at least this often.
+/// The kernel has no event for acknowledgements, so a writer that waits for them polls at least
+/// this often.
 const MAX_ACK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the other side may take nothing of what TLS still has when a connection is given up, and how long all of it
-/// may take.
+/// Limits for flushing TLS on an abandoned connection: the time without progress, and the total.
 const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Writes what an outbox holds to its component, until the outbox is closed and empty.
+/// Writes the contents of an outbox to its connection, until the outbox is closed and empty.
 pub(crate) struct Writer {
     pub(crate) socket: WriteHalf,
     pub(crate) acks: AckTracker,
@@ -39,25 +42,25 @@ pub(crate) struct Writer {
     pub(crate) metrics: Arc<ListenerMetrics>,
     pub(crate) keepalive: Duration,
     pub(crate) write_timeout: Duration,
-    /// The longest stanza that the other side takes, and who answers for longer ones.
+    /// The peer's stanza size limit, if any.
     pub(crate) longest: Option<StanzaSizeLimit>,
 }
 
-/// No stanza of more than so many bytes is written.
+/// Keeps stanzas longer than `bytes` from being written.
 pub(crate) struct StanzaSizeLimit {
     pub(crate) bytes: usize,
-    /// Takes those that are longer.
+    /// Receives the oversized stanzas.
     pub(crate) refuse: Box<dyn Fn(Vec<Delivery>) + Send + Sync>,
 }
 
-/// What a writer leaves behind.
+/// The result of a writer.
 #[derive(Default)]
 pub(crate) struct Finished {
     /// The socket, if it is still writable and the output ends between two stanzas.
     pub(crate) socket: Option<WriteHalf>,
-    /// Stanzas that the component has not got. The outbox may hold more.
+    /// Stanzas that were not written. The outbox may hold more.
     pub(crate) unwritten: Vec<Delivery>,
-    /// Nothing was taken for too long.
+    /// The peer made no progress until a timeout expired.
     pub(crate) is_stuck: bool,
     /// The host stopped acknowledging, and another instance can take its traffic.
     pub(crate) is_silent: bool,
@@ -83,13 +86,14 @@ enum WriterError {
 
 impl Writer {
     /// Runs until the outbox is closed and written out, the connection breaks, or `abandon` is
-    /// cancelled. A broken connection closes the outbox. Boxed, because the future would hold `self` twice.
+    /// cancelled. A broken connection closes the outbox. Boxed, because the future would hold
+    /// `self` twice.
     pub(crate) async fn run(mut self: Box<Self>, abandon: CancellationToken) -> Finished {
         let mut ledger = self.acks.ledger(&self.outbox);
         let outcome = self.write_all(&mut ledger, &abandon).await;
         let mut is_intact = ledger.is_at_boundary();
         let is_stuck = match &outcome {
-            // The system has the same time limit (`TCP_USER_TIMEOUT`), and may be first.
+            // The kernel has the same timeout (`TCP_USER_TIMEOUT`), and may fire first.
             Err(WriterError::Io(error)) => error.kind() == io::ErrorKind::TimedOut,
             Err(WriterError::TimedOut | WriterError::Unresponsive(Unresponsive::Peer)) => true,
             _ => false,
@@ -122,8 +126,8 @@ impl Writer {
         }
     }
 
-    /// What TLS has taken counts as written: whoever gives the connection up waits until the system has it. False: it has
-    /// not.
+    /// Flushes TLS on an abandoned connection, because its buffered bytes count as written. False
+    /// if that fails.
     async fn flush_last(&mut self, ledger: &mut Ledger) -> bool {
         self.write_timeout = self.write_timeout.min(FINAL_STALL_TIMEOUT);
         matches!(
@@ -142,7 +146,7 @@ impl Writer {
         let mut idle = pin!(sleep(self.keepalive));
         let began = Instant::now();
         let mut last_write = None::<Instant>;
-        // The selects below ask for it last: as long as the other side takes everything, none of them would see it.
+        // The selects below poll `abandoned` last, so they never see it while the peer keeps up.
         while !abandon.is_cancelled() {
             tokio::select! {
                 biased;
@@ -153,7 +157,7 @@ impl Writer {
                 }
                 () = &mut abandoned => return Err(WriterError::Abandoned),
                 () = &mut idle => {
-                    // Moved only when it fires: a busy connection never touches the timer.
+                    // The timer is reset only when it fires, so a busy connection never touches it.
                     let due = last_write.unwrap_or(began) + self.keepalive;
                     if due <= Instant::now() {
                         // A keepalive (contract S11).
@@ -191,7 +195,7 @@ impl Writer {
                 }
             }
             last_write = Some(Instant::now());
-            // The system may take what is written for ever without a pause.
+            // The kernel may accept writes indefinitely without blocking.
             if is_turn_over() {
                 yield_now().await;
             }
@@ -241,7 +245,8 @@ impl Writer {
         }
     }
 
-    /// Waits until the retained stanzas fit into the outbox budget. `TCP_USER_TIMEOUT` bounds the wait.
+    /// Waits until the retained stanzas fit into the outbox budget. `TCP_USER_TIMEOUT` bounds the
+    /// wait.
     async fn wait_for_acks(&mut self, ledger: &mut Ledger) -> Result<(), WriterError> {
         let mut pause = Duration::from_millis(1);
         while !self.acks.has_room(&self.socket, ledger, &self.outbox) {
@@ -254,8 +259,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes nothing but whitespace to a component that has closed its side. It may still read, or have closed the
-    /// whole connection: then the next write fails, and no stanza is lost in this one.
+    /// Writes one space to a peer that has closed its side. It may still be reading. If it has
+    /// closed the whole connection, the next write fails, and this one has lost no stanza.
     async fn probe_half_closed(&mut self, ledger: &mut Ledger) -> Result<(), WriterError> {
         ledger.interject(Bytes::from_static(b" "));
         self.write_some(ledger, 1).await?;
@@ -268,7 +273,7 @@ impl Writer {
     async fn write_some(&mut self, ledger: &mut Ledger, limit: usize) -> Result<(), WriterError> {
         let taken = socket_bytes_written(&self.socket);
         let write_timeout = self.write_timeout;
-        // Most writes are taken at once, and need no timer.
+        // The timer starts lazily, because most writes complete at once.
         let mut timer = pin!(async { sleep(write_timeout).await });
         let writing = poll_fn(|cx| match self.poll_write_valid(cx, ledger, limit) {
             Poll::Pending => match self.poll_stalled(cx, ledger) {
@@ -291,14 +296,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what may still be written; 0 if nothing is left of the queue.
+    /// Drops revoked deliveries, and writes from the rest. Returns 0 if none are left.
     fn poll_write_valid(
         &mut self,
         cx: &mut Context<'_>,
         ledger: &mut Ledger,
         limit: usize,
     ) -> Poll<Result<usize, WriterError>> {
-        // Here, not when the deliveries were taken: the process may have been stopped since then.
+        // Checked at each write, because the process may have been suspended since the deliveries
+        // were taken.
         ledger.revoke(socket_bytes_written(&self.socket).is_some())?;
         if ledger.is_written() {
             return Poll::Ready(Ok(0));
@@ -312,15 +318,15 @@ impl Writer {
         )
     }
 
-    /// Follows the acknowledgements while the socket takes nothing. Ready when the connection must end.
+    /// Tracks acknowledgements while the socket is full. Ready when the connection must end.
     fn poll_stalled(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) -> Poll<WriterError> {
         self.outbox.note_stalled(ledger.backlog());
         let failure = self.acks.poll(cx, &self.socket, ledger, &self.outbox);
         failure.map(WriterError::from)
     }
 
-    /// Waits until the system has what TLS has taken. However slowly it takes it: only a component
-    /// that takes no byte for `write_timeout` is given up.
+    /// Waits until TLS has passed its buffer to the kernel. A slow peer is fine: this fails only
+    /// after `write_timeout` without any progress.
     async fn flush(&mut self, ledger: &mut Ledger) -> Result<(), WriterError> {
         let Some(mut taken) = socket_bytes_written(&self.socket) else {
             return Ok(());
@@ -389,8 +395,8 @@ impl Sink for SizeFilter<'_> {
     }
 }
 
-/// The slices live on the stack of this call alone: in the future they would cost every idle
-/// connection 16 KiB.
+/// Keeps the slices on the stack. In the future's state, they would cost every idle connection 16
+/// KiB.
 fn poll_write(
     cx: &mut Context<'_>,
     socket: &mut WriteHalf,
@@ -454,7 +460,8 @@ impl WriterTask {
         self.abandon.clone()
     }
 
-    /// Waits for the writer to end; `None` if it panicked. Cancel safe. The task must not be awaited again afterwards.
+    /// Waits for the writer to end; `None` if it panicked. Cancel safe. The task must not be
+    /// awaited again afterwards.
     pub(crate) async fn join(&mut self) -> Option<Finished> {
         let finished = (&mut self.task).await;
         if let Err(error) = &finished {

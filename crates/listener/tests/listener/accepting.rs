@@ -1,4 +1,4 @@
-//! Which connections are accepted, from whom, and what a hostile one can do: contract L, S5, S7.
+//! Accepting connections: the PROXY protocol, limits and floods (contract L, S5, S7).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ fn proxied(config: &mut ListenerConfig) {
     config.proxy_protocol = true;
 }
 
-/// A header of version 2 with an extension.
+/// A version 2 PROXY header with an extension.
 fn v2(command: u8) -> Vec<u8> {
     let addresses = [192, 0, 2, 7, 127, 0, 0, 1, 0x12, 0x34, 0x22, 0xb8];
     let extension = [0x04, 0, 2, 1, 2];
@@ -26,7 +26,7 @@ fn v2(command: u8) -> Vec<u8> {
     [V2_SIGNATURE, &rest, &addresses, &extension].concat()
 }
 
-/// Registers `domain` over a connection that may have said something already.
+/// Registers `domain` on a connection that may already have sent a PROXY header.
 async fn register(client: &mut Client, domain: &str) {
     client.send(header(domain)).await;
     let id = client.header().await.id.unwrap();
@@ -34,7 +34,7 @@ async fn register(client: &mut Client, domain: &str) {
     assert_eq!(client.element().await, "<handshake/>");
 }
 
-/// Fails to authenticate, and is told so.
+/// Sends a wrong handshake, and expects `not-authorized`.
 async fn fail(client: &mut Client) {
     client.send(header("a.example")).await;
     client.header().await;
@@ -126,7 +126,7 @@ async fn contract_s7_every_phase_of_a_negotiation_is_bounded() {
         client.header().await;
         client.end(Some("connection-timeout")).await;
     }
-    // The name is still being registered: it is not the component that is late.
+    // The registration is what times out, not the component.
     let (mut client, id) = fixture.open("a.example").await;
     client.send(handshake(&id, SECRET)).await;
     client.end(Some("resource-constraint")).await;
@@ -147,7 +147,7 @@ async fn contract_l_max_connections_is_exact_and_a_free_slot_is_taken_at_once() 
     let id = third.header().await.id.unwrap();
     third.send(handshake(&id, SECRET)).await;
     assert_eq!(third.element().await, "<handshake/>");
-    // Those that are connected do not notice.
+    // Established connections are unaffected.
     second.send(message("b.example", "c.example", 1)).await;
     assert_eq!(third.element().await, message("b.example", "c.example", 1));
     // A higher limit lets waiting connections in at once.
@@ -156,7 +156,7 @@ async fn contract_l_max_connections_is_exact_and_a_free_slot_is_taken_at_once() 
     until("the listener is full", || metrics.full() == 2).await;
     fixture.reload(|config| config.max_connections = Some(3));
     fourth.header().await;
-    // Nobody waits for ever because the node stops.
+    // A shutdown closes waiting connections.
     let mut fifth = Client::dial(fixture.address).await;
     until("the listener is full", || metrics.full() == 3).await;
     fixture.shutdown.cancel();

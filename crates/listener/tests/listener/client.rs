@@ -19,7 +19,7 @@ pub(crate) const SECRET: &str = "secret";
 
 pub(crate) struct Client {
     reading: OwnedReadHalf,
-    /// Unless it was split off.
+    /// `None` after it was split off.
     writing: Option<OwnedWriteHalf>,
     framer: Framer,
     buffer: BytesMut,
@@ -53,7 +53,7 @@ pub(crate) fn message(from: &str, to: &str, number: usize) -> String {
     format!("<message from='{from}' to='{to}' id='{number}'><body>Hello</body></message>")
 }
 
-/// The number that [`message`] put into a stanza, or into what it was answered with.
+/// The number that [`message`] put into a stanza, which a bounce keeps.
 pub(crate) fn number(element: &str) -> usize {
     let (_, rest) = element.split_once(" id='").expect("a numbered stanza");
     let (number, _) = rest.split_once('\'').expect("an attribute has an end");
@@ -92,7 +92,7 @@ impl Client {
         client
     }
 
-    /// Asks for `domain`; the answer is not awaited.
+    /// Sends the handshake for `domain`, without waiting for the response.
     pub(crate) async fn attempt(address: SocketAddr, domain: &str, secret: &str) -> Self {
         let (mut client, header) = Self::open(address, domain).await;
         client.send(&handshake(&header.id.unwrap(), secret)).await;
@@ -118,7 +118,7 @@ impl Client {
         }
     }
 
-    /// Stream features, which the framer does not take from anybody.
+    /// Reads the stream features as text, because the framer rejects them.
     pub(crate) async fn features(&mut self) -> String {
         const END: &str = "</stream:features>";
         loop {
@@ -132,7 +132,7 @@ impl Client {
     }
 
     pub(crate) async fn next(&mut self) -> Event {
-        // Keepalives would hide that nothing else comes.
+        // The timeout covers the whole event, because keepalives would reset that of a read.
         let event = timeout(HANG, self.read_event());
         event.await.expect("the server answers")
     }
@@ -191,7 +191,7 @@ impl Client {
         assert_eq!(self.read().await, 0, "the server closes its side");
     }
 
-    /// Reads once, and keeps what comes for later.
+    /// Reads once into the buffer.
     pub(crate) async fn read(&mut self) -> usize {
         self.buffer.reserve(16 * 1024);
         let reading = self.reading.read_buf(&mut self.buffer);
@@ -207,7 +207,7 @@ impl Client {
         timeout(HANG, reading).await.expect("the server answers")
     }
 
-    /// Gives the write half away, so that both directions can be used at once.
+    /// Splits off the write half, so that both directions can be used at once.
     pub(crate) fn split(mut self) -> (Self, OwnedWriteHalf) {
         let writing = self.writing.take().expect("not split off");
         (self, writing)
@@ -254,7 +254,7 @@ impl Client {
         self.since.elapsed()
     }
 
-    /// What has been read and not been looked at.
+    /// The buffered input that is not parsed yet.
     pub(crate) fn unread(&self) -> &[u8] {
         &self.buffer
     }

@@ -1,4 +1,4 @@
-//! Every stanza has one outcome, and nobody else is delayed: contract D1, D2, D4.
+//! Every stanza has one outcome, and a slow receiver delays only its senders (contract D1, D2, D4).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ async fn contract_d1_d2_ten_thousand_each_way_once_and_in_order(setup: Setup) {
     }
     let tasks = tasks.into_iter().map(|(own, other, mut client)| {
         tokio::spawn(async move {
-            // Reading and writing at once, or two floods can block each other for good.
+            // Read and write concurrently, or the two floods can deadlock.
             let mut text = String::new();
             for number in 0..COUNT {
                 text += &message(own, other, number);
@@ -61,7 +61,7 @@ async fn contract_d1_d2_ten_thousand_each_way_once_and_in_order(setup: Setup) {
 }
 
 async fn contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory(setup: Setup) {
-    // More than the system keeps in its buffers.
+    // More than the socket buffers hold.
     const COUNT: usize = 50_000;
     let body = "x".repeat(1000);
     let long = move |n| message("a.example", "slow.example", n).replace("Hello", &body);
@@ -77,7 +77,7 @@ async fn contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory(setu
         sender
     });
     until("the outbox is full", || outbox.is_congested()).await;
-    // Nobody else's stanzas are delayed meanwhile.
+    // Other components are not delayed meanwhile.
     let mut other = fixture.connect("b.example").await;
     for number in 0..1000 {
         other.send(message("b.example", "b.example", number)).await;
@@ -85,7 +85,7 @@ async fn contract_d4_a_slow_receiver_slows_its_sender_within_bounded_memory(setu
             other.element().await,
             message("b.example", "b.example", number)
         );
-        // The soft limit may be passed by one delivery, which is no larger than one read.
+        // One delivery, at most the size of a read, may exceed the soft limit.
         assert!(
             outbox.queued_bytes() <= (1024 + 64) * 1024,
             "{}",
@@ -122,7 +122,7 @@ async fn contract_d4_a_stalled_component_is_disconnected_and_its_queue_bounced()
             writing.write_all(text.as_bytes()).await.unwrap();
             sent += 1;
         }
-        // Comes back, for it was sent when the component was gone.
+        // The sender gets this marker back after the receiver is gone.
         let marker = message("a.example", "a.example", sent);
         writing.write_all(marker.as_bytes()).await.unwrap();
         (sent, outbox, writing)
@@ -153,8 +153,7 @@ async fn contract_d4_a_stalled_component_is_disconnected_and_its_queue_bounced()
     drop(stalled);
 }
 
-/// A receiver that goes away at any moment, in any way: each stanza it was sent is written to it
-/// or answered, never both, never neither.
+/// However and whenever the receiver disconnects, each stanza is either written or bounced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_d1_each_stanza_is_written_or_bounced_when_the_receiver_disconnects() {
     const COUNT: usize = 20_000;
@@ -184,7 +183,7 @@ async fn contract_d1_each_stanza_is_written_or_bounced_when_the_receiver_disconn
             );
         }
         match seed % 4 {
-            // With input unread the system sends a reset.
+            // Closing with unread input sends a reset.
             0 => drop(receiver),
             1 => receiver.reset(),
             2 => receiver.send("</stream:stream>").await,
@@ -203,7 +202,7 @@ async fn contract_d1_each_stanza_is_written_or_bounced_when_the_receiver_disconn
                 }) => break,
             }
         }
-        // Those that were written are the first.
+        // The written stanzas precede the bounced ones.
         let written = outbox.meter().stanzas_out() as usize;
         assert_eq!(bounced, (written..COUNT).collect(), "seed {seed}");
         assert_eq!(fixture.switch.unbounced.load(Ordering::Relaxed), 0);
@@ -246,7 +245,7 @@ async fn contract_g3_unread_errors_are_bounded_in_total(setup: Setup) {
         let (client, mut writing) = fixture.connect(&name).await.split();
         let outbox = fixture.switch.outbox(&name).unwrap();
         let sending = tokio::spawn(async move {
-            // Each of these is answered by an error of more than ten times its size.
+            // Each of these causes an error of more than ten times its size.
             let bad = "<message/>".repeat(1000);
             while writing.write_all(bad.as_bytes()).await.is_ok() {}
         });
@@ -259,7 +258,7 @@ async fn contract_g3_unread_errors_are_bounded_in_total(setup: Setup) {
     .await;
     let held = account.held();
     assert!(held < 3 * BUDGET, "{held}");
-    // Whoever reads his errors is read again.
+    // Reading resumes once the client consumes its errors.
     let (mut client, _, sending) = stalled.pop().unwrap();
     for _ in 0..40_000 {
         assert!(client.element().await.contains("<bad-request "));
@@ -276,7 +275,7 @@ async fn contract_d4_unread_errors_stop_the_reader(setup: Setup) {
     let client = fixture.connect("a.example").await;
     let outbox = fixture.switch.outbox("a.example").unwrap();
     let (mut client, mut writing) = client.split();
-    // Each of these is answered by an error that is larger than itself.
+    // Each of these causes an error that is larger than itself.
     let bad = "<message from='a.example'/>".repeat(1000);
     let sending = tokio::spawn(async move {
         for _ in 0..80 {

@@ -102,7 +102,7 @@ async fn contract_s3_a_stream_error_arrives_despite_further_input(setup: Setup) 
             client.send(" ".repeat(10_000)).await;
         }
         assert!(client.element().await.contains("<restricted-xml "));
-        // The server has ended the stream, and reads on: a reset would fail these.
+        // The server has ended the stream but still drains it. A reset would fail these writes.
         for _ in 0..20 {
             client.send(" ".repeat(10_000)).await;
             tokio::task::yield_now().await;
@@ -126,7 +126,7 @@ async fn contract_s11_an_idle_stream_gets_whitespace_keepalives(setup: Setup) {
         assert_ne!(client.read().await, 0);
     }
     assert!(client.unread().iter().all(|byte| *byte == b' '));
-    // And white space from the component is no stanza.
+    // Whitespace from the component is ignored.
     client.send("  \n ").await;
     client.send(message("a.example", "a.example", 1)).await;
     assert_eq!(client.element().await, message("a.example", "a.example", 1));
@@ -166,7 +166,7 @@ async fn contract_d1_late_input_of_a_replaced_component_is_routed() {
     let mut old = fixture.connect("a.example").await;
     let _present = fixture.connect("a.example").await;
     old.end(Some("conflict")).await;
-    // More than are routed at a time.
+    // More than one batch.
     let late: Vec<String> = (0..600)
         .map(|number| message("a.example", "b.example", number))
         .collect();
@@ -184,7 +184,7 @@ async fn contract_s12_a_stalled_component_cannot_block_the_shutdown() {
     let mut sender = fixture.connect("a.example").await;
     let sent = fixture.congest(&mut sender, "deaf.example").await;
     fixture.shutdown.cancel();
-    // Everybody else is told what happened to the rest, which the deaf one did not take.
+    // The sender gets bounces for the stanzas that the stalled component did not take.
     let mut outcomes = vec![0; sent];
     loop {
         let element = sender.element().await;

@@ -24,7 +24,8 @@ pub(crate) enum Setup {
     Recommended,
 }
 
-/// Makes two tests of each named function, one for each [`Setup`]. Arguments after a name go to `tokio::test`.
+/// Makes two tests of each named function, one for each [`Setup`]. Arguments after a name go to
+/// `tokio::test`.
 macro_rules! in_both_setups {
     (@$module:ident $setup:ident $($name:ident $(($($argument:tt)*))?,)*) => {
         mod $module {
@@ -100,14 +101,14 @@ impl Fixture {
         Self::listen(configure, Arc::new(switch))
     }
 
-    /// One of several listeners that share a number of connections.
+    /// A listener that shares the connection limit `budget` with others.
     pub(crate) fn within(budget: &Arc<Semaphore>) -> Self {
         let budget = Arc::clone(budget);
         let switch = Arc::new(Switch::new());
         Self::prepared(|_| {}, |listener| listener.within(budget), switch)
     }
 
-    /// One whose connections are `limiter` at first.
+    /// A listener whose unauthenticated connections count against `limiter`.
     pub(crate) fn with_limiter(
         configure: impl FnOnce(&mut ListenerConfig),
         limiter: &Arc<Crowd>,
@@ -117,7 +118,7 @@ impl Fixture {
         Self::prepared(configure, |listener| listener.beside(limiter), switch)
     }
 
-    /// One whose outboxes have a part in `account`.
+    /// A listener whose outboxes are charged to `account`.
     pub(crate) fn accounted(account: &Arc<OutboxAccount>) -> Self {
         let account = Arc::clone(account);
         let switch = Arc::new(Switch::new());
@@ -169,7 +170,8 @@ impl Fixture {
         Client::connect(self.address, domain).await
     }
 
-    /// Has `sender`, which is `a.example`, write to `to`, which does not read, until no more is taken. Gives how much it was.
+    /// Sends from `a.example` to the stalled `to` until its outbox is congested. Returns the number
+    /// of stanzas.
     pub(crate) async fn congest(&self, sender: &mut Client, to: &str) -> usize {
         let outbox = self.switch.outbox(to).unwrap();
         let mut sent = 0;

@@ -89,7 +89,7 @@ async fn contract_s3_s4_errors_before_the_stream_come_with_a_header(setup: Setup
 
 async fn contract_s5_wrong_handshakes_of_every_length(setup: Setup) {
     let fixture = setup.start().await;
-    // All at once: one after the other, each would be answered later than the one before.
+    // Send all at once, because each consecutive failure is delayed longer.
     let mut clients = Vec::new();
     for length in 0..=44 {
         let (mut client, _) = fixture.open("a.example").await;
@@ -174,7 +174,7 @@ async fn contract_s7_dribbling_does_not_extend_the_negotiation() {
                 .stream_errors(StreamCondition::ConnectionTimeout)
         };
         let before = refused();
-        // White space may come for ever.
+        // Whitespace must not extend the timeout.
         bounded("the listener gives up", async {
             while refused() == before {
                 client.send(" ").await;
@@ -245,7 +245,7 @@ async fn contract_s8_the_old_connection_is_kicked(setup: Setup) {
     };
     let fixture = setup.configured(kick).await;
     let mut old = fixture.connect("a.example").await;
-    // A wrong secret kicks nobody.
+    // A wrong secret does not replace the old connection.
     let (mut wrong, _) = fixture.open("a.example").await;
     wrong.send("<handshake>0</handshake>").await;
     wrong.end(Some("not-authorized")).await;
@@ -256,7 +256,7 @@ async fn contract_s8_the_old_connection_is_kicked(setup: Setup) {
     let error = old.element().await;
     assert!(error.contains("<conflict ") && error.contains(">Replaced by new connection<"));
     assert_eq!(old.next().await, Event::End);
-    // Contract R5: the late unregister of the old one leaves the new one alone.
+    // Contract R5: the old connection's late unregistration does not affect the new one.
     drop(old);
     until("the old connection is gone", || {
         fixture.metrics.connections() == 1
@@ -314,7 +314,7 @@ async fn a_port_in_use_is_named() {
     let error = switchyard_listener::Listener::bind(config).unwrap_err();
     let expected = format!("cannot listen on {} (listen.component)", fixture.address);
     assert_eq!(error.to_string(), expected);
-    // Whoever prints the causes as well says it once.
+    // The cause is not repeated in the message, so an error chain prints it once.
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.starts_with("Address already in use"), "{cause}");
 }

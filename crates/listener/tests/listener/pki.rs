@@ -1,4 +1,4 @@
-//! An authority of our own, and what it issues.
+//! A test CA and its certificates.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl Ca {
         TrustAnchors::from_pem(self.0.pem().as_bytes()).unwrap()
     }
 
-    /// The list of those that it has revoked, as PEM or DER.
+    /// A CRL that revokes `serials`, as PEM or DER.
     pub(crate) fn revoked(&self, serials: &[u64], as_pem: bool) -> RevocationLists {
         let params = CertificateRevocationListParams {
             this_update: date_time_ymd(2025, 1, 1),
@@ -78,12 +78,12 @@ impl Ca {
         lists
     }
 
-    /// TLS of a listener whose certificate this authority has issued.
+    /// The TLS options of a listener with a certificate from this CA.
     pub(crate) fn server(&self) -> ServerTls {
         Self::server_of(self.issue(SERVER_NAME, 1))
     }
 
-    /// The same with a key that takes milliseconds to sign: RSA of 4096 bits.
+    /// Like [`Self::server`], with a 4096-bit RSA key, whose signatures take milliseconds.
     pub(crate) fn slow_server(&self) -> ServerTls {
         let key = KeyPair::from_pem(include_str!("../../testdata/tls/rsa-4096.key")).unwrap();
         let params = CertificateParams::new(vec![SERVER_NAME.to_owned()]).unwrap();
@@ -102,7 +102,7 @@ impl Ca {
         }
     }
 
-    /// A client that trusts this authority and shows `identity`.
+    /// A client that trusts this CA and presents `identity`.
     pub(crate) fn client(&self, identity: Option<Issued>) -> Arc<ClientConfig> {
         self.client_of(identity, &[&version::TLS13, &version::TLS12])
     }
@@ -121,7 +121,7 @@ impl Ca {
             .with_root_certificates(roots);
         Arc::new(match identity {
             Some(issued) => {
-                // rustls itself would show none of version 1.
+                // rustls itself would refuse to present a version 1 certificate.
                 let certified = Arc::clone(issued.identity().certified_key());
                 client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }
@@ -131,8 +131,7 @@ impl Ca {
 }
 
 impl Issued {
-    /// One that nobody else vouches for; its holder may call itself an authority, as those that
-    /// OpenSSL makes do.
+    /// A self-signed certificate. With `is_ca` it is marked as a CA, as OpenSSL does.
     pub(crate) fn self_signed(is_ca: bool) -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["self.example".to_owned()]).unwrap();
@@ -142,7 +141,7 @@ impl Issued {
         Self::new(&params.self_signed(&key).unwrap(), &key)
     }
 
-    /// A self-signed authority of the last century.
+    /// An expired, self-signed CA certificate.
     pub(crate) fn expired() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["old.example".to_owned()]).unwrap();
@@ -152,7 +151,7 @@ impl Issued {
         Self::new(&params.self_signed(&key).unwrap(), &key)
     }
 
-    /// One of X.509 version 1, as OpenSSL makes them.
+    /// An X.509 version 1 certificate, as OpenSSL creates them.
     pub(crate) fn version_1() -> Self {
         Self {
             chain: include_str!("../../testdata/tls/gateway-v1.pem").to_owned(),
@@ -179,7 +178,7 @@ impl Issued {
     }
 }
 
-/// `server` as a listener takes it.
+/// Builds the listener's TLS setting from `server`.
 pub(crate) fn listener_tls(mode: TlsMode, server: ServerTls) -> Option<ListenerTls> {
     let server = server.build().unwrap();
     Some(ListenerTls { mode, server })

@@ -1,4 +1,4 @@
-//! A configuration that is replaced while the listener serves: contract A4.
+//! Reloading the configuration of a running listener (contract A4).
 
 use std::collections::BTreeMap;
 
@@ -99,7 +99,7 @@ async fn contract_a4_a_domain_left_without_a_secret_is_reset() {
     gone.send(message("gone.example", "kept.example", 1)).await;
     gone.end(Some("reset")).await;
     kept.send(message("kept.example", "kept.example", 2)).await;
-    // What was sent before the end may have been read, or not.
+    // The stanza sent before the reset may or may not have been routed.
     let mut last = kept.element().await;
     if last.contains("id='1'") {
         last = kept.element().await;

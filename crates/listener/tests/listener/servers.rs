@@ -1,5 +1,5 @@
-//! How two servers agree, whatever each of them has and wants (contract F3, F5): every combination of certificates,
-//! dialback and TLS, over real sockets.
+//! Server-to-server negotiation over real sockets, for every combination of certificates, dialback
+//! and TLS (contract F3, F5).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -22,17 +22,17 @@ use crate::fixture::bounded;
 use crate::pki::Ca;
 use crate::switch::{Switch, SwitchRouter};
 
-/// Who dials, and who is dialled.
+/// The domains of the initiating and the receiving server.
 const DIALLER: &str = "a.test";
 const DIALLED: &str = "b.test";
 
-/// What a side shows to prove its domain.
+/// The certificate that a side presents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Certificate {
     Missing,
-    /// A certificate that nobody else vouches for.
+    /// Not issued by a trusted CA.
     SelfSigned,
-    /// A good one for somebody else.
+    /// Trusted, but for another domain.
     WrongName,
     Valid,
 }
@@ -42,9 +42,9 @@ enum Certificate {
 struct Dialler {
     certificate: Certificate,
     requires_tls: bool,
-    /// The certificate of the other side has to be good.
+    /// Requires a valid certificate from the other side.
     wants_proof: bool,
-    /// Its server confirms the keys that it has made.
+    /// Its authoritative server confirms its dialback keys.
     confirms: bool,
 }
 
@@ -53,14 +53,14 @@ struct Dialler {
 struct Port {
     tls: Option<TlsMode>,
     certificate: Certificate,
-    /// Dialback proves what a certificate does not.
+    /// Whether dialback is accepted without a valid certificate.
     dialback: bool,
 }
 
-/// Whether the stream is in TLS, and by what the dialler is proven; `None`: there is none.
+/// Whether the stream uses TLS, and how the dialler authenticated. `None` if it was refused.
 type Outcome = Option<(bool, Proof)>;
 
-/// The rules, in as many words as it takes.
+/// The reference model of the negotiation.
 fn expected(dialler: Dialler, port: Port) -> Outcome {
     let in_tls = port.tls.is_some();
     let is_refused = match in_tls {
@@ -76,7 +76,7 @@ fn expected(dialler: Dialler, port: Port) -> Outcome {
     (port.dialback && dialler.confirms).then_some((in_tls, Proof::Dialback))
 }
 
-/// A program behind a port for servers, which asks the dialler's own server for its keys.
+/// A router that simulates dialback with the dialler's authoritative server.
 struct TestRouter {
     switch: Arc<Switch>,
     /// `None`: the dialler's server cannot be reached.
@@ -116,7 +116,7 @@ impl ServerRouter for TestRouter {
     }
 }
 
-/// The certificates of all combinations: making them takes longer than all else.
+/// The certificates for all combinations. They are shared, because generating them is slow.
 struct Identities {
     ca: Ca,
     dialler: [Identity; 3],
@@ -171,7 +171,7 @@ impl Identities {
         let address = (Ipv4Addr::LOCALHOST, 0).into();
         let mut config = ListenerConfig::new(address, Secret::new(""));
         config.tls = port.tls.map(|mode| ListenerTls { mode, server });
-        // Nobody is refused for having taken too long.
+        // Long enough that no connection times out.
         config.state_timeout = Duration::from_secs(600);
         config.servers = Some(ServerRules {
             proof: self.proof(),
@@ -275,7 +275,7 @@ async fn contract_f3_f5_every_combination_of_certificates_dialback_and_tls() {
     assert_eq!(tried, 14 * 2 * 4 * 3);
 }
 
-/// Neither those who stop in the midst of something, nor those who do not read how they are sent away.
+/// This includes peers that stall during negotiation, and peers that ignore their eviction.
 #[tokio::test]
 async fn contract_g4_unauthenticated_servers_do_not_block_new_connections() {
     let identities = Identities::new();

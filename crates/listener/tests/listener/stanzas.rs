@@ -1,4 +1,4 @@
-//! What is checked and changed in stanzas, and what other components see of it: contract V, X.
+//! Validation and rewriting of stanzas, as other components see them (contract V, X).
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn contract_v1_v2_v3_bad_stanzas_bounce_and_the_stream_stays_open(setup: S
         "<iq type='foo' from='a.example' to='a.example' id='x'/>",
         // Through the rewriting path as well.
         "<message xmlns='jabber:client' from='evil.example' to='a.example' id='x'/>",
-        // What others may take for the sender (contract G2).
+        // Attributes that other parsers may mistake for the sender (contract G2).
         "<message xml:from='b@b.example' from='a.example' to='a.example' id='x'/>",
         "<message xmlns:from='b@b.example' from='a.example' to='a.example' id='x'/>",
         "<message xmlns='jabber:client' From='b' from='a.example' to='a.example' id='x'/>",
@@ -162,7 +162,7 @@ async fn contract_g3_bytes_inherited_from_the_header_are_bounded_and_shaped(setu
         error.contains("declare them on the stanza") && error.len() < 500,
         "{error}"
     );
-    // Less than the shaper lets pass at once, but for what the header adds.
+    // The input is within the shaper's burst, but exceeds it with the inherited bytes.
     let (small, count) = (stanza("<l:a/>"), 200);
     assert!(small.len() * count < 12_000);
     sender.send(small.repeat(count)).await;
@@ -237,7 +237,7 @@ async fn contract_x3_an_oversized_stanza_ends_its_stream_early(setup: Setup) {
     );
     client.send(&fits).await;
     assert_eq!(client.element().await, fits);
-    // Never finished, far larger than what the server wants to see.
+    // An unfinished stanza, far above the limit.
     client
         .send("<message from='a.example' to='a.example'>")
         .await;

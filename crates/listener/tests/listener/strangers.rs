@@ -1,4 +1,4 @@
-//! What strangers cost others: contract G3, G4.
+//! Unauthenticated clients must not block components (contract G3, G4).
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::fixture::{Fixture, bounded, until};
 use crate::pki::{Ca, listener_tls};
 use crate::tls_client::{connect, secure};
 
-/// Far longer than these tests take: nobody gets in because somebody's time is over.
+/// Far longer than these tests take, so that no timeout frees a slot.
 fn long_timeout(config: &mut ListenerConfig) {
     config.state_timeout = Duration::from_secs(600);
 }
@@ -33,9 +33,9 @@ async fn contract_g4_silent_unauthenticated_clients_keep_no_component_out() {
         flood.push(client);
     }
     let component = fixture.connect("a.example").await;
-    // The oldest have gone, and nobody has been told that his time is over.
+    // The oldest connections were evicted, and did not get a timeout error.
     assert!(matches!(flood[0].try_read().await, Ok(0) | Err(_)));
-    // No more than one, all the same: the next component waits.
+    // `max_connections` still applies, so the next component waits.
     let mut next = Client::dial(fixture.address).await;
     next.send(header("b.example")).await;
     until("the listener is full", || fixture.metrics.full() > 0).await;
@@ -57,7 +57,7 @@ async fn contract_l_max_connections_is_exact_for_concurrent_handshakes() {
     let fixture = Fixture::configured(two).await;
     let mut clients = Vec::new();
     for index in 0..5 {
-        // All of them have been let in before one is authenticated.
+        // All are accepted before any is authenticated.
         clients.push(fixture.open(&format!("c{index}.example")).await);
     }
     for (client, id) in &mut clients {
@@ -72,7 +72,7 @@ async fn contract_l_max_connections_is_exact_for_concurrent_handshakes() {
     assert_eq!(fixture.metrics.components(), 2);
 }
 
-/// What a client greets with, recorded.
+/// Records a TLS `ClientHello`.
 async fn client_hello(ca: &Ca) -> Vec<u8> {
     let recorder = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let client = TcpStream::connect(recorder.local_addr().unwrap())
@@ -85,12 +85,12 @@ async fn client_hello(ca: &Ca) -> Vec<u8> {
         client_hello.truncate(length);
         client_hello
     });
-    // In vain.
+    // Fails, because the recorder does not respond.
     let _ = secure(client, ca.client(None)).await;
     client_hello.await.unwrap()
 }
 
-/// The runtime has one thread: a signature that is made there holds up everybody.
+/// The runtime has one thread, so a signature computed on it would block all connections.
 #[tokio::test]
 async fn contract_g3_tls_handshakes_block_neither_stanzas_nor_each_other() {
     const FLOOD: usize = 100;
@@ -108,7 +108,7 @@ async fn contract_g3_tls_handshakes_block_neither_stanzas_nor_each_other() {
         for number in 0..FLOOD {
             let mut client_hello = recorded.clone();
             if !is_replayed {
-                // Another random number: nobody can tell that it was recorded.
+                // A different client random hides the replay.
                 client_hello[11..19].copy_from_slice(&number.to_be_bytes());
             }
             let mut socket = TcpStream::connect(secured.address).await.unwrap();
@@ -134,7 +134,7 @@ async fn contract_g3_tls_handshakes_block_neither_stanzas_nor_each_other() {
         let session = connect(secured.address, ca.client(None)).await;
         session.unwrap();
         pending("another handshake");
-        // Whoever waits is served in the end.
+        // Every waiting handshake is served eventually.
         let count = bounded("the flood is answered", responded).await.unwrap();
         assert_eq!(count, FLOOD);
     }

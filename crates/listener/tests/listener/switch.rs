@@ -1,4 +1,4 @@
-//! A router of one node in memory: what stands behind a listener, as small as it can be.
+//! A minimal in-memory router and registrar for one node.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,15 +16,15 @@ use switchyard_listener::{
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Components by name, and what became of the stanzas that reached none.
+/// The registered components, and records of the stanzas that reached none.
 pub(crate) struct Switch {
     table: Mutex<HashMap<Domain, (ConnectionId, Arc<Outbox>)>>,
-    /// A registration is made, then takes one permit before it is confirmed, so that a test can
-    /// hold that up; closed: it is refused then.
+    /// Each registration takes one permit before it is confirmed, so that a test can delay it. If
+    /// the semaphore is closed, the registration is refused.
     pub(crate) registrations: Semaphore,
     /// How long a sender waits for a slow receiver.
     pub(crate) push_timeout: Duration,
-    /// Stanzas that could not be answered, because of what they are or because the sender left.
+    /// Stanzas that could not bounce, because of their type or because the sender left.
     pub(crate) unbounced: AtomicU64,
     /// Set by tests that compare bounces with the number of written stanzas.
     pub(crate) drops_unacknowledged: AtomicBool,
@@ -90,7 +90,7 @@ impl Switch {
             .push((component.domain.to_string(), why));
     }
 
-    /// Answers every stanza of `delivery`.
+    /// Bounces every stanza of `delivery`.
     pub(crate) fn bounce(&self, delivery: &Delivery, condition: StanzaCondition) {
         let mut framer = Framer::for_stanzas(Limits::forwarded());
         let mut stanzas = Vec::new();
@@ -152,7 +152,7 @@ impl Registrar for Switch {
     }
 }
 
-/// `Arc` on its own cannot carry the trait: the session keeps the switch alive.
+/// A newtype, because the trait cannot be implemented for `Arc`, which sessions need.
 pub(crate) struct SwitchRouter(pub(crate) Arc<Switch>);
 
 impl Router for SwitchRouter {
@@ -184,7 +184,7 @@ impl RouteSession for Session {
         let mut stanzas = batch.stanzas;
         while let Some((first, _)) = stanzas.split_first() {
             let to = destination(&batch, first);
-            // A run: neighbours for the same place that lie next to each other.
+            // A run consists of adjacent stanzas with the same destination.
             let run = stanzas
                 .windows(2)
                 .take_while(|pair| {

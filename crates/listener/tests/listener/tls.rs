@@ -21,7 +21,7 @@ async fn listener(mode: TlsMode, server: ServerTls) -> Fixture {
     Fixture::configured(|config| config.tls = listener_tls(mode, server)).await
 }
 
-/// A header of a client that knows stream features.
+/// The header of a client that supports stream features.
 fn header_1_0(to: &str) -> String {
     header(to).replace(" to=", " version='1.0' to=")
 }
@@ -50,7 +50,7 @@ async fn contract_l_tls_from_the_first_byte_in_both_versions() {
         let (mut client, bridged) = client_over(session).await;
         let domain = format!("c{index}.example");
         authenticate(&mut client, &domain).await;
-        // Many small ones in one write, and one of many records of TLS.
+        // Many small stanzas in one write, then one that spans many TLS records.
         let small: Vec<String> = (0..500).map(|n| message(&domain, &domain, n)).collect();
         client.send(small.concat()).await;
         for expected in &small {
@@ -96,7 +96,7 @@ async fn rfc_6120_5_starttls_begins_another_stream_in_tls() {
         assert!(plain_header.contains(" version='1.0'>"), "{plain_header}");
         let required = features.contains("<required/>");
         assert_eq!(required, mode == TlsMode::StartTlsRequired, "{features}");
-        // White space is a keepalive, and nothing that could be smuggled in.
+        // Whitespace is a keepalive, and does not count as injected input.
         socket
             .write_all(format!("{START_TLS}\n").as_bytes())
             .await
@@ -124,7 +124,7 @@ async fn rfc_6120_5_nothing_is_smuggled_in_behind_starttls() {
         .send(format!("{START_TLS}{}", handshake(&id, SECRET)))
         .await;
     client.end(Some("policy-violation")).await;
-    // What comes a moment later is read by TLS alone, which does not know it.
+    // Later input reaches only TLS, which rejects it.
     let (mut client, id) = fixture.open("a.example").await;
     client.send(START_TLS).await;
     assert_eq!(client.element().await, PROCEED);
@@ -213,8 +213,8 @@ async fn contract_l_client_certificates_are_verified() {
         disconnect_on_failure: false,
         ..verified()
     };
-    // Who is let in: nobody in particular, ours, ours and revoked, theirs, self-signed, self-signed
-    // that calls itself an authority, and self-signed of X.509 version 1.
+    // Which clients are admitted: no certificate, ours, ours and revoked, another CA's,
+    // self-signed, self-signed as a CA, and self-signed X.509 version 1.
     for (what, clients, expected) in [
         ("none", None, [true; 7]),
         (
@@ -281,7 +281,7 @@ async fn contract_l_a_client_certificate_that_cacertfile_lists_is_fine() {
     };
     for (revoked, expected) in [
         (RevocationLists::default(), [true, false, false]),
-        // Nobody's list says that it is not revoked.
+        // No CRL covers the certificate, so its status is unknown.
         (ours.revoked(&[7], true), [false; 3]),
     ] {
         let server = ServerTls {
@@ -312,7 +312,7 @@ async fn contract_s4_s7_a_plaintext_client_on_a_tls_port_is_closed_promptly() {
         header("a.example").into_bytes(),
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
         vec![0; 100_000],
-        // A record of TLS that never ends, and silence.
+        // An incomplete TLS record, and no input.
         b"\x16\x03\x01\x40\x00".to_vec(),
         Vec::new(),
     ] {
@@ -320,7 +320,7 @@ async fn contract_s4_s7_a_plaintext_client_on_a_tls_port_is_closed_promptly() {
         socket.write_all(&input).await.unwrap();
         let reading = async {
             let mut response = Vec::new();
-            // A reset is an end as well.
+            // A reset also counts as closed.
             let _ended = socket.read_to_end(&mut response).await;
             response
         };
@@ -335,7 +335,7 @@ async fn contract_s4_s7_a_plaintext_client_on_a_tls_port_is_closed_promptly() {
     })
     .await;
     drop(silent);
-    // Again, if a busy machine does not shake hands within so short a time.
+    // Retry, because a handshake may exceed the short timeout on a busy machine.
     bounded("one with TLS is let in", async {
         while !is_admitted(fixture.address, ca.client(None)).await {}
     })
@@ -346,11 +346,12 @@ async fn contract_s4_s7_a_plaintext_client_on_a_tls_port_is_closed_promptly() {
     .await;
 }
 
-/// What TLS has in its buffers counts as written. The system has to get it, although the node does not wait for the rest.
+/// Bytes in the TLS buffer count as written, so they must reach the kernel even though the node
+/// abandons the rest of the queue.
 #[tokio::test]
 async fn contract_d1_an_abandoned_slow_component_gets_what_tls_has_buffered() {
     const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
-    /// Longer than a farewell may take.
+    /// Longer than the timeout for the close frame.
     const PAUSE: Duration = Duration::from_millis(1500);
     let ca = Ca::new("ours");
     let secured = Fixture::configured(|config| {

@@ -1,4 +1,4 @@
-//! A component that speaks TLS.
+//! A component that uses TLS.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -33,7 +33,7 @@ pub(crate) async fn connect(
     secure(TcpStream::connect(address).await?, config).await
 }
 
-/// Whether the listener lets `config` in: in TLS 1.3 a client hears of it only by what follows.
+/// Whether the listener accepts `config`. In TLS 1.3, a client learns that only on its next read.
 pub(crate) async fn is_admitted(address: SocketAddr, config: Arc<ClientConfig>) -> bool {
     let responded = async {
         let mut session = connect(address, config).await?;
@@ -43,8 +43,8 @@ pub(crate) async fn is_admitted(address: SocketAddr, config: Arc<ClientConfig>) 
     matches!(bounded("an answer", responded).await, Ok(1..))
 }
 
-/// A client whose bytes travel over `session`; and how the session ends: well, if both sides say
-/// goodbye to TLS.
+/// Returns a client that is tunnelled through `session`, and the tunnel's task, which succeeds if
+/// both sides send `close_notify`.
 pub(crate) async fn client_over(
     mut session: TlsStream<TcpStream>,
 ) -> (Client, JoinHandle<io::Result<()>>) {
@@ -58,7 +58,7 @@ pub(crate) async fn client_over(
     (Client::dial(address).await, bridged)
 }
 
-/// Reads from `socket` until `end` has come, and nothing may come behind it.
+/// Reads from `socket` up to and including `end`, and no further.
 pub(crate) async fn read_until(socket: &mut TcpStream, end: &str) -> String {
     let mut text = String::new();
     while !text.ends_with(end) {

@@ -1,6 +1,6 @@
-//! What is accepted as an address means the same to programs that keep to RFC 3920 (contract X4, G2;
-//! `docs/reference/limits.md`). Asked are the library of slixmpp and tokio-xmpp, and Python's tables of Unicode
-//! 3.2.
+//! An accepted address means the same to programs that follow RFC 3920 (contract X4, G2;
+//! `docs/reference/limits.md`). The references are the library of slixmpp and tokio-xmpp, and
+//! Python's Unicode 3.2 tables.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 
@@ -27,7 +27,7 @@ const PARTS: [Part; 3] = [Part::Local, Part::Domain, Part::Resource];
 // === impl Part ===
 
 impl Part {
-    /// `text` as this part, prepared; nothing if it is refused.
+    /// Prepares `text` as this part. `None` if it is refused.
     fn prepare(self, text: &str) -> Option<String> {
         match self {
             Self::Local => prepared_local(text).ok().map(Into::into),
@@ -50,7 +50,7 @@ impl Part {
         let prepared = self.prepare(text)?;
         let read = self.read(text);
         let read = read.unwrap_or_else(|error| panic!("{self:?} {text:?}: {error}"));
-        // It leaves dots of other scripts as they are, and has no Punycode of its own.
+        // That crate keeps ideographic dots, and does not apply Punycode.
         let is_same = match self {
             Self::Domain => read.replace('。', ".") == prepared || prepared.contains("xn--"),
             Self::Local | Self::Resource => read == prepared,
@@ -60,7 +60,7 @@ impl Part {
     }
 }
 
-/// A process that compares what it reads to what is prepared here.
+/// A process that compares its own preparation with ours.
 struct Python {
     process: Child,
     input: BufWriter<ChildStdin>,
@@ -103,7 +103,7 @@ impl Python {
 
 #[test]
 fn contract_g2_all_of_unicode_is_read_alike_or_refused() {
-    // Most characters that there are lie in front.
+    // Balances the two threads: most assigned characters have low code points.
     const MIDDLE: char = '\u{8000}';
     let accepted = thread::scope(|scope| {
         let before = scope.spawn(|| all_are_read_alike('\0'..MIDDLE));
@@ -120,7 +120,7 @@ fn all_are_read_alike(characters: impl Iterator<Item = char>) -> [usize; PARTS.l
     let mut python = Python::start();
     let mut accepted = [0; PARTS.len()];
     for c in characters {
-        // Letters that are written from right to left may not stand between others.
+        // Right-to-left letters may not be mixed with others, so each is also tried alone.
         let texts = [format!("a{c}b"), c.to_string()];
         for part in PARTS {
             for text in &texts {
@@ -136,7 +136,8 @@ fn all_are_read_alike(characters: impl Iterator<Item = char>) -> [usize; PARTS.l
     accepted
 }
 
-/// Characters that are mapped, dropped, reordered, forbidden or new, and what they do it beside.
+/// Characters that are mapped, dropped, reordered, forbidden or new, and those that they combine
+/// with.
 const TEXT: &str = "[a1İßςΣάΰµ①ﬁ™ａ.。\u{AD}\u{300}\u{315}\u{323}\u{345}\u{34F}\u{5D0}\u{5B0}\u{661}\u{9BC}\u{9BE}\
     \u{9C7}\u{B3E}\u{B47}\u{1100}\u{1161}\u{11A7}\u{11A8}\u{AC00}\u{1806}\u{180B}\u{1E9E}\u{1FB3}\u{200B}\u{200C}\u{200D}\
     \u{3099}\u{FDFA}\u{FE0F}\u{1F600}\u{2F868}-]{1,5}";

@@ -1,4 +1,4 @@
-//! What must hold for any bytes behind a stream header. The fuzz target `framer` checks the same.
+//! Properties that hold for any input after a stream header. The fuzz target `framer` shares them.
 
 use bytes::BytesMut;
 use switchyard_listener::xml::{Framer, Limits, Outcome, STREAMS, XmlError, XmlErrorKind};
@@ -8,11 +8,11 @@ use crate::framed::{END, PLAIN_HEADER, Reading, framer, read_each_way};
 use crate::meaning::{expected, is_content, names_on_root};
 use crate::seen::{Seen, by_rxml};
 
-/// Another parser.
+/// A reference parser.
 pub(crate) struct Parser<'a> {
-    /// What is within the root of a document, if it accepts all of it.
+    /// Returns the content of a document's root, if the whole document is accepted.
     pub(crate) parse: &'a mut dyn FnMut(&[u8]) -> Option<Vec<Seen>>,
-    /// What it accepts by mistake.
+    /// Recognises input that it accepts by mistake.
     pub(crate) accepts_too_much: fn(&XmlError, &[u8]) -> bool,
 }
 
@@ -20,7 +20,8 @@ pub(crate) struct Parser<'a> {
 pub(crate) fn rxml(parse: &mut dyn FnMut(&[u8]) -> Option<Vec<Seen>>) -> Parser<'_> {
     Parser {
         parse,
-        // It lets an element declare a prefix twice, and any prefix be bound to the namespace of xmlns.
+        // It lets an element declare a prefix twice, and any prefix be bound to the namespace of
+        // xmlns.
         accepts_too_much: |error, at| {
             let is_declaration =
                 error.text.contains("a duplicate attribute") || error.text.contains("declaration");
@@ -29,16 +30,15 @@ pub(crate) fn rxml(parse: &mut dyn FnMut(&[u8]) -> Option<Vec<Seen>>) -> Parser<
     }
 }
 
-/// Contract X1 to X3: the framer accepts what the other parser accepts, and nothing else, but for
-/// what it refuses for reasons beyond well-formedness. The pieces in which bytes arrive make no
-/// difference.
+/// Contract X1 to X3: the framer accepts exactly what the reference parser accepts, except for what
+/// it refuses on grounds other than well-formedness. How the input is split makes no difference.
 pub(crate) fn check_acceptance(header: &str, input: &[u8], cuts: &[usize], other: &mut Parser<'_>) {
     let whole = [input, END.as_bytes()].concat();
     let reading = read_each_way(header, &whole, cuts);
     let accepted = reading.outcome == Outcome::End && reading.consumed == whole.len();
     let seen = (other.parse)(&[header.as_bytes(), &whole].concat());
     if reading.has_hazard && seen.is_none() {
-        // What the other parser does not bear is why its stanza goes no further.
+        // The stanza is marked as hazardous because other parsers reject it.
         return;
     }
     let expected = seen.is_some_and(|seen| !is_refused(&seen));
@@ -47,8 +47,8 @@ pub(crate) fn check_acceptance(header: &str, input: &[u8], cuts: &[usize], other
     assert_eq!(accepted, expected && !differs, "{text}: {reading:?}");
 }
 
-/// The framer refuses on purpose what is well-formed: text between stanzas, headers and other
-/// elements of the streams namespace.
+/// Whether the framer refuses this well-formed input on purpose: text between stanzas, headers and
+/// other elements of the streams namespace.
 fn is_refused(seen: &[Seen]) -> bool {
     seen.iter().any(|seen| match seen {
         Seen::Text { depth, text } => *depth == 1 && !text.trim_ascii().is_empty(),
@@ -56,7 +56,7 @@ fn is_refused(seen: &[Seen]) -> bool {
     })
 }
 
-/// What the other parser accepts and the framer does not, for a reason.
+/// Whether there is a known reason why the reference parser accepts what the framer refuses.
 fn is_known_difference(whole: &[u8], reading: &Reading, other: &Parser<'_>) -> bool {
     let Outcome::Error(error) = &reading.outcome else {
         return false;
@@ -65,18 +65,18 @@ fn is_known_difference(whole: &[u8], reading: &Reading, other: &Parser<'_>) -> b
     // White space between stanzas is refused in a CDATA section and as a reference.
     let is_space = rest.starts_with(b"<![CDATA[") || rest.starts_with(b"&#");
     let is_odd_space = error.kind == XmlErrorKind::BadFormat && is_space;
-    // Bounds, and what cannot be forwarded though it is well-formed.
+    // Limits, and well-formed input that cannot be forwarded.
     let policy = error.kind == XmlErrorKind::Policy;
     let at = rest.get(error.at as usize..).unwrap_or_default();
     is_odd_space || policy || (other.accepts_too_much)(error, at)
 }
 
-/// Bytes that an error reply has beside those of the stanza that it answers.
+/// The most that an error reply adds to the stanza that it bounces.
 const REPLY_OVERHEAD: usize = 300;
 
-/// Contract X4 and X5: every stanza in `input` that is not refused can stand on another stream, where
-/// `parse`, of another parser, sees what the sender meant; contract G2 and G3: nor does anybody see
-/// another sender there, or more than three times as much.
+/// Contract X4 and X5: every accepted stanza in `input` is valid on another stream, where `parse`
+/// sees what the sender meant. Contract G2 and G3: no parser sees another sender there, and the
+/// stanza grows at most threefold.
 pub(crate) fn check_forwarding(
     header: &str,
     input: &[u8],
@@ -90,7 +90,7 @@ pub(crate) fn check_forwarding(
     };
     for stanza in found {
         let sent = stanza.span.of(input);
-        // What is shorter than the shortest stanza with two addresses is answered and not delivered.
+        // A stanza too short for two addresses is bounced, not delivered.
         let max_len = 3 * sent.len().max("<message to='a' from='b'/>".len());
         let (mut reply, text) = (BytesMut::new(), Some("<&>"));
         let condition = StanzaCondition::BadRequest;
@@ -129,8 +129,8 @@ pub(crate) fn check_forwarding(
     }
 }
 
-/// Contract G2: who looks at local names alone, takes declarations for attributes or folds case finds
-/// the sender that everybody finds, the same addressee, id and type.
+/// Contract G2: a parser that uses only local names, treats declarations as attributes or folds
+/// case still finds the same `from`, `to`, `id` and `type`.
 fn check_names(stanza: &[u8]) {
     for (prefix, local) in names_on_root(stanza) {
         let lower = local.to_ascii_lowercase();
@@ -140,7 +140,7 @@ fn check_names(stanza: &[u8]) {
     }
 }
 
-/// `stanza` of `input` as it is forwarded, in bytes of its own.
+/// The forwarded form of `stanza`, in a new buffer.
 fn forward(framer: &Framer, input: &[u8], stanza: &Stanza) -> (BytesMut, Stanza) {
     let mut bytes = BytesMut::new();
     let forwarded = framer.rewrite(input, stanza, &mut bytes);
@@ -161,7 +161,7 @@ fn forward(framer: &Framer, input: &[u8], stanza: &Stanza) -> (BytesMut, Stanza)
     (bytes, forwarded)
 }
 
-/// `stanza` without the dots at the ends of the domains that it goes to and comes from (RFC 7622 §3.2).
+/// `stanza` without the final dots of its `from` and `to` domains (RFC 7622 §3.2).
 fn without_final_dots(input: &[u8], stanza: &Stanza) -> Vec<u8> {
     let dots = [stanza.from, stanza.to]
         .into_iter()
@@ -180,7 +180,7 @@ fn without_final_dots(input: &[u8], stanza: &Stanza) -> Vec<u8> {
         .collect()
 }
 
-/// The only stanza of `bytes`, which has nothing of a stream header.
+/// The only stanza in `bytes`, parsed without a stream header.
 fn only_stanza(bytes: &[u8]) -> Stanza {
     let mut found = Vec::new();
     let progress = Framer::for_stanzas(Limits::forwarded()).read_elements(bytes, 2, &mut found);
@@ -197,7 +197,7 @@ fn parts(stanza: &Stanza) -> (StanzaKind, [Span; 3], [Option<Span>; 4]) {
     )
 }
 
-/// All of it, with rxml as the other parser.
+/// Runs all checks with rxml as the reference parser.
 pub(crate) fn check_with_rxml(header: &str, input: &[u8], cuts: &[usize]) {
     check_acceptance(header, input, cuts, &mut rxml(&mut by_rxml));
     check_forwarding(header, input, &mut by_rxml);

@@ -12,7 +12,7 @@ use crate::framed::{END, HEADER, read_each_way};
 use crate::process::{ParserProcess, Verdict};
 use crate::seen::by_rxml;
 
-/// What a parser says that is not what the directory says, why, and to which files.
+/// Where a reference parser disagrees with the corpus: the parser, the reason and the files.
 const DIFFERENCES: [(Other, &str, &[&str]); 13] = [
     (
         Other::Expat,
@@ -135,7 +135,7 @@ const DIFFERENCES: [(Other, &str, &[&str]); 13] = [
     ),
 ];
 
-/// The other parsers.
+/// The reference parsers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Other {
     Rxml,
@@ -147,7 +147,7 @@ pub(crate) struct Case {
     /// Its path within the corpus.
     name: String,
     pub(crate) bytes: Vec<u8>,
-    /// The directory that it is in.
+    /// The name of its directory, which is the expected outcome.
     outcome: String,
 }
 
@@ -185,7 +185,7 @@ pub(crate) fn corpus(part: &str) -> Vec<Case> {
     files.map(case).collect()
 }
 
-/// What the other parsers have to say to a `document` of this `outcome`.
+/// Checks that the reference parsers agree with the expected outcome of `case`.
 fn check_others(case: &Case, document: &[u8], expat: &mut ParserProcess) {
     let by_rxml = by_rxml(document).is_some();
     let by_expat = expat.parse(document);
@@ -204,7 +204,7 @@ fn check_others(case: &Case, document: &[u8], expat: &mut ParserProcess) {
     );
 }
 
-/// Ends of pieces that are a little different each time.
+/// Offsets that split `len` bytes into pieces of varying sizes.
 fn uneven_cuts(len: usize) -> Vec<usize> {
     let sizes = [1, 2, 3, 5, 8, 13].into_iter().cycle();
     let ends = sizes.scan(0, |end, size| {
@@ -244,7 +244,7 @@ fn contract_x_elements_have_the_outcome_that_the_corpus_says() {
             check_forwarding(HEADER, &case.bytes, &mut by_rxml);
         }
         check_forwarding(HEADER, &case.bytes, &mut |document| expat.seen(document));
-        // What is behind the end of the stream is not looked at.
+        // The framer ignores input after the end of the stream.
         if outcome != "closed" {
             let document = [HEADER.as_bytes(), &input].concat();
             check_others(&case, &document, &mut expat);

@@ -1,4 +1,4 @@
-//! Stream headers and what may stand behind them: well-formed, and damaged.
+//! Generators for stream headers and content, both well-formed and damaged.
 
 use proptest::prelude::*;
 
@@ -153,7 +153,7 @@ fn element() -> impl Strategy<Value = String> {
     })
 }
 
-/// A stream header: with all that it may declare half of the time, else with some of it.
+/// A stream header with all declarations half of the time, and with a subset otherwise.
 pub(crate) fn header() -> impl Strategy<Value = String> {
     let all = Just(HEADER_ATTRIBUTES.to_vec());
     let some = prop::sample::subsequence(HEADER_ATTRIBUTES.to_vec(), 0..HEADER_ATTRIBUTES.len());
@@ -166,7 +166,7 @@ pub(crate) fn header() -> impl Strategy<Value = String> {
     })
 }
 
-/// Where `input` may be cut, from numbers that know nothing of its length.
+/// Sorted offsets at which to split `input`.
 pub(crate) fn cuts(input: &[u8], indices: &[prop::sample::Index]) -> Vec<usize> {
     let mut cuts: Vec<usize> = indices
         .iter()
@@ -182,7 +182,7 @@ pub(crate) fn document() -> impl Strategy<Value = String> {
     elements.prop_map(|elements| elements.concat())
 }
 
-/// A document with some of its bytes removed or replaced, or others put between them.
+/// A document with some bytes removed, replaced or inserted.
 pub(crate) fn mutated() -> impl Strategy<Value = Vec<u8>> {
     let junk = prop::option::of(prop::sample::select(&JUNK[..]));
     let mutation = (any::<prop::sample::Index>(), 0..4_usize, junk);

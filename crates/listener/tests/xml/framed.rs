@@ -1,9 +1,9 @@
-//! What the framer makes of the bytes of a stream, in whatever pieces they arrive.
+//! Runs the framer on input that is split in different ways.
 
 use switchyard_listener::xml::{Framer, Limits, Outcome};
 use switchyard_listener::{Stanza, StanzaKind};
 
-/// A stream's header with all that can have an effect on what is behind it.
+/// A stream header with everything that stanzas can inherit.
 pub(crate) const HEADER: &str = "<stream:stream xmlns='jabber:component:accept' xml:lang='pl' \
      xmlns:stream='http://etherx.jabber.org/streams' xmlns:h='urn:&#104;' \
      xmlns:c='jabber:client' xmlns:p='urn:p' xmlns:q='urn:r' \
@@ -22,7 +22,7 @@ pub(crate) struct Reading {
     pub(crate) outcome: Outcome,
 }
 
-/// A framer behind `header`.
+/// A framer that has read `header`.
 pub(crate) fn framer(header: &str) -> Framer {
     let mut framer = Framer::new(Limits::default());
     let read = framer.read_header(header.as_bytes());
@@ -54,8 +54,8 @@ pub(crate) fn read(mut framer: Framer, input: &[u8], cuts: &[usize]) -> Reading 
     }
 }
 
-/// Reads `input` behind `header` whole, byte by byte and cut at `cuts`, which must make no
-/// difference (contract X3).
+/// Reads `input` after `header` whole, byte by byte and split at `cuts`. The results must be equal
+/// (contract X3).
 pub(crate) fn read_each_way(header: &str, input: &[u8], cuts: &[usize]) -> Reading {
     let whole = read(framer(header), input, &[]);
     let every: Vec<usize> = (0..input.len()).collect();

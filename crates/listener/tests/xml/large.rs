@@ -1,5 +1,5 @@
-//! Inputs that are too large to be kept: without end, or with too much of something. Each must be
-//! refused before more than the limit that it breaks has arrived (contract X2, X3).
+//! Inputs that are endless or exceed a limit. Each must be refused as soon as the limit is exceeded
+//! (contract X2, X3).
 
 use switchyard_listener::StreamCondition;
 use switchyard_listener::xml::{Framer, Limits, Outcome};
@@ -8,14 +8,14 @@ use crate::framed::{HEADER, framer};
 
 const PIECE: usize = 4096;
 
-/// `start`, and then `more` again and again.
+/// `start`, followed by `more` repeated forever.
 fn endless(start: &str, more: &str) -> impl Iterator<Item = u8> {
     let start = start.as_bytes().to_vec();
     let more = more.as_bytes().to_vec();
     start.into_iter().chain(more.into_iter().cycle())
 }
 
-/// The condition, and how many bytes had to arrive for it. Nothing if none is met within
+/// The stream condition, and the bytes read until it occurred. `None` if there is none within
 /// `at_most` bytes.
 fn refused(
     mut input: impl Iterator<Item = u8>,
@@ -87,7 +87,7 @@ fn contract_x2_an_exceeded_limit_is_detected_at_once() {
         ("10 000 levels", "<a>".repeat(10_000)),
         ("10 000 attributes", attributes(10_000)),
         ("200 prefixes", prefixes(200)),
-        // As one that is complete.
+        // The same in a complete element.
         (
             "300 levels",
             format!("{}{}", "<a>".repeat(300), "</a>".repeat(300)),
@@ -100,7 +100,7 @@ fn contract_x2_an_exceeded_limit_is_detected_at_once() {
         assert_eq!(condition, StreamCondition::PolicyViolation, "{name}");
         assert!(arrived <= input.len() + PIECE, "{name}: {arrived}");
     }
-    // A million attributes are more than a stanza may have bytes.
+    // A million attributes exceed the stanza size limit.
     let outcome = refused(endless(&attributes(1_000_000), " "), 20 << 20);
     let Some((StreamCondition::PolicyViolation, arrived)) = outcome else {
         panic!("{outcome:?}");

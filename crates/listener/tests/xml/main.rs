@@ -1,5 +1,5 @@
-//! Contract X against two parsers that others have written, rxml and expat: what they accept, the
-//! framer accepts, and nothing else; what is forwarded they read as what was sent.
+//! Contract X against two independent parsers, rxml and expat. The framer accepts exactly what they
+//! accept, and they read a forwarded stanza as it was sent.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 
@@ -38,7 +38,7 @@ fn try_each<S: Strategy>(cases: u32, strategy: S, mut check: impl FnMut(S::Value
     outcome.unwrap_or_else(|error| panic!("{error}"));
 }
 
-/// A document or a damaged one, behind a header, and cuts.
+/// A header, a valid or damaged document, and the offsets at which to split it.
 fn inputs() -> impl Strategy<Value = (String, Vec<u8>, Vec<Index>)> {
     let document = document().prop_map(String::into_bytes);
     let cuts = prop::collection::vec(any::<Index>(), 0..8);

@@ -1,4 +1,4 @@
-//! What a stanza means in the stream of its sender, worked out without a parser's own idea of namespaces.
+//! The meaning of a stanza in its sender's stream, computed without a parser's namespace handling.
 
 use rxml::{Parse, RawEvent, RawParser, RawQName};
 use switchyard_listener::xml::COMPONENT_ACCEPT;
@@ -7,12 +7,12 @@ use crate::seen::{Name, Seen, add_text};
 
 const XML: &str = "http://www.w3.org/XML/1998/namespace";
 
-/// What every receiver must see of the one stanza within the root of `document` (contract X5), worked
-/// out from the names as they are written. Nothing if rxml does not accept it.
+/// What every receiver must see of the single stanza in `document` (contract X5), computed from the
+/// raw names. `None` if rxml rejects the document.
 ///
-/// A content namespace that the stanza itself is in, declared on it or on the stream header, is
-/// [`COMPONENT_ACCEPT`] for it and for all within that inherit the declaration, and for nothing
-/// else. The stanza has the language of the stream unless it has its own.
+/// The stanza's own content namespace, declared on it or on the stream header, becomes
+/// [`COMPONENT_ACCEPT`] for the stanza and the descendants that inherit the declaration, and for
+/// nothing else. The stanza has the stream's language unless it has its own.
 pub(crate) fn expected(document: &[u8]) -> Option<Vec<Seen>> {
     let (mut rest, mut parser) = (document, RawParser::new());
     let (mut resolver, mut head, mut seen) = (Resolver::default(), Head::default(), Vec::new());
@@ -66,7 +66,7 @@ struct Head {
     attributes: Vec<(Name, String)>,
 }
 
-/// Namespaces in XML, as contract X5 has them.
+/// Resolves XML namespaces as contract X5 specifies.
 #[derive(Default)]
 struct Resolver {
     /// Prefix and namespace, the innermost last.
@@ -122,7 +122,8 @@ impl Resolver {
         }
     }
 
-    /// Binds what the stanza binds its own name to, and its default namespace.
+    /// Normalises the stanza's own prefix and its default namespace, if they name a content
+    /// namespace.
     fn normalise(&mut self, own: &str) {
         for prefix in ["", own] {
             if is_content(&self.namespace(prefix)) {
@@ -142,7 +143,7 @@ impl Resolver {
     }
 }
 
-/// A namespace of stanzas.
+/// Whether `namespace` is a content namespace of stanzas.
 pub(crate) fn is_content(namespace: &str) -> bool {
     matches!(
         namespace,

@@ -1,4 +1,4 @@
-//! Contract X4: names are those that every edition of XML 1.0 allows, for receivers may go by any.
+//! Contract X4: names must be valid in every edition of XML 1.0, because receivers may follow any.
 
 use switchyard_listener::xml::Outcome;
 
@@ -6,8 +6,8 @@ use crate::framed::{END, HEADER, framer, read};
 use crate::process::{ParserProcess, Verdict};
 use crate::seen::by_rxml;
 
-/// All names of `before` and one character, sorted by what the framer says to them: accepted, not
-/// allowed before the fifth edition, and not allowed.
+/// All names that consist of `before` and one character, grouped by the framer's result: accepted,
+/// valid only since the fifth edition, and invalid.
 fn names(before: &str) -> [Vec<String>; 3] {
     let mut sorted = [const { Vec::new() }; 3];
     for char in '\u{80}'..='\u{20000}' {
@@ -29,7 +29,7 @@ fn document(names: &[String]) -> Vec<u8> {
 
 #[test]
 fn contract_x4_fifth_edition_names_are_distinguished_from_invalid_names() {
-    // rxml goes by the fifth edition. It lacks a range of it.
+    // rxml follows the fifth edition, but lacks one of its ranges.
     let is_lacking =
         |name: &String| name.contains(|char| ('\u{FDF0}'..='\u{FFFD}').contains(&char));
     for before in ["", "a"] {
@@ -52,13 +52,13 @@ fn contract_x4_fifth_edition_names_are_distinguished_from_invalid_names() {
 
 #[test]
 fn contract_x4_names_are_those_of_expat() {
-    // expat goes by the editions before the fifth.
+    // expat follows the editions before the fifth.
     let mut expat = ParserProcess::expat();
     for before in ["", "a"] {
         let [accepted, late, refused] = names(before);
         let seen = expat.seen(&document(&accepted));
         assert_eq!(seen.map(|seen| seen.len()), Some(accepted.len()));
-        // What comes behind the Basic Multilingual Plane is all the same to it.
+        // expat treats all characters beyond the Basic Multilingual Plane alike.
         let others = late.into_iter().chain(refused);
         for name in others.filter(|name| !name.contains(|char| char > '\u{10010}')) {
             let verdict = expat.parse(&document(std::slice::from_ref(&name)));

@@ -1,4 +1,4 @@
-//! Parsers in processes of their own: expat, by way of Python, which brings it along, and the JDK's.
+//! Reference parsers in child processes: Python's expat, and the JDK's StAX.
 
 use std::io::{self, Read, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -12,12 +12,12 @@ pub(crate) struct ParserProcess {
     responses: ChildStdout,
 }
 
-/// What it says to a document.
+/// A parser's result for a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Well-formed: what is within its root.
+    /// Well-formed, with the content of the root.
     Accepted(Vec<Seen>),
-    /// It comes upon what XML allows and XMPP forbids: a comment, for example.
+    /// Contains something that XML allows and XMPP forbids, such as a comment.
     Restricted(String),
     /// Not well-formed, or not namespace-well-formed.
     Refused(String),
@@ -32,8 +32,8 @@ impl ParserProcess {
         process.expect("python3 is needed for its expat: install it")
     }
 
-    /// StAX of the JDK, with the limits that it has by default from version 24 on; nothing if there
-    /// is no JDK: it takes the compiler, too.
+    /// The JDK's StAX, with the default limits of version 24 and later. `None` without a JDK,
+    /// because the compiler is needed too.
     pub(crate) fn jdk() -> Option<Self> {
         Command::new("javac").arg("-version").output().ok()?;
         let mut command = Command::new("java");
@@ -68,7 +68,7 @@ impl ParserProcess {
         verdict(&String::from_utf8(response).unwrap())
     }
 
-    /// What is within the root of `document`, if the parser accepts it and XMPP does not forbid it.
+    /// The content of the root of `document`, if the parser accepts it and XMPP allows it.
     pub(crate) fn seen(&mut self, document: &[u8]) -> Option<Vec<Seen>> {
         match self.parse(document) {
             Verdict::Accepted(seen) => Some(seen),
@@ -79,7 +79,7 @@ impl ParserProcess {
 
 impl Drop for ParserProcess {
     fn drop(&mut self) {
-        // It ends with its input.
+        // The process exits at the end of its input.
         drop(self.documents.take());
         let _status = self.process.wait();
     }

@@ -1,5 +1,5 @@
-//! Contract G2: what is forwarded keeps within what the JDK's parser bears, and means the same to whoever
-//! asks it for attributes by their local names. Skipped where there is no JDK.
+//! Contract G2: forwarded stanzas stay within the limits of the JDK's parser, and keep their
+//! meaning if attributes are looked up by local name. Skipped without a JDK.
 
 use std::env;
 use std::fs::OpenOptions;
@@ -19,7 +19,8 @@ fn contract_g2_the_jdk_reads_what_is_forwarded_as_it_was_meant() {
     for case in corpus("elements") {
         check_forwarding(HEADER, &case.bytes, &mut |document| jdk.seen(document));
     }
-    // The bounds of docs/reference/limits.md are the JDK's own: what has one more of something, it refuses.
+    // The limits in docs/reference/limits.md are the JDK's own, so it refuses anything just above
+    // them.
     let name = "n".repeat(1001);
     let attributes: String = (0..201).map(|i| format!(" a{i}=''")).collect();
     for (what, stanza) in [
@@ -39,7 +40,8 @@ fn contract_g2_the_jdk_reads_what_is_forwarded_as_it_was_meant() {
     }
 }
 
-/// Fails if `SWITCHYARD_NO_SKIP` is `1`. Otherwise adds `reason` to the file that `SWITCHYARD_SKIPPED` names.
+/// Fails if `SWITCHYARD_NO_SKIP` is `1`. Otherwise adds `reason` to the file that
+/// `SWITCHYARD_SKIPPED` names.
 fn report_skip(reason: &str) {
     let is_required = env::var_os("SWITCHYARD_NO_SKIP").is_some_and(|value| value == "1");
     assert!(!is_required, "must not be skipped: {reason}");

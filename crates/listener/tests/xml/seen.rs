@@ -1,4 +1,4 @@
-//! What a parser sees in a document, in the same form whichever parser it is.
+//! A parser-independent form of a document's content.
 
 use rxml::error::EndOrError;
 use rxml::{Event, Parse, Parser};
@@ -15,7 +15,7 @@ pub(crate) enum Seen {
         /// Sorted; without declarations.
         attributes: Vec<(Name, String)>,
     },
-    /// All of it that has no markup in between.
+    /// A maximal run of text without markup.
     Text { depth: usize, text: String },
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn add_text(seen: &mut Vec<Seen>, depth: usize, more: &str) {
     }
 }
 
-/// What is within the root of `document`, if rxml accepts all of it.
+/// The content of the root of `document`, if rxml accepts the whole document.
 pub(crate) fn by_rxml(document: &[u8]) -> Option<Vec<Seen>> {
     let (mut rest, mut parser, mut depth) = (document, Parser::new(), 0);
     let mut seen = Vec::new();

@@ -1,4 +1,4 @@
-//! Pings are no stanzas to the ledger, but a peer that acknowledges by stanza count includes them.
+//! The ledger does not count pings as stanzas, but a peer that acknowledges by stanza count does.
 
 use std::collections::VecDeque;
 
@@ -13,12 +13,12 @@ pub(super) struct CountedPings {
 }
 
 impl CountedPings {
-    /// Other output without a count, such as a keepalive or `<r/>`, is no iq.
+    /// Pings are the only uncounted output that is an iq, unlike a keepalive or `<r/>`.
     pub(super) fn is_ping(delivery: &Delivery) -> bool {
         delivery.count == 0 && delivery.bytes.starts_with(b"<iq ")
     }
 
-    /// A ping was written after so many `stanzas`.
+    /// Records a ping that was written after the first `stanzas`.
     pub(super) fn wrote(&mut self, stanzas: u64) {
         self.positions.push_back(stanzas);
     }

@@ -5,8 +5,9 @@
 //!      |-- retained ----|--- queue ----|   <- outbox
 //! ```
 //!
-//! The writer advances *queued* and *written*. TCP advances *acknowledged* in bytes, and XEP-0198 in stanzas. A
-//! delivery is released, and its receipt confirmed, when either count has passed its end.
+//! The writer advances *queued* and *written*. TCP advances *acknowledged* in bytes, and XEP-0198
+//! in stanzas. A delivery is released, and its receipt confirmed, when either count has passed its
+//! end.
 
 mod counted_pings;
 mod retained;
@@ -39,7 +40,7 @@ const IDLE_CAPACITY: usize = 16;
 /// The deliveries that a writer has taken from its outbox, until the peer acknowledges them.
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// Not completely written.
+    /// Deliveries that are not completely written.
     queue: VecDeque<Delivery>,
     /// Bytes of `queue` that are left to write.
     unwritten: usize,
@@ -47,11 +48,11 @@ pub(crate) struct Ledger {
     offset: usize,
     /// How many of its deliveries have a receipt.
     receipts: usize,
-    /// Some of them may share a read buffer.
+    /// Some queued deliveries may share a read buffer.
     has_slices: bool,
-    /// `None` while the connection is idle.
+    /// Written, unacknowledged deliveries. `None` while the connection is idle.
     retained: Option<Box<Retained>>,
-    /// Its stanzas exclude those of a partly written delivery.
+    /// The stanza count excludes a partly written delivery.
     written: StreamPosition,
     /// The byte position up to which the output has left the TLS session's buffer.
     flushed: u64,
@@ -66,7 +67,8 @@ pub(crate) struct Ledger {
     pings: Option<Box<CountedPings>>,
 }
 
-/// The stream cannot continue, because part of a stanza is out that may no longer be written.
+/// The stream cannot continue: a stanza is partly written, and its sending node may have bounced
+/// it.
 #[derive(Debug, thiserror::Error)]
 #[error("the stanza that is being written has been answered by the node that sent it")]
 pub(crate) struct Revoked;
@@ -97,12 +99,13 @@ impl Ledger {
         &self.account
     }
 
-    /// Must precede the first write.
+    /// Sets the stage that receives acknowledged deliveries. Must precede the first write.
     pub(crate) fn confirm_by(&mut self, unconfirmed: Option<Arc<Unconfirmed>>) {
         self.unconfirmed = unconfirmed;
     }
 
-    /// Makes [`Self::acknowledge_stanzas`] expect counts that include pings. Must precede the first write.
+    /// Makes [`Self::acknowledge_stanzas`] expect counts that include pings. Must precede the first
+    /// write.
     pub(crate) fn count_pings(&mut self) {
         self.pings = Some(Box::default());
     }
@@ -114,7 +117,8 @@ impl Ledger {
         self.queued_stanzas() + pings.map_or(0, |it| it.written() + queued().count() as u64)
     }
 
-    /// The peer's stanza count that acknowledges all written stanzas. Pings alone need no acknowledgement.
+    /// The peer's stanza count that acknowledges all written stanzas. Pings alone need no
+    /// acknowledgement.
     pub(crate) fn awaited_count(&self) -> u64 {
         let stanzas = self.written.stanzas;
         stanzas + self.pings.as_ref().map_or(0, |it| it.within(stanzas))
@@ -156,7 +160,8 @@ impl Ledger {
         self.offset == 0
     }
 
-    /// Queues output that is no stanza ahead of everything else. The output so far must end at a boundary.
+    /// Queues stream-level output ahead of everything else. The output so far must end at a
+    /// boundary.
     pub(crate) fn interject(&mut self, bytes: bytes::Bytes) {
         debug_assert!(self.is_at_boundary());
         self.unwritten += bytes.len();
@@ -185,7 +190,7 @@ impl Ledger {
         filled
     }
 
-    /// What is left to write.
+    /// The unwritten part of the queue.
     pub(crate) fn backlog(&self) -> Backlog {
         Backlog {
             bytes: self.unwritten as u64,
@@ -208,7 +213,8 @@ impl Ledger {
         Some((first.bytes.get(..self.offset)?, first.count))
     }
 
-    /// Advances the written position. Returns the stanza count of the deliveries that this completes.
+    /// Advances the written position. Returns the stanza count of the deliveries that this
+    /// completes.
     pub(crate) fn wrote(&mut self, bytes: usize) -> u64 {
         debug_assert!(bytes <= self.unwritten, "more was written than queued");
         let before = self.written.stanzas;
@@ -275,7 +281,8 @@ impl Ledger {
         }
     }
 
-    /// Removes the queued deliveries that their sending node may have bounced. `is_buffered`: the stream uses TLS.
+    /// Removes the queued deliveries that their sending node may have bounced. `is_buffered`: the
+    /// stream uses TLS.
     ///
     /// # Errors
     ///
@@ -304,8 +311,9 @@ impl Ledger {
         Ok(())
     }
 
-    /// Ends the writing. Returns the stanzas that are not completely written, with their receipts. This node becomes
-    /// responsible for the retained ones, so that their senders need not wait for the stream to close.
+    /// Ends the writing. Returns the stanzas that are not completely written, with their receipts.
+    /// This node becomes responsible for the retained ones, so that their senders need not wait for
+    /// the stream to close.
     pub(crate) fn take_unwritten(&mut self) -> Vec<Delivery> {
         self.report_progress();
         self.split_first();
@@ -352,13 +360,13 @@ impl Ledger {
 // === acknowledged ===
 
 impl Ledger {
-    /// The peer has the first `bytes` of the stream.
+    /// Records that the peer has the first `bytes` of the stream.
     pub(crate) fn acknowledge_bytes(&mut self, bytes: u64) {
         self.acknowledged.bytes = self.acknowledged.bytes.max(bytes);
         self.release();
     }
 
-    /// The peer has the first `stanzas` of the stream.
+    /// Records that the peer has the first `stanzas` of the stream.
     pub(crate) fn acknowledge_stanzas(&mut self, stanzas: u64) {
         let pings = self.pings.as_mut();
         let stanzas = pings.map_or(stanzas, |it| it.acknowledge(stanzas));
@@ -374,7 +382,8 @@ impl Ledger {
         }
     }
 
-    /// Stops waiting for the acknowledgement of the written replies, which cannot bounce. True if there were any.
+    /// Stops waiting for the acknowledgement of the written replies, which cannot bounce. True if
+    /// there were any.
     pub(crate) fn forget_replies(&mut self) -> bool {
         self.retained.as_mut().is_some_and(|it| it.forget_replies())
     }
@@ -389,7 +398,7 @@ impl Ledger {
         self.retained.as_ref().map_or(0, |it| it.size())
     }
 
-    /// The size of the largest retained delivery. It looks at each.
+    /// The size of the largest retained delivery. Takes linear time.
     pub(crate) fn largest_retained(&self) -> usize {
         self.retained.as_ref().map_or(0, |it| it.largest())
     }
@@ -401,7 +410,8 @@ impl Ledger {
             || is_partial && self.queue.front().is_some_and(|it| it.receipt.is_some())
     }
 
-    /// Tells the sender of the oldest delivery how much of it is acknowledged. This parses the delivery.
+    /// Tells the sender of the oldest delivery how much of it is acknowledged. This parses the
+    /// delivery.
     pub(crate) fn report_progress(&mut self) {
         let (receipt, bytes, start) = match self.retained.as_ref().filter(|it| it.size() > 0) {
             Some(retained) => match retained.oldest_with_receipt() {
@@ -443,7 +453,8 @@ impl Ledger {
         }
     }
 
-    /// Confirms the retained receipts, except those whose sending node may have bounced the stanzas already.
+    /// Confirms the retained receipts, except those whose sending node may have bounced the stanzas
+    /// already.
     fn take_over(&mut self) {
         let mut lease = LeaseCheck::default();
         if let Some(retained) = &mut self.retained {
@@ -487,7 +498,8 @@ impl Sink for Ledger {
     }
 }
 
-/// Asks sending nodes whether their deliveries may be written, once for each run with the same sender.
+/// Checks whether deliveries from other nodes may still be written. Consecutive receipts with the
+/// same sink cost one call.
 #[derive(Default)]
 struct LeaseCheck {
     last: Option<(Arc<dyn Consignor>, bool)>,

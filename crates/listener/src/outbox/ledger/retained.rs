@@ -1,6 +1,5 @@
-//! Compact storage for the written deliveries of a ledger.
-//!
-//! Finds stanza boundaries inside a delivery.
+//! Compact storage for a ledger's written deliveries, and the search for stanza boundaries in a
+//! partly acknowledged one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::xmpp::xml::{Framer, Limits};
 /// Shorter deliveries are copied, because a slice keeps its whole read buffer allocated.
 pub(super) const COPIED_BELOW: usize = 16 * 1024;
 
-/// A place in the stream. Bytes are counted before encryption.
+/// A position in the output stream. Bytes are counted before encryption.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StreamPosition {
     pub(super) bytes: u64,
@@ -76,7 +75,7 @@ impl Retained {
         self.size
     }
 
-    /// The size of the largest delivery. It looks at each.
+    /// The size of the largest delivery. Takes linear time.
     pub(super) fn largest(&self) -> usize {
         self.entries.iter().map(Entry::size).max().unwrap_or(0)
     }

@@ -1,6 +1,8 @@
-//! The stage after TCP's acknowledgement, for a peer whose application confirms stanzas by probes or pings.
+//! The stage after TCP's acknowledgement, for a peer whose application confirms stanzas by probes
+//! or pings.
 //!
-//! Receipts and flow control follow TCP, so they do not wait for that. This node bounces what is left here at the end.
+//! Receipts and flow control follow TCP, so they do not wait for that. This node bounces what is
+//! left here at the end.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ const MAX_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) struct Unconfirmed(Mutex<State>);
 
 struct State {
-    /// Each with the stream's stanza count at its end.
+    /// Each delivery with the stream's stanza count at its end.
     entries: VecDeque<(Delivery, u64)>,
     size: usize,
     confirmed: u64,
@@ -41,13 +43,13 @@ impl Unconfirmed {
         }))
     }
 
-    /// Takes a delivery without a receipt, which ends the first `end` stanzas of the stream.
+    /// Keeps a delivery without a receipt. `end` is the stream's stanza count at its end.
     pub(super) fn keep(&self, mut delivery: Delivery, end: u64) {
         let state = &mut *self.0.lock();
         if !state.is_enabled || end <= state.confirmed || delivery.count == 0 {
             return;
         }
-        // A sender waits until no delivery holds its handle, so this one gets a copy of the handle.
+        // A sender waits until no delivery holds its `Arc`, so this delivery gets a separate one.
         if let Some(origin) = &mut delivery.origin {
             let Sender {
                 outbox,
@@ -75,27 +77,27 @@ impl Unconfirmed {
         state.drop_while(|size, _| size > limit);
     }
 
-    /// The peer has handled the first `stanzas` of the stream.
+    /// Records that the peer has handled the first `stanzas` of the stream.
     pub(crate) fn confirm(&self, stanzas: u64) {
         let state = &mut *self.0.lock();
         (state.confirmed, state.is_enabled) = (state.confirmed.max(stanzas), true);
         state.drop_while(|_, end| end <= stanzas);
     }
 
-    /// While it is disabled, TCP's acknowledgement is final.
+    /// While this stage is disabled, TCP's acknowledgement is final.
     pub(crate) fn set_enabled(&self, is_enabled: bool) {
         let state = &mut *self.0.lock();
         state.is_enabled = is_enabled;
         state.drop_while(|_, _| !is_enabled);
     }
 
-    /// Whether the stanzas that TCP has yet to acknowledge could displace some.
+    /// Whether the stanzas that TCP has yet to acknowledge could evict older ones.
     pub(crate) fn is_full(&self) -> bool {
         let state = self.0.lock();
         state.size > state.limit() / 4 * 3
     }
 
-    /// Whether it could keep so many stanzas of so many bytes, and another batch.
+    /// Whether there is room for `stanzas` with a total of `bytes`, and for another batch.
     pub(crate) fn has_room(&self, stanzas: u64, bytes: u64) -> bool {
         bytes + stanzas * size_of::<(Delivery, u64)>() as u64 <= self.0.lock().limit() as u64 / 2
     }

@@ -1,4 +1,4 @@
-//! The outbox and its entries. The types are mutually recursive: a delivery refers to its sender's outbox.
+//! The operations of an [`Outbox`]: pushing with backpressure, taking by the writer, and closing.
 
 #[cfg(test)]
 mod tests;
@@ -17,19 +17,20 @@ use super::compactor::{COPIED_BELOW, unshare};
 use super::{Delivery, Outbox, OutboxState};
 use crate::meter::Backlog;
 
-/// Once this much is queued, small deliveries are copied, so that memory stays in proportion to the
+/// Small deliveries are copied once this much is queued, so that memory stays proportional to the
 /// bytes that the limits count.
 const COMPACT_MIN_BYTES: usize = 16 * 1024;
-/// The same from so many deliveries on: each may keep a whole read buffer alive.
+/// They are also copied once this many are queued, because each may hold a whole read buffer.
 const COMPACT_MIN_DELIVERIES: usize = 4;
-/// An idle outbox keeps room for no more than so many deliveries.
+/// An empty queue keeps capacity for at most this many deliveries.
 const IDLE_CAPACITY: usize = 16;
-/// How often a large delivery looks whether it fits into what all outboxes together may hold.
+/// How often a large delivery checks whether it fits into the memory budget.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A draining queue releases unused capacity above this many deliveries.
 const SHRINK_ABOVE: usize = 1024;
-/// Bytes charged per stanza beyond its length: about what a bounce adds. This also covers its queue slot.
+/// Bytes charged per stanza beyond its length: about what a bounce adds. This also covers its queue
+/// slot.
 const BOUNCE_OVERHEAD: usize = 256;
 /// Bytes charged for the queue slot of a reply. The queue grows by doubling.
 const SLOT_SIZE: usize = 2 * size_of::<Delivery>();
@@ -40,19 +41,19 @@ pub(crate) trait Sink {
     fn push(&mut self, delivery: Delivery);
 }
 
-/// A delivery that an outbox did not take, given back.
+/// Returns a delivery that an outbox rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
     /// The connection is ending or has ended.
     #[error("the outbox is closed")]
     Closed(Delivery),
-    /// The bound for this way in is reached.
+    /// The bound for this kind of sender is reached.
     #[error("the outbox is full")]
     Full(Delivery),
 }
 
 impl PushError {
-    /// The delivery that was not taken.
+    /// The rejected delivery.
     #[must_use]
     pub fn into_delivery(self) -> Delivery {
         match self {
@@ -61,7 +62,7 @@ impl PushError {
     }
 }
 
-/// Which bound a push obeys.
+/// Selects the bound that applies to a push.
 #[derive(Clone, Copy)]
 enum PushSource {
     Local,
@@ -72,41 +73,41 @@ enum PushSource {
 // === senders ===
 
 impl Outbox {
-    /// Queues what a component of this node sends.
+    /// Queues a delivery from a local sender.
     ///
     /// # Errors
     ///
-    /// [`PushError::Full`] while the outbox is congested: wait with [`Self::wait_for_room`], then
-    /// try again. [`PushError::Closed`] once it is closed.
+    /// [`PushError::Full`] while the outbox is congested: retry after [`Self::wait_for_room`].
+    /// [`PushError::Closed`] once it is closed.
     pub fn push(&self, delivery: Delivery) -> Result<(), PushError> {
         self.push_from(PushSource::Local, delivery)
     }
 
-    /// Queues what came over a link from another node, up to the hard limit.
+    /// Queues a delivery from another node, up to the hard limit.
     ///
     /// # Errors
     ///
-    /// [`PushError::Full`] at the hard limit, [`PushError::Closed`] once it is closed.
+    /// [`PushError::Full`] at the hard limit, and [`PushError::Closed`] once the outbox is closed.
     pub fn push_from_peer(&self, delivery: Delivery) -> Result<(), PushError> {
         self.push_from(PushSource::Peer, delivery)
     }
 
-    /// Queues an error reply. It always fits: the number of replies is bounded by what the
-    /// component itself sends, and it is not read while [`Self::is_overfull`].
+    /// Queues an error reply. It always fits: the component's own input causes the replies, and is
+    /// not read while [`Self::is_overfull`].
     ///
     /// # Errors
     ///
-    /// Gives the reply back once the outbox is closed.
+    /// Returns the reply once the outbox is closed.
     pub fn push_reply(&self, reply: Delivery) -> Result<(), Delivery> {
         self.push_from(PushSource::Reply, reply)
             .map_err(PushError::into_delivery)
     }
 
-    /// Waits until [`Self::push`] would take a delivery of so many bytes, or the outbox is closed.
-    /// Others may be quicker: the push that follows can still find it full.
+    /// Waits until [`Self::push`] would accept a delivery of `bytes`, or the outbox is closed. This
+    /// reserves nothing, so the next push can still fail.
     pub async fn wait_for_room(&self, bytes: usize) {
         self.wait_while(Self::is_congested).await;
-        // Rare, and nobody is told when another outbox has drained.
+        // Polled, because this is rare and there is no event when another outbox drains.
         while !self.account.fits(bytes) && self.close_reason().is_none() {
             sleep(POLL_INTERVAL).await;
         }
@@ -123,8 +124,8 @@ impl Outbox {
         self.congested.load(Ordering::Acquire)
     }
 
-    /// True when replies have filled it to the hard limit, or to the part that it may have of what is
-    /// left for all: whoever causes them should not be read until it reads them.
+    /// True when replies have reached the hard limit or this outbox's part of the budget. The
+    /// connection should not be read until it has consumed them.
     #[must_use]
     pub fn is_overfull(&self) -> bool {
         self.is_congested() && {
@@ -137,7 +138,7 @@ impl Outbox {
         }
     }
 
-    /// True when the outboxes of the node hold so much that their readers go by small steps.
+    /// True when memory is short, so that readers must use small batches.
     pub(crate) fn is_under_pressure(&self) -> bool {
         self.account.is_under_pressure()
     }
@@ -229,8 +230,8 @@ impl Outbox {
         taken
     }
 
-    /// Moves what is queued into `batch`, as much as it takes. False when the outbox is closed and
-    /// empty: there will never be more. There is one writer: a second waiter would displace it.
+    /// Moves deliveries into `batch` while it has room. False when the outbox is closed and empty.
+    /// Only one task may wait, because a second would replace its waker.
     #[cfg(test)]
     pub(crate) async fn take_into(&self, batch: &mut impl Sink) -> bool {
         std::future::poll_fn(|cx| self.poll_take_into(cx.waker(), batch)).await
@@ -252,12 +253,13 @@ impl Outbox {
         }
     }
 
-    /// Notes that the writer waits for acknowledgements in the stream, so a few replies must not stop the reader.
+    /// Notes that the writer waits for acknowledgements in the stream, so a few replies must not
+    /// stop the reader.
     pub(crate) fn note_needs_input(&self) {
         self.needs_input.store(true, Ordering::Relaxed);
     }
 
-    /// Waits until it holds something of which nothing is written for so long.
+    /// Waits until the outbox is not empty and nothing was written for `time`.
     pub(crate) async fn until_standstill(&self, time: Duration) {
         loop {
             let written = self.meter.bytes_out();
@@ -282,13 +284,13 @@ impl Outbox {
         ahead.map(|it| u64::from(it.count)).sum()
     }
 
-    /// Bytes that wait, without those the writer has already taken.
+    /// The queued bytes, excluding those that the writer has taken.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.state.lock().bytes
     }
 
-    /// What waits, with what the writer has taken and cannot write. Looks at each delivery.
+    /// The queued deliveries, plus those that a stalled writer holds. Takes linear time.
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
@@ -299,8 +301,8 @@ impl Outbox {
 // === closing ===
 
 impl Outbox {
-    /// Closes it: nothing more gets in, the writer still writes what is queued, then the
-    /// connection ends. False if it was closed before; the first reason counts.
+    /// Rejects further pushes. The writer flushes the queue, and then the connection ends. Returns
+    /// false, and keeps the first reason, if the outbox was already closed.
     pub fn close(&self, reason: CloseReason) -> bool {
         let writer = {
             let mut state = self.state.lock();
@@ -319,7 +321,8 @@ impl Outbox {
         true
     }
 
-    /// Closes it with the stream error `reset` and `text`. The component stays authorised, so its last input is routed.
+    /// Closes it with the stream error `reset` and `text`. The component stays authorised, so its
+    /// last input is routed.
     pub fn reset(&self, text: &'static str) {
         let mut state = self.state.lock();
         if state.closed.is_none() {
@@ -333,13 +336,13 @@ impl Outbox {
         self.state.lock().reset_text
     }
 
-    /// Why it was closed, if it was.
+    /// Why the outbox was closed, if it was.
     #[must_use]
     pub fn close_reason(&self) -> Option<CloseReason> {
         self.state.lock().closed
     }
 
-    /// Waits until it is closed.
+    /// Waits until the outbox is closed.
     pub async fn closed(&self) -> CloseReason {
         loop {
             let mut notified = pin!(self.closed.notified());
@@ -351,7 +354,7 @@ impl Outbox {
         }
     }
 
-    /// Closes it if it is still open, and takes out what nobody will write any more.
+    /// Closes the outbox if it is open, and returns the deliveries that are still queued.
     #[must_use = "every stanza in it needs an outcome (contract D1)"]
     pub fn finish(&self) -> Vec<Delivery> {
         self.close(CloseReason::Ended);
@@ -362,8 +365,8 @@ impl Outbox {
         std::mem::take(&mut state.queue).into()
     }
 
-    /// True once its connection has ended and everything that it ever took has been written, or was given
-    /// back to the [`Router`](crate::Router): only then can newer stanzas go to another connection without
+    /// True once the connection has ended and every accepted stanza was written or returned to the
+    /// [`Router`](crate::Router). Only then can newer stanzas go to another connection without
     /// overtaking (contract D2).
     #[must_use]
     pub fn is_settled(&self) -> bool {
@@ -384,7 +387,7 @@ impl Outbox {
 
 impl fmt::Debug for Outbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The deliveries inside may refer back to this very outbox.
+        // The queue is omitted, because its deliveries may refer back to this outbox.
         f.debug_struct("Outbox")
             .field("queued_bytes", &self.queued_bytes())
             .field("closed", &self.close_reason())
@@ -442,7 +445,7 @@ impl OutboxState {
 }
 
 impl Delivery {
-    /// The bytes, if they are replies: else 0.
+    /// The length if this is a reply, and 0 otherwise.
     fn reply_bytes(&self) -> usize {
         match self.is_reply() {
             true => self.bytes.len(),
@@ -450,8 +453,7 @@ impl Delivery {
         }
     }
 
-    /// What it counts with where memory is bounded: should it come back, each stanza becomes an error
-    /// reply.
+    /// The bytes charged to the budget. They include the error replies that a bounce would create.
     fn cost(&self) -> usize {
         let overhead = match self.reply_bytes() {
             0 => BOUNCE_OVERHEAD * self.count as usize,

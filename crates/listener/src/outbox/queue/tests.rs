@@ -27,7 +27,7 @@ fn run(first: u32, count: u32) -> Delivery {
     Delivery::reply(Bytes::from(text), count)
 }
 
-/// Keeps account of deliveries that came from afar, numbered as their first stanzas are.
+/// Records the outcomes of remote deliveries. Each has the number of its first stanza.
 #[derive(Default)]
 struct RecordingSink {
     revoked: AtomicBool,
@@ -67,7 +67,7 @@ impl Consignor for RecordingSink {
     }
 }
 
-/// A run that came from afar.
+/// A run from another node.
 fn remote_run(sink: &Arc<RecordingSink>, first: u32, count: u32) -> Delivery {
     let sink = Arc::clone(sink) as Arc<dyn Consignor>;
     Delivery {
@@ -77,7 +77,7 @@ fn remote_run(sink: &Arc<RecordingSink>, first: u32, count: u32) -> Delivery {
     }
 }
 
-/// The numbers of the stanzas in `bytes`, of those alone that are complete.
+/// The numbers of the complete stanzas in `bytes`.
 fn numbers(bytes: &[u8]) -> Vec<u32> {
     std::str::from_utf8(bytes)
         .unwrap()
@@ -98,7 +98,7 @@ fn numbers_of(deliveries: &[Delivery]) -> Vec<u32> {
         .collect()
 }
 
-/// Writes up to `limit` bytes of `batch`, as a socket would that takes no more.
+/// Writes up to `limit` bytes of `batch`, like a socket that then blocks.
 fn write(batch: &mut Ledger, limit: usize, out: &mut Vec<u8>) -> u64 {
     let mut slices = [std::io::IoSlice::new(&[]); 8];
     let filled = batch.slices(&mut slices, usize::MAX);
@@ -140,8 +140,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Whatever happens in whatever order: each stanza that was accepted is written or given back,
-    /// once, in order, and the bounds hold.
+    /// For any sequence of steps, each accepted stanza is written or returned exactly once and in
+    /// order, and the bounds hold.
     #[test]
     fn contract_d1_each_stanza_is_in_one_place(
         mut steps in prop::collection::vec(step(), 1..120),
@@ -238,7 +238,7 @@ fn contract_d1_a_delivery_that_its_sender_may_have_bounced_is_not_written() {
         let sink = Arc::new(RecordingSink::default());
         let mut batch = Ledger::default();
         let (first, revoked) = (run(0, 2), remote_run(&sink, 2, 2));
-        // After the first of its stanzas, and so many bytes of the second.
+        // Stop after its first stanza and `cut` bytes of the second.
         let stanza = revoked.bytes.len() / 2;
         let limit = cut.map_or(0, |cut| first.bytes.len() + stanza + cut);
         for delivery in [first, revoked, run(4, 2)] {
@@ -285,7 +285,7 @@ fn contract_d4_room_comes_back_when_half_has_drained() {
     assert!(outbox.push(run(next, 1)).is_ok());
 }
 
-/// A run of so many bytes, roughly, that a component of this node has sent.
+/// A run of `bytes` from a local component.
 fn run_of(bytes: usize, sender: &Arc<Sender>) -> Delivery {
     Delivery {
         bytes: Bytes::from(vec![b' '; bytes]),
@@ -310,7 +310,7 @@ fn contract_g3_stalled_components_share_the_budget() {
     let slow = outboxes(&account, 500);
     let mut batches: Vec<Ledger> = Vec::new();
     for outbox in &slow {
-        // The writer has taken the first, and the component takes no byte of it.
+        // The writer takes the first delivery, and the component reads none of it.
         outbox.push(run_of(4000, &sender)).unwrap();
         let mut batch = Ledger::default();
         outbox.take_into(&mut batch).now_or_never();
@@ -323,7 +323,7 @@ fn contract_g3_stalled_components_share_the_budget() {
     let total = total + slow.len() * 4000;
     assert!(held.abs_diff(total) < total / 5, "{held}, {total}");
 
-    // One that reads is sent to as ever, and one that causes replies and does not read them is not read.
+    // A component that reads is unaffected. One that ignores its replies is no longer read.
     let reader = outboxes(&account, 1).remove(0);
     let mut batch = Ledger::default();
     for _ in 0..1000 {
@@ -404,7 +404,7 @@ fn small_deliveries_do_not_keep_large_buffers_alive() {
         outbox.push(delivery).unwrap();
     }
     let state = outbox.state.lock();
-    // A copy lies right behind the copy before it.
+    // Consecutive copies are adjacent in memory.
     let copied = state
         .queue
         .iter()

@@ -1,3 +1,5 @@
+//! Connects an incoming stream's state machine to the reader, and verifies its claims.
+
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
@@ -23,10 +25,10 @@ use crate::xmpp::{
     StreamId, Tree, jid,
 };
 
-/// Bytes that may come before a domain is proven.
+/// The most input before a domain is authenticated.
 const MAX_UNAUTHENTICATED_BYTES: u64 = 16 * 1024;
 
-/// A server that has connected, as one that sends.
+/// The stream handler for an incoming connection from a remote server.
 pub(super) struct ServerHandler<F: ServerRouter> {
     pub(super) stream: Incoming,
     pub(super) inbound: Arc<Visit>,
@@ -34,36 +36,39 @@ pub(super) struct ServerHandler<F: ServerRouter> {
     session: F::Session,
     outbox: Arc<Outbox>,
     rule: SenderRule,
-    /// A domain, as written, that is known to be proven.
+    /// The last sender domain found to be authenticated, as raw bytes.
     authenticated_domain: Vec<u8>,
-    /// Stanzas that have come since they are counted (XEP-0198): each is dealt with before the next element is heard.
+    /// The stanza count for XEP-0198. Each stanza is routed before the next stream-level element is
+    /// handled.
     handled: u32,
-    /// Whether the server counts on acknowledgements.
+    /// Whether the server has enabled acknowledgements.
     pub(super) is_counting: bool,
-    /// What is looked into for the server. It ends with the connection: a stranger may leave at once.
+    /// The verification tasks. They end with the connection, because an unauthenticated peer may
+    /// leave at once.
     claims: JoinSet<()>,
 }
 
-/// What it takes to judge claims.
+/// Verifies the claims of one connection.
 pub(super) struct ClaimVerifier<F> {
     pub(super) federation: Arc<F>,
     pub(super) config: Arc<ListenerConfig>,
-    /// What the server has shown.
+    /// The server's certificate chain.
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    /// See [`Self::chain_error`]. It is looked for once, before the first claim: a stranger can make it much work.
+    /// Caches [`Self::chain_error`]. It is computed once, before the first claim, because an
+    /// unauthenticated peer can make it expensive.
     pub(super) chain_error: OnceLock<Option<String>>,
     pub(super) port: Arc<Port>,
     pub(super) peer: SocketAddr,
 }
 
-// === impl Judge ===
+// === impl ClaimVerifier ===
 
 impl<F: ServerRouter> ClaimVerifier<F> {
     fn rules(&self) -> Option<&ServerRules> {
         self.config.servers.as_ref()
     }
 
-    /// Whether the certificate that was shown proves `domain`.
+    /// Checks that the server's certificate is valid for `domain`.
     fn check_certificate(&self, domain: &Domain) -> Result<(), String> {
         if let Some(chain_error) = self.chain_error() {
             return Err(chain_error.to_owned());
@@ -72,7 +77,7 @@ impl<F: ServerRouter> ClaimVerifier<F> {
         named.map_err(|error| explain(&error))
     }
 
-    /// What is to be said against the certificates, whatever they are to prove.
+    /// Why the certificate chain is invalid for any domain, if it is.
     fn chain_error(&self) -> Option<&str> {
         let check = || {
             if self.certificates.is_empty() {
@@ -87,7 +92,7 @@ impl<F: ServerRouter> ClaimVerifier<F> {
         self.chain_error.get_or_init(check).as_deref()
     }
 
-    /// Whether a claim is believed, and for which proof.
+    /// Authenticates a claim by certificate or dialback, or returns the verdict that refuses it.
     async fn verify(&self, claim: &Claim) -> Result<Proof, Verdict> {
         if !self.federation.admits(&claim.from) {
             self.refuse(
@@ -136,7 +141,7 @@ impl<F: ServerRouter> ClaimVerifier<F> {
             );
             self.federation.welcome(inbound);
         }
-        // Much may have changed while it was looked into.
+        // The policy may have changed during the verification.
         inbound.check(|domain| self.federation.admits(domain));
     }
 
@@ -155,7 +160,7 @@ impl<F: ServerRouter> ClaimVerifier<F> {
     }
 }
 
-// === impl Visitor ===
+// === impl ServerHandler ===
 
 impl<F: ServerRouter> ServerHandler<F> {
     pub(super) fn new(verifier: ClaimVerifier<F>, stream: Incoming, outbox: Arc<Outbox>) -> Self {
@@ -173,7 +178,7 @@ impl<F: ServerRouter> ServerHandler<F> {
         }
     }
 
-    /// A header has arrived.
+    /// Validates a stream header, and responds to it.
     pub(super) async fn handle_header(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         self.stream.greet(header)?;
         self.verifier.chain_error();
@@ -205,10 +210,10 @@ impl<F: ServerRouter> ServerHandler<F> {
         Ok(())
     }
 
-    /// Writes what is no stanza.
+    /// Queues stream-level output.
     fn send(&self, bytes: Bytes) {
         if !bytes.is_empty() {
-            // If the stream has ended, nobody waits for it.
+            // The output is not needed if the stream has ended.
             let _ended = self.outbox.push_reply(Delivery::reply(bytes, 0));
         }
     }
@@ -241,7 +246,7 @@ impl<F: ServerRouter> ServerHandler<F> {
         ControlFlow::Continue(())
     }
 
-    /// How many stanzas have come (XEP-0198); nothing for a server that does not count on it.
+    /// The `<a/>` element (XEP-0198), or nothing if acknowledgements are not enabled.
     pub(super) fn acknowledgement(&self) -> Bytes {
         match self.is_counting {
             true => format!("<a xmlns='urn:xmpp:sm:3' h='{}'/>", self.handled).into(),
@@ -249,7 +254,7 @@ impl<F: ServerRouter> ServerHandler<F> {
         }
     }
 
-    /// Answers a claim in its own time: others may follow on the stream.
+    /// Verifies a claim in a task, so that the stream can carry others meanwhile.
     fn spawn_verification(&mut self, claim: Claim) {
         let response = |claim: &Claim, verdict| {
             let mut out = BytesMut::new();
@@ -263,7 +268,7 @@ impl<F: ServerRouter> ServerHandler<F> {
         };
         let (verifier, inbound) = (Arc::clone(&self.verifier), Arc::clone(&self.inbound));
         let outbox = Arc::clone(&self.outbox);
-        // Those that are done are forgotten.
+        // Remove the finished tasks.
         while self.claims.try_join_next().is_some() {}
         self.claims.spawn(FairShare::new(Box::pin(async move {
             let verdict = match verifier.verify(&claim).await {
@@ -292,7 +297,7 @@ impl<F: ServerRouter> ServerHandler<F> {
         self.send(out.freeze());
     }
 
-    /// Why a stanza ends the stream: nobody has shown that he may speak for its sender (RFC 6120 §8.1.2.2).
+    /// The stream error for a stanza whose sender domain is not authenticated (RFC 6120 §8.1.2.2).
     fn unauthenticated_sender(&self) -> StreamError {
         match self.inbound.is_empty() {
             true => StreamError::new(

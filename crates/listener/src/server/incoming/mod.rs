@@ -1,7 +1,5 @@
-//! Servers that connect, prove domains, and write to ours (contract F3).
-//!
-//! - `stream`: what is said on the way, as a state machine
-//! - `connection`: the tasks of one of them; `handler`: the server as one that sends; `gate`: how long a stranger may
+//! Incoming connections from remote servers, which authenticate domains and send stanzas (contract
+//! F3). This file runs a connection, and `stream.rs` decides its negotiation.
 
 mod handler;
 mod stream;
@@ -39,9 +37,9 @@ use crate::xmpp::{Domain, StreamCondition, StreamError, StreamId};
 pub use stream::{Incoming, Reaction};
 
 impl Listener {
-    /// Serves other servers until `shutdown` is cancelled; its configuration says what they have to show. Then it stops
-    /// accepting, and each stream ends with `system-shutdown`; returns when all have ended, which takes a few seconds
-    /// at most.
+    /// Accepts remote servers until `shutdown` is cancelled, and authenticates them as the
+    /// listener's configuration requires. It then ends each stream with `system-shutdown`, and
+    /// returns when all are closed, which takes at most a few seconds.
     pub async fn serve_servers<F: ServerRouter>(
         self,
         federation: Arc<F>,
@@ -76,10 +74,10 @@ async fn serve_connection<F: ServerRouter>(
     serving.instrument(span.or_current()).await;
 }
 
-/// How often it is asked whether a server may still speak for its domains.
+/// How often the authenticated domains are checked against the current policy.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One connection of another server.
+/// One incoming connection from a remote server.
 struct ServerConnection<F> {
     port: Arc<Port>,
     federation: Arc<F>,
@@ -88,14 +86,14 @@ struct ServerConnection<F> {
     peer: SocketAddr,
 }
 
-/// A stream gives way to TLS.
+/// A socket that is ready for the TLS handshake.
 struct TlsUpgrade {
     socket: TcpStream,
-    /// The domain of ours that was asked for.
+    /// The local domain that the peer asked for, which selects the certificate.
     own: Option<Domain>,
 }
 
-// === impl Connection ===
+// === impl ServerConnection ===
 
 impl<F: ServerRouter> ServerConnection<F> {
     fn new(port: Arc<Port>, federation: Arc<F>, peer: SocketAddr) -> Self {
@@ -131,7 +129,8 @@ impl<F: ServerRouter> ServerConnection<F> {
         };
         let evicted = async {
             permit.sent_away().await;
-            // Who has proven a domain has time for what is under way; others wait for a stranger's place.
+            // An authenticated server gets time to finish. Otherwise the connection closes at once,
+            // because other unauthenticated clients wait for its permit.
             if permit.is_in(&self.port.known) {
                 pending::<()>().await;
             }
@@ -142,7 +141,8 @@ impl<F: ServerRouter> ServerConnection<F> {
         }
     }
 
-    /// What comes before the first stream: who connects, if a proxy says it, and TLS, if it begins at once.
+    /// Reads the PROXY header and performs direct TLS, where configured. Returns the transport, and
+    /// whether it uses TLS.
     async fn prepare(
         &mut self,
         mut socket: TcpStream,
@@ -189,7 +189,7 @@ impl<F: ServerRouter> ServerConnection<F> {
         }
     }
 
-    /// Holds streams over `transport` until they are over, or TLS begins.
+    /// Serves streams on `transport` until the connection ends or STARTTLS begins.
     async fn serve_transport(
         &self,
         transport: Transport,
@@ -258,7 +258,8 @@ impl<F: ServerRouter> ServerConnection<F> {
         let mut finished = writer.finish(Flush::All).await?;
         let is_start_tls = matches!(end, ReadEnd::StartTls);
         let is_stopped = matches!(end, ReadEnd::Stopped);
-        // What was sent ahead was sent in plain text, by anybody on the way perhaps (RFC 6120 §5.4.2.3).
+        // Pipelined input was sent in plain text, so an attacker may have injected it (RFC 6120
+        // §5.4.2.3).
         let pipelined = reader.buffer.as_slice();
         if is_start_tls
             && pipelined.iter().all(u8::is_ascii_whitespace)
@@ -276,7 +277,7 @@ impl<F: ServerRouter> ServerConnection<F> {
         self.note_end(&reader.party, error.as_ref());
         let is_counting = reader.party.is_counting;
         if is_stopped && is_counting {
-            // What comes behind the last acknowledgement is for the server to answer.
+            // The server is responsible for whatever follows the last acknowledgement.
             reader = reader.run_until_pause(closing::DRAIN_TIMEOUT).await.0;
         }
         let mut frame = reader.party.stream.close_frame(error);
@@ -302,7 +303,8 @@ impl<F: ServerRouter> ServerConnection<F> {
         None
     }
 
-    /// Sees to it that nobody goes on to speak for a domain that has become one of ours since.
+    /// Revokes the session if one of its domains is no longer admitted, for example because it has
+    /// become local.
     async fn recheck_domains(&self, inbound: &Visit) -> Infallible {
         loop {
             sleep(RECHECK_INTERVAL).await;
@@ -310,7 +312,7 @@ impl<F: ServerRouter> ServerConnection<F> {
         }
     }
 
-    /// Hears one stream after the other, until one ends that no other follows.
+    /// Reads streams until one ends without a restart.
     async fn read_streams(
         &self,
         mut reader: Box<Reader<ServerHandler<F>>>,
@@ -346,7 +348,7 @@ impl<F: ServerRouter> ServerConnection<F> {
         .lenient()
     }
 
-    /// What the other side is told.
+    /// The stream error to send, if any.
     fn stream_error(&self, end: ReadEnd) -> Option<StreamError> {
         match end {
             ReadEnd::Refused(error) => Some(error),
@@ -380,13 +382,14 @@ impl<F: ServerRouter> ServerConnection<F> {
     }
 }
 
-/// Whether a server may stay: for a moment until it has proven a domain, and then for as long as it is welcome.
+/// Decides how long a connection may stay open: briefly until a domain is authenticated, and then
+/// while its domains are admitted.
 struct AuthGate {
     permit: Arc<Guest>,
-    /// When it has to have proven a domain. In TLS, which may follow, it has to do so anew.
+    /// The authentication deadline. After STARTTLS, the server must authenticate again.
     deadline: Instant,
     negotiating: Option<Negotiating>,
-    /// What it has from then on.
+    /// The connection slot, taken after authentication.
     slot: Option<Place>,
 }
 
@@ -400,7 +403,7 @@ impl AuthGate {
         }
     }
 
-    /// Ready when it has to go, with the reason.
+    /// Waits until the connection must end, and returns the reason.
     async fn until_rejected(&mut self, inbound: &Visit, port: &Port) -> StreamError {
         let Self {
             permit,
@@ -435,7 +438,8 @@ impl AuthGate {
     }
 }
 
-/// Waits until a domain is proven. Who asks about keys, or waits for others, has more time.
+/// Waits until a domain is authenticated. The deadline is extended while the peer has keys verified
+/// or waits for a verdict.
 async fn wait_for_auth(
     deadline: &mut Instant,
     inbound: &Visit,

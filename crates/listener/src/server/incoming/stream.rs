@@ -1,3 +1,5 @@
+//! The state machine of an incoming server-to-server stream. It does no I/O.
+
 use std::sync::Arc;
 
 use base64::Engine;
@@ -13,7 +15,7 @@ use crate::tls::TlsMode;
 use crate::xmpp::xml::{STREAMS, StreamHeader};
 use crate::xmpp::{Domain, Farewell, StreamCondition, StreamError, StreamId, Tree};
 
-/// The stream of a server that connects: decisions alone, no sockets.
+/// The negotiation of a stream that a remote server opened.
 #[derive(Debug)]
 pub struct Incoming {
     config: Arc<ListenerConfig>,
@@ -21,39 +23,39 @@ pub struct Incoming {
     in_tls: bool,
     /// A header has been sent.
     has_sent_header: bool,
-    /// The domain of ours that it has asked for.
+    /// The local domain in the header's `to`.
     own: Option<Domain>,
-    /// Who it says it is.
+    /// The remote domain in the header's `from`.
     remote: Option<Domain>,
-    /// Its certificate proves that.
+    /// The peer's certificate is valid for `remote`.
     is_proven: bool,
-    /// It has asked to be known by that.
+    /// SASL EXTERNAL has succeeded.
     is_authenticated: bool,
 }
 
-/// What is to be done about something that a server has said.
+/// What the connection must do in response to an element.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reaction {
-    /// This is to be written, which may be nothing.
+    /// Write these bytes, which may be empty.
     Write(Bytes),
-    /// This is to be written, and TLS follows.
+    /// Write these bytes, and start TLS.
     StartTls(Bytes),
-    /// This is to be written, and a new stream follows: the domain is proven by its certificate.
+    /// Write these bytes, and restart the stream. The certificate has authenticated the domain.
     Restart(Bytes, Domain),
-    /// It claims a domain, and wants to know whether that is believed.
+    /// Authenticate this claim (`db:result`).
     Judge(Claim),
-    /// It asks whether a key is ours.
+    /// Report whether this cluster generated the claim's key (`db:verify`).
     Verify(Claim),
-    /// It wants to know how many stanzas have been dealt with.
+    /// Send the count of handled stanzas (XEP-0198).
     Acknowledge,
-    /// It will ask for that: stanzas are counted from here on.
+    /// Write these bytes, and start counting stanzas.
     Count(Bytes),
 }
 
 // === impl Incoming ===
 
 impl Incoming {
-    /// A stream of which nothing is known yet.
+    /// Creates a stream that awaits its header.
     pub fn new(config: Arc<ListenerConfig>, id: StreamId, in_tls: bool) -> Self {
         Self {
             config,
@@ -67,7 +69,7 @@ impl Incoming {
         }
     }
 
-    /// The domain of ours that it has asked for.
+    /// The local domain that the peer asked for.
     pub(super) fn own(&self) -> Option<&Domain> {
         self.own.as_ref()
     }
@@ -76,12 +78,12 @@ impl Incoming {
         self.remote.as_ref()
     }
 
-    /// The id of the stream, for which dialback keys are made.
+    /// The stream id, from which dialback keys are generated.
     pub(super) fn id(&self) -> &str {
         self.id.as_str()
     }
 
-    /// A header has arrived. What it names may be looked into before [`Self::open`].
+    /// Validates a stream header. The caller may check its domains before [`Self::open`].
     pub fn greet(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         if header.local != "stream" {
             return Err(StreamError::new(
@@ -103,7 +105,7 @@ impl Incoming {
         Err(StreamError::new(StreamCondition::InvalidNamespace, text))
     }
 
-    /// Servers of old name nobody, and say so by dialback.
+    /// Both domains are optional: legacy servers name them only in dialback.
     fn read_domains(&mut self, header: &StreamHeader) -> Result<(), StreamError> {
         let domain = |name: &str, value: &Option<String>| {
             let prepared = value.as_deref().map(Domain::of_address).transpose();
@@ -124,7 +126,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Answers a header without fault. `is_proven`: the certificate that was shown proves the domain that it names.
+    /// Returns the response to a valid header. `is_proven`: the peer's certificate is valid for the
+    /// domain in the header.
     pub fn open(&mut self, header: &StreamHeader, is_proven: bool) -> Bytes {
         self.is_proven = is_proven;
         let mut out = BytesMut::new();
@@ -136,7 +139,7 @@ impl Incoming {
         out.freeze()
     }
 
-    /// An element that is no stanza has arrived.
+    /// Handles a stream-level element.
     pub fn hear(&mut self, element: &Tree) -> Result<Reaction, StreamError> {
         if element.is("starttls", TLS) && self.offers_tls() {
             let proceed = Bytes::from_static(b"<proceed xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>");
@@ -149,7 +152,8 @@ impl Incoming {
         let is_response = element.attribute("type").is_some();
         match element.name() {
             "auth" if element.is("auth", SASL) => Ok(self.authenticate(element)),
-            // Nothing was asked on this stream (CVE-2012-3525).
+            // A response is unsolicited, because this stream carries no requests of ours
+            // (CVE-2012-3525).
             "result" | "verify" if element.is(element.name(), DIALBACK) && is_response => {
                 tracing::debug!("An answer of dialback to no question is ignored");
                 Ok(Reaction::Write(Bytes::new()))
@@ -188,7 +192,7 @@ impl Incoming {
         }
     }
 
-    /// SASL EXTERNAL (XEP-0178 §3): by the certificate that was shown.
+    /// Handles SASL EXTERNAL, which authenticates by certificate (XEP-0178 §3).
     fn authenticate(&mut self, auth: &Tree) -> Reaction {
         let failure = |condition: &str| {
             let failure = format!("<failure xmlns='{SASL}'><{condition}/></failure>");
@@ -216,13 +220,13 @@ impl Incoming {
         Reaction::Restart(success, remote)
     }
 
-    /// A new stream begins on the same connection, with an id of its own.
+    /// Restarts the stream on the same connection, with a new id.
     pub fn restart(&mut self, id: StreamId) {
         self.id = id;
         self.has_sent_header = false;
     }
 
-    /// The last words of the stream.
+    /// The bytes that end the stream, including a header if none was sent.
     pub(super) fn close_frame(&mut self, error: Option<StreamError>) -> Farewell {
         let mut out = BytesMut::new();
         if !self.has_sent_header {
@@ -248,7 +252,7 @@ impl Incoming {
         !self.in_tls && self.config.tls.is_some()
     }
 
-    /// Nothing else is heard before.
+    /// Whether everything but `<starttls/>` is refused.
     fn must_start_tls(&self) -> bool {
         let tls = self.config.tls.as_ref();
         !self.in_tls && tls.is_some_and(|tls| tls.mode == TlsMode::StartTlsRequired)
@@ -292,7 +296,7 @@ impl Incoming {
     }
 }
 
-/// `from` and `to` of an element of dialback.
+/// The `from` and `to` of a dialback element.
 fn addresses(element: &Tree) -> Result<[Domain; 2], StreamError> {
     let domain = |name: &str| {
         let value = element.attribute(name).unwrap_or_default();

@@ -1,3 +1,5 @@
+//! An authenticated outgoing stream: writes its outbox, and reads the server's acknowledgements.
+
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +25,14 @@ use crate::wire::{
 use crate::xmpp::xml::{Framer, Limits, Outcome};
 use crate::xmpp::{Farewell, SenderRule, Stanza, Tree};
 
-/// Bytes that are read at once: a server that has been dialled says little.
+/// The size of a read. The receiving server sends little.
 const READ_SIZE: usize = 4096;
 
-/// Prosody and Debian's ejabberd end the stream at 524,288 bytes. ejabberd also counts the bytes that follow the stanza
-/// in the same read, so this leaves room for one TLS record.
+/// Prosody and Debian's ejabberd end the stream at 524,288 bytes. ejabberd also counts the bytes
+/// that follow the stanza in the same read, so this leaves room for one TLS record.
 const UNANNOUNCED_LIMIT: u64 = 500_000;
 
-/// A stream to another server on which stanzas may be written.
+/// An authenticated stream to a remote server, ready for stanzas.
 pub struct Established {
     pub(super) transport: Transport,
     pub(super) framer: Framer,
@@ -42,56 +44,57 @@ pub struct Established {
 
 type OnBounce = Box<dyn Fn(Bytes, &Stanza) + Send + Sync>;
 
-/// How long a server may take to read what is left when a stream is closed.
+/// How long a server may take to read the rest of a closing stream.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that may be unacknowledged (XEP-0198). A server that is limited to 30 kB a second reads them in nine seconds.
+/// Bytes that may be unacknowledged (XEP-0198). A server that is limited to 30 kB a second reads
+/// them in nine seconds.
 const WINDOW: usize = 256 * 1024;
 
-/// When something is done about a stream.
+/// The timers of an outgoing stream.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
-    /// White space is written when nothing else was for so long.
+    /// A whitespace keepalive is sent after this long without output.
     pub keepalive: Duration,
-    /// A server that takes nothing for so long, or acknowledges nothing, is given up.
+    /// The stream is aborted if the server reads or acknowledges nothing for this long.
     pub write_timeout: Duration,
-    /// A stream on which nothing was written for so long is closed.
+    /// The stream is closed after this long without a stanza.
     pub idle: Duration,
 }
 
 /// How a stream ended.
 #[derive(Debug, Default)]
 pub struct StreamEnd {
-    /// What was not written. Younger ones may be in the outbox.
+    /// Stanzas that were not written. The outbox may hold newer ones.
     pub unwritten: Vec<Delivery>,
-    /// What was written, and may have arrived or not.
+    /// Stanzas that were written, and may or may not have arrived.
     pub unacknowledged: Vec<Delivery>,
-    /// The server took or acknowledged nothing for too long: what is left would wait as long again.
+    /// The server read or acknowledged nothing for too long, so a retry would probably stall too.
     pub is_stuck: bool,
-    /// Why, in the words of the server perhaps.
+    /// The reason, which may quote the server's stream error.
     pub reason: String,
 }
 
 impl Established {
-    /// How our domain was proven to the server.
+    /// How our domain was authenticated to the server.
     #[must_use]
     pub const fn proof(&self) -> Proof {
         self.proof
     }
 
-    /// The version of TLS that is spoken; `None`: none.
+    /// The TLS version, or `None` for plain TCP.
     #[must_use]
     pub fn tls_version(&self) -> Option<&'static str> {
         self.transport.tls_version()
     }
 
-    /// What the server has shown, its own certificate first.
+    /// The server's certificate chain, leaf first.
     #[must_use]
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         self.transport.peer_certificates()
     }
 
-    /// Limits stanzas to the lower of `configured` and the size that the server announces (XEP-0478). Without either,
-    /// the limit is 500,000 bytes.
+    /// Limits stanzas to the lower of `configured` and the size that the server announces
+    /// (XEP-0478). Without either, the limit is 500,000 bytes.
     #[must_use]
     pub fn limit_stanzas(mut self, configured: Option<usize>) -> Self {
         let configured = configured.map(|bytes| bytes as u64);
@@ -100,8 +103,9 @@ impl Established {
         self
     }
 
-    /// Passes each valid error stanza that the server writes on this stream to `route`, which must check its domains.
-    /// ejabberd bounces stanzas that it cannot decode this way instead of on its own stream.
+    /// Passes each valid error stanza that the server writes on this stream to `route`, which must
+    /// check its domains. ejabberd bounces stanzas that it cannot decode this way instead of on its
+    /// own stream.
     #[must_use]
     pub fn on_bounce(mut self, route: impl Fn(Bytes, &Stanza) + Send + Sync + 'static) -> Self {
         self.framer = self.framer.lenient();
@@ -113,9 +117,10 @@ impl Established {
         self
     }
 
-    /// Writes what `outbox` holds until the server ends the stream, `abandon` is cancelled, nothing was to be written for
-    /// long, or the outbox is closed: then the rest of it is written first, as far as the server takes it in ten seconds.
-    /// The outbox is closed in the end. What is longer than the server takes (XEP-0478) goes to `refuse`.
+    /// Writes from `outbox` until the server ends the stream, `abandon` is cancelled, the stream is
+    /// idle or the outbox is closed. In the last case, the rest is flushed for up to ten seconds.
+    /// The outbox is closed on return. Stanzas above the server's size limit (XEP-0478) go to
+    /// `refuse`.
     pub async fn run(
         self,
         outbox: Arc<Outbox>,
@@ -144,7 +149,7 @@ impl Established {
             })
         });
         if acks.is_some() {
-            // A stream that has broken already says so when it is written to next.
+            // If the stream is already broken, the next write reports it.
             let _broken = writing.write_all(b"<enable xmlns='urn:xmpp:sm:3'/>").await;
         }
         let mut reader = ResponseReader {
@@ -155,7 +160,7 @@ impl Established {
             acks: acks.clone(),
             has_ended: false,
         };
-        // What is written behind the end is lost.
+        // Stanzas written after the server has ended the stream would be lost.
         if let Ok(reason) = timeout(Duration::ZERO, reader.until_end()).await {
             outbox.close(CloseReason::Ended);
             let finished = Finished {
@@ -177,7 +182,7 @@ impl Established {
             }),
         };
         let mut writer = WriterTask::spawn(writer, abandon.child_token());
-        // When nothing more is put into the outbox, the rest has so much time.
+        // Once the outbox is closed, the flush has a time limit.
         let closing = async {
             tokio::select! {
                 () = until_idle(&outbox, idle) => {}
@@ -222,7 +227,7 @@ async fn until_idle(outbox: &Outbox, idle: Duration) {
     }
 }
 
-/// What a server says on a stream on which it is written to.
+/// Reads what the server sends on an outgoing stream: acknowledgements, bounces and errors.
 struct ResponseReader {
     socket: ReadHalf,
     framer: Framer,
@@ -245,8 +250,8 @@ impl Input for ResponseReader {
 }
 
 impl ResponseReader {
-    /// Ends the connection, and waits a moment for the server to have read all of it: what follows on a new one must not
-    /// overtake it.
+    /// Closes the connection, and waits briefly until the server has read everything, so that
+    /// stanzas on a new connection cannot overtake.
     async fn close(
         self,
         mut finished: Finished,
@@ -258,7 +263,8 @@ impl ResponseReader {
                 bytes: END.into(),
                 error: None,
             },
-            // A stream that broke within a stanza cannot request the last acknowledgement, but it may still arrive.
+            // A stream that broke within a stanza cannot request the last acknowledgement, but it
+            // may still arrive.
             late: match finished.socket {
                 Some(_) => LateInput::Discard,
                 None => LateInput::Route,
@@ -274,7 +280,7 @@ impl ResponseReader {
         }
     }
 
-    /// Gives the reason.
+    /// Reads until the stream ends, and returns the reason.
     async fn until_end(&mut self) -> String {
         let reason = self.read_all().await;
         self.has_ended = true;
@@ -305,7 +311,7 @@ impl ResponseReader {
                     (Some(acks), None) if tree.is("failed", ACKS) => acks.refuse(),
                     _ => {}
                 }
-                // It may say such things without end.
+                // The server could send such elements indefinitely.
                 if is_turn_over() {
                     yield_now().await;
                 }
@@ -325,7 +331,7 @@ impl ResponseReader {
     }
 }
 
-/// How many stanzas the server says that it has dealt with (XEP-0198).
+/// The count of an `<a/>` element (XEP-0198).
 fn acknowledged(element: &Tree) -> Option<u32> {
     let handled = element.attribute("h").filter(|_| element.is("a", ACKS))?;
     handled.parse().ok()

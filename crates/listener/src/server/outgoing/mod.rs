@@ -1,6 +1,5 @@
-//! Servers that are dialled: ours are proven to them, and what is for them is written (contract F4, F5).
-//!
-//! - `stream`: what is said on the way, as a state machine; `dial`: exchanges it; `established`: what follows
+//! Outgoing connections to remote servers (contract F4, F5). This file drives the negotiation that
+//! `stream.rs` decides, and [`Established`] then sends the stanzas.
 
 mod established;
 mod stream;
@@ -27,34 +26,34 @@ pub use stream::{Offers, Outgoing, Purpose, Step};
 /// The longest element that a server may send, in bytes.
 const MAX_ELEMENT_SIZE: u32 = 64 * 1024;
 
-/// How another server is spoken to.
+/// The parameters of a connection to a remote server.
 #[derive(Debug, Clone)]
 pub struct Dial {
-    /// Who speaks.
+    /// The local domain.
     pub own: Domain,
-    /// Whom the server is to be that of.
+    /// The domain that the remote server must serve.
     pub remote: Domain,
     /// When TLS begins.
     pub mode: TlsMode,
-    /// How it is spoken.
+    /// The TLS configuration.
     pub tls: Arc<ClientConfig>,
-    /// What the server is asked for by in TLS.
+    /// The server name for the TLS handshake.
     pub name: ServerName<'static>,
-    /// Whether `tls` shows a certificate that is for `own`.
+    /// Whether `tls` presents a certificate for `own`.
     pub has_certificate: bool,
-    /// How long each answer may take, except the dialback verdict.
+    /// The time limit for each response, except the dialback verdict.
     pub state_timeout: Duration,
-    /// The connection is given up when nothing was taken from it for so long.
+    /// The connection is aborted if the server reads nothing for this long.
     pub write_timeout: Duration,
-    /// When all of it must be over.
+    /// The deadline for the whole negotiation.
     pub deadline: Instant,
 }
 
-/// Opens a stream over `socket`, on which `own` is proven.
+/// Opens a stream on `socket`, and authenticates `dial.own` on it.
 ///
 /// # Errors
 ///
-/// When that does not succeed, with the reason in words.
+/// If the connection, TLS or authentication fails or times out.
 pub async fn dial(
     socket: TcpStream,
     dial: &Dial,
@@ -63,14 +62,14 @@ pub async fn dial(
     dial.open(socket, secret, dial.deadline).await
 }
 
-/// Asks the server at `socket` whether the key of `claim` is its own.
+/// Asks the authoritative server on `socket` to verify the key of `claim`.
 ///
 /// # Errors
 ///
-/// When it does not say.
+/// If the server gives no verdict.
 pub async fn ask(socket: TcpStream, dial: &Dial, claim: Claim) -> Result<Verdict, DialError> {
     let (mut initiator, step) = negotiate(socket, dial, Purpose::Ask(claim), dial.deadline).await?;
-    // Whether it hears that makes no difference.
+    // The verdict stands even if this write fails.
     let _best_effort = initiator.write(END).await;
     match step {
         Step::Answered(verdict) => Ok(verdict),
@@ -123,7 +122,7 @@ async fn negotiate(
                     step = Step::Wait;
                 }
                 Step::StartTls => {
-                    // What was read before TLS is forgotten: anybody may have written it.
+                    // Input from before TLS is discarded, because an attacker may have injected it.
                     let lost =
                         || DialError::Lost("the connection was lost during STARTTLS".to_owned());
                     let socket = initiator.transport.into_tcp().ok_or_else(lost)?;
@@ -148,7 +147,7 @@ async fn start_tls(socket: TcpStream, dial: &Dial) -> Result<Transport, DialErro
     dialled.map_err(|failure| DialError::Tls(failure.to_string()))
 }
 
-/// A server that is dialled sends no stanzas.
+/// The receiving server sends no stanzas, so small limits suffice.
 fn limits() -> Limits {
     Limits {
         max_stanza_size: MAX_ELEMENT_SIZE,
@@ -158,8 +157,8 @@ fn limits() -> Limits {
 }
 
 impl Dial {
-    /// As [`dial`], but waits for the dialback verdict until `verdict_deadline`. The remote server has to connect back
-    /// first, and ejabberd spends 10 s on each of our addresses that is down.
+    /// As [`dial`], but waits for the dialback verdict until `verdict_deadline`. The remote server
+    /// has to connect back first, and ejabberd spends 10 s on each of our addresses that is down.
     ///
     /// # Errors
     ///

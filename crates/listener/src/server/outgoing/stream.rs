@@ -1,3 +1,5 @@
+//! The state machine of an outgoing server-to-server stream. It does no I/O.
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
@@ -9,8 +11,7 @@ use crate::wire::DialError;
 use crate::xmpp::xml::{STREAMS, StreamHeader};
 use crate::xmpp::{Domain, StanzaCondition, Tree};
 
-/// The stream to a server that has been dialled, up to the point where it serves its purpose: decisions alone, no
-/// sockets.
+/// The negotiation of a stream that this node opened, until it is authenticated or has a verdict.
 #[derive(Debug)]
 pub struct Outgoing {
     own: Domain,
@@ -18,35 +19,35 @@ pub struct Outgoing {
     purpose: Purpose,
     mode: TlsMode,
     in_tls: bool,
-    /// A certificate for `own` is shown.
+    /// TLS presents a certificate for `own`.
     has_certificate: bool,
     is_authenticated: bool,
-    /// What the server offers.
     offers: Offers,
-    /// The id of the last stream, for which keys are made.
+    /// The id of the latest stream, from which dialback keys are generated.
     id: String,
     phase: Phase,
 }
 
-/// What a stream is for.
+/// Why a stream is opened.
 #[derive(Debug, Clone)]
 pub enum Purpose {
-    /// To write: `own` has to be proven, with keys made by this secret if by nothing better.
+    /// To send stanzas. `own` is authenticated by certificate, or else by dialback with this
+    /// secret.
     Write(DialbackSecret),
-    /// To ask whether the server has made this key.
+    /// To ask the authoritative server whether it generated this key.
     Ask(Claim),
 }
 
-/// What a server says it can do.
+/// The stream features that a server announces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Offers {
-    /// The longest stanza that it takes, in bytes (XEP-0478).
+    /// The maximum stanza size in bytes (XEP-0478).
     pub max_bytes: Option<u64>,
-    /// It acknowledges stanzas (XEP-0198).
+    /// The server acknowledges stanzas (XEP-0198).
     pub acks: bool,
 }
 
-/// What comes next.
+/// The input that the stream expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Header,
@@ -56,27 +57,27 @@ enum Phase {
     Verdict,
 }
 
-/// What is to be done.
+/// What the connection must do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Something more has to arrive.
+    /// Read the next element.
     Wait,
-    /// This is to be written.
+    /// Write these bytes.
     Write(Bytes),
-    /// TLS begins, and a new stream in it.
+    /// Start TLS, and a new stream in it.
     StartTls,
-    /// A new stream begins on the same connection.
+    /// Restart the stream on the same connection.
     Restart,
-    /// Our domain is proven, and stanzas may follow.
+    /// Our domain is authenticated, and stanzas may follow.
     Open(Offers, Proof),
-    /// The server has answered.
+    /// The authoritative server has given its verdict.
     Answered(Verdict),
 }
 
 // === impl Outgoing ===
 
 impl Outgoing {
-    /// A stream from `own` to `remote` of which nothing is known yet.
+    /// Creates a stream from `own` to `remote`.
     pub fn new(
         own: Domain,
         remote: Domain,
@@ -98,7 +99,7 @@ impl Outgoing {
         }
     }
 
-    /// What a stream begins with.
+    /// Starts a stream, and returns its header.
     pub fn open(&mut self) -> Bytes {
         self.phase = Phase::Header;
         let mut out = BytesMut::new();
@@ -106,12 +107,12 @@ impl Outgoing {
         out.freeze()
     }
 
-    /// TLS has begun.
+    /// Records that the TLS handshake is complete.
     pub const fn secured(&mut self) {
         self.in_tls = true;
     }
 
-    /// The server's header has arrived.
+    /// Handles the server's stream header.
     pub fn header(&mut self, header: &StreamHeader) -> Result<Step, DialError> {
         let is_server = header.content_namespace.as_deref() == Some(SERVER);
         if header.namespace.as_deref() != Some(STREAMS) || !is_server {
@@ -123,7 +124,7 @@ impl Outgoing {
             self.phase = Phase::Features;
             return Ok(Step::Wait);
         }
-        // It is of the time before there were features, and knows no TLS.
+        // A legacy server has no stream features, and so no STARTTLS.
         match self.in_tls || self.mode == TlsMode::StartTls {
             true => self.start_dialback(),
             false => Err(DialError::Tls(
@@ -132,7 +133,7 @@ impl Outgoing {
         }
     }
 
-    /// An element has arrived. Whatever was not asked for is left alone.
+    /// Handles an element. Unexpected ones are ignored.
     pub fn hear(&mut self, element: &Tree) -> Result<Step, DialError> {
         if element.is("error", STREAMS) {
             return Err(refused(&element.error_words()));
@@ -147,7 +148,7 @@ impl Outgoing {
                 self.is_authenticated = true;
                 Ok(Step::Restart)
             }
-            // What a certificate has not proven, dialback may (XEP-0178 §3).
+            // Dialback may succeed where the certificate did not (XEP-0178 §3).
             Phase::Success if element.is("failure", SASL) => {
                 tracing::debug!(reason = %element.error_words(), "Certificate not accepted");
                 self.start_dialback()
@@ -162,7 +163,7 @@ impl Outgoing {
         self.phase == Phase::Verdict && matches!(self.purpose, Purpose::Write(_))
     }
 
-    /// What it means that the server says nothing more.
+    /// Turns a read error into a TLS error if the response to STARTTLS is outstanding.
     pub(super) fn explain(&self, error: DialError) -> DialError {
         match self.phase {
             Phase::Proceed => DialError::Tls(format!("no reply to STARTTLS: {error}")),
@@ -173,7 +174,8 @@ impl Outgoing {
     fn features(&mut self, features: &Tree) -> Result<Step, DialError> {
         self.offers = offers(features);
         if !self.in_tls {
-            // One that somebody on the way has taken out may still be there.
+            // If TLS is required, request it even without an offer, which an attacker may have
+            // removed.
             let wants_tls =
                 self.mode != TlsMode::StartTls || features.child("starttls", TLS).is_some();
             if wants_tls {
@@ -197,7 +199,7 @@ impl Outgoing {
         self.start_dialback()
     }
 
-    /// Claims `own` by a key, or asks about that of somebody else.
+    /// Sends `db:result` for `own`, or `db:verify` for another server's claim.
     fn start_dialback(&mut self) -> Result<Step, DialError> {
         if self.id.is_empty() {
             return Err(DialError::Lost(
@@ -221,7 +223,7 @@ impl Outgoing {
         Ok(Step::Write(out.freeze()))
     }
 
-    /// Answers count only for what was asked, and only here (CVE-2012-3525).
+    /// A verdict counts only on this stream, and only if it matches our request (CVE-2012-3525).
     fn verdict(&self, element: &Tree) -> Result<Step, DialError> {
         let is_at = |name: &str, domain: &Domain| {
             let value = element.attribute(name).unwrap_or_default();

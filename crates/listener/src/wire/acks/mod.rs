@@ -1,11 +1,6 @@
-//! The sources that advance the acknowledged position of a ledger (contract D1, S11).
-//!
-//! - `tracker`: follows an open connection; `outstanding`: follows a closing one
-//! - TCP: `tcp_info` reads the kernel's counters, and `sampler` applies them; `records`: accounts for TLS; `silence`:
-//!   detects a dead host; `window`: waits for the peer's receive window
-//! - XEP-0198: `stanza_acks` connects the reader to the writer; `requests`: when to request an acknowledgement;
-//!   `responses`: when to send one
-//! - `prober`: a further stage after TCP
+//! The sources that advance a ledger's acknowledged position (contract D1, S11): TCP (`sampler`),
+//! XEP-0198 (`stanza_acks`) and probes (`prober`). [`AckTracker`] combines them while the stream is
+//! open, and [`Outstanding`] while it closes.
 
 mod outstanding;
 mod prober;

@@ -48,7 +48,8 @@ impl Outstanding {
         })))
     }
 
-    /// The request for the last acknowledgement, if stanzas are open that the peer acknowledges by count.
+    /// The request for the last acknowledgement, if stanzas are open that the peer acknowledges by
+    /// count.
     pub(crate) fn request(&mut self) -> Option<Bytes> {
         let closing = self.0.as_mut()?;
         let is_open = closing.count(Waker::noop());
@@ -61,7 +62,8 @@ impl Outstanding {
         self.0.as_ref().is_some_and(|it| it.counted.is_none())
     }
 
-    /// Waits until the peer has acknowledged everything by count. Its input must be read meanwhile. Cancel safe.
+    /// Waits until the peer has acknowledged everything by count. Its input must be read meanwhile.
+    /// Cancel safe.
     pub(crate) async fn wait_for_count(&mut self) {
         let Some(closing) = &mut self.0 else { return };
         poll_fn(|cx| match closing.count(cx.waker()) {
@@ -82,8 +84,8 @@ impl Outstanding {
         }
     }
 
-    /// Returns the stanzas to bounce. If TCP has left any, resets the connection so that the kernel does not send them
-    /// later. In that case, both halves of the stream must have been dropped.
+    /// Returns the stanzas to bounce. If TCP has left any, resets the connection so that the kernel
+    /// does not send them later. In that case, both halves of the stream must have been dropped.
     #[must_use]
     pub(crate) fn finish(self) -> Vec<Delivery> {
         let Some(mut closing) = self.0 else {

@@ -1,4 +1,5 @@
-//! Acknowledgements by probes, which show that the peer has handled stanzas. They follow those of TCP or XEP-0198.
+//! Acknowledgements by probes, which show that the peer has handled stanzas. They follow those of
+//! TCP or XEP-0198.
 
 use std::sync::Arc;
 use std::task::{Context, Waker};

@@ -1,8 +1,5 @@
-//! Interprets samples of the kernel's counters.
-//!
-//! Maps acknowledged TLS bytes to the plaintext that the peer can decrypt.
-//!
-//! Tells a dead host from a slow reader, whose TCP still responds.
+//! Turns samples of the kernel's TCP counters into an acknowledged plaintext position, and tells a
+//! dead host from a slow reader, whose TCP still responds.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -37,7 +34,8 @@ impl TcpSampler {
         }
     }
 
-    /// Returns the acknowledged plaintext position. The kernel's byte count is `offset` ahead of the writer's.
+    /// Returns the acknowledged plaintext position. The kernel's byte count is `offset` ahead of
+    /// the writer's.
     pub(super) fn apply(&mut self, info: &TcpInfo, offset: u64, now: Instant) -> (u64, PeerStatus) {
         let wire = info.acknowledged.saturating_sub(offset);
         let plain = self
@@ -67,12 +65,13 @@ const RECORD: u64 = 16 * 1024;
 /// The most that a record adds: the header, nonce and tag of AES-GCM in TLS 1.2.
 const OVERHEAD: u64 = 29;
 
-/// The unacknowledged writes to a TLS session. Each must be flushed before the next.
+/// The unacknowledged writes to a TLS session, which map acknowledged socket bytes to the plaintext
+/// that the peer can decrypt. Each write must be flushed before the next.
 #[derive(Debug)]
 pub(super) struct TlsRecords {
     writes: VecDeque<TlsWrite>,
     acknowledged: u64,
-    /// What a record added in the latest write.
+    /// The overhead per record in the latest write.
     overhead: u64,
 }
 
@@ -93,7 +92,8 @@ impl TlsRecords {
         }
     }
 
-    /// The plaintext that fills `wire` bytes. It should be exact: a receiver rounds a nearly closed window up again.
+    /// The plaintext that fills `wire` bytes. It should be exact: a receiver rounds a nearly closed
+    /// window up again.
     pub(super) const fn capacity(&self, wire: u64) -> u64 {
         let record = RECORD + self.overhead;
         wire / record * RECORD + (wire % record).saturating_sub(self.overhead)

@@ -1,6 +1,5 @@
-//! Decides when to request a stanza acknowledgement, and when the peer has failed to give one. It does no I/O.
-//!
-//! Decides when the node acknowledges a client's stanzas. It does no I/O.
+//! Decides when to request a stanza acknowledgement, when the peer's is overdue, and when to send
+//! one. It does no I/O.
 
 use std::collections::VecDeque;
 use std::sync::Weak;
@@ -12,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::outbox::Sender;
 
-/// A request does not wait for [`AckPolicy::interval`] after this many bytes, so that the window does not limit the rate.
+/// A request does not wait for [`AckPolicy::interval`] after this many bytes, so that the window
+/// does not limit the rate.
 const EARLY_BYTES: u64 = 256 * 1024;
 
 /// How a protocol acknowledges stanzas.
@@ -53,7 +53,8 @@ impl AckRequests {
         self.acknowledged
     }
 
-    /// Takes the peer's count `h`, modulo 2³². False if it is below an earlier count or above `limit`.
+    /// Takes the peer's count `h`, modulo 2³². False if it is below an earlier count or above
+    /// `limit`.
     pub(super) fn acknowledge(&mut self, h: u32, limit: u64) -> bool {
         if let Some(last) = &mut self.last {
             last.has_response = true;
@@ -101,7 +102,7 @@ impl AckRequests {
         });
     }
 
-    /// When the peer has failed, unless it makes progress.
+    /// When the peer times out, unless it makes progress.
     pub(super) fn deadline(&self, policy: &AckPolicy) -> Option<Instant> {
         self.waiting_since?.checked_add(policy.timeout?)
     }
@@ -112,15 +113,16 @@ impl AckRequests {
     }
 }
 
-/// Checkpoints have no event, so they are polled: at this interval at first, and less often as they age.
+/// Checkpoints have no event, so they are polled: at this interval at first, and less often as they
+/// age.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The list is not searched for settled checkpoints below this length.
 const SWEEP_MIN_LEN: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct AckResponses {
-    /// The stanza count of each open request, and a marker that lives until the stanzas since the previous one are
-    /// delivered or bounced.
+    /// The stanza count of each open request, and a marker that lives until the stanzas since the
+    /// previous one are delivered or bounced.
     checkpoints: VecDeque<(u32, Weak<Sender>)>,
     /// The length after the latest sweep.
     swept: usize,
@@ -144,8 +146,8 @@ impl AckResponses {
             .unwrap_or(self.acknowledged)
     }
 
-    /// Adds a request. The list stays within twice the number of unsettled markers, whose stanzas the outbox budgets
-    /// bound.
+    /// Adds a request. The list stays within twice the number of unsettled markers, whose stanzas
+    /// the outbox budgets bound.
     pub(super) fn request(&mut self, count: u32, marker: Weak<Sender>, now: Instant) {
         self.since.get_or_insert(now);
         self.checkpoints.push_back((count, marker));
@@ -169,8 +171,8 @@ impl AckResponses {
         };
     }
 
-    /// True if a response is due after `written` stanzas. `until_last_reply` counts the stanzas in the outbox up to its
-    /// last bounce, which a response must not overtake.
+    /// True if a response is due after `written` stanzas. `until_last_reply` counts the stanzas in
+    /// the outbox up to its last bounce, which a response must not overtake.
     pub(super) fn advance(
         &mut self,
         written: u64,

@@ -1,5 +1,5 @@
-//! Acknowledgements by stanza count (XEP-0198). The reader records what the peer says, and only the writer applies it
-//! to the ledger.
+//! Acknowledgements by stanza count (XEP-0198). The reader records what the peer says, and only the
+//! writer applies it to the ledger.
 
 use std::sync::{Arc, Weak};
 use std::task::Waker;
@@ -18,9 +18,11 @@ pub(crate) const SM: &str = "urn:xmpp:sm:3";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(450);
 /// A longer gap between heartbeats means that this process was not running.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// A reader that has not caught up with its input for this long is behind, so acknowledgements reach it late.
+/// A reader that has not caught up with its input for this long is behind, so acknowledgements
+/// reach it late.
 const BEHIND_THRESHOLD: Duration = Duration::from_millis(100);
-/// The window is this many times larger then. Otherwise two clients that block each other would deadlock.
+/// The window is this many times larger then. Otherwise two clients that block each other would
+/// deadlock.
 const WINDOW_WHEN_BEHIND: usize = 4;
 /// Only a single stanza makes a delivery larger than this.
 const HUGE_DELIVERY: usize = 512 * 1024;
@@ -42,7 +44,7 @@ struct State {
     requests: AckRequests,
     /// Stanzas that the writer has written or is writing.
     queued: u64,
-    /// The peer does not count stanzas after all.
+    /// The peer has refused to count stanzas.
     is_refused: bool,
     is_overdue: bool,
     is_stuck: bool,
@@ -65,14 +67,14 @@ struct MutualAcks {
     has_stalled: bool,
 }
 
-/// What the writer must do.
+/// What the writer must do next.
 #[derive(Default)]
 pub(super) struct AckActions {
     /// Elements to write at once.
     pub(super) output: Vec<u8>,
     pub(super) is_window_full: bool,
     pub(super) is_overdue: bool,
-    /// When to take the next turn, unless it is woken earlier.
+    /// When the writer must ask again, unless it is woken earlier.
     pub(super) deadline: Option<Instant>,
 }
 
@@ -94,7 +96,8 @@ impl StanzaAcks {
         })))
     }
 
-    /// For a stream on which the node also acknowledges, and sends heartbeats that are followed by `status`.
+    /// For a stream on which the node also acknowledges, and sends heartbeats that are followed by
+    /// `status`.
     pub(crate) fn mutual(
         policy: AckPolicy,
         status: impl Fn(bool) -> String + Send + Sync + 'static,
@@ -112,17 +115,20 @@ impl StanzaAcks {
         acks
     }
 
-    /// The peer has handled the first `h` stanzas, modulo 2³². A count below an earlier one is ignored.
+    /// The peer has handled the first `h` stanzas, modulo 2³². A count below an earlier one is
+    /// ignored.
     pub(crate) fn acknowledge(&self, h: u32) {
         self.update(|state| state.requests.acknowledge(h, u64::MAX));
     }
 
-    /// Like [`Self::acknowledge`], but returns false if `h` is below an earlier count or above what was sent.
+    /// Like [`Self::acknowledge`], but returns false if `h` is below an earlier count or above what
+    /// was sent.
     pub(crate) fn acknowledge_checked(&self, h: u32) -> bool {
         self.update(|state| state.requests.acknowledge(h, state.queued))
     }
 
-    /// The peer does not count stanzas. Its TCP acknowledges them instead, including those already written.
+    /// The peer does not count stanzas. Its TCP acknowledges them instead, including those already
+    /// written.
     pub(crate) fn refuse(&self) {
         self.update(|state| state.is_refused = true);
     }
@@ -132,14 +138,15 @@ impl StanzaAcks {
         self.update_client(|it| it.responses.request(count, marker, Instant::now()));
     }
 
-    /// The client's stanza count at its latest request, and the count that the node has acknowledged.
+    /// The client's stanza count at its latest request, and the count that the node has
+    /// acknowledged.
     pub(crate) fn input_counts(&self) -> (u32, u32) {
         let state = self.0.lock();
         let responses = state.client.as_ref().map(|it| &it.responses);
         responses.map_or((0, 0), |it| (it.requested(), it.acknowledged()))
     }
 
-    /// Responds to no open request.
+    /// Drops the open requests without a response.
     pub(crate) fn cancel_responses(&self) {
         self.update_client(|client| client.responses.clear());
     }
@@ -231,7 +238,8 @@ impl StanzaAcks {
         (self.0.lock().policy.request)(ledger.written_stanzas() as u32)
     }
 
-    /// Advances `ledger`, and wakes `writer` at the next change. False if the peer does not count stanzas.
+    /// Advances `ledger`, and wakes `writer` at the next change. False if the peer does not count
+    /// stanzas.
     pub(super) fn apply(&self, ledger: &mut Ledger, writer: &Waker) -> bool {
         let mut state = self.0.lock();
         state.writer = Some(writer.clone());
@@ -242,7 +250,8 @@ impl StanzaAcks {
         !is_refused
     }
 
-    /// There is output only while `ledger` has nothing else to write.
+    /// Decides the writer's next actions. There is output only while `ledger` has nothing else to
+    /// write.
     pub(super) fn next_actions(
         &self,
         ledger: &Ledger,
@@ -276,12 +285,14 @@ impl StanzaAcks {
         let mut window = state.policy.window.min(budget);
         if state.is_reader_behind(now) {
             window = (state.policy.window * WINDOW_WHEN_BEHIND).min(budget);
-            // Acknowledgements wait behind whole stanzas, so the window must hold several, whatever their size.
+            // Acknowledgements wait behind whole stanzas, so the window must hold several, whatever
+            // their size.
             let largest = (retained >= window).then(|| ledger.largest_retained());
             if let Some(largest) = largest.filter(|it| *it > HUGE_DELIVERY) {
                 window = (state.policy.window + largest) * WINDOW_WHEN_BEHIND;
             }
-            // A client that blocks the reader by ignoring its bounces has no excuse.
+            // The timeout keeps running for a client that blocks the reader by ignoring its
+            // bounces.
             if !outbox.is_overfull() {
                 state.requests.restart_timeout(now);
             }

@@ -1,4 +1,5 @@
-//! Linux's `TCP_INFO`. Unlike netlink's `sock_diag`, it still works after a reset or timeout has closed the connection.
+//! Linux's `TCP_INFO`. Unlike netlink's `sock_diag`, it still works after a reset or timeout has
+//! closed the connection.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};

@@ -29,7 +29,8 @@ const SAMPLE_BYTES: usize = 256 * 1024;
 /// See [`Outbox::is_silent`].
 const SILENCE_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// By default, stanzas count as acknowledged when the kernel has them.
+/// Combines the sources of acknowledgements for one writer. With the default, stanzas count as
+/// acknowledged when the kernel has them.
 #[derive(Default)]
 pub(crate) struct AckTracker {
     /// How far the kernel's byte count is ahead of the writer's. `None` turns TCP sampling off.
@@ -77,7 +78,8 @@ pub(crate) enum Unresponsive {
 }
 
 impl AckTracker {
-    /// For an accepted connection, which ends early if its host is silent and `is_replaceable` returns true.
+    /// For an accepted connection, which ends early if its host is silent and `is_replaceable`
+    /// returns true.
     pub(crate) fn accepted(
         socket: &WriteHalf,
         is_replaceable: impl Fn() -> bool + Send + Sync + 'static,
@@ -101,7 +103,8 @@ impl AckTracker {
         }
     }
 
-    /// With `acks`, the peer acknowledges by stanza count, and TCP only shows whether its host is alive.
+    /// With `acks`, the peer acknowledges by stanza count, and TCP only shows whether its host is
+    /// alive.
     pub(crate) fn counting(mut self, acks: Option<StanzaAcks>) -> Self {
         self.counted = acks.map(|acks| {
             Box::new(CountedAcks {
@@ -140,19 +143,21 @@ impl AckTracker {
         }
     }
 
-    /// Whether the writer must take nothing from the outbox, as of the latest [`Self::poll_counted`].
+    /// Whether the writer must take nothing from the outbox, as of the latest
+    /// [`Self::poll_counted`].
     pub(crate) fn is_window_full(&self) -> bool {
         self.counted.as_ref().is_some_and(|it| it.is_window_full)
     }
 
     /// Must precede each write. Returns how many bytes it may have.
     ///
-    /// Keeps stanzas from other nodes out of the kernel's buffer until the peer has room for them (contract D1).
-    /// While memory is short, this applies to all stanzas (contract G3).
+    /// Keeps stanzas from other nodes out of the kernel's buffer until the peer has room for them
+    /// (contract D1). While memory is short, this applies to all stanzas (contract G3).
     ///
-    /// The kernel of a killed or frozen process goes on sending its buffer, while the sending node bounces what is
-    /// unacknowledged. A writer therefore stops one byte after the peer's receive window. That byte makes the kernel probe
-    /// the window, and with the lowest `TCP_NOTSENT_LOWAT` the socket becomes writable when the byte is sent.
+    /// The kernel of a killed or frozen process goes on sending its buffer, while the sending node
+    /// bounces what is unacknowledged. A writer therefore stops one byte after the peer's receive
+    /// window. That byte makes the kernel probe the window, and with the lowest `TCP_NOTSENT_LOWAT`
+    /// the socket becomes writable when the byte is sent.
     pub(crate) fn poll_limit(
         &mut self,
         cx: &mut Context<'_>,
@@ -169,7 +174,8 @@ impl AckTracker {
             self.activate(socket, ledger);
         }
         let mut limit = usize::MAX;
-        // Bytes beyond the peer's window would stay retained, and in the kernel, for as long as it does not read.
+        // Bytes beyond the peer's window would stay retained, and in the kernel, for as long as it
+        // does not read.
         let is_under_pressure = ledger.account().is_under_pressure();
         if (ledger.has_queued_receipts() || is_under_pressure)
             && self.counted.is_none()
@@ -192,8 +198,8 @@ impl AckTracker {
         Poll::Ready(limit)
     }
 
-    /// Records a write in `ledger`, and returns the stanzas that it completes. `taken` is the result of [`socket_bytes_written`]
-    /// before it.
+    /// Records a write in `ledger`, and returns the stanzas that it completes. `taken` is the
+    /// result of [`socket_bytes_written`] before it.
     pub(crate) fn wrote(&mut self, ledger: &mut Ledger, bytes: usize, taken: Option<u64>) -> u64 {
         let plain = ledger.written_bytes()..ledger.written_bytes() + bytes as u64;
         let has_no_ack_source = self.has_no_ack_source();
@@ -231,7 +237,8 @@ impl AckTracker {
         }
     }
 
-    /// Takes a sample if enough was written. False while TCP has left more unacknowledged than the budget allows.
+    /// Takes a sample if enough was written. False while TCP has left more unacknowledged than the
+    /// budget allows.
     pub(crate) fn has_room(
         &mut self,
         socket: &WriteHalf,
@@ -283,7 +290,8 @@ impl AckTracker {
             if !actions.output.is_empty() {
                 ledger.push(Delivery::reply(actions.output.into(), 0));
             }
-            // The reader waits for these replies to drain, so it cannot reach their acknowledgement.
+            // The reader waits for these replies to drain, so it cannot reach their
+            // acknowledgement.
             if actions.is_window_full
                 && outbox.meter().holdup() == Some(Holdup::Replies)
                 && ledger.forget_replies()
@@ -352,7 +360,8 @@ impl AckTracker {
         Poll::Pending
     }
 
-    /// Ends the writing. Returns the unwritten stanzas, and the written ones that are unacknowledged.
+    /// Ends the writing. Returns the unwritten stanzas, and the written ones that are
+    /// unacknowledged.
     pub(crate) fn finish(
         &mut self,
         socket: &WriteHalf,
@@ -469,7 +478,8 @@ impl AckTracker {
     }
 }
 
-/// The kernel's counters and the writer's count of socket bytes. The TLS lock covers both, because reading can write.
+/// The kernel's counters and the writer's count of socket bytes. The TLS lock covers both, because
+/// reading can write.
 fn read_counters(socket: &WriteHalf, written: u64) -> io::Result<(TcpInfo, u64)> {
     ask_tcp(socket, |tcp| {
         Ok((
@@ -490,7 +500,8 @@ fn warn_once(error: &io::Error) {
     });
 }
 
-/// Ready when the kernel has sent every byte, or the connection has failed. [`unlimit_unsent`] must follow.
+/// Ready when the kernel has sent every byte, or the connection has failed. [`unlimit_unsent`] must
+/// follow.
 fn poll_all_sent(cx: &mut Context<'_>, socket: &TcpStream) -> Poll<io::Result<()>> {
     limit_unsent(socket, Some(1))?;
     let is_writable = || {

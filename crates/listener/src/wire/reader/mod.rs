@@ -1,3 +1,5 @@
+//! The read loop of a stream, with its backpressure, rate limit and memory limits.
+
 mod partial_stanza;
 mod routing;
 
@@ -25,16 +27,16 @@ use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErro
 use crate::xmpp::{Stanza, StreamCondition, StreamError};
 use partial_stanza::{PartialStanza, expired};
 
-/// Bytes read at once while a header is waited for.
+/// The size of a read while the stream header is incomplete.
 const HEADER_READ_SIZE: usize = 4096;
-/// Silence after which a component has written what it had to write.
+/// After this much silence, a component is assumed to have sent everything.
 const PAUSE: Duration = Duration::from_millis(50);
-/// An idle connection keeps room for no more than so many stanzas.
+/// An idle connection keeps capacity for at most this many stanzas.
 const IDLE_CAPACITY: usize = 8;
 /// A TLS session buffers a received record, and the plaintext of one.
 const TLS_BUFFERS: usize = 34 * 1024;
 
-/// Reads an open stream: frames it, checks the stanzas, answers the bad ones and routes the rest.
+/// Reads an open stream: frames and checks the stanzas, bounces invalid ones and routes the rest.
 pub(crate) struct Reader<H> {
     pub(crate) socket: ReadHalf,
     pub(crate) framer: Framer,
@@ -44,7 +46,7 @@ pub(crate) struct Reader<H> {
     partial: PartialStanza,
     /// The memory for input that is not routed yet.
     share: Share,
-    /// What is written to the party: whoever does not read that is not read.
+    /// The connection's own outbox. Reading pauses while it is full of replies.
     outbox: Arc<Outbox>,
     metrics: Arc<ListenerMetrics>,
     /// Bytes read from the open stream.
@@ -58,11 +60,11 @@ pub(crate) struct Reader<H> {
     /// Reused from batch to batch.
     stanzas: Vec<Stanza>,
     rewritten: Rewritten,
-    /// In the midst of a stanza that goes no further.
+    /// Set while an invalid stanza is being skipped.
     skipper: Option<Box<Skipper>>,
 }
 
-/// A run of neighbouring stanzas that could not go out as they came in (contract X5).
+/// A run of adjacent stanzas that had to be rewritten to be self-contained (contract X5).
 #[derive(Default)]
 struct Rewritten {
     bytes: BytesMut,
@@ -72,7 +74,7 @@ struct Rewritten {
 // === impl Reader ===
 
 impl<H: Party> Reader<H> {
-    /// Reads `party` from `socket`, and keeps to what may wait in `outbox`, which is written to it.
+    /// Creates a reader for `socket`. `outbox` is the one that the same connection writes.
     pub(crate) fn new(
         socket: ReadHalf,
         framer: Framer,
@@ -117,8 +119,8 @@ impl<H: Party> Reader<H> {
         }
     }
 
-    /// Runs until the stream ends or `stop` is cancelled, which is looked at between batches alone:
-    /// whatever was read from the component is routed (contract D1).
+    /// Runs until the stream ends or `stop` is cancelled. `stop` takes effect only between batches,
+    /// so everything that was read is routed (contract D1).
     pub(crate) async fn run(mut self: Box<Self>, stop: CancellationToken) -> (Box<Self>, ReadEnd) {
         let end = self.read(&stop).await;
         (self, end)
@@ -146,7 +148,7 @@ impl<H: Party> Reader<H> {
         self.is_cut_off
     }
 
-    /// Continues a stopped reader with the party that `replace` makes of this one.
+    /// Continues a stopped reader with the handler that `replace` makes of the current one.
     pub(crate) fn map_party<N: Party, T>(
         self,
         replace: impl FnOnce(H) -> (N, T),
@@ -165,7 +167,7 @@ impl<H: Party> Reader<H> {
         (reader, rest)
     }
 
-    /// Runs until the stream ends, for so long at most.
+    /// Runs until the stream ends or `time` has passed.
     async fn run_for(self: Box<Self>, time: Duration) -> (Box<Self>, ReadEnd) {
         let stop = CancellationToken::new();
         let mut running = pin!(self.run(stop.clone()));
@@ -178,7 +180,8 @@ impl<H: Party> Reader<H> {
         }
     }
 
-    /// Runs until the component pauses, which may not know yet that it has to go, for so long at most.
+    /// Runs until the peer pauses or `limit` has passed. The peer may not know yet that the stream
+    /// is closing.
     pub(crate) async fn run_until_pause(
         mut self: Box<Self>,
         limit: Duration,
@@ -207,11 +210,11 @@ impl<H: Party> Reader<H> {
                 ControlFlow::Continue(false) => ControlFlow::Continue(Outcome::More),
                 ControlFlow::Break(end) => return end,
             };
-            // Who sends without end, and has it answered or dropped at once, never waits for anything.
+            // A flood that is bounced or dropped at once would never make this task wait.
             if is_turn_over() {
                 yield_now().await;
             }
-            // Whoever causes more error replies than it reads is not read either.
+            // Stop reading a peer that causes error replies faster than it reads them.
             if self.outbox.is_overfull() {
                 self.party.session().flush().await;
                 self.stanzas = Vec::new();
@@ -328,17 +331,17 @@ impl<H: Party> Reader<H> {
         }
     }
 
-    /// Gives memory back before waiting.
+    /// Frees spare capacity before waiting.
     fn shrink(&mut self) {
         if self.stanzas.capacity() > IDLE_CAPACITY {
             self.stanzas = Vec::new();
         }
-        // Empty between batches, but for memory that faulty stanzas may have left.
+        // It is empty between batches, but invalid stanzas may have left an allocation.
         self.rewritten = Rewritten::default();
     }
 }
 
-/// A large stanza has not arrived completely, and others need the memory.
+/// The error for a large stanza that is still incomplete while memory is short.
 fn too_slow() -> XmlError {
     XmlError {
         kind: XmlErrorKind::Policy,
@@ -347,7 +350,7 @@ fn too_slow() -> XmlError {
     }
 }
 
-/// More than may come from somebody who has not shown who he is (contract S7, F3).
+/// The error for an unauthenticated peer that exceeds its byte limit (contract S7, F3).
 fn too_many_bytes() -> StreamError {
     StreamError::new(
         StreamCondition::PolicyViolation,

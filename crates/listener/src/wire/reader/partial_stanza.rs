@@ -1,3 +1,5 @@
+//! Bounds the memory and time that an incomplete large stanza may take.
+
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,13 +8,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::outbox::{LARGE_BYTES, Loan, OutboxAccount};
 
-/// How long a large stanza may take to arrive where others need the memory.
+/// How long a large stanza may take to arrive while memory is short.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often somebody who waits for memory looks for it.
+/// How often the budget is checked while waiting on it.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A large stanza that has not arrived completely: thousands of connections could each send half of one
-/// and leave it at that (contract G3). The state and the timers are boxed to keep idle connections small.
+/// Tracks a large stanza that has not arrived completely. Thousands of connections could each send
+/// half of one and then stop (contract G3). The state and the timers are boxed to keep idle
+/// connections small.
 #[derive(Debug, Default)]
 pub(super) struct PartialStanza(Option<Box<LargeStanza>>);
 
@@ -40,7 +43,8 @@ impl PartialStanza {
         }
     }
 
-    /// Ready when more may be read: the budget has room, or lends enough for a stanza of `max_size` bytes.
+    /// Ready when more may be read: the budget has room, or lends enough for a stanza of `max_size`
+    /// bytes.
     pub(super) async fn wait_for_room(&mut self, account: &Arc<OutboxAccount>, max_size: usize) {
         while let Some(large) = &mut self.0
             && large.loan.is_none()
@@ -57,8 +61,8 @@ impl PartialStanza {
         }
     }
 
-    /// Starts the time limit again if the node is what delays the stanza: it waits for memory, and more
-    /// input `has_arrived`. False if the sender is too slow.
+    /// Restarts the timeout if the node causes the delay: it waits for memory, and more input
+    /// `has_arrived`. False if the sender is too slow.
     pub(super) fn restart_timeout(&mut self, has_arrived: impl FnOnce() -> bool) -> bool {
         let waiting = self.0.as_mut().filter(|it| it.is_waiting && has_arrived());
         waiting.map(|it| it.since = Instant::now()).is_some()

@@ -1,6 +1,4 @@
-//! Frames the buffered input, and passes its valid stanzas to the session.
-//!
-//! Bounces or skips faulty stanzas.
+//! Frames the buffered input, passes valid stanzas to the session, and bounces or skips the others.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,16 +17,16 @@ use crate::xmpp::{
     error_reply,
 };
 
-/// Stanzas framed before they are routed.
+/// The most stanzas that are framed before they are routed.
 const BATCH: usize = 256;
-/// The same while much waits in all outboxes together: each may cause a reply of some hundred bytes
-/// before the replies are looked at.
+/// The batch size while memory is short. Each stanza may cause a reply of several hundred bytes
+/// before the outbox is checked again.
 const SMALL_BATCH: usize = 16;
-/// About what the boxed futures of a blocked reader take.
+/// The approximate size of a blocked reader's boxed futures.
 const FUTURES_SIZE: usize = 4 * 1024;
 
 impl<H: Party> Reader<H> {
-    /// Deals with the complete stanzas in the buffer, one batch of them.
+    /// Processes one batch of complete stanzas from the buffer.
     pub(super) async fn route_buffered(&mut self) -> ControlFlow<ReadEnd, Outcome> {
         let mut stanzas = std::mem::take(&mut self.stanzas);
         let max_stanzas = match self.outbox.is_under_pressure() {
@@ -52,10 +50,10 @@ impl<H: Party> Reader<H> {
         ControlFlow::Continue(progress.outcome)
     }
 
-    /// Routes `stanzas`, which lie in `chunk`, in their order, in runs as long as possible. Where an
-    /// element ends the stream, what is behind it is not looked at.
+    /// Routes `stanzas`, which refer to `chunk`, in order and in the longest possible runs. Ignores
+    /// everything after an element that ends the stream.
     async fn forward(&mut self, chunk: &Bytes, stanzas: &[Stanza]) -> ControlFlow<ReadEnd> {
-        // Those from here on are fine as they are, and wait to be routed together.
+        // The stanzas from `start` on need no change, and wait to be routed together.
         let (mut start, mut passed) = (0, None);
         for (index, stanza) in stanzas.iter().enumerate() {
             if self.party.uncertain() == Some(0) {
@@ -94,7 +92,7 @@ impl<H: Party> Reader<H> {
                 Err(fault) if stanza.is_hazardous() => self.reject_payload(chunk, stanza, &fault),
                 Err(fault) => self.bounce(chunk, stanza, &fault),
             }
-            // An answer is much more work than a stanza of four bytes.
+            // A bounce costs far more than the four bytes that can cause it.
             if is_turn_over() {
                 yield_now().await;
             }
@@ -110,7 +108,7 @@ impl<H: Party> Reader<H> {
         let rewritten = self
             .framer
             .rewrite(chunk, stanza, &mut self.rewritten.bytes);
-        // What the stream header adds is paid for like what has been read (contract G3).
+        // Bytes inherited from the stream header count against the rate limit (contract G3).
         let added = rewritten.span.len().saturating_sub(stanza.span.len());
         self.shaper.charge(added);
         match self.party.rule().check(&self.rewritten.bytes, &rewritten) {
@@ -149,7 +147,7 @@ impl<H: Party> Reader<H> {
     }
 }
 
-/// Bytes that most error replies have room in.
+/// Enough for most error replies.
 const REPLY_CAPACITY: usize = 512;
 
 impl<H: Party> Reader<H> {
@@ -158,7 +156,8 @@ impl<H: Party> Reader<H> {
         let is_broadcast = stanza.kind == StanzaKind::Presence
             && matches!(&*stanza.type_in(buffer), "" | "unavailable");
         if H::SKIPS && is_broadcast {
-            // A room removes an occupant that bounces presence, so any other occupant could remove the component.
+            // A room removes an occupant that bounces presence, so any other occupant could remove
+            // the component.
             self.count_invalid(buffer, stanza, fault);
             ListenerMetrics::add(&self.metrics.faults_unanswered, 1);
             return;
@@ -199,7 +198,7 @@ impl<H: Party> Reader<H> {
         }
     }
 
-    /// Answers a faulty stanza, unless it must not be answered (contract V1 to V6).
+    /// Bounces an invalid stanza, unless it must not get a reply (contract V1 to V6).
     fn bounce(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
         self.count_invalid(buffer, stanza, fault);
         let mut reply = BytesMut::with_capacity(REPLY_CAPACITY);
@@ -217,7 +216,7 @@ impl<H: Party> Reader<H> {
         ListenerMetrics::add(count, 1);
     }
 
-    /// Shows the observer which stanza ends the stream, if its addresses can be read.
+    /// Reports the stanza that ends the stream to the observer, if its addresses can be read.
     pub(super) fn note_fatal(&mut self, error: &XmlError) {
         let rest = self.buffer.as_slice();
         let rest = rest.get(..HEADER_READ_SIZE).unwrap_or(rest);
@@ -235,7 +234,7 @@ impl<H: Party> Reader<H> {
         }
     }
 
-    /// Whether the stream can go on although `error` is wrong with a stanza.
+    /// Whether the stream can continue after the stanza that caused `error`.
     pub(super) fn may_skip(&self, error: &XmlError) -> bool {
         let is_stanza = !self.buffer.as_slice().starts_with(b"</");
         // Prosody and ejabberd write `<xml:x/>` in a way that no namespace permits.
@@ -243,7 +242,7 @@ impl<H: Party> Reader<H> {
         H::SKIPS && is_stanza && is_bounded
     }
 
-    /// Answers the stanza at the front of the buffer, of which nothing is kept.
+    /// Bounces the stanza at the front of the buffer, and starts to discard it.
     pub(super) fn start_skip(&mut self, error: XmlError) -> ControlFlow<ReadEnd> {
         match self.framer.without_content(self.buffer.as_slice()) {
             Some((_, element)) if element.kind == StanzaKind::Other => {
@@ -272,7 +271,7 @@ impl<H: Party> Reader<H> {
         ControlFlow::Continue(())
     }
 
-    /// Drops what belongs to a stanza that goes no further. True: nothing of one is left to come.
+    /// Discards the buffered bytes of a skipped stanza. True if no more of it is to come.
     pub(super) fn skip(&mut self) -> ControlFlow<ReadEnd, bool> {
         let Some(skipper) = &mut self.skipper else {
             return ControlFlow::Continue(true);

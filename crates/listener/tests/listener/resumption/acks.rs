@@ -1,3 +1,5 @@
+//! Acknowledgements and the window on a resumable stream.
+
 use std::sync::atomic::Ordering;
 
 use switchyard_listener::{Delivery, StanzaCondition};
@@ -20,7 +22,8 @@ fn fill(fixture: &Fixture, to: &str, count: usize) {
     }
 }
 
-/// Reads until two heartbeats have no stanza between them. Returns the number of stanzas, and the last count.
+/// Reads until two heartbeats have no stanza between them. Returns the number of stanzas, and the
+/// last count.
 async fn read_until_stalled(client: &mut Client) -> (usize, usize) {
     let (mut stanzas, mut heartbeats) = (0, 0);
     loop {

@@ -1,3 +1,5 @@
+//! How a resumable stream ends or moves.
+
 use std::sync::Arc;
 
 use switchyard_listener::{CloseReason, Secret, Secrets};

@@ -68,7 +68,8 @@ impl Fixture {
 }
 
 impl Client {
-    /// The next element. Heartbeats would keep a failing test waiting forever, so the stream's age is limited.
+    /// The next element. Heartbeats would keep a failing test waiting forever, so the stream's age
+    /// is limited.
     async fn receive(&mut self) -> String {
         assert!(self.age() < Duration::from_secs(60), "the test is stuck");
         self.element().await

@@ -1,3 +1,5 @@
+//! Enabling and resuming a stream.
+
 use std::sync::atomic::Ordering;
 
 use switchyard_listener::Resumption;
