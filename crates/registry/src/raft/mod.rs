@@ -6,8 +6,7 @@
 mod codec;
 pub(crate) mod disk;
 mod replica;
-mod seat_codec;
-mod types;
+mod type_config;
 pub(crate) mod wire;
 
 pub(crate) use self::codec::Invalid;
@@ -15,5 +14,5 @@ pub(crate) use self::codec::Invalid;
 pub(crate) use self::replica::{HISTORY, HISTORY_CHANGES};
 pub(crate) use self::replica::{OutOfRange, Replica, State};
 #[cfg(test)]
-pub(crate) use self::types::LogId;
-pub(crate) use self::types::{Entry, Member, Membership, Raft, Snapshot, StoredMembership, Vote};
+pub(crate) use type_config::LogId;
+pub(crate) use type_config::{Entry, Member, Membership, Raft, Snapshot, StoredMembership, Vote};

@@ -6,7 +6,7 @@ use openraft::{EntryPayload, LogId, StoredMembership};
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 
-use super::types::{Entry, Member};
+use super::type_config::{Entry, Member};
 use crate::table::{Batch, Command, Delta, Hosts, Routes, Table};
 use crate::{ClusterVersion, NodeId};
 

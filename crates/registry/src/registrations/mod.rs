@@ -1,12 +1,11 @@
 //! The names that the components of this node hold: what is wanted against what the table has.
 
-mod error;
-mod expected;
-mod holdings;
+mod desired_rows;
 #[cfg(test)]
-mod holdings_test;
+mod desired_rows_test;
+mod expected;
 mod reconciler;
 
-pub use self::error::RegistrationError;
 pub(crate) use self::expected::Expected;
 pub(crate) use self::reconciler::Reconciler;
+pub use desired_rows::RegistrationError;

@@ -7,8 +7,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::error::RegistrationError;
-use super::holdings::{Entry, Holdings, Turn};
+use super::desired_rows::{Entry, Holdings, RegistrationError, Turn};
 use crate::cluster::{Core, SubmitError};
 use crate::config::OnNoQuorum;
 use crate::life::Life;

@@ -1,5 +1,4 @@
-mod continuity;
-mod replicas;
+mod instances;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

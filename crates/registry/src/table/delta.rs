@@ -2,9 +2,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::command::Name;
-use super::loss::Loss;
 use super::rows::Hosts;
-use crate::{Incarnation, InstanceRole, NodeId, Registration, Seat};
+use crate::{Incarnation, InstanceRole, NodeId, Registration, RegistrationId, Seat};
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,4 +121,18 @@ impl Delta {
         });
         lost.collect()
     }
+}
+
+/// A component lost its name to another node (contract S8, `conflict_scope = "cluster"`): it was taken
+/// over, or could not be registered anew because the name is taken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    /// What it held.
+    pub name: Name,
+    /// The node that it is connected to.
+    pub node: NodeId,
+    /// By which registration it had the name.
+    pub registration: RegistrationId,
+    /// The node that took the name over; none if it had the name before.
+    pub by: Option<NodeId>,
 }

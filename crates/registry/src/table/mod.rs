@@ -1,29 +1,27 @@
 //! What is replicated: who holds which name, and what changes that. Pure: no Raft, no I/O.
 
-mod applying;
+mod absent;
+mod apply;
 mod away;
 mod command;
 mod component_table;
 mod delta;
-mod loss;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
 mod replicas_test;
-mod restore;
 mod routes;
 mod rows;
-mod seating;
 #[cfg(test)]
 pub(crate) mod seating_test;
-mod vacancies;
+mod succession;
 
 pub(crate) use self::away::{Absence, Away};
 pub(crate) use self::command::{Batch, Changes, Command, Lapse, Name, RowChange};
 pub(crate) use self::component_table::Table;
 pub use self::delta::NodeInfo;
 pub(crate) use self::delta::{Change, Delta, Ending, FullRow};
-pub use self::loss::Loss;
 pub use self::routes::{Listing, NodeEvent, Routes};
 pub(crate) use self::rows::{Hosts, NodeRow, Row};
-pub(crate) use self::vacancies::{Awaited, Lapsed};
+pub(crate) use absent::{Awaited, Lapsed};
+pub use delta::Loss;

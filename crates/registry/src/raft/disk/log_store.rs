@@ -1,12 +1,11 @@
 use std::fmt::Debug;
 use std::fs::File;
-use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
+use std::sync::mpsc::RecvTimeoutError;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use std::{io, thread};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
@@ -16,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::log_db::{LogDb, LogDbError};
-use crate::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
+use crate::raft::type_config::{Entry, LogId, StorageError, TypeConfig, Vote};
 
 /// The log store of openraft: a handle to the thread that owns the [`LogDb`].
 ///

@@ -4,15 +4,14 @@ mod data_dir;
 mod environment;
 #[cfg(test)]
 mod golden_test;
-mod high_water_mark;
 mod log_db;
 mod log_store;
 mod private_file;
+mod recovery;
 mod snapshot;
 mod state_machine;
 #[cfg(test)]
 mod store_test;
-mod survivor;
 
 pub use self::data_dir::OpenError;
 pub(crate) use self::data_dir::{DataDir, corrupted, snapshot_error};
@@ -24,4 +23,4 @@ pub(crate) use self::snapshot::SnapshotContent;
 #[cfg(test)]
 pub(crate) use self::snapshot::encode as encode_snapshot;
 pub(crate) use self::state_machine::StateMachine;
-pub(crate) use self::survivor::Survivor;
+pub(crate) use recovery::Survivor;

@@ -1,7 +1,7 @@
-use std::fs;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
@@ -9,9 +9,10 @@ use prost::Message;
 
 use super::private_file;
 use crate::pb::peer as pb;
-use crate::raft::codec::{self, Invalid};
+use crate::raft::codec;
+use crate::raft::codec::Invalid;
 use crate::raft::replica::State;
-use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
+use crate::raft::type_config::{LogId, SnapshotMeta, StoredMembership};
 use crate::table::{Absence, Awaited, Away, Lapsed, Name, NodeRow, Row, Table};
 use crate::{DomainKey, Incarnation, NodeId, NodeSecret, Rank, RegistrationId, Seat};
 

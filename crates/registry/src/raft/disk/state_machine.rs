@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::environment::{Environment, run_blocking};
-use super::snapshot::{self, SnapshotContent, SnapshotError, SnapshotFile};
+use super::snapshot;
+use super::snapshot::{SnapshotContent, SnapshotError, SnapshotFile};
 use crate::raft::replica::Replica;
-use crate::raft::types::{
+use crate::raft::type_config::{
     Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 

@@ -16,7 +16,7 @@ use super::log_store::LogStore;
 use super::snapshot::{SnapshotContent, SnapshotError, SnapshotFile};
 use super::state_machine::StateMachine;
 use crate::raft::replica::Replica;
-use crate::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
+use crate::raft::type_config::{Entry, LogId, StorageError, TypeConfig, Vote};
 use crate::table::{Batch, Command};
 use crate::{DomainKey, NodeId};
 

@@ -1,3 +1,4 @@
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -13,19 +14,20 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_stream::iter;
 use tonic::transport::Channel;
 
-use super::acknowledged::Acknowledged;
 use super::channels::{Channels, Lane};
 use super::identity::Identity;
-use super::reachability::Reachability;
+use super::log_check::Acknowledged;
 use crate::NodeId;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::raft_client::RaftClient;
 use crate::raft::replica::Replica;
-use crate::raft::types::{Member, Snapshot, TypeConfig, Vote};
+use crate::raft::type_config::{Member, Snapshot, TypeConfig, Vote};
 
 /// Makes openraft's connections to peers.
 #[derive(Debug, Clone)]
@@ -293,4 +295,81 @@ fn malformed(what: impl fmt::Display) -> NetworkError {
     NetworkError::new(&AnyError::error(format!(
         "the answer to {what} is incomplete"
     )))
+}
+
+// === impl Reachability ===
+
+/// Which peers do not answer and why, so that the log says so once for each time and not for each
+/// try.
+#[derive(Debug, Default)]
+pub(crate) struct Reachability {
+    unreachable: Mutex<BTreeMap<u64, String>>,
+    /// Those that hear nothing of this node as their leader.
+    hushed: Mutex<BTreeSet<u64>>,
+    /// When each peer last responded.
+    heard: Mutex<BTreeMap<u64, Instant>>,
+}
+
+/// Some peers hear nothing of this node as their leader; see [`Reachability::hush`].
+pub(crate) struct Hush<'a>(&'a Reachability);
+
+impl Drop for Hush<'_> {
+    fn drop(&mut self) {
+        self.0.hushed.lock().clear();
+    }
+}
+
+impl Reachability {
+    /// Sends these peers, and no others, no entries of the log and no heartbeats while the guard lives.
+    pub(crate) fn hush(&self, peers: BTreeSet<u64>) -> Hush<'_> {
+        *self.hushed.lock() = peers;
+        Hush(self)
+    }
+
+    fn is_hushed(&self, id: u64) -> bool {
+        self.hushed.lock().contains(&id)
+    }
+
+    pub(crate) fn last_heard(&self, id: u64) -> Option<Instant> {
+        self.heard.lock().get(&id).copied()
+    }
+
+    pub(crate) fn reached(&self, id: u64, peer: &str) {
+        self.heard.lock().insert(id, Instant::now());
+        if self.unreachable.lock().remove(&id).is_some() {
+            tracing::info!(
+                event = "peer_reachable",
+                id,
+                peer,
+                "Peer is reachable again"
+            );
+        }
+    }
+
+    /// Why the peer does not answer; empty: it does, or nothing was asked of it.
+    pub(crate) fn problem(&self, id: u64) -> String {
+        self.unreachable
+            .lock()
+            .get(&id)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// True if the last that was asked of the peer failed.
+    pub(crate) fn is_unreachable(&self, id: u64) -> bool {
+        self.unreachable.lock().contains_key(&id)
+    }
+
+    pub(crate) fn failed(&self, id: u64, peer: &str, reason: &str) {
+        let known = self.unreachable.lock().insert(id, reason.to_owned());
+        if known.as_deref() != Some(reason) {
+            tracing::warn!(
+                event = "peer_unreachable",
+                id,
+                peer,
+                reason,
+                "Peer is unreachable"
+            );
+        }
+    }
 }

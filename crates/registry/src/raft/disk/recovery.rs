@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io;
+use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use openraft::CommittedLeaderId;
 
@@ -11,11 +11,11 @@ use super::data_dir::{
 };
 use super::environment::{Environment, Machine};
 use super::log_db::LogDbError;
-use super::private_file;
-use super::snapshot::{self, SnapshotFile};
+use super::snapshot::SnapshotFile;
+use super::{private_file, snapshot};
 use crate::NodeId;
 use crate::raft::replica::{Replica, State};
-use crate::raft::types::{LogId, Member, Membership, StoredMembership};
+use crate::raft::type_config::{LogId, Member, Membership, StoredMembership};
 use crate::table::{Command, Delta, Table};
 
 /// The data directory of a node that does not run, of which a new cluster can be made.

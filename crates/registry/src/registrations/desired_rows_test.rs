@@ -4,8 +4,7 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::error::RegistrationError;
-use super::holdings::Holdings;
+use super::desired_rows::{Holdings, RegistrationError};
 use crate::table::{Changes, Command, Delta, RowChange, Table};
 use crate::{
     Claim, DomainKey, Incarnation, Name, NewRegistration, NodeId, Placement, Policy, RegistrationId,

@@ -1,10 +1,10 @@
 //! Decides which instance a connection belongs to, and what remains of an instance when its connection ends.
 
+use super::absent::{Awaited, Lapsed};
 use super::command::{Lapse, Name};
 use super::component_table::Table;
 use super::delta::{Change, Delta};
 use super::rows::Row;
-use super::vacancies::{Awaited, Lapsed};
 use crate::{
     ConnectionKey, InstanceId, InstanceRole, Policy, Rank, Seat, SeatRequest, Succession,
     TokenDigest, Vacancy,
