@@ -19,7 +19,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 
 /// Longer than a node takes to catch up or to give up, and as long as four heartbeats.
-const SILENCE: Duration = Duration::from_secs(8);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A row is known by domain, `is_subdomain` and node.
 type Table = BTreeMap<(String, bool, String, u64), Component>;
@@ -39,8 +39,8 @@ async fn main() -> ExitCode {
     let mut list = LiveList::default();
     for node in nodes.iter().cycle() {
         // Every node gets its chance to know the revision before the list starts anew.
-        let anew = list.revision == 0 || list.refusals >= nodes.len();
-        if let Err(error) = list.follow(node, anew).await {
+        let from_scratch = list.revision == 0 || list.refusals >= nodes.len();
+        if let Err(error) = list.follow(node, from_scratch).await {
             eprintln!("{node}: {error}");
             match error.downcast_ref().map(Status::code) {
                 Some(Code::OutOfRange) => list.refusals += 1,
@@ -56,12 +56,12 @@ async fn main() -> ExitCode {
 
 impl LiveList {
     /// Follows one node for as long as it is of use.
-    async fn follow(&mut self, node: &str, anew: bool) -> Result<(), Box<dyn Error>> {
-        let from_revision = if anew { 0 } else { self.revision };
+    async fn follow(&mut self, node: &str, from_scratch: bool) -> Result<(), Box<dyn Error>> {
+        let from_revision = if from_scratch { 0 } else { self.revision };
         eprintln!("{node}: watching from {from_revision}");
-        let mut watch = timeout(SILENCE, open(node, from_revision)).await??;
-        let mut snapshot = anew.then(Table::new);
-        while let Some(message) = timeout(SILENCE, watch.message()).await?? {
+        let mut watch = timeout(IDLE_TIMEOUT, open(node, from_revision)).await??;
+        let mut snapshot = from_scratch.then(Table::new);
+        while let Some(message) = timeout(IDLE_TIMEOUT, watch.message()).await?? {
             let is_same_cluster = message.cluster_id == self.cluster_id;
             let changes = message.changes.into_iter();
             let changes = changes.filter_map(|change| Some((change.kind(), change.component?)));

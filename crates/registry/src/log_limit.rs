@@ -15,13 +15,13 @@ struct State {
     suppressed: u64,
 }
 
-const EVERY: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(10);
 
 impl LogLimit {
     /// Whether to write the line now, and how many were not written since the last one.
     pub fn admit(&self) -> Option<u64> {
         let mut state = self.state.lock();
-        if state.last.is_some_and(|last| last.elapsed() < EVERY) {
+        if state.last.is_some_and(|last| last.elapsed() < INTERVAL) {
             state.suppressed += 1;
             return None;
         }

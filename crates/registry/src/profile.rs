@@ -33,13 +33,13 @@ pub struct Findings {
 pub struct Setting(pb::Setting);
 
 /// Longer values are compared, and not sent.
-const LONGEST_TEXT: usize = 4096;
+const MAX_TEXT_LEN: usize = 4096;
 
 impl Setting {
     /// One that whoever may read the status may see. The items of a list have `", "` between them.
     pub fn shown(key: &str, value: impl fmt::Display) -> Self {
         match value.to_string() {
-            text if text.len() > LONGEST_TEXT => Self::hidden(key, &text),
+            text if text.len() > MAX_TEXT_LEN => Self::hidden(key, &text),
             text => Self::new(key, Value::Text(text)),
         }
     }
@@ -72,7 +72,7 @@ impl Setting {
     /// `KEY = VALUE`, as the node learns it whose secret is `key`.
     #[must_use]
     pub fn in_words(&self, key: &NodeSecret) -> String {
-        let value = match self.told(key).and_then(|told| told.value) {
+        let value = match self.told(key).and_then(|message| message.value) {
             Some(Value::Text(text)) => text,
             Some(Value::Digest(digest)) => digest.iter().map(|it| format!("{it:02x}")).collect(),
             None => "***".to_owned(),
@@ -82,11 +82,11 @@ impl Setting {
 
     /// As it is told to the node whose secret is `key`. Without one, what is hidden is not told at all.
     pub(crate) fn told(&self, key: &NodeSecret) -> Option<pb::Setting> {
-        let mut told = self.0.clone();
-        if let Some(Value::Digest(digest)) = &mut told.value {
+        let mut message = self.0.clone();
+        if let Some(Value::Digest(digest)) = &mut message.value {
             *digest = keyed_digest(key, digest)?;
         }
-        Some(told)
+        Some(message)
     }
 }
 

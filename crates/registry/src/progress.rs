@@ -11,29 +11,29 @@ pub(crate) struct Progress {
     since: Instant,
     reported: Instant,
     /// Time from one line to the next; grows.
-    every: Duration,
+    interval: Duration,
     /// A line that comes later is a warning.
-    usual: Duration,
+    warn_after: Duration,
 }
 
 /// How urgent a line is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Urgency {
     /// Starts take this long.
-    Usual,
+    Info,
     /// Somebody has to look into it. MongooseIM's default `loglevel` shows only this.
     Warning,
 }
 
-const AT_FIRST: Duration = Duration::from_secs(2);
-const AT_LAST: Duration = Duration::from_secs(60);
+const INITIAL_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// A wait that is longer is not one for nodes that are just starting.
-const USUAL: Duration = Duration::from_secs(30);
+const WARN_AFTER: Duration = Duration::from_secs(30);
 
 impl Progress {
     /// Starts to wait for `what`, which may come by itself: a warning once it takes unusually long.
     pub(crate) fn new(event: &'static str, what: &'static str) -> Self {
-        Self::since(event, what, USUAL, Instant::now())
+        Self::since(event, what, WARN_AFTER, Instant::now())
     }
 
     /// Starts to wait for the end of `what`, which does not come by itself: a warning at once.
@@ -41,14 +41,14 @@ impl Progress {
         Self::since(event, what, Duration::ZERO, Instant::now())
     }
 
-    fn since(event: &'static str, what: &'static str, usual: Duration, now: Instant) -> Self {
+    fn since(event: &'static str, what: &'static str, warn_after: Duration, now: Instant) -> Self {
         Self {
             event,
             what,
             since: now,
             reported: now,
-            every: AT_FIRST,
-            usual,
+            interval: INITIAL_INTERVAL,
+            warn_after,
         }
     }
 
@@ -59,20 +59,20 @@ impl Progress {
         let event = self.event;
         match self.next_line(now) {
             None => {}
-            Some(Urgency::Usual) => tracing::info!(event, reason, seconds, "{}", self.what),
+            Some(Urgency::Info) => tracing::info!(event, reason, seconds, "{}", self.what),
             Some(Urgency::Warning) => tracing::warn!(event, reason, seconds, "{}", self.what),
         }
     }
 
     /// Whether it is time for a line, and for which.
     fn next_line(&mut self, now: Instant) -> Option<Urgency> {
-        if now.duration_since(self.reported) < self.every {
+        if now.duration_since(self.reported) < self.interval {
             return None;
         }
         self.reported = now;
-        self.every = AT_LAST.min(self.every * 3 / 2);
-        match now.duration_since(self.since) < self.usual {
-            true => Some(Urgency::Usual),
+        self.interval = MAX_INTERVAL.min(self.interval * 3 / 2);
+        match now.duration_since(self.since) < self.warn_after {
+            true => Some(Urgency::Info),
             false => Some(Urgency::Warning),
         }
     }
@@ -84,9 +84,9 @@ mod tests {
 
     /// The lines of ten minutes in which there is something to report every half second: when each
     /// came, in seconds, and how urgent it was.
-    fn lines(usual: Duration) -> Vec<(f64, Urgency)> {
+    fn lines(warn_after: Duration) -> Vec<(f64, Urgency)> {
         let start = Instant::now();
-        let mut progress = Progress::since("waiting", "Waiting", usual, start);
+        let mut progress = Progress::since("waiting", "Waiting", warn_after, start);
         let halves = (1..1200).map(|half| Duration::from_millis(500) * half);
         let lines = halves.filter_map(|waited| {
             let urgency = progress.next_line(start + waited)?;
@@ -97,9 +97,9 @@ mod tests {
 
     #[test]
     fn a_wait_becomes_a_warning_once_it_takes_long() {
-        for (seconds, urgency) in lines(USUAL) {
+        for (seconds, urgency) in lines(WARN_AFTER) {
             let expected = match seconds < 30.0 {
-                true => Urgency::Usual,
+                true => Urgency::Info,
                 false => Urgency::Warning,
             };
             assert_eq!(urgency, expected, "after {seconds} s");
@@ -119,6 +119,6 @@ mod tests {
 
     #[test]
     fn lines_become_rare() {
-        assert!(lines(USUAL).len() < 20);
+        assert!(lines(WARN_AFTER).len() < 20);
     }
 }

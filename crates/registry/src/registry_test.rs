@@ -13,14 +13,14 @@ use tonic::Code;
 use crate::cluster::SubmitError;
 use crate::pb::peer as pb;
 use crate::raft::State;
-use crate::registry::end_of_raft;
+use crate::registry::wait_for_raft_exit;
 use crate::table::{Batch, Command};
 use crate::{
     Claim, Config, DomainKey, Incarnation, Name, NewRegistration, NodeId, OnNoQuorum,
     RegistrationId, Registry, TcpDialer, Timings,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn config(dir: &tempfile::TempDir) -> Config {
     Config {
@@ -54,7 +54,7 @@ pub(crate) fn registration(domain: &str, connection: u64) -> NewRegistration {
 /// A node that the cluster has given up (its lease ran out while it was cut off) comes back with
 /// what is connected to it, and nothing else.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_r5_a_node_given_up_by_the_cluster_registers_anew_in_a_new_life() {
+async fn contract_r5_a_node_declared_dead_registers_again_in_a_new_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
     let first = registry.join().await.unwrap();
@@ -71,7 +71,7 @@ async fn contract_r5_a_node_given_up_by_the_cluster_registers_anew_in_a_new_life
         node: registry.node_id(),
         incarnation: first,
     });
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     registry.core.submit(&expired, deadline).await.unwrap();
     assert_eq!(registry.routes().list(), []);
     // Gone before the node notices: must not come back.
@@ -86,8 +86,8 @@ async fn contract_r5_a_node_given_up_by_the_cluster_registers_anew_in_a_new_life
         .unwrap();
 
     let mut alive = registry.incarnation();
-    let reborn = |alive: &Option<Incarnation>| *alive > Some(first);
-    let second = *timeout(PATIENCE, alive.wait_for(reborn))
+    let is_newer = |alive: &Option<Incarnation>| *alive > Some(first);
+    let second = *timeout(TIMEOUT, alive.wait_for(is_newer))
         .await
         .unwrap()
         .unwrap();
@@ -134,7 +134,7 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
             claim: Claim::Shared,
         })],
     }));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     registry.core.submit(&late, deadline).await.unwrap();
     assert_eq!(registry.routes().lookup("a.example"), None);
     registry.leave().await;
@@ -143,7 +143,7 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
 /// A node that was cut off comes back, and another has a name meanwhile that only one may hold:
 /// the table keeps its owner, and the component is told.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_r3_whoever_comes_back_does_not_take_an_exclusive_name_again() {
+async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
     use crate::table::{Changes, RowChange};
     let dir = tempfile::tempdir().unwrap();
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
@@ -161,7 +161,7 @@ async fn contract_r3_whoever_comes_back_does_not_take_an_exclusive_name_again() 
         .await
         .unwrap();
 
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let other = NodeId(99);
     let joined = Batch::from(Command::NodeJoined {
         node: other,
@@ -200,7 +200,7 @@ async fn contract_r3_whoever_comes_back_does_not_take_an_exclusive_name_again() 
         .register(registration("c.example", 3))
         .await
         .unwrap();
-    let loss = timeout(PATIENCE, losses.recv()).await.unwrap().unwrap();
+    let loss = timeout(TIMEOUT, losses.recv()).await.unwrap().unwrap();
     assert_eq!(
         (loss.node, loss.registration),
         (registry.node_id(), RegistrationId(1))
@@ -214,20 +214,20 @@ async fn contract_r3_whoever_comes_back_does_not_take_an_exclusive_name_again() 
 }
 
 #[tokio::test]
-async fn a_panic_of_raft_is_its_end() {
+async fn a_raft_panic_is_reported_as_fatal() {
     let (metrics, watched) = watch::channel(RaftMetrics::new_initial(1));
     drop(metrics);
-    assert_eq!(end_of_raft(watched).await, Fatal::Panicked);
+    assert_eq!(wait_for_raft_exit(watched).await, Fatal::Panicked);
 
     let (metrics, watched) = watch::channel(RaftMetrics::new_initial(1));
     metrics.send_modify(|metrics| metrics.running_state = Err(Fatal::Stopped));
     drop(metrics);
-    assert_eq!(end_of_raft(watched).await, Fatal::Stopped);
+    assert_eq!(wait_for_raft_exit(watched).await, Fatal::Stopped);
 }
 
 /// Whoever asks without quorum hears so at once, also after a hint at a leader that is gone.
 #[tokio::test]
-async fn contract_r7_a_hint_that_has_failed_is_not_believed_again() {
+async fn contract_r7_a_failed_leader_hint_is_not_trusted_again() {
     let dir = tempfile::tempdir().unwrap();
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
     let core = &registry.core;
@@ -237,14 +237,14 @@ async fn contract_r7_a_hint_that_has_failed_is_not_believed_again() {
         name: "n2".to_owned(),
         address: "127.0.0.1:1".to_owned(),
     });
-    let reading = core.read_index(Instant::now() + PATIENCE);
+    let reading = core.read_index(Instant::now() + TIMEOUT);
     let read = timeout(Duration::from_secs(5), reading).await;
     assert_eq!(read, Ok(Err(SubmitError::NoQuorum)));
     registry.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_drain_is_followed_for_as_long_as_somebody_waits() {
+async fn a_drain_is_tracked_only_while_a_client_waits() {
     let dir = tempfile::tempdir().unwrap();
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
     registry.join().await.unwrap();
@@ -263,10 +263,10 @@ async fn a_drain_is_followed_for_as_long_as_somebody_waits() {
 
 /// On one thread, so that nothing happens between the entry and the end of the wait for it.
 #[tokio::test]
-async fn contract_r5_a_node_that_leaves_while_it_joins_says_goodbye() {
+async fn contract_r5_a_node_that_stops_while_joining_leaves_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
-    let life = || {
+    let incarnation = || {
         let own = registry.node_id();
         let read = |state: &State| state.table.node(own)?.incarnation;
         registry.core.replica.read(read)
@@ -274,9 +274,9 @@ async fn contract_r5_a_node_that_leaves_while_it_joins_says_goodbye() {
     let mut applied = registry.core.replica.applied();
     tokio::select! {
         biased;
-        _ = applied.wait_for(|_| life().is_some()) => {}
+        _ = applied.wait_for(|_| incarnation().is_some()) => {}
         joined = registry.join() => panic!("it has heard of it: {joined:?}"),
     }
     registry.leave().await;
-    assert_eq!(life(), None);
+    assert_eq!(incarnation(), None);
 }

@@ -224,8 +224,8 @@ impl From<&Command> for pb::Command {
                 changes: changes.changes.iter().map(Into::into).collect(),
                 lapses: Vec::new(),
             }),
-            Command::Lapse(lapses) => Kind::Changes(pb::Changes {
-                lapses: lapses.iter().map(encode_lapse).collect(),
+            Command::Lapse(expiries) => Kind::Changes(pb::Changes {
+                lapses: expiries.iter().map(encode_expiry).collect(),
                 ..pb::Changes::default()
             }),
         };
@@ -268,8 +268,8 @@ impl TryFrom<pb::Command> for Command {
                 Self::Expected(domains.collect::<Result<_, Invalid>>()?)
             }
             Kind::Changes(changes) if !changes.lapses.is_empty() => {
-                let lapses = changes.lapses.into_iter().map(lapse);
-                Self::Lapse(lapses.collect::<Result<_, _>>()?)
+                let expiries = changes.lapses.into_iter().map(decode_expiry);
+                Self::Lapse(expiries.collect::<Result<_, _>>()?)
             }
             Kind::Changes(changes) => Self::Changes(Changes {
                 node: NodeId(changes.node),
@@ -288,7 +288,7 @@ impl TryFrom<pb::Command> for Command {
 impl From<&RowChange> for pb::RowChange {
     fn from(change: &RowChange) -> Self {
         use pb::row_change::Kind;
-        let register = |new: &NewRegistration, placement, seat| {
+        let register = |new: &NewRegistration, placement, request| {
             Kind::Register(pb::Register {
                 domain: new.name.domain.to_string(),
                 is_subdomain: new.name.is_subdomain,
@@ -298,24 +298,26 @@ impl From<&RowChange> for pb::RowChange {
                 hold_ms: new.hold_ms,
                 claim: pb::Claim::from(new.claim).into(),
                 placement,
-                seat,
+                seat: request,
             })
         };
-        let unregister = |name: &Name, id: &RegistrationId, vacancy| {
+        let unregister = |name: &Name, id: &RegistrationId, hold| {
             Kind::Unregister(pb::Unregister {
                 domain: name.domain.to_string(),
                 is_subdomain: name.is_subdomain,
                 connection: id.0,
-                vacancy,
+                vacancy: hold,
             })
         };
         let kind = match change {
             RowChange::Register(new) => register(new, None, None),
             RowChange::Place(new, placement) => register(new, encode_placement(*placement), None),
-            RowChange::Seat(new, placement, request) => {
+            RowChange::RegisterWithRecord(new, placement, request) => {
                 register(new, encode_placement(*placement), Some(request.into()))
             }
-            RowChange::Vacate { name, id, vacancy } => unregister(name, id, Some(vacancy.into())),
+            RowChange::UnregisterWithHold { name, id, hold } => {
+                unregister(name, id, Some(hold.into()))
+            }
             RowChange::Unregister { name, id } => unregister(name, id, None),
         };
         Self { kind: Some(kind) }
@@ -339,7 +341,9 @@ impl TryFrom<pb::RowChange> for RowChange {
                 };
                 let placement = placement(register.placement)?;
                 match register.seat {
-                    Some(request) => Self::Seat(new, placement, SeatRequest::decode(request)?),
+                    Some(request) => {
+                        Self::RegisterWithRecord(new, placement, SeatRequest::decode(request)?)
+                    }
                     None => Self::register(new, placement),
                 }
             }
@@ -347,7 +351,7 @@ impl TryFrom<pb::RowChange> for RowChange {
                 let name = name(&unregister.domain, unregister.is_subdomain)?;
                 let id = RegistrationId(unregister.connection);
                 match unregister.vacancy.map(Into::into) {
-                    Some(vacancy) => Self::Vacate { name, id, vacancy },
+                    Some(hold) => Self::UnregisterWithHold { name, id, hold },
                     None => Self::Unregister { name, id },
                 }
             }
@@ -355,16 +359,16 @@ impl TryFrom<pb::RowChange> for RowChange {
     }
 }
 
-fn encode_lapse(lapse: &Lapse) -> pb::Lapse {
+fn encode_expiry(expiry: &Lapse) -> pb::Lapse {
     pb::Lapse {
-        domain: lapse.name.domain.to_string(),
-        is_subdomain: lapse.name.is_subdomain,
-        key: Some(lapse.key.into()),
-        is_final: lapse.is_final,
+        domain: expiry.name.domain.to_string(),
+        is_subdomain: expiry.name.is_subdomain,
+        key: Some(expiry.key.into()),
+        is_final: expiry.is_final,
     }
 }
 
-fn lapse(message: pb::Lapse) -> Result<Lapse, Invalid> {
+fn decode_expiry(message: pb::Lapse) -> Result<Lapse, Invalid> {
     Ok(Lapse {
         name: name(&message.domain, message.is_subdomain)?,
         key: message.key.ok_or(Invalid::Missing("a connection"))?.into(),
@@ -478,17 +482,17 @@ impl From<pb::ConnectionKey> for ConnectionKey {
 }
 
 impl From<&Vacancy> for pb::Vacancy {
-    fn from(vacancy: &Vacancy) -> Self {
+    fn from(hold: &Vacancy) -> Self {
         Self {
-            hold_ms: vacancy.hold_ms,
-            keeps_token: vacancy.keeps_token,
+            hold_ms: hold.hold_ms,
+            keeps_token: hold.keeps_token,
         }
     }
 }
 
 impl From<pb::Vacancy> for Vacancy {
-    fn from(vacancy: pb::Vacancy) -> Self {
-        Self::new(vacancy.hold_ms, vacancy.keeps_token)
+    fn from(hold: pb::Vacancy) -> Self {
+        Self::new(hold.hold_ms, hold.keeps_token)
     }
 }
 
@@ -525,28 +529,28 @@ impl SeatRequest {
 }
 
 impl From<Seat> for pb::Seat {
-    fn from(seat: Seat) -> Self {
+    fn from(record: Seat) -> Self {
         Self {
-            instance: Some(seat.instance.0.into()),
-            source: encode_source(seat.source),
-            token: seat.token.map(Vec::from).unwrap_or_default(),
-            heir_to: seat.heir_to.map(Into::into),
-            resumptions: seat.resumptions,
-            has_inherited_rank: seat.has_inherited_rank,
+            instance: Some(record.instance.0.into()),
+            source: encode_source(record.source),
+            token: record.token.map(Vec::from).unwrap_or_default(),
+            heir_to: record.heir_to.map(Into::into),
+            resumptions: record.resumptions,
+            has_inherited_rank: record.has_inherited_rank,
         }
     }
 }
 
 impl Seat {
-    pub(super) fn decode(seat: pb::Seat) -> Result<Self, Invalid> {
-        let instance = seat.instance.ok_or(Invalid::Missing("an instance"))?;
+    pub(super) fn decode(record: pb::Seat) -> Result<Self, Invalid> {
+        let instance = record.instance.ok_or(Invalid::Missing("an instance"))?;
         Ok(Self {
             instance: InstanceId(instance.into()),
-            source: source(&seat.source)?,
-            token: token(&seat.token)?,
-            resumptions: seat.resumptions,
-            heir_to: seat.heir_to.map(Into::into),
-            has_inherited_rank: seat.has_inherited_rank,
+            source: source(&record.source)?,
+            token: token(&record.token)?,
+            resumptions: record.resumptions,
+            heir_to: record.heir_to.map(Into::into),
+            has_inherited_rank: record.has_inherited_rank,
         })
     }
 }

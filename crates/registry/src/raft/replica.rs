@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 
 use super::type_config::{Entry, Member};
-use crate::table::{Batch, Command, Delta, Hosts, Routes, Table};
+use crate::table::{Batch, Command, Delta, Routes, ServedHosts, Table};
 use crate::{ClusterVersion, NodeId};
 
 /// Deltas kept for watchers that come back with a revision, and how far a watcher may fall behind.
@@ -30,7 +30,7 @@ pub(crate) struct Replica {
     /// Derived from the state, for reading without the lock.
     cluster_version: AtomicU32,
     /// This node's `general.hosts`; see [`Table::assume_hosts`].
-    hosts: Hosts,
+    hosts: ServedHosts,
 }
 
 /// The table at one log index.
@@ -44,14 +44,14 @@ pub(crate) struct State {
 #[derive(Debug, Default)]
 struct Inner {
     state: State,
-    history: History,
+    history: DeltaHistory,
     /// Revision of the last snapshot that has replaced the table.
     installed: u64,
 }
 
 /// The last deltas, without gaps.
 #[derive(Debug, Default)]
-struct History {
+struct DeltaHistory {
     deltas: VecDeque<Arc<Delta>>,
     /// Changes in all of them.
     changes: usize,
@@ -68,10 +68,10 @@ pub(crate) enum OutOfRange {
 
 impl Replica {
     pub(crate) fn new() -> Self {
-        Self::with_hosts(Hosts::default())
+        Self::with_hosts(ServedHosts::default())
     }
 
-    pub(crate) fn with_hosts(hosts: Hosts) -> Self {
+    pub(crate) fn with_hosts(hosts: ServedHosts) -> Self {
         Self {
             hosts,
             cluster_version: AtomicU32::new(ClusterVersion::V1.0),
@@ -151,9 +151,9 @@ impl Replica {
         Ok((inner.state.revision(), self.deltas.subscribe()))
     }
 
-    /// The first deltas after `revision`, at most `most`; `None` if that is no longer known.
-    pub(crate) fn history(&self, revision: u64, most: usize) -> Option<Vec<Arc<Delta>>> {
-        self.inner.read().history.after(revision, most)
+    /// The first deltas after `revision`, at most `limit`; `None` if that is no longer known.
+    pub(crate) fn history(&self, revision: u64, limit: usize) -> Option<Vec<Arc<Delta>>> {
+        self.inner.read().history.after(revision, limit)
     }
 
     /// Whether a snapshot has taken the place of entries after `revision`: what came and went in them is in no delta.
@@ -179,7 +179,7 @@ impl Replica {
     ) {
         let mut inner = self.inner.write();
         let Inner { state, history, .. } = &mut *inner;
-        if membership.is_some() || batch.is_some_and(removes_somebody) {
+        if membership.is_some() || batch.is_some_and(removes_node) {
             // Whoever wakes waits for the table.
             self.membership_changes.send_replace(log_id.index);
         }
@@ -223,9 +223,9 @@ impl Replica {
             membership,
         };
         // What happened in between is unknown: the difference has one revision for all of it.
-        inner.history = History {
+        inner.history = DeltaHistory {
             complete_after: revision,
-            ..History::default()
+            ..DeltaHistory::default()
         };
         inner.installed = revision;
         self.update_cluster_version(&inner.state);
@@ -247,7 +247,7 @@ impl Replica {
     }
 }
 
-fn removes_somebody(batch: &Batch) -> bool {
+fn removes_node(batch: &Batch) -> bool {
     let mut commands = batch.0.iter();
     commands.any(|command| matches!(command, Command::NodeRemoved { .. }))
 }
@@ -273,7 +273,7 @@ impl State {
     }
 }
 
-impl History {
+impl DeltaHistory {
     fn push(&mut self, delta: Arc<Delta>) {
         self.changes += delta.changes.len();
         self.deltas.push_back(delta);
@@ -286,13 +286,13 @@ impl History {
         }
     }
 
-    fn after(&self, revision: u64, most: usize) -> Option<Vec<Arc<Delta>>> {
+    fn after(&self, revision: u64, limit: usize) -> Option<Vec<Arc<Delta>>> {
         if revision < self.complete_after {
             return None;
         }
         let from = self
             .deltas
             .partition_point(|delta| delta.revision <= revision);
-        Some(self.deltas.range(from..).take(most).cloned().collect())
+        Some(self.deltas.range(from..).take(limit).cloned().collect())
     }
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::desired_rows::{Holdings, RegistrationError};
+use super::desired_rows::{DesiredRows, RegistrationError};
 use crate::table::{Changes, Command, Delta, RowChange, Table};
 use crate::{
     Claim, DomainKey, Incarnation, Name, NewRegistration, NodeId, Placement, Policy, RegistrationId,
@@ -16,28 +16,28 @@ const OTHER: NodeId = NodeId(2);
 /// What happens to the node, its components and the cluster.
 #[derive(Debug, Clone)]
 enum Step {
-    Ask(Name, Claim),
+    Request(Name, Claim),
     Share(Name, Policy),
     Drain(prop::sample::Index),
     /// Of those who hold or ask for a name, one ends.
     Release(prop::sample::Index),
     /// Another node changes what it holds.
     Other(RowChange),
-    Propose(Fate),
+    Propose(ProposalResult),
     /// What was given up is committed after all.
     Late,
     /// The node hears of the next change of the table.
-    Hear,
+    ObserveDelta,
     /// The cluster has given the node up.
-    NewLife,
+    NewIncarnation,
 }
 
 /// What becomes of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum ProposalResult {
     Applied,
     /// Nobody answers.
-    GivenUp,
+    TimedOut,
 }
 
 type Outcome = oneshot::Receiver<Result<(), RegistrationError>>;
@@ -59,9 +59,9 @@ struct World {
     incarnation: Incarnation,
     sequence: u64,
     is_in_doubt: bool,
-    given_up: Option<Command>,
-    heard_of: VecDeque<Delta>,
-    holdings: Holdings,
+    timed_out: Option<Command>,
+    deltas: VecDeque<Delta>,
+    desired: DesiredRows,
     components: Vec<Component>,
     last_id: u64,
     others_sequence: u64,
@@ -81,15 +81,15 @@ impl World {
             incarnation: Incarnation(0),
             sequence: 0,
             is_in_doubt: false,
-            given_up: None,
-            heard_of: VecDeque::new(),
-            holdings: Holdings::new(NODE, hosts()),
+            timed_out: None,
+            deltas: VecDeque::new(),
+            desired: DesiredRows::new(NODE, hosts()),
             components: Vec::new(),
             last_id: 0,
             others_sequence: 0,
         };
         world.join(OTHER, 1);
-        world.begin_life();
+        world.begin_incarnation();
         world
     }
 
@@ -97,7 +97,7 @@ impl World {
         self.revision += 1;
         let mut delta = Delta::new(self.revision);
         self.table.apply(self.revision, command, &mut delta);
-        self.heard_of.push_back(delta);
+        self.deltas.push_back(delta);
     }
 
     fn join(&mut self, node: NodeId, boot: u64) {
@@ -112,17 +112,17 @@ impl World {
         });
     }
 
-    fn begin_life(&mut self) {
+    fn begin_incarnation(&mut self) {
         self.join(NODE, self.revision + 1);
         self.incarnation = Incarnation(self.revision);
         (self.sequence, self.is_in_doubt) = (0, false);
-        self.holdings.doubt_everything();
+        self.desired.mark_all_dirty();
     }
 
     fn take(&mut self, step: Step) {
         match step {
-            Step::Ask(name, claim) => self.ask(name, claim, Placement::default()),
-            Step::Share(name, policy) => self.ask(
+            Step::Request(name, claim) => self.request(name, claim, Placement::default()),
+            Step::Share(name, policy) => self.request(
                 name,
                 Claim::Shared,
                 Placement {
@@ -134,12 +134,12 @@ impl World {
             Step::Drain(which) if !self.components.is_empty() => {
                 let component = which.get_mut(&mut self.components);
                 component.is_draining = true;
-                self.holdings.drain(&component.name, component.id);
+                self.desired.drain(&component.name, component.id);
             }
             Step::Release(which) if !self.components.is_empty() => {
                 let gone = which.index(self.components.len());
                 let gone = self.components.remove(gone);
-                self.holdings.release(&gone.name, gone.id);
+                self.desired.release(&gone.name, gone.id);
             }
             Step::Release(_) | Step::Drain(_) => {}
             Step::Other(change) => {
@@ -151,24 +151,24 @@ impl World {
                     changes: vec![change],
                 }));
             }
-            Step::Propose(fate) => {
-                self.propose(fate);
+            Step::Propose(result) => {
+                self.propose(result);
             }
             Step::Late => {
-                if let Some(late) = self.given_up.take() {
+                if let Some(late) = self.timed_out.take() {
                     self.apply(&late);
                 }
             }
-            Step::Hear => self.hear(),
-            Step::NewLife => self.begin_life(),
+            Step::ObserveDelta => self.observe_delta(),
+            Step::NewIncarnation => self.begin_incarnation(),
         }
-        self.answer();
+        self.poll_outcomes();
     }
 
-    fn ask(&mut self, name: Name, claim: Claim, placement: Placement) {
+    fn request(&mut self, name: Name, claim: Claim, placement: Placement) {
         self.last_id += 1;
         let id = RegistrationId(self.last_id);
-        let (asker, outcome) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
         let new = NewRegistration {
             name: name.clone(),
             id,
@@ -177,7 +177,7 @@ impl World {
             hold_ms: 0,
             claim,
         };
-        self.holdings.ask(new, placement, None, asker);
+        self.desired.request(new, placement, None, reply);
         self.components.push(Component {
             name,
             id,
@@ -188,42 +188,42 @@ impl World {
     }
 
     /// As the reconciler does it. False if there is nothing to do.
-    fn propose(&mut self, fate: Fate) -> bool {
-        let Some(entry) = self.holdings.next_entry(&self.table) else {
+    fn propose(&mut self, result: ProposalResult) -> bool {
+        let Some(proposal) = self.desired.next_proposal(&self.table) else {
             return false;
         };
-        if self.is_in_doubt || !entry.changes.is_empty() {
+        if self.is_in_doubt || !proposal.changes.is_empty() {
             self.sequence += 1;
             let command = Command::Changes(Changes {
                 node: NODE,
                 incarnation: self.incarnation,
                 sequence: self.sequence,
-                changes: entry.changes.clone(),
+                changes: proposal.changes.clone(),
             });
-            self.is_in_doubt = fate == Fate::GivenUp;
+            self.is_in_doubt = result == ProposalResult::TimedOut;
             if self.is_in_doubt {
-                self.given_up = Some(command);
+                self.timed_out = Some(command);
                 return true;
             }
             self.apply(&command);
         }
-        for (name, id) in self.holdings.settle(entry, &self.table) {
+        for (name, id) in self.desired.settle(proposal, &self.table) {
             self.lose(&name, id);
         }
         true
     }
 
-    fn hear(&mut self) {
-        let Some(delta) = self.heard_of.pop_front() else {
+    fn observe_delta(&mut self) {
+        let Some(delta) = self.deltas.pop_front() else {
             return;
         };
         for loss in delta.takeovers() {
             if loss.node == NODE {
-                self.holdings.lose(&loss.name, loss.registration);
+                self.desired.lose(&loss.name, loss.registration);
                 self.lose(&loss.name, loss.registration);
             }
         }
-        self.holdings.see(&delta);
+        self.desired.observe(&delta);
     }
 
     /// The component is told, and ends.
@@ -233,7 +233,7 @@ impl World {
     }
 
     /// Those who have asked hear what came of it.
-    fn answer(&mut self) {
+    fn poll_outcomes(&mut self) {
         self.components.retain_mut(|component| {
             match component.outcome.try_recv() {
                 Ok(Ok(())) => component.is_held = true,
@@ -245,16 +245,16 @@ impl World {
     }
 
     /// Nothing happens any more but what has to.
-    fn come_to_rest(&mut self) {
+    fn converge(&mut self) {
         for _ in 0..1000 {
-            let is_over = self.heard_of.is_empty() && !self.propose(Fate::Applied);
-            self.hear();
-            self.answer();
+            let is_over = self.deltas.is_empty() && !self.propose(ProposalResult::Applied);
+            self.observe_delta();
+            self.poll_outcomes();
             if is_over {
                 return;
             }
         }
-        panic!("the node proposes for ever: {:?}", self.holdings);
+        panic!("the node proposes for ever: {:?}", self.desired);
     }
 
     fn check(&self) {
@@ -269,7 +269,7 @@ impl World {
         } in &self.components
         {
             assert!(is_held, "{id:?} waits for {name}");
-            assert!(self.holdings.has(name, *id), "{id:?} has lost {name}");
+            assert!(self.desired.has(name, *id), "{id:?} has lost {name}");
             let newest = self.table.newest(name, NODE);
             let has_row = self.table.rows_on(name, NODE).iter().any(|it| it.id == *id);
             assert!(
@@ -278,8 +278,8 @@ impl World {
             );
         }
         let names: BTreeSet<&Name> = self.components.iter().map(|it| &it.name).collect();
-        assert_eq!(self.holdings.len(), names.len());
-        assert_eq!(self.holdings.unpublished(&self.table), 0);
+        assert_eq!(self.desired.len(), names.len());
+        assert_eq!(self.desired.unpublished(&self.table), 0);
     }
 }
 
@@ -317,17 +317,17 @@ fn others_change() -> impl Strategy<Value = RowChange> {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        4 => (name(), claim()).prop_map(|(name, claim)| Step::Ask(name, claim)),
+        4 => (name(), claim()).prop_map(|(name, claim)| Step::Request(name, claim)),
         3 => name().prop_map(|name| Step::Share(name, Policy::Local)),
         1 => name().prop_map(|name| Step::Share(name, Policy::Standby)),
         1 => any::<prop::sample::Index>().prop_map(Step::Drain),
         3 => any::<prop::sample::Index>().prop_map(Step::Release),
         2 => others_change().prop_map(Step::Other),
-        4 => Just(Step::Propose(Fate::Applied)),
-        2 => Just(Step::Propose(Fate::GivenUp)),
+        4 => Just(Step::Propose(ProposalResult::Applied)),
+        2 => Just(Step::Propose(ProposalResult::TimedOut)),
         2 => Just(Step::Late),
-        4 => Just(Step::Hear),
-        1 => Just(Step::NewLife),
+        4 => Just(Step::ObserveDelta),
+        1 => Just(Step::NewIncarnation),
     ]
 }
 
@@ -342,26 +342,26 @@ proptest! {
         for step in steps {
             world.take(step);
         }
-        world.come_to_rest();
+        world.converge();
         world.check();
     }
 }
 
 /// What a takeover that fails leaves behind (contract R6, S8).
 #[test]
-fn a_newcomer_that_fails_leaves_the_name_to_who_had_it() {
+fn a_failed_takeover_restores_the_previous_holder() {
     let name = Name::of_domain(DomainKey::prepared("a.h"));
     let mut world = World::new();
-    world.take(Step::Ask(name.clone(), Claim::Exclusive));
-    world.take(Step::Propose(Fate::Applied));
-    world.take(Step::Ask(name.clone(), Claim::TakeOver));
-    world.take(Step::Propose(Fate::GivenUp));
+    world.take(Step::Request(name.clone(), Claim::Exclusive));
+    world.take(Step::Propose(ProposalResult::Applied));
+    world.take(Step::Request(name.clone(), Claim::TakeOver));
+    world.take(Step::Propose(ProposalResult::TimedOut));
     world.take(Step::Late);
     let newcomer = world.table.rows_on(&name, NODE)[0].id;
     assert_eq!(newcomer, RegistrationId(2), "it was committed");
-    world.holdings.release(&name, newcomer);
+    world.desired.release(&name, newcomer);
     world.components.pop();
-    world.come_to_rest();
+    world.converge();
     world.check();
     assert_eq!(world.table.rows_on(&name, NODE)[0].id, RegistrationId(1));
 }
@@ -371,12 +371,12 @@ fn a_replica_that_an_older_cluster_refuses_does_not_block_other_names() {
     let [replica, plain] = ["a.h", "b.h"].map(|it| Name::of_domain(DomainKey::prepared(it)));
     let mut world = World::new();
     world.take(Step::Share(replica.clone(), Policy::Standby));
-    world.take(Step::Ask(plain, Claim::Exclusive));
-    world.take(Step::Propose(Fate::Applied));
-    world.begin_life();
-    let refused = world.holdings.next_entry(&world.table).unwrap();
-    let released = world.holdings.release_placed(&refused);
+    world.take(Step::Request(plain, Claim::Exclusive));
+    world.take(Step::Propose(ProposalResult::Applied));
+    world.begin_incarnation();
+    let refused = world.desired.next_proposal(&world.table).unwrap();
+    let released = world.desired.release_placed(&refused);
     assert_eq!(released, [(replica, RegistrationId(1))]);
-    let next = world.holdings.next_entry(&world.table).unwrap();
+    let next = world.desired.next_proposal(&world.table).unwrap();
     assert!(matches!(next.changes[..], [RowChange::Register(_)]));
 }

@@ -11,18 +11,18 @@ use crate::{ClusterVersion, DomainKey, Name};
 /// Domains that this node's configuration names: their components are away, never unknown, as long as any node
 /// says so (contract P1).
 #[derive(Clone)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedDomains {
     core: Core,
     /// With their [`crate::Registration::hold_ms`].
     domains: watch::Sender<BTreeMap<DomainKey, u32>>,
 }
 
 /// So many go into an entry of the log.
-const AT_ONCE: usize = 1000;
+const MAX_DOMAINS_PER_ENTRY: usize = 1000;
 /// Within the hour for which a domain is remembered.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Expected {
+impl ExpectedDomains {
     pub(crate) fn new(core: Core) -> Self {
         Self {
             core,
@@ -46,13 +46,13 @@ impl Expected {
     }
 
     /// Tells the cluster, and again before it forgets. Never ends.
-    pub(crate) async fn tell(self) {
+    pub(crate) async fn publish(self) {
         let mut domains = self.domains.subscribe();
         loop {
             self.core.until_version(ClusterVersion::V2).await;
             domains.mark_unchanged();
-            let pause = match self.tell_once().await {
-                Ok(()) => LOOK_AGAIN,
+            let pause = match self.publish_once().await {
+                Ok(()) => REFRESH_INTERVAL,
                 Err(error) => {
                     tracing::debug!(%error, "Failed to publish expected domains");
                     self.core.config.timings.propose
@@ -63,9 +63,9 @@ impl Expected {
         }
     }
 
-    async fn tell_once(&self) -> Result<(), SubmitError> {
-        for forgotten in self.forgotten().chunks(AT_ONCE) {
-            let batch = Batch::from(Command::Expected(forgotten.to_vec()));
+    async fn publish_once(&self) -> Result<(), SubmitError> {
+        for unpublished in self.unpublished().chunks(MAX_DOMAINS_PER_ENTRY) {
+            let batch = Batch::from(Command::Expected(unpublished.to_vec()));
             let deadline = Instant::now() + self.core.config.timings.propose;
             self.core.submit(&batch, deadline).await?;
         }
@@ -73,7 +73,7 @@ impl Expected {
     }
 
     /// Those whom nobody holds, and the cluster has not been told about in this hour.
-    fn forgotten(&self) -> Vec<(DomainKey, u32)> {
+    fn unpublished(&self) -> Vec<(DomainKey, u32)> {
         let domains = self.domains.borrow();
         self.core.replica.read(|state| {
             let table = &state.table;
@@ -82,9 +82,9 @@ impl Expected {
                 absence.is_some_and(|absence| absence.hour == table.away.hour())
             };
             let domains = domains.iter();
-            let forgotten = domains
+            let unpublished = domains
                 .filter(|(domain, _)| table.instances(domain).is_empty() && !is_known(domain));
-            forgotten
+            unpublished
                 .map(|(domain, hold_ms)| (domain.clone(), *hold_ms))
                 .collect()
         })

@@ -6,6 +6,6 @@ mod desired_rows_test;
 mod expected;
 mod reconciler;
 
-pub(crate) use self::expected::Expected;
+pub(crate) use self::expected::ExpectedDomains;
 pub(crate) use self::reconciler::Reconciler;
 pub use desired_rows::RegistrationError;

@@ -7,7 +7,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::desired_rows::{Entry, Holdings, RegistrationError, Turn};
+use super::desired_rows::{DesiredRows, DirtySeq, Proposal, RegistrationError};
 use crate::cluster::{Core, SubmitError};
 use crate::config::OnNoQuorum;
 use crate::life::Life;
@@ -22,9 +22,9 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Reconciler {
     core: Core,
-    holdings: Arc<Mutex<Holdings>>,
+    desired: Arc<Mutex<DesiredRows>>,
     /// Wakes [`Self::run`]: something may be unsettled.
-    unsettled: Arc<Notify>,
+    dirty: Arc<Notify>,
     /// Who is told about losses. Unbounded: a loss is a connection that ends, and a reader that stops reading
     /// drops its end.
     losses: Arc<Mutex<Vec<mpsc::UnboundedSender<Loss>>>>,
@@ -33,17 +33,17 @@ pub(crate) struct Reconciler {
 }
 
 /// Pause before what has failed is tried again.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 // === those who ask ===
 
 impl Reconciler {
     pub(crate) fn new(core: Core) -> Self {
-        let holdings = Holdings::new(core.id(), core.config.hosts.clone());
+        let desired = DesiredRows::new(core.id(), core.config.hosts.clone());
         Self {
             core,
-            holdings: Arc::new(Mutex::new(holdings)),
-            unsettled: Arc::default(),
+            desired: Arc::new(Mutex::new(desired)),
+            dirty: Arc::default(),
             losses: Arc::default(),
             is_local_only: Arc::default(),
         }
@@ -54,13 +54,13 @@ impl Reconciler {
         &self,
         new: NewRegistration,
         placement: Placement,
-        seat: Option<SeatRequest>,
+        instance: Option<SeatRequest>,
     ) -> Result<(), RegistrationError> {
         let deadline = Instant::now() + self.core.config.timings.propose;
         let (name, id) = (new.name.clone(), new.id);
-        let (asker, mut outcome) = oneshot::channel();
-        self.holdings.lock().ask(new, placement, seat, asker);
-        self.unsettled.notify_one();
+        let (reply, mut outcome) = oneshot::channel();
+        self.desired.lock().request(new, placement, instance, reply);
+        self.dirty.notify_one();
         tokio::select! {
             biased;
             outcome = &mut outcome => return outcome.unwrap_or(Err(RegistrationError::Stopped)),
@@ -69,7 +69,7 @@ impl Reconciler {
             () = sleep_until(deadline) => {}
         }
         if self.core.config.on_no_quorum == OnNoQuorum::AcceptLocal
-            && self.holdings.lock().accept_locally(&name, id)
+            && self.desired.lock().accept_locally(&name, id)
         {
             if !self.is_local_only.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
@@ -87,41 +87,41 @@ impl Reconciler {
 
     /// See [`crate::Registry::unregister`].
     pub(crate) fn unregister(&self, name: &Name, id: RegistrationId) {
-        self.holdings.lock().release(name, id);
-        self.unsettled.notify_one();
+        self.desired.lock().release(name, id);
+        self.dirty.notify_one();
     }
 
     /// See [`crate::Registry::vacate`].
-    pub(crate) fn vacate(&self, name: &Name, id: RegistrationId, vacancy: Vacancy) {
-        self.holdings.lock().vacate(name, id, vacancy);
-        self.unsettled.notify_one();
+    pub(crate) fn release_with_hold(&self, name: &Name, id: RegistrationId, hold: Vacancy) {
+        self.desired.lock().release_with_hold(name, id, hold);
+        self.dirty.notify_one();
     }
 
     /// See [`crate::Registry::disinherit`].
-    pub(crate) fn disinherit(&self, name: &Name, id: RegistrationId) {
-        self.holdings.lock().disinherit(name, id);
-        self.unsettled.notify_one();
+    pub(crate) fn cancel_succession(&self, name: &Name, id: RegistrationId) {
+        self.desired.lock().cancel_succession(name, id);
+        self.dirty.notify_one();
     }
 
     /// See [`crate::Registry::drain_instance`].
     pub(crate) fn drain(&self, name: &Name, id: RegistrationId) {
-        self.holdings.lock().drain(name, id);
-        self.unsettled.notify_one();
+        self.desired.lock().drain(name, id);
+        self.dirty.notify_one();
     }
 
     /// Whether `id` holds the name, or asks for it.
     pub(crate) fn has(&self, name: &Name, id: RegistrationId) -> bool {
-        self.holdings.lock().has(name, id)
+        self.desired.lock().has(name, id)
     }
 
     /// How many names the components of this node hold or ask for.
     pub(crate) fn count(&self) -> usize {
-        self.holdings.lock().len()
+        self.desired.lock().len()
     }
 
     /// How many names are held here and in no table yet.
     pub(crate) fn unpublished(&self) -> usize {
-        let read = |state: &State| self.holdings.lock().unpublished(&state.table);
+        let read = |state: &State| self.desired.lock().unpublished(&state.table);
         self.core.replica.read(read)
     }
 
@@ -146,48 +146,48 @@ impl Reconciler {
         let mut deltas = self.core.replica.deltas();
         loop {
             match deltas.recv().await {
-                Ok(delta) => self.see(&delta),
+                Ok(delta) => self.observe(&delta),
                 Err(RecvError::Lagged(_)) => {
-                    self.holdings.lock().doubt_everything();
+                    self.desired.lock().mark_all_dirty();
                 }
                 Err(RecvError::Closed) => return,
             }
-            self.unsettled.notify_one();
+            self.dirty.notify_one();
         }
     }
 
-    fn see(&self, delta: &Delta) {
+    fn observe(&self, delta: &Delta) {
         for loss in delta.takeovers() {
             if loss.node == self.core.id() {
-                self.holdings.lock().lose(&loss.name, loss.registration);
+                self.desired.lock().lose(&loss.name, loss.registration);
             }
             self.publish(&loss);
         }
-        self.holdings.lock().see(delta);
+        self.desired.lock().observe(delta);
     }
 
     /// Proposes what the table lacks of what is wanted, in each life of the node, and says in `life` when the
     /// table has everything that was held before. Tells `stale` of a life that the cluster has ended.
-    pub(crate) async fn run(self, life: watch::Sender<Life>, stale: mpsc::Sender<Incarnation>) {
-        let mut lives = life.subscribe();
+    pub(crate) async fn run(self, state: watch::Sender<Life>, stale: mpsc::Sender<Incarnation>) {
+        let mut states = state.subscribe();
         loop {
-            let joined = lives.wait_for(|life| life.incarnation.is_some()).await;
-            let Ok(Some(incarnation)) = joined.map(|life| life.incarnation) else {
+            let joined = states.wait_for(|state| state.incarnation.is_some()).await;
+            let Ok(Some(incarnation)) = joined.map(|state| state.incarnation) else {
                 return;
             };
             // What is under way then has no effect any more.
             tokio::select! {
-                _ = lives.wait_for(|life| life.incarnation != Some(incarnation)) => {}
-                () = self.keep(incarnation, &life, &stale) => {}
+                _ = states.wait_for(|state| state.incarnation != Some(incarnation)) => {}
+                () = self.reconcile(incarnation, &state, &stale) => {}
             }
         }
     }
 
     /// Keeps the table right throughout one life of the node. Never ends.
-    async fn keep(
+    async fn reconcile(
         &self,
         incarnation: Incarnation,
-        life: &watch::Sender<Life>,
+        state: &watch::Sender<Life>,
         stale: &mpsc::Sender<Incarnation>,
     ) {
         let before = self.begin();
@@ -196,39 +196,39 @@ impl Reconciler {
         // number has been applied, so that one is proposed even if it changes nothing.
         let mut is_in_doubt = false;
         loop {
-            if self.holdings.lock().is_settled_until(before) {
-                say_settled(life, incarnation);
+            if self.desired.lock().is_settled_until(before) {
+                mark_settled(state, incarnation);
             }
-            let entry = match self.next_entry(incarnation) {
-                Next::Entry(entry) => entry,
-                Next::Nothing => {
-                    self.unsettled.notified().await;
+            let proposal = match self.next_proposal(incarnation) {
+                NextProposal::Proposal(proposal) => proposal,
+                NextProposal::Nothing => {
+                    self.dirty.notified().await;
                     continue;
                 }
-                Next::Over => {
+                NextProposal::IncarnationEnded => {
                     let _ = stale.try_send(incarnation);
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
-            if is_in_doubt || !entry.changes.is_empty() {
+            if is_in_doubt || !proposal.changes.is_empty() {
                 sequence += 1;
-                let proposed = self.propose(incarnation, sequence, &entry).await;
+                let proposed = self.propose(incarnation, sequence, &proposal).await;
                 is_in_doubt = proposed.is_err();
                 if let Err(error) = proposed {
-                    self.refuse(&entry, error);
-                    sleep(RETRY).await;
+                    self.refuse(&proposal, error);
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             }
-            self.settle(incarnation, entry);
+            self.settle(incarnation, proposal);
         }
     }
 
     /// The table has nothing of this node in a new life.
-    fn begin(&self) -> Turn {
-        let mut holdings = self.holdings.lock();
-        let count = holdings.len();
+    fn begin(&self) -> DirtySeq {
+        let mut desired = self.desired.lock();
+        let count = desired.len();
         if count > 0 {
             tracing::info!(
                 event = "reregistering",
@@ -236,19 +236,19 @@ impl Reconciler {
                 "Registering connected components again"
             );
         }
-        holdings.doubt_everything()
+        desired.mark_all_dirty()
     }
 
-    fn next_entry(&self, incarnation: Incarnation) -> Next {
-        let has_seats = self.core.supports(ClusterVersion::V4);
-        self.holdings.lock().set_has_seats(has_seats);
+    fn next_proposal(&self, incarnation: Incarnation) -> NextProposal {
+        let supports_records = self.core.supports(ClusterVersion::V4);
+        self.desired.lock().set_supports_records(supports_records);
         let next = self.core.replica.read(|state| {
             let is_current = state.table.is_current(self.core.id(), incarnation);
-            is_current.then(|| self.holdings.lock().next_entry(&state.table))
+            is_current.then(|| self.desired.lock().next_proposal(&state.table))
         });
         match next {
-            None => Next::Over,
-            Some(Some(entry)) => Next::Entry(entry),
+            None => NextProposal::IncarnationEnded,
+            Some(Some(proposal)) => NextProposal::Proposal(proposal),
             Some(None) => {
                 if self.is_local_only.swap(false, Ordering::Relaxed) {
                     tracing::info!(
@@ -256,7 +256,7 @@ impl Reconciler {
                         "Every component of this node is registered in the cluster"
                     );
                 }
-                Next::Nothing
+                NextProposal::Nothing
             }
         }
     }
@@ -265,20 +265,20 @@ impl Reconciler {
         &self,
         incarnation: Incarnation,
         sequence: u64,
-        entry: &Entry,
+        proposal: &Proposal,
     ) -> Result<u64, SubmitError> {
         let changes = Changes {
             node: self.core.id(),
             incarnation,
             sequence,
-            changes: entry.changes.clone(),
+            changes: proposal.changes.clone(),
         };
         let batch = Batch::from(Command::Changes(changes));
         let deadline = Instant::now() + self.core.config.timings.propose;
         self.core.submit(&batch, deadline).await
     }
 
-    fn refuse(&self, entry: &Entry, error: SubmitError) {
+    fn refuse(&self, proposal: &Proposal, error: SubmitError) {
         let error = match error {
             // Who asks knows by himself when to give up.
             SubmitError::NoQuorum => return,
@@ -286,20 +286,20 @@ impl Reconciler {
             SubmitError::NotMember => RegistrationError::Refused(error.to_string()),
             SubmitError::Stopped(_) => RegistrationError::Stopped,
         };
-        self.holdings.lock().refuse(entry, &error);
+        self.desired.lock().refuse(proposal, &error);
         if !self.core.supports(ClusterVersion::V3) {
-            let lost = self.holdings.lock().release_placed(entry);
+            let lost = self.desired.lock().release_placed(proposal);
             self.publish_own(lost);
         }
     }
 
     /// What the entry did is read from the table, which is right even if an earlier attempt had put the same
     /// into the log.
-    fn settle(&self, incarnation: Incarnation, entry: Entry) {
+    fn settle(&self, incarnation: Incarnation, proposal: Proposal) {
         let node = self.core.id();
         let lost = self.core.replica.read(|state| {
             let is_current = state.table.is_current(node, incarnation);
-            is_current.then(|| self.holdings.lock().settle(entry, &state.table))
+            is_current.then(|| self.desired.lock().settle(proposal, &state.table))
         });
         self.publish_own(lost.unwrap_or_default());
     }
@@ -317,18 +317,18 @@ impl Reconciler {
 }
 
 /// What is to be done for the table.
-enum Next {
-    Entry(Entry),
+enum NextProposal {
+    Proposal(Proposal),
     /// It has what is wanted.
     Nothing,
     /// The cluster has ended this life.
-    Over,
+    IncarnationEnded,
 }
 
-fn say_settled(life: &watch::Sender<Life>, incarnation: Incarnation) {
-    life.send_if_modified(|life| {
-        let is_news = life.incarnation == Some(incarnation) && !life.settled;
-        life.settled |= is_news;
-        is_news
+fn mark_settled(state: &watch::Sender<Life>, incarnation: Incarnation) {
+    state.send_if_modified(|state| {
+        let is_changed = state.incarnation == Some(incarnation) && !state.settled;
+        state.settled |= is_changed;
+        is_changed
     });
 }

@@ -32,7 +32,7 @@ impl Registry {
         if *self.quorum_lost().borrow() {
             return Err(RegistrationError::NoQuorum);
         }
-        self.names.drain(name, id);
+        self.reconciler.drain(name, id);
         Ok(())
     }
 
@@ -121,13 +121,13 @@ impl Registry {
     }
 
     /// Like [`Self::unregister`], but an instance with a seat is awaited. Returns before the change is committed.
-    pub fn vacate(&self, name: &Name, id: RegistrationId, vacancy: Vacancy) {
-        self.names.vacate(name, id, vacancy);
+    pub fn vacate(&self, name: &Name, id: RegistrationId, hold: Vacancy) {
+        self.reconciler.release_with_hold(name, id, hold);
     }
 
     /// Ends the wait of an [heir](crate::Succession::HeirTo), whose predecessor is alive after all.
     pub fn disinherit(&self, name: &Name, id: RegistrationId) {
-        self.names.disinherit(name, id);
+        self.reconciler.cancel_succession(name, id);
     }
 
     /// The seat of a connection of this node, once it is committed.
@@ -150,10 +150,10 @@ impl Registry {
     #[must_use]
     pub fn absent_instances(&self, name: &Name) -> Vec<ConnectionKey> {
         self.core.replica.read(|state| {
-            let vacancies = &state.table.vacancies;
-            let lapsed = vacancies.lapsed(name).iter().map(|it| it.row);
-            let resumable = lapsed.filter(|row| row.seat.is_some_and(|it| it.token.is_some()));
-            let awaited = vacancies.awaited(name).iter().map(|it| it.row);
+            let absent = &state.table.vacancies;
+            let expired = absent.expired(name).iter().map(|it| it.row);
+            let resumable = expired.filter(|row| row.seat.is_some_and(|it| it.token.is_some()));
+            let awaited = absent.awaited(name).iter().map(|it| it.row);
             awaited.chain(resumable).map(|row| row.key()).collect()
         })
     }
@@ -168,12 +168,12 @@ impl Registry {
         if keys.is_empty() {
             return Ok(());
         }
-        let lapses = keys.iter().map(|key| Lapse {
+        let expiries = keys.iter().map(|key| Lapse {
             name: name.clone(),
             key: *key,
             is_final: true,
         });
-        let batch = Command::Lapse(lapses.collect()).into();
+        let batch = Command::Lapse(expiries.collect()).into();
         let deadline = Instant::now() + self.core.config.timings.propose;
         let committed = self.core.submit(&batch, deadline).await;
         committed.map(drop).map_err(|_| NoQuorum)

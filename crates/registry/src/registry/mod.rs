@@ -21,10 +21,10 @@ use crate::leader::{Liveness, Membership, Operations, end_holds, keep_all_heard,
 use crate::life::{LeaseKeeper, Life, Lifecycle, OwnLease};
 use crate::pb::cluster::StatusResponse;
 use crate::raft::Member;
-use crate::raft::disk::{Environment, Machine, OpenError};
+use crate::raft::disk::{Environment, OpenError, OsEnvironment};
 use crate::raft::wire::ClusterId;
 use crate::raft::wire::Lane;
-use crate::registrations::{Expected, Reconciler, RegistrationError};
+use crate::registrations::{ExpectedDomains, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{ApiServices, Changing, ClusterService, Observer, Pulse, RegistryService};
 use crate::table::{Loss, Routes};
@@ -43,8 +43,8 @@ pub struct Registry {
     observer: Observer,
     lease: OwnLease,
     pub(crate) changing: Changing,
-    names: Reconciler,
-    expected: Expected,
+    reconciler: Reconciler,
+    expected: ExpectedDomains,
     membership: Membership,
     confirm: ReadGate<Result<u64, NoQuorum>>,
     alive: watch::Receiver<Option<Incarnation>>,
@@ -62,7 +62,7 @@ impl Registry {
     ///
     /// When the directory cannot be used; nothing in it is changed then.
     pub async fn open(config: Config) -> Result<(Self, PeerServices), OpenError> {
-        Self::open_in(config, Arc::new(Machine)).await
+        Self::open_in(config, Arc::new(OsEnvironment)).await
     }
 
     /// As [`Self::open`], in an environment of the caller's.
@@ -76,20 +76,20 @@ impl Registry {
         tasks.spawn(cluster::watch_leader(core.clone()));
         tasks.spawn(cluster::stand_when_wanted(core.clone()));
         tasks.spawn(end_if_superseded(core.clone()));
-        let life = watch::Sender::new(Life::default());
+        let state = watch::Sender::new(Life::default());
         let (alive_tx, alive) = watch::channel(None);
         let (stale_tx, stale) = mpsc::channel(1);
-        let names = Reconciler::new(core.clone());
-        tasks.spawn(names.clone().run(life.clone(), stale_tx.clone()));
-        tasks.spawn(names.clone().follow());
-        let expected = Expected::new(core.clone());
-        tasks.spawn(expected.clone().tell());
-        let lifecycle = Lifecycle::new(core.clone(), life.clone());
+        let reconciler = Reconciler::new(core.clone());
+        tasks.spawn(reconciler.clone().run(state.clone(), stale_tx.clone()));
+        tasks.spawn(reconciler.clone().follow());
+        let expected = ExpectedDomains::new(core.clone());
+        tasks.spawn(expected.clone().publish());
+        let lifecycle = Lifecycle::new(core.clone(), state.clone());
         tasks.spawn(lifecycle.clone().renew(stale));
         tasks.spawn(lifecycle.clone().keep_announced());
         let (liveness, lease) = (Liveness::new(core.clone()), OwnLease::new());
         let keeper = LeaseKeeper::new(core.clone(), liveness.clone(), lease.clone());
-        tasks.spawn(keeper.keep_lease(life.subscribe(), alive_tx, stale_tx));
+        tasks.spawn(keeper.keep_lease(state.subscribe(), alive_tx, stale_tx));
         tasks.spawn(liveness.clone().expire_leases());
         tasks.spawn(end_holds(core.clone()));
         tasks.spawn(chronicle::follow(core.clone(), alive.clone()));
@@ -99,13 +99,13 @@ impl Registry {
         tasks.spawn(keep_membership(membership.clone()));
         tasks.spawn(keep_all_heard(membership.clone()));
         let operations = Operations::new(membership.clone());
-        let services = PeerServices::new(&core, &gate, &membership, &operations, &names);
+        let services = PeerServices::new(&core, &gate, &membership, &operations, &reconciler);
         let registry = Self {
             lifecycle,
             observer: Observer::new(core.clone(), liveness, lease.clone()),
             lease,
-            changing: Changing::new(core.clone(), operations, names.clone()),
-            names,
+            changing: Changing::new(core.clone(), operations, reconciler.clone()),
+            reconciler,
             expected,
             membership,
             confirm: cluster::confirmation(&core),
@@ -145,7 +145,7 @@ impl Registry {
     pub async fn join(&self) -> Result<Incarnation, JoinError> {
         self.core.may_stand.store(true, Ordering::Relaxed);
         become_member(&self.core).await?;
-        self.stand_if_alone().await;
+        self.elect_if_sole_voter().await;
         let incarnation = self.lifecycle.begin().await?;
         self.lifecycle.settled(incarnation).await;
         let mut alive = self.incarnation();
@@ -157,7 +157,7 @@ impl Registry {
     }
 
     /// The only voter need not wait for anybody before it leads.
-    async fn stand_if_alone(&self) {
+    async fn elect_if_sole_voter(&self) {
         let alone = {
             let metrics = self.core.raft.metrics();
             let metrics = metrics.borrow();
@@ -215,7 +215,7 @@ impl Registry {
     }
 
     async fn raft_failed(&self) -> String {
-        match end_of_raft(self.core.raft.metrics()).await {
+        match wait_for_raft_exit(self.core.raft.metrics()).await {
             Fatal::Stopped => std::future::pending().await,
             Fatal::StorageError(error) => self.core.storage_failure(error),
             Fatal::Panicked => "Raft has panicked: see the log".to_owned(),
@@ -224,7 +224,7 @@ impl Registry {
 }
 
 /// Waits until Raft has ended, and says how.
-pub(crate) async fn end_of_raft(
+pub(crate) async fn wait_for_raft_exit(
     mut metrics: watch::Receiver<RaftMetrics<u64, Member>>,
 ) -> Fatal<u64> {
     loop {
@@ -287,7 +287,7 @@ impl Registry {
         &self,
         new: NewRegistration,
         placement: Placement,
-        seat: Option<SeatRequest>,
+        request: Option<SeatRequest>,
     ) -> Result<(), RegistrationError> {
         if placement != Placement::default() {
             self.require_replicas("a listener with balance or conflict_behaviour = \"share\"")?;
@@ -304,7 +304,7 @@ impl Registry {
             supported.map_err(|error| RegistrationError::Refused(error.to_string()))?;
         }
         let start = Instant::now();
-        self.names.register(new, placement, seat).await?;
+        self.reconciler.register(new, placement, request).await?;
         self.registration_time
             .observe(start.elapsed().as_secs_f64());
         Ok(())
@@ -314,7 +314,7 @@ impl Registry {
     /// [`Self::losses`]).
     #[must_use]
     pub fn holds(&self, name: &Name, id: RegistrationId) -> bool {
-        self.names.has(name, id)
+        self.reconciler.has(name, id)
     }
 
     /// Who loses its name to another node, from now on: a component of this node that does must be
@@ -322,20 +322,20 @@ impl Registry {
     /// only. Ends with the registry.
     #[must_use]
     pub fn losses(&self) -> mpsc::UnboundedReceiver<Loss> {
-        self.names.losses()
+        self.reconciler.losses()
     }
 
     /// How many components of this node are in no table yet: accepted without quorum, or about to
     /// be registered anew.
     #[must_use]
     pub fn unpublished(&self) -> usize {
-        self.names.unpublished()
+        self.reconciler.unpublished()
     }
 
     /// Gives a name up, if `id` still holds it (contract R5). Returns at once; repeated until the table
     /// says so.
     pub fn unregister(&self, name: &Name, id: RegistrationId) {
-        self.names.unregister(name, id);
+        self.reconciler.unregister(name, id);
     }
 
     /// Waits until this node's table has everything that was committed before this call, and
@@ -366,13 +366,13 @@ impl Registry {
     /// may be over. None: it is not expected, and was not there lately.
     #[must_use]
     pub fn absence(&self, domain: &DomainKey) -> Option<(Instant, Duration)> {
-        let (back, absence) = self.core.replica.read(|state| {
-            let back = state.table.instances(domain);
-            let back = back.first().map(|(_, row)| row.hold_ms);
-            (back, state.table.away.get(domain.as_ref()))
+        let (connected, absence) = self.core.replica.read(|state| {
+            let connected = state.table.instances(domain);
+            let connected = connected.first().map(|(_, row)| row.hold_ms);
+            (connected, state.table.away.get(domain.as_ref()))
         });
         let left_at = || self.routes().left_at(domain.as_ref());
-        let (since, hold_ms) = match (back, absence) {
+        let (since, hold_ms) = match (connected, absence) {
             // The routes follow the table.
             (Some(hold_ms), _) => (Instant::now(), hold_ms),
             (None, Some(absence)) => (left_at(), absence.hold_ms),

@@ -9,16 +9,16 @@ use super::rows::Row;
 use crate::{ConnectionKey, Incarnation, Name, Policy};
 
 /// Lapsed instances are a convenience, so beyond these bounds they are forgotten.
-const LAPSED_PER_NAME: usize = 256;
-const LAPSED_NAMES: usize = 128 * 1024;
+const MAX_EXPIRED_PER_NAME: usize = 256;
+const MAX_EXPIRED_NAMES: usize = 128 * 1024;
 /// Hours after which a lapsed instance is forgotten. The first may be nearly over when it lapses.
-const REMEMBERED: u64 = 2;
+const RETENTION_HOURS: u64 = 2;
 
 /// Each list is in order of departure and never empty. Every row has a seat.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Vacancies {
+pub(crate) struct AbsentInstances {
     awaited: BTreeMap<Name, Vec<Awaited>>,
-    lapsed: BTreeMap<Name, Vec<Lapsed>>,
+    expired: BTreeMap<Name, Vec<Expired>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,28 +29,28 @@ pub(crate) struct Awaited {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Lapsed {
+pub(crate) struct Expired {
     pub(crate) row: Row,
     pub(crate) hour: u64,
     /// It was the active instance under `standby`.
     pub(crate) was_active: bool,
 }
 
-impl Vacancies {
+impl AbsentInstances {
     pub(crate) fn awaited(&self, name: &Name) -> &[Awaited] {
         self.awaited.get(name).map_or(&[], Vec::as_slice)
     }
 
-    pub(crate) fn lapsed(&self, name: &Name) -> &[Lapsed] {
-        self.lapsed.get(name).map_or(&[], Vec::as_slice)
+    pub(crate) fn expired(&self, name: &Name) -> &[Expired] {
+        self.expired.get(name).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn all_awaited(&self) -> impl Iterator<Item = (&Name, &Awaited)> {
         flatten(&self.awaited)
     }
 
-    pub(crate) fn all_lapsed(&self) -> impl Iterator<Item = (&Name, &Lapsed)> {
-        flatten(&self.lapsed)
+    pub(crate) fn all_expired(&self) -> impl Iterator<Item = (&Name, &Expired)> {
+        flatten(&self.expired)
     }
 
     pub(crate) fn has_awaited(&self) -> bool {
@@ -61,22 +61,23 @@ impl Vacancies {
         self.awaited.entry(name).or_default().push(awaited);
     }
 
-    /// Remembers `lapsed` if it has a hash slot or a token.
-    pub(crate) fn add_lapsed(&mut self, name: Name, lapsed: Lapsed) {
+    /// Remembers `expired` if it has a hash slot or a token.
+    pub(crate) fn add_expired(&mut self, name: Name, expired: Expired) {
         let is_hashed = matches!(
-            lapsed.row.placement.policy,
+            expired.row.placement.policy,
             Policy::Sender | Policy::Recipient
         );
-        let is_useful = lapsed
+        let is_useful = expired
             .row
             .seat
-            .is_some_and(|seat| is_hashed || seat.token.is_some());
-        if is_useful && (self.lapsed.len() < LAPSED_NAMES || self.lapsed.contains_key(&name)) {
-            let list = self.lapsed.entry(name).or_default();
-            if list.len() >= LAPSED_PER_NAME {
+            .is_some_and(|record| is_hashed || record.token.is_some());
+        if is_useful && (self.expired.len() < MAX_EXPIRED_NAMES || self.expired.contains_key(&name))
+        {
+            let list = self.expired.entry(name).or_default();
+            if list.len() >= MAX_EXPIRED_PER_NAME {
                 list.remove(0);
             }
-            list.push(lapsed);
+            list.push(expired);
         }
     }
 
@@ -86,14 +87,14 @@ impl Vacancies {
         Some(awaited)
     }
 
-    pub(super) fn retain_lapsed(&mut self, name: &Name, keep: impl FnMut(&Lapsed) -> bool) {
-        retain(&mut self.lapsed, name, keep);
+    pub(super) fn retain_expired(&mut self, name: &Name, keep: impl FnMut(&Expired) -> bool) {
+        retain(&mut self.expired, name, keep);
     }
 
     /// Forgets the instances that lapsed too long before `hour`.
-    pub(super) fn expire(&mut self, hour: u64) {
-        self.lapsed.retain(|_, list| {
-            list.retain(|it| it.hour + REMEMBERED > hour);
+    pub(super) fn prune(&mut self, hour: u64) {
+        self.expired.retain(|_, list| {
+            list.retain(|it| it.hour + RETENTION_HOURS > hour);
             !list.is_empty()
         });
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::command::{Changes, Command, RowChange};
 use super::component_table::Table;
 use super::delta::{Delta, Ending};
-use super::rows::{Hosts, NodeRow, Row};
+use super::rows::{NodeRow, Row, ServedHosts};
 use crate::{Claim, ClusterVersion, Incarnation, NodeId, Placement, Rank, Vacancy};
 
 impl Table {
@@ -43,24 +43,24 @@ impl Table {
             Command::NodeRemoved { node, name } => self.remove(*node, name, delta),
             Command::HourPassed => {
                 self.away.hour_passed();
-                self.vacancies.expire(self.away.hour());
+                self.vacancies.prune(self.away.hour());
             }
             Command::Expected(domains) => {
                 for (domain, hold_ms) in domains {
                     if self.instances(domain).is_empty() {
-                        self.away.left(domain.clone(), *hold_ms);
+                        self.away.insert(domain.clone(), *hold_ms);
                     }
                 }
             }
             Command::Changes(changes) => self.change(changes, delta),
-            Command::Lapse(lapses) => lapses.iter().for_each(|it| self.lapse(it, delta)),
+            Command::Lapse(expiries) => expiries.iter().for_each(|it| self.end_hold(it, delta)),
         }
         self.repeat_affected(delta, start);
     }
 
     /// Fills in the hosts of nodes recorded at cluster version 1. That version does not replicate them, and expects
     /// `general.hosts` to be the same on every node.
-    pub(crate) fn assume_hosts(&mut self, hosts: &Hosts) {
+    pub(crate) fn assume_hosts(&mut self, hosts: &ServedHosts) {
         for row in self.nodes.values_mut() {
             if row.version == ClusterVersion::V1 && row.hosts.is_empty() {
                 row.hosts = Arc::clone(hosts);
@@ -85,30 +85,30 @@ impl Table {
         if self.is_removed(node) || self.node(node).is_some_and(|old| old.boot >= row.boot) {
             return;
         }
-        self.end_life(node, Ending::Renewed, delta);
-        self.forget_namesakes(node, &row.name, delta);
+        self.end_incarnation(node, Ending::Renewed, delta);
+        self.remove_same_name(node, &row.name, delta);
         if row.version < ClusterVersion::V4 {
-            self.remove_seats(delta);
+            self.remove_records(delta);
         }
         delta.push_joined(node, &row, incarnation);
         self.nodes.insert(node, row);
     }
 
     /// A node that lost its data comes back with another id under its old name.
-    fn forget_namesakes(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
-        let namesakes: Vec<NodeId> = self
+    fn remove_same_name(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
+        let same_name: Vec<NodeId> = self
             .nodes()
             .filter(|(id, row)| *id != node && &*row.name == name)
             .map(|(id, _)| id)
             .collect();
-        for id in namesakes {
+        for id in same_name {
             self.remove(id, name, delta);
         }
     }
 
     /// Forgets a node for good. One that never joined is noted all the same, as `name`: it must not.
     fn remove(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
-        self.end_life(node, Ending::Removed, delta);
+        self.end_incarnation(node, Ending::Removed, delta);
         let row = self.nodes.remove(&node);
         let name = row.map_or_else(|| name.into(), |row| row.name);
         self.removed.entry(node).or_insert(name);
@@ -122,16 +122,16 @@ impl Table {
         delta: &mut Delta,
     ) {
         if self.is_current(node, incarnation) {
-            self.end_life(node, ending, delta);
+            self.end_incarnation(node, ending, delta);
         }
     }
 
     /// Ends the present life of a node, if it is in one, and removes what it holds.
-    fn end_life(&mut self, node: NodeId, ending: Ending, delta: &mut Delta) {
+    fn end_incarnation(&mut self, node: NodeId, ending: Ending, delta: &mut Delta) {
         for name in self.held.remove(&node).unwrap_or_default() {
             while let Some(row) = self.rows_on(&name, node).last() {
-                let vacancy = Vacancy::new(row.hold_ms, true);
-                self.depart(&name, row.key(), Some(vacancy), delta);
+                let hold = Vacancy::new(row.hold_ms, true);
+                self.disconnect(&name, row.key(), Some(hold), delta);
             }
         }
         let Some(row) = self.nodes.get_mut(&node) else {
@@ -154,13 +154,15 @@ impl Table {
             let (new, placement, request) = match change {
                 RowChange::Register(new) => (new, Placement::default(), None),
                 RowChange::Place(new, placement) => (new, *placement, None),
-                RowChange::Seat(new, placement, request) => (new, *placement, Some(*request)),
-                RowChange::Vacate { name, id, vacancy } => {
-                    self.depart(name, (changes.node, *id), Some(*vacancy), delta);
+                RowChange::RegisterWithRecord(new, placement, request) => {
+                    (new, *placement, Some(*request))
+                }
+                RowChange::UnregisterWithHold { name, id, hold } => {
+                    self.disconnect(name, (changes.node, *id), Some(*hold), delta);
                     continue;
                 }
                 RowChange::Unregister { name, id } => {
-                    self.depart(name, (changes.node, *id), None, delta);
+                    self.disconnect(name, (changes.node, *id), None, delta);
                     continue;
                 }
             };

@@ -6,7 +6,7 @@ use crate::DomainKey;
 /// Domains that somebody held lately, and nobody holds now: their components are expected back, and who
 /// writes to them is told to wait (contract P1).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Away {
+pub(crate) struct AwayDomains {
     /// Counts the hours: a replicated table has no clock.
     hour: u64,
     names: BTreeMap<DomainKey, Absence>,
@@ -25,11 +25,11 @@ pub(crate) struct Absence {
 
 /// Among so many domains each new one takes the place of another. Those go in turn, in the order of their names:
 /// whoever registers many names for a moment hardly meets a component that is restarting (contract G3).
-const MOST: usize = 128 * 1024;
+const MAX_DOMAINS: usize = 128 * 1024;
 /// Hours after which a domain is forgotten. The first of them may be nearly over when it is left.
-const REMEMBERED: u64 = 2;
+const RETENTION_HOURS: u64 = 2;
 
-impl Away {
+impl AwayDomains {
     pub(crate) fn restore(
         hour: u64,
         names: BTreeMap<DomainKey, Absence>,
@@ -65,17 +65,17 @@ impl Away {
     }
 
     /// Its last holder has gone.
-    pub(super) fn left(&mut self, domain: DomainKey, hold_ms: u32) {
-        if self.names.len() >= MOST && !self.names.contains_key(&domain) {
-            self.displace();
+    pub(super) fn insert(&mut self, domain: DomainKey, hold_ms: u32) {
+        if self.names.len() >= MAX_DOMAINS && !self.names.contains_key(&domain) {
+            self.evict();
         }
         let hour = self.hour;
         self.names.insert(domain, Absence { hold_ms, hour });
     }
 
-    fn displace(&mut self) {
-        let behind = self.displaced.as_ref().map_or(Unbounded, Excluded);
-        let next = self.names.range::<DomainKey, _>((behind, Unbounded)).next();
+    fn evict(&mut self) {
+        let after = self.displaced.as_ref().map_or(Unbounded, Excluded);
+        let next = self.names.range::<DomainKey, _>((after, Unbounded)).next();
         let next = next.or_else(|| self.names.first_key_value());
         let next = next.map(|(domain, _)| domain.clone());
         if let Some(domain) = &next {
@@ -85,7 +85,7 @@ impl Away {
     }
 
     /// Somebody holds it.
-    pub(super) fn back(&mut self, domain: &DomainKey) {
+    pub(super) fn remove(&mut self, domain: &DomainKey) {
         self.names.remove(domain);
     }
 
@@ -93,7 +93,7 @@ impl Away {
         self.hour += 1;
         let hour = self.hour;
         self.names
-            .retain(|_, absence| absence.hour + REMEMBERED > hour);
+            .retain(|_, absence| absence.hour + RETENTION_HOURS > hour);
     }
 }
 
@@ -104,8 +104,8 @@ mod tests {
     #[test]
     fn contract_p1_a_domain_is_remembered_for_an_hour_at_least() {
         let domain = DomainKey::prepared("a.example");
-        let mut away = Away::default();
-        away.left(domain.clone(), 5);
+        let mut away = AwayDomains::default();
+        away.insert(domain.clone(), 5);
         away.hour_passed();
         assert_eq!(
             away.get("a.example").map(|absence| absence.hold_ms),
@@ -113,23 +113,23 @@ mod tests {
         );
         away.hour_passed();
         assert_eq!(away.get("a.example"), None);
-        away.left(domain.clone(), 5);
-        away.back(&domain);
+        away.insert(domain.clone(), 5);
+        away.remove(&domain);
         assert!(away.is_empty());
     }
 
     #[test]
-    fn contract_g3_p1_many_names_displace_hardly_anybody_else() {
-        let mut away = Away::default();
-        let flood = |away: &mut Away, numbers: std::ops::Range<usize>| {
+    fn contract_g3_p1_a_flood_of_names_rarely_evicts_another_domain() {
+        let mut away = AwayDomains::default();
+        let flood = |away: &mut AwayDomains, numbers: std::ops::Range<usize>| {
             for number in numbers {
-                away.left(DomainKey::prepared(format!("flood{number}.example")), 5);
+                away.insert(DomainKey::prepared(format!("flood{number}.example")), 5);
             }
         };
-        flood(&mut away, 0..MOST + 1000);
-        away.left(DomainKey::prepared("gateway.example"), 5);
-        flood(&mut away, MOST + 1000..MOST + 3000);
+        flood(&mut away, 0..MAX_DOMAINS + 1000);
+        away.insert(DomainKey::prepared("gateway.example"), 5);
+        flood(&mut away, MAX_DOMAINS + 1000..MAX_DOMAINS + 3000);
         assert!(away.get("gateway.example").is_some());
-        assert_eq!(away.iter().count(), MOST);
+        assert_eq!(away.iter().count(), MAX_DOMAINS);
     }
 }

@@ -97,12 +97,12 @@ pub(crate) enum RowChange {
     Place(NewRegistration, Placement),
     /// The same for an instance that can outlive its connection. Repeated for a row, it can also give it a seat or end
     /// its wait as an heir.
-    Seat(NewRegistration, Placement, SeatRequest),
+    RegisterWithRecord(NewRegistration, Placement, SeatRequest),
     /// Like [`Self::Unregister`], but an instance with a seat is awaited.
-    Vacate {
+    UnregisterWithHold {
         name: Name,
         id: RegistrationId,
-        vacancy: Vacancy,
+        hold: Vacancy,
     },
     /// Without effect if another registration holds the name (contract R5).
     Unregister { name: Name, id: RegistrationId },
@@ -113,7 +113,7 @@ impl RowChange {
         match self {
             Self::Register(_) | Self::Unregister { .. } => ClusterVersion::V1,
             Self::Place(..) => ClusterVersion::V3,
-            Self::Seat(..) | Self::Vacate { .. } => ClusterVersion::V4,
+            Self::RegisterWithRecord(..) | Self::UnregisterWithHold { .. } => ClusterVersion::V4,
         }
     }
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::Arc;
 
-use super::absent::{Awaited, Vacancies};
-use super::away::Away;
+use super::absent::{AbsentInstances, Awaited};
+use super::away::AwayDomains;
 use super::command::Name;
 use super::delta::{Change, Delta, Ending, FullRow, NodeInfo};
-use super::rows::{Hosts, NodeRow, Row};
+use super::rows::{NodeRow, Row, ServedHosts};
 use crate::{
     ClusterVersion, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy, Registration,
     RegistrationId, Seated,
@@ -33,8 +33,8 @@ pub(crate) struct Table {
     /// Identities that never come back, with the names that their nodes had.
     pub(super) removed: BTreeMap<NodeId, Arc<str>>,
     /// Domains that somebody held lately, and nobody holds now (contract P1).
-    pub(crate) away: Away,
-    pub(crate) vacancies: Vacancies,
+    pub(crate) away: AwayDomains,
+    pub(crate) vacancies: AbsentInstances,
 }
 
 // === reading ===
@@ -71,9 +71,9 @@ impl Table {
     }
 
     /// What `node` serves itself.
-    pub(crate) fn hosts(&self, node: NodeId) -> Hosts {
+    pub(crate) fn hosts(&self, node: NodeId) -> ServedHosts {
         self.node(node)
-            .map_or_else(Hosts::default, |row| Arc::clone(&row.hosts))
+            .map_or_else(ServedHosts::default, |row| Arc::clone(&row.hosts))
     }
 
     /// The names that have `domain` among their domains on some node.
@@ -120,8 +120,8 @@ impl Table {
         found
     }
 
-    /// The same as [`Self::rivals`] among the awaited instances. One may appear twice.
-    pub(super) fn awaited_rivals(&self, name: &Name, node: NodeId) -> Vec<(Name, Row)> {
+    /// The same as [`Self::overlapping`] among the awaited instances. One may appear twice.
+    pub(super) fn awaited_overlapping(&self, name: &Name, node: NodeId) -> Vec<(Name, Row)> {
         let same = self.vacancies.awaited(name).iter();
         let domains = name.domains(&*self.hosts(node));
         let others = domains.iter().flat_map(|domain| self.awaited_at(domain));
@@ -132,13 +132,13 @@ impl Table {
     }
 
     /// Every instance at `domain` that has a seat, whether connected or awaited.
-    pub(crate) fn seated_at(&self, domain: &DomainKey) -> Vec<Seated> {
+    pub(crate) fn registered_instances(&self, domain: &DomainKey) -> Vec<Seated> {
         let connected = self
             .instances(domain)
             .into_iter()
             .filter_map(|(name, row)| {
-                let seat = row.seat?;
-                Some(Seated::new(self.registration(&name, row), seat, false))
+                let record = row.seat?;
+                Some(Seated::new(self.registration(&name, row), record, false))
             });
         let awaited = self
             .awaited_at(domain)
@@ -152,7 +152,9 @@ impl Table {
 
     /// The id by which operators refer to the instance of `row`: the node and number of its first connection.
     pub(crate) fn instance_name(&self, row: &Row) -> String {
-        let (node, id) = row.seat.map_or_else(|| row.key(), |seat| seat.instance.0);
+        let (node, id) = row
+            .seat
+            .map_or_else(|| row.key(), |record| record.instance.0);
         let name = self.node(node).map(|it| &it.name);
         let name = name.or_else(|| self.removed.get(&node));
         format!("{}/{id}", name.map_or("", |it| it))
@@ -190,7 +192,7 @@ impl Table {
     }
 
     /// Who has `name`, or would share a domain with `node` if that held it.
-    pub(super) fn rivals(
+    pub(super) fn overlapping(
         &self,
         name: &Name,
         node: NodeId,
@@ -205,8 +207,8 @@ impl Table {
 
     /// The latest registration by which `node` has `name`, or one that is the same, and which replaces older ones.
     pub(crate) fn newest(&self, name: &Name, node: NodeId) -> Option<RegistrationId> {
-        let rivals = self.rivals(name, node).into_values();
-        let own = rivals.filter(|row| row.node == node && !row.placement.shares_node);
+        let overlapping = self.overlapping(name, node).into_values();
+        let own = overlapping.filter(|row| row.node == node && !row.placement.shares_node);
         own.map(|row| row.id).max()
     }
 
@@ -248,7 +250,7 @@ impl Table {
     pub(crate) fn role(&self, name: &Name, row: &Row) -> InstanceRole {
         let is_ahead = |other: &Row| other.rank.order < row.rank.order;
         let has_older = || {
-            let awaited = self.awaited_rivals(name, row.node);
+            let awaited = self.awaited_overlapping(name, row.node);
             let mut others = self.oldest(name, row.node).into_iter().chain(awaited);
             others.any(|(_, other)| is_ahead(&other))
         };
@@ -265,11 +267,11 @@ impl Table {
 
     /// The oldest of the [rivals](Self::rivals) that is not draining.
     fn oldest(&self, name: &Name, node: NodeId) -> Option<(Name, Row)> {
-        let rivals = self
-            .rivals(name, node)
+        let overlapping = self
+            .overlapping(name, node)
             .into_iter()
             .map(|((name, _), row)| (name, row));
-        rivals
+        overlapping
             .filter(|(_, row)| !row.placement.is_draining)
             .min_by_key(|(_, row)| row.rank.order)
     }
@@ -340,7 +342,7 @@ impl Table {
         rows.insert(at, row);
         self.held.entry(row.node).or_default().insert(name.clone());
         for domain in name.domains(&*self.hosts(row.node)) {
-            self.away.back(&domain);
+            self.away.remove(&domain);
         }
         delta.changes.push(Change::Added(self.full_row(name, &row)));
     }
@@ -374,7 +376,7 @@ impl Table {
         }
         for domain in name.domains(&*self.hosts(node)) {
             if self.instances(&domain).is_empty() {
-                self.away.left(domain, row.hold_ms);
+                self.away.insert(domain, row.hold_ms);
             }
         }
     }
@@ -426,9 +428,12 @@ impl Table {
             let joined = table
                 .node(row.node)
                 .is_some_and(|node| node.incarnation.is_some());
-            let rivals = table.rivals(&name, row.node);
-            if joined && !rivals.values().any(|it| it.blocks(&row, false)) {
-                for ((name, key), _) in rivals.iter().filter(|(_, it)| it.yields_to(&row, false)) {
+            let overlapping = table.overlapping(&name, row.node);
+            if joined && !overlapping.values().any(|it| it.blocks(&row, false)) {
+                for ((name, key), _) in overlapping
+                    .iter()
+                    .filter(|(_, it)| it.is_replaced_by(&row, false))
+                {
                     table.remove_row(name, *key, &mut ignored);
                 }
                 table.insert_row(&name, row, &mut ignored);
@@ -491,7 +496,7 @@ impl Table {
 
     /// True if `self` has `row` of `other` in the same life of its node.
     fn holds(&self, other: &Self, name: &Name, row: &Row) -> bool {
-        let life = |table: &Self| table.node(row.node).and_then(|node| node.incarnation);
+        let incarnation_in = |table: &Self| table.node(row.node).and_then(|node| node.incarnation);
         // Older releases do not store ranks in their snapshots.
         let is_same = |it: &Row| {
             Row {
@@ -499,6 +504,7 @@ impl Table {
                 ..*it
             } == *row
         };
-        self.rows_on(name, row.node).iter().any(is_same) && life(self) == life(other)
+        self.rows_on(name, row.node).iter().any(is_same)
+            && incarnation_in(self) == incarnation_in(other)
     }
 }

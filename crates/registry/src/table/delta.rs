@@ -2,7 +2,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::command::Name;
-use super::rows::Hosts;
+use super::rows::ServedHosts;
 use crate::{Incarnation, InstanceRole, NodeId, Registration, RegistrationId, Seat};
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
@@ -44,7 +44,7 @@ pub(crate) struct FullRow {
     /// See [`Table::instance_name`](super::Table::instance_name).
     pub(crate) instance: String,
     /// What the node serves.
-    pub(crate) hosts: Hosts,
+    pub(crate) hosts: ServedHosts,
 }
 
 /// A node in its present life.
@@ -91,7 +91,7 @@ impl Delta {
     /// Who lost a name to another node that holds it exclusively now. Of a difference between two
     /// tables as well: there it may also have lost the name in another way before.
     pub(crate) fn takeovers(&self) -> Vec<Loss> {
-        let takers: HashMap<Name, NodeId> = self
+        let new_owners: HashMap<Name, NodeId> = self
             .changes
             .iter()
             .filter_map(|change| match change {
@@ -102,13 +102,13 @@ impl Delta {
             })
             .flatten()
             .collect();
-        if takers.is_empty() {
+        if new_owners.is_empty() {
             return Vec::new();
         }
         let lost = self.changes.iter().filter_map(|change| match change {
             Change::Removed(row) => {
                 let (registration, names) = (&row.registration, row.same_names());
-                let mut by = names.filter_map(|name| takers.get(&name).copied());
+                let mut by = names.filter_map(|name| new_owners.get(&name).copied());
                 let by = by.find(|by| *by != registration.node)?;
                 Some(Loss {
                     name: registration.name.clone(),

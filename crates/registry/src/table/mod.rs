@@ -16,12 +16,12 @@ mod rows;
 pub(crate) mod seating_test;
 mod succession;
 
-pub(crate) use self::away::{Absence, Away};
+pub(crate) use self::away::{Absence, AwayDomains};
 pub(crate) use self::command::{Batch, Changes, Command, Lapse, Name, RowChange};
 pub(crate) use self::component_table::Table;
 pub use self::delta::NodeInfo;
 pub(crate) use self::delta::{Change, Delta, Ending, FullRow};
 pub use self::routes::{Listing, NodeEvent, Routes};
-pub(crate) use self::rows::{Hosts, NodeRow, Row};
-pub(crate) use absent::{Awaited, Lapsed};
+pub(crate) use self::rows::{NodeRow, Row, ServedHosts};
+pub(crate) use absent::{Awaited, Expired};
 pub use delta::Loss;

@@ -8,16 +8,16 @@ use proptest::prelude::*;
 use super::command::{Changes, Command, Name, RowChange};
 use super::component_table::Table;
 use super::delta::{Change, Delta, FullRow};
-use super::rows::{Hosts, NodeRow, Row};
+use super::rows::{NodeRow, Row, ServedHosts};
 use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, Registration, RegistrationId};
 
 /// A row as a tuple: name, node, incarnation, connection, hidden, exclusive.
-type Fact = (Name, u64, u64, u64, bool, bool);
+type ModelRow = (Name, u64, u64, u64, bool, bool);
 
 #[derive(Debug, Clone, Default)]
 struct Model {
     nodes: BTreeMap<u64, ModelNode>,
-    facts: BTreeSet<Fact>,
+    model_rows: BTreeSet<ModelRow>,
     removed: BTreeSet<u64>,
 }
 
@@ -32,7 +32,7 @@ struct ModelNode {
 
 /// A name is the set of domains at which it is reached where `hosts` are served. Two names are one if
 /// the sets meet (contract R4).
-fn reach(name: &Name, hosts: &BTreeSet<DomainKey>) -> BTreeSet<String> {
+fn domains_of(name: &Name, hosts: &BTreeSet<DomainKey>) -> BTreeSet<String> {
     match name.is_subdomain {
         false => BTreeSet::from([name.domain.to_string()]),
         true => hosts
@@ -57,7 +57,7 @@ impl Model {
             | Command::NodeExpired { node, incarnation } => {
                 let current = self.nodes.get(&node.0).and_then(|node| node.incarnation);
                 if current == Some(incarnation.0) {
-                    self.facts.retain(|fact| fact.1 != node.0);
+                    self.model_rows.retain(|model_row| model_row.1 != node.0);
                     self.nodes.get_mut(&node.0).unwrap().incarnation = None;
                 }
             }
@@ -80,7 +80,7 @@ impl Model {
         for id in gone {
             self.remove(id);
         }
-        self.facts.retain(|fact| fact.1 != node);
+        self.model_rows.retain(|model_row| model_row.1 != node);
         let joined = ModelNode {
             name: name.to_owned(),
             boot,
@@ -93,7 +93,7 @@ impl Model {
 
     fn remove(&mut self, node: u64) {
         self.nodes.remove(&node);
-        self.facts.retain(|fact| fact.1 != node);
+        self.model_rows.retain(|model_row| model_row.1 != node);
         self.removed.insert(node);
     }
 
@@ -110,7 +110,7 @@ impl Model {
             match change {
                 RowChange::Register(new) => {
                     let (id, exclusive) = (new.id.0, new.claim != Claim::Shared);
-                    let fact = (
+                    let model_row = (
                         new.name.clone(),
                         node,
                         incarnation,
@@ -118,41 +118,49 @@ impl Model {
                         new.hidden,
                         exclusive,
                     );
-                    self.register(fact, new.claim == Claim::TakeOver);
+                    self.register(model_row, new.claim == Claim::TakeOver);
                 }
-                RowChange::Place(..) | RowChange::Seat(..) | RowChange::Vacate { .. } => {
+                RowChange::Place(..)
+                | RowChange::RegisterWithRecord(..)
+                | RowChange::UnregisterWithHold { .. } => {
                     unreachable!("this model has no placements")
                 }
                 RowChange::Unregister { name, id } => {
-                    self.facts
-                        .retain(|fact| (&fact.0, fact.1, fact.3) != (name, node, id.0));
+                    self.model_rows.retain(|model_row| {
+                        (&model_row.0, model_row.1, model_row.3) != (name, node, id.0)
+                    });
                 }
             }
         }
     }
 
-    fn is_same(&self, a: &Fact, b: &Fact) -> bool {
-        let reach = |fact: &Fact| reach(&fact.0, &self.nodes[&fact.1].hosts);
-        a.0 == b.0 || !reach(a).is_disjoint(&reach(b))
+    fn is_same(&self, a: &ModelRow, b: &ModelRow) -> bool {
+        let domains_of =
+            |model_row: &ModelRow| domains_of(&model_row.0, &self.nodes[&model_row.1].hosts);
+        a.0 == b.0 || !domains_of(a).is_disjoint(&domains_of(b))
     }
 
-    fn register(&mut self, new: Fact, takes_over: bool) {
-        let same = self.facts.iter().filter(|fact| self.is_same(fact, &new));
-        let same: Vec<Fact> = same.cloned().collect();
-        let (mine, others): (Vec<&Fact>, Vec<&Fact>) =
-            same.iter().partition(|fact| fact.1 == new.1);
+    fn register(&mut self, new: ModelRow, takes_over: bool) {
+        let same = self
+            .model_rows
+            .iter()
+            .filter(|model_row| self.is_same(model_row, &new));
+        let same: Vec<ModelRow> = same.cloned().collect();
+        let (mine, others): (Vec<&ModelRow>, Vec<&ModelRow>) =
+            same.iter().partition(|model_row| model_row.1 == new.1);
         let is_late = mine.iter().any(|mine| mine.3 > new.3);
         let is_denied = !takes_over && others.iter().any(|other| other.5 || new.5);
         if is_late || is_denied {
             return;
         }
-        let goes = |fact: &Fact| same.contains(fact) && (takes_over || fact.1 == new.1);
-        self.facts.retain(|fact| !goes(fact));
-        self.facts.insert(new);
+        let goes =
+            |model_row: &ModelRow| same.contains(model_row) && (takes_over || model_row.1 == new.1);
+        self.model_rows.retain(|model_row| !goes(model_row));
+        self.model_rows.insert(new);
     }
 }
 
-fn fact(registration: &Registration) -> Fact {
+fn model_row(registration: &Registration) -> ModelRow {
     (
         registration.name.clone(),
         registration.node.0,
@@ -163,11 +171,11 @@ fn fact(registration: &Registration) -> Fact {
     )
 }
 
-fn facts(table: &Table) -> BTreeSet<Fact> {
+fn model_rows(table: &Table) -> BTreeSet<ModelRow> {
     let rows = table
         .names()
         .flat_map(|(name, rows)| rows.iter().map(move |row| (name, row)));
-    rows.map(|(name, row)| fact(&table.registration(name, row)))
+    rows.map(|(name, row)| model_row(&table.registration(name, row)))
         .collect()
 }
 
@@ -185,7 +193,7 @@ fn nodes(table: &Table) -> BTreeMap<u64, ModelNode> {
 /// What somebody knows who is told the deltas alone. Fails on a delta that does not fit.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Follower {
-    facts: BTreeSet<Fact>,
+    model_rows: BTreeSet<ModelRow>,
     joined: BTreeMap<u64, u64>,
 }
 
@@ -194,12 +202,18 @@ impl Follower {
         for change in &delta.changes {
             match change {
                 Change::Added(FullRow { registration, .. }) => {
-                    assert!(self.facts.insert(fact(registration)), "added twice");
+                    assert!(
+                        self.model_rows.insert(model_row(registration)),
+                        "added twice"
+                    );
                     let node = registration.node.0;
                     assert_eq!(self.joined.get(&node), Some(&registration.incarnation.0));
                 }
                 Change::Removed(FullRow { registration, .. }) => {
-                    assert!(self.facts.remove(&fact(registration)), "removed twice");
+                    assert!(
+                        self.model_rows.remove(&model_row(registration)),
+                        "removed twice"
+                    );
                 }
                 Change::Updated(row) | Change::Awaited(row) => {
                     panic!("{row:?} is repeated without a placement")
@@ -212,7 +226,7 @@ impl Follower {
                     id, incarnation, ..
                 } => {
                     assert_eq!(self.joined.remove(&id.0), Some(incarnation.0));
-                    let held = self.facts.iter().any(|fact| fact.1 == id.0);
+                    let held = self.model_rows.iter().any(|model_row| model_row.1 == id.0);
                     assert!(!held, "gone while it holds names");
                 }
             }
@@ -237,7 +251,7 @@ fn check_invariants(table: &Table) {
         );
         for row in rows {
             held.entry(row.node).or_default().insert(name.clone());
-            for domain in reach(name, &table.hosts(row.node)) {
+            for domain in domains_of(name, &table.hosts(row.node)) {
                 reached.entry(domain).or_default().push(*row);
             }
         }
@@ -269,13 +283,13 @@ fn check_takeovers(delta: &Delta) {
         .map(|loss| (loss.name, loss.node.0, loss.registration.0))
         .collect();
     let changes = || delta.changes.iter();
-    let taken_from = |registration: &Registration, hosts: &Hosts| {
+    let taken_from = |registration: &Registration, hosts: &ServedHosts| {
         let name = &registration.name;
-        let lost = reach(name, hosts);
+        let lost = domains_of(name, hosts);
         changes().any(|change| {
             matches!(change, Change::Added(FullRow { registration: new, hosts, .. })
                 if new.node != registration.node
-                    && (new.name == *name || !reach(&new.name, hosts).is_disjoint(&lost)))
+                    && (new.name == *name || !domains_of(&new.name, hosts).is_disjoint(&lost)))
         })
     };
     let expected = changes().filter_map(|change| match change {
@@ -358,7 +372,7 @@ enum Step {
     Remove {
         node: u64,
     },
-    Again(usize),
+    Repeat(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -374,12 +388,12 @@ fn step() -> impl Strategy<Value = Step> {
             |(node, late, repeat, changes)| Step::Change { node, late, repeat, changes }
         ),
         1 => node().prop_map(|node| Step::Remove { node }),
-        1 => any::<prop::sample::Index>().prop_map(|index| Step::Again(index.index(1000))),
+        1 => any::<prop::sample::Index>().prop_map(|index| Step::Repeat(index.index(1000))),
     ]
 }
 
 fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
-    let life = |node: u64| {
+    let current = |node: u64| {
         let known = model.nodes.get(&node)?;
         Some((Incarnation(known.incarnation?), known.sequence))
     };
@@ -404,7 +418,7 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
             late,
             expired,
         } => {
-            let (incarnation, _) = life(node)?;
+            let (incarnation, _) = current(node)?;
             let incarnation = if late {
                 earlier(incarnation)
             } else {
@@ -423,7 +437,7 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
             repeat,
             changes,
         } => {
-            let (incarnation, sequence) = life(node)?;
+            let (incarnation, sequence) = current(node)?;
             Command::Changes(Changes {
                 node: NodeId(node),
                 incarnation: if late {
@@ -439,7 +453,7 @@ fn command(step: Step, model: &Model, past: &[Command]) -> Option<Command> {
             node: NodeId(node),
             name: format!("n{node}"),
         },
-        Step::Again(index) => past.get(index % past.len().max(1))?.clone(),
+        Step::Repeat(index) => past.get(index % past.len().max(1))?.clone(),
     })
 }
 
@@ -457,11 +471,11 @@ proptest! {
             follower.follow(&delta);
             check_takeovers(&delta);
 
-            prop_assert_eq!(&facts(&table), &model.facts);
+            prop_assert_eq!(&model_rows(&table), &model.model_rows);
             prop_assert_eq!(&nodes(&table), &model.nodes);
             let removed: BTreeSet<u64> = table.removed().map(|(id, _)| id.0).collect();
             prop_assert_eq!(&removed, &model.removed);
-            prop_assert_eq!(&follower.facts, &model.facts);
+            prop_assert_eq!(&follower.model_rows, &model.model_rows);
             check_invariants(&table);
             for (domain, _) in table.away.iter() {
                 prop_assert!(table.instances(domain).is_empty(), "{} is held", domain);

@@ -25,8 +25,8 @@ pub struct Routes {
     prefixes: DashMap<DomainKey, Listing>,
     /// Registrations in both.
     count: AtomicUsize,
-    nodes: Mutex<Nodes>,
-    departures: Departures,
+    nodes: Mutex<JoinedNodes>,
+    departures: DomainDepartures,
 }
 
 /// The instances of one domain at one moment.
@@ -56,16 +56,16 @@ impl Listing {
 
 /// When domains were left by their last holders, as far as this process has seen it: a table has no clock.
 #[derive(Debug)]
-struct Departures {
+struct DomainDepartures {
     /// What was left before that was left then, as far as is known.
     since: Instant,
     left: DashMap<DomainKey, Instant>,
 }
 
 /// Of so many departures the old ones are forgotten.
-const DEPARTURES: usize = 64 * 1024;
+const PRUNE_THRESHOLD: usize = 64 * 1024;
 /// Longest time for which somebody waits for a component.
-const LONGEST_HOLD: Duration = Duration::from_secs(600);
+const MAX_HOLD: Duration = Duration::from_secs(600);
 
 /// A life of a node begins or ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub enum NodeEvent {
 }
 
 #[derive(Debug, Default)]
-struct Nodes {
+struct JoinedNodes {
     joined: BTreeMap<NodeId, NodeInfo>,
     /// Unbounded: an event is a node that comes or goes, and a reader that stops reading drops its
     /// end.
@@ -202,11 +202,13 @@ impl Routes {
             match change {
                 Change::Added(row) => {
                     self.refresh(table, row, false);
-                    self.count.fetch_add(of_component(row), Ordering::Relaxed);
+                    self.count
+                        .fetch_add(component_count(row), Ordering::Relaxed);
                 }
                 Change::Removed(row) => {
                     self.refresh(table, row, true);
-                    self.count.fetch_sub(of_component(row), Ordering::Relaxed);
+                    self.count
+                        .fetch_sub(component_count(row), Ordering::Relaxed);
                 }
                 Change::Updated(row) | Change::Awaited(row) => self.refresh(table, row, false),
                 Change::NodeJoined { id, info } => self.nodes.lock().join(*id, info),
@@ -234,9 +236,9 @@ impl Routes {
             // Who was about to be there has not left.
             let is_routable = |it: &Registration| domain.is_domain() || !it.hidden;
             if has_left && is_routable(&row.registration) && !routes.iter().any(is_routable) {
-                self.departures.note(domain.clone());
+                self.departures.record(domain.clone());
             }
-            let listing = Listing::new(routes, table.seated_at(&domain));
+            let listing = Listing::new(routes, table.registered_instances(&domain));
             set(&self.domains, domain, listing);
         }
         if name.is_subdomain {
@@ -249,7 +251,7 @@ impl Routes {
 }
 
 /// 1, if the row is that of a component.
-fn of_component(row: &FullRow) -> usize {
+fn component_count(row: &FullRow) -> usize {
     usize::from(row.registration.name.domain.is_domain())
 }
 
@@ -263,7 +265,7 @@ fn set(index: &DashMap<DomainKey, Listing>, domain: DomainKey, listing: Listing)
 
 // === impl Departures ===
 
-impl Default for Departures {
+impl Default for DomainDepartures {
     fn default() -> Self {
         Self {
             since: Instant::now(),
@@ -272,12 +274,12 @@ impl Default for Departures {
     }
 }
 
-impl Departures {
-    fn note(&self, domain: DomainKey) {
+impl DomainDepartures {
+    fn record(&self, domain: DomainKey) {
         let known = self.left.len();
         // Twice as many each time, if all of them are recent: a node may leave a hundred thousand at once.
-        if known >= DEPARTURES && known.is_power_of_two() {
-            self.left.retain(|_, at| at.elapsed() < LONGEST_HOLD);
+        if known >= PRUNE_THRESHOLD && known.is_power_of_two() {
+            self.left.retain(|_, at| at.elapsed() < MAX_HOLD);
         }
         self.left.insert(domain, Instant::now());
     }
@@ -285,7 +287,7 @@ impl Departures {
 
 // === impl Nodes ===
 
-impl Nodes {
+impl JoinedNodes {
     fn join(&mut self, id: NodeId, info: &NodeInfo) {
         self.joined.insert(id, info.clone());
         self.publish(&NodeEvent::Joined {
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_only_about_to_have_an_uplink_has_not_left() {
+    fn a_hidden_uplink_row_does_not_count_as_a_departure() {
         let (routes, mut table) = (Routes::default(), Table::default());
         let uplink = Name::of_domain(DomainKey::prepared("uplink/host.test:5347/a.host.test"));
         let joined = Command::NodeJoined {
@@ -417,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_r4_a_domain_leads_to_those_who_hold_it_by_name_or_by_prefix() {
+    fn contract_r4_lookup_finds_holders_by_name_and_by_prefix() {
         let (routes, mut table) = (Routes::default(), Table::default());
         let found = |domain| {
             let routes = routes.lookup(domain).unwrap_or_default();

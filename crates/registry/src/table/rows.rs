@@ -18,14 +18,14 @@ pub(crate) struct NodeRow {
     /// Sequence of the last [`Changes`] of its present life.
     pub(crate) sequence: u64,
     /// Where the prefixes of its components are reached (contract R4).
-    pub(crate) hosts: Hosts,
+    pub(crate) hosts: ServedHosts,
     pub(crate) secret: NodeSecret,
     /// The highest cluster version that the node is known to support.
     pub(crate) version: ClusterVersion,
 }
 
 /// What a node serves itself.
-pub(crate) type Hosts = Arc<BTreeSet<DomainKey>>;
+pub(crate) type ServedHosts = Arc<BTreeSet<DomainKey>>;
 
 /// A node holds a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Row {
     }
 
     /// Whether the registration of `new` removes this row.
-    pub(super) fn yields_to(&self, new: &Self, takes_over: bool) -> bool {
+    pub(super) fn is_replaced_by(&self, new: &Self, takes_over: bool) -> bool {
         let is_replaced = self.id == new.id || self.id < new.id && !new.placement.shares_node;
         takes_over || self.node == new.node && is_replaced
     }

@@ -117,7 +117,10 @@ impl World {
             shares_node: self.claim == Claim::Shared,
             is_draining,
         };
-        self.change(key.0, RowChange::Seat(new, placement, request));
+        self.change(
+            key.0,
+            RowChange::RegisterWithRecord(new, placement, request),
+        );
         self.roles.contains_key(&key)
     }
 
@@ -131,16 +134,16 @@ impl World {
         self.connect(node, with_token(token, Succession::Resumes(last)))
     }
 
-    pub(crate) fn leave(&mut self, (node, id): ConnectionKey, vacancy: Option<Vacancy>) {
+    pub(crate) fn leave(&mut self, (node, id): ConnectionKey, hold: Option<Vacancy>) {
         let name = name();
-        let change = match vacancy {
-            Some(vacancy) => RowChange::Vacate { name, id, vacancy },
+        let change = match hold {
+            Some(hold) => RowChange::UnregisterWithHold { name, id, hold },
             None => RowChange::Unregister { name, id },
         };
         self.change(node, change);
     }
 
-    fn lapse(&mut self, key: ConnectionKey, is_final: bool) {
+    fn end_hold(&mut self, key: ConnectionKey, is_final: bool) {
         let name = name();
         self.apply(&Command::Lapse(vec![Lapse {
             name,
@@ -156,12 +159,12 @@ impl World {
 
     /// The rank of each connected or awaited instance.
     fn ranks(&self) -> BTreeMap<InstanceId, Rank> {
-        let seats = self.routes.listing("a.test").seats;
-        let ranks: BTreeMap<_, _> = seats
+        let instances = self.routes.listing("a.test").seats;
+        let ranks: BTreeMap<_, _> = instances
             .iter()
             .map(|it| (it.seat.instance, it.registration.rank))
             .collect();
-        assert_eq!(ranks.len(), seats.len(), "an instance is listed twice");
+        assert_eq!(ranks.len(), instances.len(), "an instance is listed twice");
         ranks
     }
 }
@@ -181,23 +184,23 @@ fn contract_c1_c2_only_the_same_source_continues_an_awaited_instance() {
         format!("0/{}", first.1)
     );
     world.restart(2);
-    world.lapse(second, false);
+    world.end_hold(second, false);
     assert_eq!(world.roles, [(standby, InstanceRole::Active)].into());
     assert_eq!(world.table.vacancies.awaited(&name())[0].row.key(), other);
 }
 
 #[test]
-fn contract_c2_an_heir_takes_no_traffic_until_its_predecessor_leaves() {
+fn contract_c2_a_pending_successor_takes_no_traffic_until_its_predecessor_leaves() {
     for policy in [Policy::Standby, Policy::Sender] {
         let mut world = World::new(policy);
         let old = world.connect(0, plain(1, Succession::Any)).unwrap();
         world.connect(1, plain(2, Succession::Any)).unwrap();
         let rank = world.row(old).rank;
-        let heir = world.connect(2, plain(1, Succession::HeirTo(old))).unwrap();
-        assert_eq!(world.roles[&heir], InstanceRole::Standby);
+        let successor = world.connect(2, plain(1, Succession::HeirTo(old))).unwrap();
+        assert_eq!(world.roles[&successor], InstanceRole::Standby);
         world.restart(0);
         assert_eq!(
-            (world.row(heir).rank, world.roles[&heir]),
+            (world.row(successor).rank, world.roles[&successor]),
             (rank, InstanceRole::Active)
         );
         assert!(!world.table.vacancies.has_awaited());
@@ -206,14 +209,14 @@ fn contract_c2_an_heir_takes_no_traffic_until_its_predecessor_leaves() {
 
 #[test]
 fn contract_b2_connections_that_outlive_their_nodes_lease_get_ids_of_their_own() {
-    for is_heir in [false, true] {
+    for is_successor in [false, true] {
         let mut world = World::new(Policy::Sender);
         let mut keys = vec![world.connect(0, plain(1, Succession::Any)).unwrap()];
         for node in [1, 2] {
-            let heir = plain(1, Succession::HeirTo(keys[keys.len() - 1]));
-            let heir = is_heir.then(|| world.connect(node, heir).unwrap());
+            let successor = plain(1, Succession::HeirTo(keys[keys.len() - 1]));
+            let successor = is_successor.then(|| world.connect(node, successor).unwrap());
             world.restart(node - 1);
-            keys.extend(heir.or_else(|| world.connect(node, plain(1, Succession::Any))));
+            keys.extend(successor.or_else(|| world.connect(node, plain(1, Succession::Any))));
         }
         for key in [keys[0], keys[1]] {
             assert!(world.register(key, plain(1, Succession::Any), false));
@@ -244,7 +247,7 @@ fn contract_b1_a_copy_that_reconnects_prefers_its_share() {
 }
 
 #[test]
-fn contract_c3_a_resumption_fences_the_old_connection_for_good() {
+fn contract_c3_a_resumption_fences_the_old_connection_permanently() {
     let mut world = World::new(Policy::Local);
     let old = world.connect(0, with_token(7, Succession::Any)).unwrap();
     assert_eq!(
@@ -271,7 +274,7 @@ fn contract_c3_an_ended_instance_cannot_resume() {
         |world, key| assert!(world.register(key, with_token(7, Succession::Resumes(key)), true)),
         |world, key| {
             world.restart(0);
-            world.lapse(key, true);
+            world.end_hold(key, true);
         },
         |world, _| {
             world.restart(0);
@@ -282,7 +285,7 @@ fn contract_c3_an_ended_instance_cannot_resume() {
         |world, key| {
             world.connect(2, plain(2, Succession::Any)).unwrap();
             world.restart(0);
-            world.lapse(key, false);
+            world.end_hold(key, false);
         },
     ];
     for (index, end) in endings.into_iter().enumerate() {
@@ -299,7 +302,7 @@ fn contract_c3_a_sole_instance_resumes_after_its_hold_until_it_is_forgotten() {
     let mut key = world.connect(0, with_token(7, Succession::Any));
     for hours in [1, 2] {
         world.leave(key.unwrap(), Some(HOLD));
-        world.lapse(key.unwrap(), false);
+        world.end_hold(key.unwrap(), false);
         (0..hours).for_each(|_| world.apply(&Command::HourPassed));
         key = world.resume(1, 7);
         assert_eq!(key.is_some(), hours == 1);
@@ -328,8 +331,8 @@ proptest! {
         let (mut world, mut tokens) = (World::new(policy), 0);
         for (action, node, host, pick) in steps {
             let (ranks, before) = (world.ranks(), world.table.clone());
-            let seats = world.routes.listing("a.test").seats;
-            let picked = (!seats.is_empty()).then(|| pick.get(&seats));
+            let instances = world.routes.listing("a.test").seats;
+            let picked = (!instances.is_empty()).then(|| pick.get(&instances));
             let mut ended = None;
             match (action, picked) {
                 (0, _) => drop(world.connect(node, plain(host, Succession::Any)).unwrap()),
@@ -350,7 +353,7 @@ proptest! {
                 }
                 (9, Some(it)) if it.is_awaited => {
                     ended = Some(it.seat.instance);
-                    world.lapse(it.key(), false);
+                    world.end_hold(it.key(), false);
                 }
                 _ => {}
             }

@@ -1,6 +1,6 @@
 //! Decides which instance a connection belongs to, and what remains of an instance when its connection ends.
 
-use super::absent::{Awaited, Lapsed};
+use super::absent::{Awaited, Expired};
 use super::command::{Lapse, Name};
 use super::component_table::Table;
 use super::delta::{Change, Delta};
@@ -39,16 +39,16 @@ impl Table {
         }
         let predecessor = request.and_then(|it| self.predecessor(name, &new, &it));
         let is_other = |row: &Row| predecessor.is_none_or(|it| it.row.key() != row.key());
-        let mut rivals = self.rivals(name, new.node);
-        rivals.retain(|_, row| is_other(row));
-        let mut awaited = self.awaited_rivals(name, new.node);
+        let mut overlapping = self.overlapping(name, new.node);
+        overlapping.retain(|_, row| is_other(row));
+        let mut awaited = self.awaited_overlapping(name, new.node);
         awaited.retain(|(_, row)| is_other(row));
 
         let has_other_policy = |row: &Row| row.placement.policy != new.placement.policy;
         let is_displaced = |row: &Row| takes_over || has_other_policy(row);
         let excludes = |row: &Row| (row.exclusive || new.exclusive) && !is_displaced(row);
         let must_resume = request.is_some_and(|it| matches!(it.succession, Succession::Resumes(_)));
-        if rivals.values().any(|it| it.blocks(&new, takes_over))
+        if overlapping.values().any(|it| it.blocks(&new, takes_over))
             || awaited.iter().any(|(_, it)| excludes(it))
             || must_resume && predecessor.is_none()
         {
@@ -56,12 +56,12 @@ impl Table {
         }
 
         // Version 3 knows neither seats nor predecessors.
-        let connected = self.rivals(name, new.node).into_values();
-        let staying = connected.filter(|it| !it.yields_to(&new, takes_over));
-        let version_3_rivals: Vec<_> = staying.collect();
-        for ((name, key), rival) in rivals {
-            if rival.yields_to(&new, takes_over) {
-                self.depart(&name, key, None, delta);
+        let connected = self.overlapping(name, new.node).into_values();
+        let staying = connected.filter(|it| !it.is_replaced_by(&new, takes_over));
+        let version_3_rows: Vec<_> = staying.collect();
+        for ((name, key), other) in overlapping {
+            if other.is_replaced_by(&new, takes_over) {
+                self.disconnect(&name, key, None, delta);
             }
         }
         for (name, row) in awaited.iter().filter(|(_, it)| is_displaced(it)) {
@@ -70,7 +70,7 @@ impl Table {
         if let Some(Predecessor { row, .. }) = predecessor {
             self.remove_row(name, row.key(), delta);
             self.stop_awaiting(name, row.key(), delta);
-            self.disinherit(name, row.key(), delta);
+            self.release_successors(name, row.key(), delta);
         }
 
         new.rank = match predecessor {
@@ -78,26 +78,28 @@ impl Table {
             _ => self.next_rank(name, &new, request.as_ref(), predecessor),
         };
         let is_hashed = matches!(new.placement.policy, Policy::Sender | Policy::Recipient);
-        self.vacancies.retain_lapsed(name, |it| {
+        self.vacancies.retain_expired(name, |it| {
             let has_lost_slot = is_hashed && it.row.rank.slot == new.rank.slot;
             is_other(&it.row) && !is_displaced(&it.row) && !has_lost_slot
         });
         new.seat = request.map(|request| {
             let former = predecessor.and_then(|it| Some((it.row.key(), it.row.seat?)));
             Seat {
-                resumptions: former.map_or(0, |(key, seat)| {
-                    seat.resumptions.saturating_add(u32::from(key != new.key()))
+                resumptions: former.map_or(0, |(key, record)| {
+                    record
+                        .resumptions
+                        .saturating_add(u32::from(key != new.key()))
                 }),
                 heir_to: match request.succession {
                     Succession::HeirTo(key) if former.is_none() => {
                         let silent = self.rows_until(name, key).iter();
-                        let unclaimed =
-                            silent.filter(|it| self.heirs(name, it.key()).next().is_none());
+                        let unclaimed = silent
+                            .filter(|it| self.pending_successors(name, it.key()).next().is_none());
                         oldest_open(unclaimed, &new, &request).map(|it| it.key())
                     }
                     _ => None,
                 },
-                has_inherited_rank: differs_from_version_3(&new, &version_3_rivals),
+                has_inherited_rank: differs_from_version_3(&new, &version_3_rows),
                 ..Seat::new(
                     former.map_or_else(|| self.free_id(name, new.key()), |(_, it)| it.instance),
                     request.source,
@@ -123,16 +125,21 @@ impl Table {
         row.placement.is_draining |= new.placement.is_draining;
         if let Some(request) = request {
             let first = Seat::new(InstanceId(new.key()), request.source, request.token);
-            let seat = row.seat.get_or_insert(first);
-            seat.heir_to
+            let record = row.seat.get_or_insert(first);
+            record
+                .heir_to
                 .take_if(|_| !matches!(request.succession, Succession::HeirTo(_)));
         }
         if row != before {
             self.set_row(name, row, delta);
             return true;
         }
-        let (rank, seat) = (row.rank, row.seat);
-        row == Row { rank, seat, ..new }
+        let (rank, record) = (row.rank, row.seat);
+        row == Row {
+            rank,
+            seat: record,
+            ..new
+        }
     }
 
     fn predecessor(&self, name: &Name, new: &Row, request: &SeatRequest) -> Option<Predecessor> {
@@ -141,7 +148,9 @@ impl Table {
         let own = find(new.key());
         if let Succession::Resumes(key) = request.succession {
             return own.or_else(|| find(key)).filter(|it| {
-                it.row.seat.is_some_and(|seat| seat.token == request.token)
+                it.row
+                    .seat
+                    .is_some_and(|record| record.token == request.token)
                     && !it.row.placement.is_draining
                     && !self.has_lost_role(name, &it.row)
             });
@@ -178,10 +187,10 @@ impl Table {
 
     /// Whether `row` lapsed as the active instance under `standby`, and another has taken its place.
     fn has_lost_role(&self, name: &Name, row: &Row) -> bool {
-        let mut lapsed = self.vacancies.lapsed(name).iter();
-        lapsed.any(|it| it.row.key() == row.key() && it.was_active)
-            && !(self.rivals(name, row.node).is_empty()
-                && self.awaited_rivals(name, row.node).is_empty())
+        let mut expired = self.vacancies.expired(name).iter();
+        expired.any(|it| it.row.key() == row.key() && it.was_active)
+            && !(self.overlapping(name, row.node).is_empty()
+                && self.awaited_overlapping(name, row.node).is_empty())
     }
 
     /// The rank of a new instance. It prefers the slot that it had, then that of the latest instance to leave from its
@@ -193,16 +202,16 @@ impl Table {
         request: Option<&SeatRequest>,
         predecessor: Option<Predecessor>,
     ) -> Rank {
-        let awaited = self.awaited_rivals(name, new.node).into_iter();
-        let others = self.rivals(name, new.node).into_values();
+        let awaited = self.awaited_overlapping(name, new.node).into_iter();
+        let others = self.overlapping(name, new.node).into_values();
         let ranks: Vec<_> = others
             .chain(awaited.map(|(_, row)| row))
             .map(|it| it.rank)
             .collect();
         let rank = Rank::after(&ranks, new.placement.policy);
         let Some(request) = request else { return rank };
-        let lapsed = self.vacancies.lapsed(name).iter().map(|it| it.row);
-        let free = lapsed.filter(|row| {
+        let expired = self.vacancies.expired(name).iter().map(|it| it.row);
+        let free = expired.filter(|row| {
             row.placement.policy == new.placement.policy
                 && ranks.iter().all(|it| it.slot != row.rank.slot)
         });
@@ -219,12 +228,12 @@ impl Table {
         }
     }
 
-    /// Removes a row. Its heir takes its place; otherwise it is awaited, if it has a `vacancy` and can return.
-    pub(super) fn depart(
+    /// Removes a row. Its heir takes its place; otherwise it is awaited, if it has a `hold` and can return.
+    pub(super) fn disconnect(
         &mut self,
         name: &Name,
         key: ConnectionKey,
-        vacancy: Option<Vacancy>,
+        hold: Option<Vacancy>,
         delta: &mut Delta,
     ) {
         let Some(mut row) = self.row(name, key) else {
@@ -232,83 +241,93 @@ impl Table {
         };
         let incarnation = self.registration(name, &row).incarnation;
         self.remove_row(name, key, delta);
-        let Some(mut seat) = row.seat else { return };
-        let heir = self.heirs(name, key).min_by_key(|it| it.rank.order);
-        if let Some(heir) = heir.filter(|_| !row.placement.is_draining) {
-            self.remove_row(name, heir.key(), delta);
-            let seat = heir.seat.map(|own| Seat {
-                instance: seat.instance,
-                resumptions: seat.resumptions.saturating_add(1),
+        let Some(mut record) = row.seat else { return };
+        let successor = self
+            .pending_successors(name, key)
+            .min_by_key(|it| it.rank.order);
+        if let Some(successor) = successor.filter(|_| !row.placement.is_draining) {
+            self.remove_row(name, successor.key(), delta);
+            let record = successor.seat.map(|own| Seat {
+                instance: record.instance,
+                resumptions: record.resumptions.saturating_add(1),
                 heir_to: None,
                 has_inherited_rank: true,
                 ..own
             });
             let rank = row.rank;
-            self.insert_row(name, Row { rank, seat, ..heir }, delta);
-            return self.disinherit(name, key, delta);
+            self.insert_row(
+                name,
+                Row {
+                    rank,
+                    seat: record,
+                    ..successor
+                },
+                delta,
+            );
+            return self.release_successors(name, key, delta);
         }
-        self.disinherit(name, key, delta);
-        if seat.heir_to.is_some() {
+        self.release_successors(name, key, delta);
+        if record.heir_to.is_some() {
             // It never had a role or a share.
             return;
         }
-        let vacancy = vacancy.filter(|_| !row.placement.is_draining);
-        seat.token = seat
+        let hold = hold.filter(|_| !row.placement.is_draining);
+        record.token = record
             .token
-            .filter(|_| vacancy.is_some_and(|it| it.keeps_token));
-        row.seat = Some(seat);
-        match vacancy.filter(|_| seat.token.is_some() || row.placement.policy != Policy::Local) {
-            Some(vacancy) => {
-                row.hold_ms = vacancy.hold_ms;
+            .filter(|_| hold.is_some_and(|it| it.keeps_token));
+        row.seat = Some(record);
+        match hold.filter(|_| record.token.is_some() || row.placement.policy != Policy::Local) {
+            Some(hold) => {
+                row.hold_ms = hold.hold_ms;
                 if let Some(Change::Removed(removed)) = last_removal(delta) {
                     removed.role = InstanceRole::Awaited;
                 }
                 let awaited = Awaited { row, incarnation };
                 self.vacancies.add_awaited(name.clone(), awaited);
             }
-            None => self.remember(name, row, false),
+            None => self.record_expired(name, row, false),
         }
     }
 
-    pub(super) fn lapse(&mut self, lapse: &Lapse, delta: &mut Delta) {
-        let Lapse { name, key, .. } = lapse;
+    pub(super) fn end_hold(&mut self, expiry: &Lapse, delta: &mut Delta) {
+        let Lapse { name, key, .. } = expiry;
         if let Some(mut row) = self.stop_awaiting(name, *key, delta) {
-            if let Some(seat) = row.seat.as_mut().filter(|_| lapse.is_final) {
-                seat.token = None;
+            if let Some(record) = row.seat.as_mut().filter(|_| expiry.is_final) {
+                record.token = None;
             }
             let was_active = row.placement.policy == Policy::Standby
                 && self.role(name, &row) == InstanceRole::Active;
-            self.remember(name, row, was_active);
-        } else if lapse.is_final {
+            self.record_expired(name, row, was_active);
+        } else if expiry.is_final {
             self.vacancies
-                .retain_lapsed(name, |it| it.row.key() != *key);
+                .retain_expired(name, |it| it.row.key() != *key);
         }
     }
 
     /// Forgets all seats, because a member that cannot read them has joined.
-    pub(super) fn remove_seats(&mut self, delta: &mut Delta) {
-        let vacancies = std::mem::take(&mut self.vacancies);
-        for (name, awaited) in vacancies.all_awaited() {
+    pub(super) fn remove_records(&mut self, delta: &mut Delta) {
+        let absent = std::mem::take(&mut self.vacancies);
+        for (name, awaited) in absent.all_awaited() {
             delta
                 .changes
                 .push(Change::Awaited(self.awaited_row(name, awaited)));
         }
         let rows = self.names().flat_map(|(name, rows)| {
-            let seated = rows.iter().filter(|it| it.seat.is_some());
-            seated.map(|row| (name.clone(), *row))
+            let with_record = rows.iter().filter(|it| it.seat.is_some());
+            with_record.map(|row| (name.clone(), *row))
         });
         for (name, row) in rows.collect::<Vec<_>>() {
             self.set_row(&name, Row { seat: None, ..row }, delta);
         }
     }
 
-    fn remember(&mut self, name: &Name, row: Row, was_active: bool) {
-        let lapsed = Lapsed {
+    fn record_expired(&mut self, name: &Name, row: Row, was_active: bool) {
+        let expired = Expired {
             row,
             hour: self.away.hour(),
             was_active,
         };
-        self.vacancies.add_lapsed(name.clone(), lapsed);
+        self.vacancies.add_expired(name.clone(), expired);
     }
 
     fn stop_awaiting(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) -> Option<Row> {
@@ -318,14 +337,14 @@ impl Table {
         Some(awaited.row)
     }
 
-    fn heirs(&self, name: &Name, key: ConnectionKey) -> impl Iterator<Item = Row> {
+    fn pending_successors(&self, name: &Name, key: ConnectionKey) -> impl Iterator<Item = Row> {
         let rows = self.holders(name).iter().copied();
         rows.filter(move |row| row.seat.is_some_and(|it| it.heir_to == Some(key)))
     }
 
     /// Makes the remaining heirs of `key` instances of their own.
-    fn disinherit(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) {
-        for mut row in self.heirs(name, key).collect::<Vec<_>>() {
+    fn release_successors(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) {
+        for mut row in self.pending_successors(name, key).collect::<Vec<_>>() {
             row.seat.iter_mut().for_each(|it| it.heir_to = None);
             self.set_row(name, row, delta);
         }
@@ -335,10 +354,10 @@ impl Table {
     fn known(&self, name: &Name) -> impl Iterator<Item = Predecessor> {
         let awaited = self.vacancies.awaited(name).iter().map(|it| &it.row);
         let ranked = self.holders(name).iter().chain(awaited);
-        let lapsed = self.vacancies.lapsed(name).iter();
+        let expired = self.vacancies.expired(name).iter();
         ranked
             .map(|row| (*row, true))
-            .chain(lapsed.map(|it| (it.row, false)))
+            .chain(expired.map(|it| (it.row, false)))
             .map(|(row, has_rank)| Predecessor { row, has_rank })
     }
 
@@ -381,15 +400,15 @@ fn last_removal(delta: &mut Delta) -> Option<&mut Change> {
     changes.rfind(|it| matches!(it, Change::Removed(_)))
 }
 
-/// Whether a node of cluster version 3, which has `rivals`, would route differently after registering `new`.
-fn differs_from_version_3(new: &Row, rivals: &[Row]) -> bool {
-    let ranks: Vec<_> = rivals.iter().map(|it| it.rank).collect();
+/// Whether a node of cluster version 3, which has `overlapping`, would route differently after registering `new`.
+fn differs_from_version_3(new: &Row, overlapping: &[Row]) -> bool {
+    let ranks: Vec<_> = overlapping.iter().map(|it| it.rank).collect();
     match new.placement.policy {
         Policy::Local => false,
         Policy::Standby => ranks.iter().any(|it| it.order >= new.rank.order),
         policy @ (Policy::Sender | Policy::Recipient) => {
             Rank::after(&ranks, policy).slot != new.rank.slot
-                || rivals
+                || overlapping
                     .iter()
                     .any(|it| it.seat.is_some_and(|it| it.has_inherited_rank))
         }

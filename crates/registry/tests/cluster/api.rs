@@ -15,7 +15,10 @@ use crate::fixture::{Node, PeerServer, Plan, serve};
 
 /// Serves the API of `node`, and connects to it.
 pub(crate) async fn api(node: &Node) -> (Channel, PeerServer) {
-    let address: SocketAddr = Plan::new(1).await.founders[0].address.parse().unwrap();
+    let address: SocketAddr = Plan::new(1).await.initial_members[0]
+        .address
+        .parse()
+        .unwrap();
     let mut routes = RoutesBuilder::default();
     node.registry.api_services(prepare).add_to(&mut routes);
     let server = serve(address, routes.routes()).await;
@@ -32,7 +35,7 @@ fn prepare(domain: &str) -> Result<DomainKey, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_a1_any_node_answers_for_the_cluster() {
+async fn contract_a1_any_node_responds_for_the_cluster() {
     let plan = Plan::new(3).await;
     let nodes = plan.start_all().await;
     let (channel, server) = api(&nodes[2]).await;
@@ -43,18 +46,18 @@ async fn contract_a1_any_node_answers_for_the_cluster() {
         domain: "B.Example".to_owned(),
         linearizable,
     };
-    let answer = registry.lookup(lookup(true)).await.unwrap().into_inner();
-    assert_eq!(answer.components.len(), 1);
-    let component = &answer.components[0];
+    let response = registry.lookup(lookup(true)).await.unwrap().into_inner();
+    assert_eq!(response.components.len(), 1);
+    let component = &response.components[0];
     assert_eq!(component.domain, "b.example");
     assert_eq!(component.node, "n1");
     assert_eq!(component.node_id, nodes[0].id().0);
     assert_eq!(component.incarnation, nodes[0].incarnation.0);
     assert_eq!(component.connection, 5);
-    assert!(answer.revision > component.incarnation);
+    assert!(response.revision > component.incarnation);
 
     let list = registry.list(ListRequest::default()).await.unwrap();
-    assert_eq!(list.into_inner().components, answer.components);
+    assert_eq!(list.into_inner().components, response.components);
     let nonsense = LookupRequest {
         domain: "a..b".to_owned(),
         linearizable: false,
@@ -85,14 +88,14 @@ async fn contract_a1_any_node_answers_for_the_cluster() {
     assert_eq!(status.cluster, "test");
     assert_eq!(status.answered_by, "n3");
     let leader = Node::leader_of(&nodes).await;
-    assert_eq!(status.leader, plan.founders[leader].name);
-    for (index, (of_node, node)) in status.nodes.iter().zip(&nodes).enumerate() {
-        assert_eq!(of_node.node, plan.founders[index].name);
-        assert_eq!(of_node.address, plan.founders[index].address);
-        assert_eq!(of_node.id, node.id().0);
-        assert_eq!(of_node.incarnation, node.incarnation.0);
-        assert!(of_node.alive && of_node.applied > 0);
-        let leads = of_node.role() == node::Role::Leader;
+    assert_eq!(status.leader, plan.initial_members[leader].name);
+    for (index, (reported, node)) in status.nodes.iter().zip(&nodes).enumerate() {
+        assert_eq!(reported.node, plan.initial_members[index].name);
+        assert_eq!(reported.address, plan.initial_members[index].address);
+        assert_eq!(reported.id, node.id().0);
+        assert_eq!(reported.incarnation, node.incarnation.0);
+        assert!(reported.alive && reported.applied > 0);
+        let leads = reported.role() == node::Role::Leader;
         assert_eq!(leads, index == leader);
     }
     drop(cluster);

@@ -21,13 +21,13 @@ use tonic::service::{Routes, RoutesBuilder};
 use tonic::transport::Server;
 
 /// Longest wait for anything in a test.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for connections to close.
-const CLOSING: Duration = Duration::from_secs(3);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The nodes of a cluster to be: their names, addresses and data directories.
 pub(crate) struct Plan {
-    pub(crate) founders: Vec<Founder>,
+    pub(crate) initial_members: Vec<Founder>,
     pub(crate) timings: Timings,
     dir: TempDir,
 }
@@ -48,15 +48,15 @@ pub(crate) struct PeerServer {
 impl Plan {
     /// Founders `n1`, `n2`, … on free ports.
     pub(crate) async fn new(count: usize) -> Self {
-        let mut founders = Vec::new();
+        let mut initial_members = Vec::new();
         for number in 1..=count {
-            founders.push(Founder {
+            initial_members.push(Founder {
                 name: format!("n{number}"),
                 address: free_address().await.to_string(),
             });
         }
         Self {
-            founders,
+            initial_members,
             timings: Timings {
                 lease: Duration::from_millis(4000),
                 heartbeat: Duration::from_millis(100),
@@ -71,11 +71,11 @@ impl Plan {
     pub(crate) fn config(&self, index: usize) -> Config {
         Config {
             cluster: "test".to_owned(),
-            node: self.founders[index].name.clone(),
-            advertise: self.founders[index].address.clone(),
+            node: self.initial_members[index].name.clone(),
+            advertise: self.initial_members[index].address.clone(),
             hosts: [DomainKey::prepared("example")].into(),
             secret: Default::default(),
-            members: self.founders.clone(),
+            members: self.initial_members.clone(),
             seeds: None,
             voters: DEFAULT_VOTERS,
             data_dir: self.data_dir(index),
@@ -86,7 +86,7 @@ impl Plan {
     }
 
     pub(crate) fn data_dir(&self, index: usize) -> PathBuf {
-        self.dir.path().join(&self.founders[index].name)
+        self.dir.path().join(&self.initial_members[index].name)
     }
 
     pub(crate) async fn start(&self, index: usize) -> Node {
@@ -94,7 +94,7 @@ impl Plan {
     }
 
     pub(crate) async fn start_all(&self) -> Vec<Node> {
-        let all = (0..self.founders.len()).map(|index| self.start(index));
+        let all = (0..self.initial_members.len()).map(|index| self.start(index));
         futures::future::join_all(all).await
     }
 }
@@ -111,7 +111,7 @@ pub(crate) async fn start_at(address: &str, config: Config) -> Result<Node, Join
     let mut routes = RoutesBuilder::default();
     services.add_to(&mut routes);
     let server = serve(address, routes.routes()).await;
-    let joined = timeout(PATIENCE, registry.join())
+    let joined = timeout(TIMEOUT, registry.join())
         .await
         .expect("join in time");
     match joined {
@@ -148,7 +148,7 @@ impl PeerServer {
     /// while it connects leaves such a connection behind until its next request, and the server would wait for that.
     pub(crate) async fn stop(self) {
         self.stop.cancel();
-        if let Ok(ended) = timeout(CLOSING, self.task).await {
+        if let Ok(ended) = timeout(CLOSE_TIMEOUT, self.task).await {
             ended.unwrap();
         }
     }
@@ -230,7 +230,7 @@ pub(crate) async fn failure(config: Config) -> String {
         let registry = registry.clone();
         async move { registry.join().await }
     });
-    let reason = timeout(PATIENCE, registry.failed()).await;
+    let reason = timeout(TIMEOUT, registry.failed()).await;
     joining.abort();
     registry.shutdown().await;
     server.stop().await;
@@ -270,7 +270,7 @@ pub(crate) async fn eventually<F: Future<Output = bool>>(
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, wait)
+    timeout(TIMEOUT, wait)
         .await
         .unwrap_or_else(|_| panic!("never happened: {what}"));
 }

@@ -181,7 +181,7 @@ async fn contract_r6_without_quorum_registrations_are_refused_and_local_routes_s
 
 /// More than one log entry holds: what cannot be undone yet must not be in the way of who asks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_r6_many_that_went_without_quorum_hold_nobody_up() {
+async fn contract_r6_many_unregistrations_without_quorum_block_no_registration() {
     const GONE: u64 = 1500;
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
@@ -262,7 +262,7 @@ async fn a_cluster_killed_as_a_whole_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_lost_its_data_comes_back_as_another_identity() {
+async fn an_initial_member_that_lost_its_data_rejoins_with_a_new_id() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
     // The first founder: without its data it must not form a second cluster.
@@ -301,7 +301,7 @@ async fn a_founder_that_lost_its_data_comes_back_as_another_identity() {
 async fn a_node_that_comes_late_gets_the_table_as_a_snapshot() {
     let mut plan = Plan::new(2).await;
     plan.timings.snapshot_entries = 20;
-    let late = plan.founders.pop().unwrap();
+    let late = plan.initial_members.pop().unwrap();
     // The late one stays a learner: as a voter it could not be killed.
     let alone = Config {
         voters: 1,
@@ -340,8 +340,8 @@ async fn a_node_that_moved_makes_its_new_address_known() {
     let mut nodes = plan.start_all().await;
     let mover = (Node::leader_of(&nodes).await + 1) % 3;
     nodes.remove(mover).kill().await;
-    let address = Plan::new(1).await.founders[0].address.clone();
-    plan.founders[mover].address.clone_from(&address);
+    let address = Plan::new(1).await.initial_members[0].address.clone();
+    plan.initial_members[mover].address.clone_from(&address);
     let moved = plan.start(mover).await;
     nodes[0].register("a.example", 1).await;
     eventually("the log reaches the new address", async || {
@@ -355,16 +355,16 @@ async fn a_node_that_moved_makes_its_new_address_known() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_says_it_is_where_another_one_answers_is_refused() {
+async fn a_node_that_advertises_another_nodes_address_is_refused() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
     let mover = (Node::leader_of(&nodes).await + 1) % 3;
     nodes.remove(mover).kill().await;
-    let stranger = Plan::new(1).await;
-    let other = stranger.start(0).await;
+    let other_plan = Plan::new(1).await;
+    let other = other_plan.start(0).await;
     let own = plan.config(mover);
     let wrong = Config {
-        advertise: stranger.founders[0].address.clone(),
+        advertise: other_plan.initial_members[0].address.clone(),
         ..own.clone()
     };
     // It listens where it did: what it says of itself is wrong.
@@ -383,7 +383,7 @@ async fn a_node_that_says_it_is_where_another_one_answers_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founders_that_disagree_say_so() {
+async fn initial_members_report_conflicting_configurations() {
     let plan = Plan::new(2).await;
     let first = plan.config(0);
     let mut second = plan.config(1);
@@ -393,7 +393,7 @@ async fn founders_that_disagree_say_so() {
         refused(first.clone(), second).await,
         format!(
             "{} has another list of cluster.members: n1={}, n2=127.0.0.1:1; here: n1={1}, n2={0}",
-            plan.founders[1].address, plan.founders[0].address,
+            plan.initial_members[1].address, plan.initial_members[0].address,
         )
     );
     let plan = Plan::new(2).await;
@@ -405,7 +405,7 @@ async fn founders_that_disagree_say_so() {
         refused(plan.config(0), other_cluster).await,
         format!(
             "{} belongs to cluster \"other\", not \"test\"",
-            plan.founders[1].address
+            plan.initial_members[1].address
         )
     );
 }

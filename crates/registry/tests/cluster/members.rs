@@ -18,22 +18,22 @@ use tonic::{Code, Status, Streaming};
 use crate::api::api;
 use crate::fixture::{Node, Plan, eventually, failure, registration, start};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The configuration of node `index`: the first `founders` form the cluster, the others know the
+/// The configuration of node `index`: the first `initial_members` form the cluster, the others know the
 /// first one alone.
-fn config(plan: &Plan, founders: usize, index: usize) -> Config {
+fn config(plan: &Plan, initial_members: usize, index: usize) -> Config {
     let mut config = plan.config(index);
-    config.members.truncate(founders);
-    if index >= founders {
+    config.members.truncate(initial_members);
+    if index >= initial_members {
         config.members.clear();
-        config.seeds = Some(vec![plan.founders[0].address.clone()]);
+        config.seeds = Some(vec![plan.initial_members[0].address.clone()]);
     }
     config
 }
 
-async fn start_one(plan: &Plan, founders: usize, index: usize) -> Node {
-    start(config(plan, founders, index)).await.unwrap()
+async fn start_one(plan: &Plan, initial_members: usize, index: usize) -> Node {
+    start(config(plan, initial_members, index)).await.unwrap()
 }
 
 /// The names of the voters as `node` sees them, sorted.
@@ -50,7 +50,7 @@ async fn until_voters(node: &Node, expected: &[&str]) {
 
 /// Also one that was elected a moment before, as in a rolling restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_goes_has_another_voter_lead_at_once() {
+async fn a_leaving_leader_transfers_leadership_at_once() {
     for size in [3, 5] {
         let plan = Plan::new(size).await;
         let starting = (0..size).map(|index| {
@@ -81,9 +81,9 @@ async fn a_leader_that_goes_has_another_voter_lead_at_once() {
 
 /// Follows a change to its end.
 async fn finish(
-    answer: Result<tonic::Response<Streaming<ChangeProgress>>, Status>,
+    response: Result<tonic::Response<Streaming<ChangeProgress>>, Status>,
 ) -> Result<String, Status> {
-    let mut steps = answer?.into_inner();
+    let mut steps = response?.into_inner();
     while let Some(step) = steps.message().await? {
         if step.done {
             return Ok(step.message);
@@ -130,19 +130,21 @@ async fn nodes_with_seeds_join_and_vote_while_voters_are_few() {
     // Any node answers; the leader itself may be the one that goes.
     let (channel, api) = api(&fourth).await;
     let mut cluster = ClusterClient::new(channel);
-    let founder = first.id();
+    let initial_member = first.id();
     assert_eq!(remove(&mut cluster, "n1").await.unwrap(), "n1 was removed");
     until_voters(&second, &["n2", "n3", "n4"]).await;
-    let told = timeout(PATIENCE, first.registry.failed()).await.unwrap();
-    assert!(told.contains("was removed from the cluster"), "{told}");
+    let reason = timeout(TIMEOUT, first.registry.failed()).await.unwrap();
+    assert!(reason.contains("was removed from the cluster"), "{reason}");
     first.kill().await;
 
     // Neither again nor by another name of it is it there, and its identity never comes back.
     let again = remove(&mut cluster, "n1").await.unwrap();
     assert_eq!(again, "n1 was removed before");
-    remove(&mut cluster, &founder.to_string()).await.unwrap();
+    remove(&mut cluster, &initial_member.to_string())
+        .await
+        .unwrap();
     let mut returning = config(&plan, 1, 0);
-    returning.seeds = Some(vec![plan.founders[1].address.clone()]);
+    returning.seeds = Some(vec![plan.initial_members[1].address.clone()]);
     returning.members.clear();
     let refusal = start(returning.clone()).await.err().unwrap().to_string();
     assert!(
@@ -151,7 +153,7 @@ async fn nodes_with_seeds_join_and_vote_while_voters_are_few() {
     );
     fs::remove_dir_all(plan.data_dir(0)).unwrap();
     let wiped = start(returning).await.unwrap();
-    assert_ne!(wiped.id(), founder);
+    assert_ne!(wiped.id(), initial_member);
     assert_eq!(voters(&second).await, ["n2", "n3", "n4"]);
     api.stop().await;
     Node::leave_all(vec![wiped, second, third, fourth]).await;
@@ -170,11 +172,11 @@ async fn a_learner_is_told_that_it_was_removed_though_its_leader_is_gone() {
     let (channel, server) = api(&nodes[(leader + 1) % 3]).await;
     let mut cluster = ClusterClient::new(channel);
     remove(&mut cluster, "n4").await.unwrap();
-    let name = &plan.founders[leader].name;
+    let name = &plan.initial_members[leader].name;
     remove(&mut cluster, name).await.unwrap();
     nodes.remove(leader).kill().await;
 
-    let starting = timeout(PATIENCE, start(config(&plan, 3, 3)));
+    let starting = timeout(TIMEOUT, start(config(&plan, 3, 3)));
     let refusal = starting.await.unwrap().err().unwrap().to_string();
     assert!(
         refusal.contains("was removed from the cluster"),
@@ -217,12 +219,12 @@ async fn a_node_that_was_down_votes_for_one_that_has_become_a_voter_meanwhile() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_voter_is_removed_whom_a_majority_needs() {
+async fn a_voter_needed_for_quorum_is_not_removed() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
     let leader = Node::leader_of(&nodes).await;
     let dead = (leader + 1) % 3;
-    let name = |index: usize| plan.founders[index].name.clone();
+    let name = |index: usize| plan.initial_members[index].name.clone();
     let (channel, server) = api(&nodes[leader]).await;
     let mut cluster = ClusterClient::new(channel);
     let unknown = remove(&mut cluster, "n9").await.unwrap_err();
@@ -250,9 +252,9 @@ async fn no_voter_is_removed_whom_a_majority_needs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_adds_promotes_and_drains_a_node() {
     let plan = Plan::new(2).await;
-    let mut founder = config(&plan, 1, 0);
-    founder.voters = 1;
-    let first = start(founder).await.unwrap();
+    let mut initial_member = config(&plan, 1, 0);
+    initial_member.voters = 1;
+    let first = start(initial_member).await.unwrap();
     let (channel, server) = api(&first).await;
     let mut cluster = ClusterClient::new(channel);
     let waiting = Config {
@@ -288,7 +290,7 @@ async fn an_operator_adds_promotes_and_drains_a_node() {
     let mut steps = cluster.drain(drain.clone()).await.unwrap().into_inner();
     let step = steps.message().await.unwrap().unwrap();
     assert_eq!((step.remaining, step.done), (1, false));
-    timeout(PATIENCE, second.registry.drain().until_drained())
+    timeout(TIMEOUT, second.registry.drain().until_drained())
         .await
         .unwrap();
     second
@@ -320,18 +322,18 @@ async fn clusters_pointed_at_each_other_keep_apart() {
 
     let (channel, server) = api(&own).await;
     let mut cluster = ClusterClient::new(channel);
-    let address = &theirs.founders[0].address;
+    let address = &theirs.initial_members[0].address;
     let refusal = add(&mut cluster, "n1", address).await.unwrap_err();
     let id = other.registry.cluster_id().unwrap().to_string();
     assert!(refusal.message().contains(&id), "{refusal}");
 
-    let mut torn = config(&ours, 1, 1);
-    torn.seeds.as_mut().unwrap().push(address.clone());
-    let refusal = start(torn.clone()).await.err().unwrap().to_string();
+    let mut mixed = config(&ours, 1, 1);
+    mixed.seeds.as_mut().unwrap().push(address.clone());
+    let refusal = start(mixed.clone()).await.err().unwrap().to_string();
     assert!(refusal.contains(&id), "{refusal}");
-    torn.cluster = "another".to_owned();
-    torn.data_dir.push("another");
-    let refusal = start(torn).await.err().unwrap().to_string();
+    mixed.cluster = "another".to_owned();
+    mixed.data_dir.push("another");
+    let refusal = start(mixed).await.err().unwrap().to_string();
     assert!(refusal.contains("belongs to cluster \"test\""), "{refusal}");
     server.stop().await;
     Node::leave_all(vec![own, other]).await;
@@ -339,12 +341,12 @@ async fn clusters_pointed_at_each_other_keep_apart() {
 
 /// A name belongs to one node: a second that takes it by mistake is told so.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_in_use_is_refused_in_words() {
+async fn a_node_name_in_use_is_refused_with_a_reason() {
     let plan = Plan::new(2).await;
     let first = start_one(&plan, 1, 0).await;
-    let mut usurper = config(&plan, 1, 1);
-    usurper.node = first.registry.status().await.answered_by;
-    let refusal = start(usurper).await.err().unwrap().to_string();
+    let mut duplicate = config(&plan, 1, 1);
+    duplicate.node = first.registry.status().await.answered_by;
+    let refusal = start(duplicate).await.err().unwrap().to_string();
     let expected = format!("in use by node {}", first.id());
     assert!(refusal.contains(&expected), "{refusal}");
     first.leave().await;
@@ -399,7 +401,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_has_lost_what_it_acknowledged_ends_and_the_others_go_on() {
+async fn a_node_that_lost_acknowledged_entries_fails_and_the_others_continue() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
     let leader = Node::leader_of(&nodes).await;
@@ -432,7 +434,7 @@ async fn a_node_that_has_lost_what_it_acknowledged_ends_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_cluster_has_lost_what_was_committed_ends() {
+async fn a_node_fails_if_its_cluster_lost_committed_entries() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
     nodes[0].register("first.example", 1).await;
@@ -461,7 +463,7 @@ async fn a_node_whose_cluster_has_lost_what_was_committed_ends() {
 
 /// Nothing of a registry goes on behind its end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_operator_waits_for_ends_with_the_node() {
+async fn an_operators_stream_ends_when_the_node_stops() {
     let node = Plan::new(1).await.start(0).await;
     node.register("a.example", 1).await;
     let (channel, server) = api(&node).await;

@@ -12,7 +12,7 @@ use tonic::service::RoutesBuilder;
 
 use crate::fixture::{Node, Plan, eventually, registration, serve};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn claimed(domain: &str, connection: u64, claim: Claim) -> NewRegistration {
     NewRegistration {
@@ -54,7 +54,7 @@ async fn contract_r3_of_claims_on_several_nodes_at_once_exactly_one_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_s8_a_takeover_is_one_entry_and_whoever_lost_is_told() {
+async fn contract_s8_a_takeover_is_one_entry_and_reports_each_loss() {
     let plan = Plan::new(3).await;
     let nodes = plan.start_all().await;
     let name = Name::of_domain(DomainKey::prepared("a.example"));
@@ -65,8 +65,8 @@ async fn contract_s8_a_takeover_is_one_entry_and_whoever_lost_is_told() {
     let taking = claimed("a.example", 5, Claim::TakeOver);
     nodes[2].registry.register(taking).await.unwrap();
     for (node, losses) in nodes.iter().zip(&mut losses) {
-        let first = timeout(PATIENCE, losses.recv()).await.unwrap().unwrap();
-        let second = timeout(PATIENCE, losses.recv()).await.unwrap().unwrap();
+        let first = timeout(TIMEOUT, losses.recv()).await.unwrap().unwrap();
+        let second = timeout(TIMEOUT, losses.recv()).await.unwrap().unwrap();
         for (loss, loser) in [first, second].iter().zip(sorted(&nodes[..2])) {
             assert_eq!((loss.node, loss.registration), (loser, RegistrationId(1)));
             assert_eq!((&loss.name, loss.by), (&name, Some(nodes[2].id())));
@@ -107,7 +107,7 @@ async fn contract_r6_what_is_accepted_without_quorum_is_published_when_there_is_
     first.register(early).await.unwrap();
     assert_eq!(first.unpublished(), 1);
     let (second, third) = tokio::join!(plan.start(1), plan.start(2));
-    timeout(PATIENCE, joined).await.unwrap().unwrap().unwrap();
+    timeout(TIMEOUT, joined).await.unwrap().unwrap().unwrap();
     let me = first.node_id();
     eventually("the early one is published", async || {
         second.holders("early.example") == [me] && first.unpublished() == 0

@@ -121,7 +121,7 @@ impl DataDir {
         let opened = environment.open_log(&log, id.0);
         let opened = opened.map_err(|error| log_error(&log, error))?;
         if let Some(cluster) = opened.cluster().map_err(|error| log_error(&log, error))? {
-            take_first_snapshot(path, cluster)?;
+            activate_first_snapshot(path, cluster)?;
         }
         Ok(Self {
             node: id,
@@ -138,7 +138,7 @@ pub(super) fn first_snapshot(path: &Path, cluster: u64) -> PathBuf {
 }
 
 /// The last step of a recovery, if that is still to be taken.
-pub(super) fn take_first_snapshot(path: &Path, cluster: u64) -> Result<(), OpenError> {
+pub(super) fn activate_first_snapshot(path: &Path, cluster: u64) -> Result<(), OpenError> {
     let (first, snapshot) = (first_snapshot(path, cluster), path.join(SNAPSHOT));
     if !first.exists() {
         return Ok(());
@@ -175,11 +175,11 @@ fn make_identity(
         text,
         "format: {FORMAT}\ncluster: {cluster}\nnode: {node}\nid: {id}\n"
     );
-    let unfinished = file.with_extension("new");
-    let mut new = private_file::create(&unfinished).map_err(failed)?;
+    let temporary = file.with_extension("new");
+    let mut new = private_file::create(&temporary).map_err(failed)?;
     new.write_all(text.as_bytes()).map_err(failed)?;
     new.sync_all().map_err(failed)?;
-    fs::rename(&unfinished, file).map_err(failed)?;
+    fs::rename(&temporary, file).map_err(failed)?;
     private_file::sync_directory(file).map_err(failed)?;
     Ok(NodeId(id))
 }

@@ -22,9 +22,9 @@ pub(crate) trait Environment: fmt::Debug + Send + Sync {
 
 /// The machine that the process runs on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Machine;
+pub(crate) struct OsEnvironment;
 
-impl Environment for Machine {
+impl Environment for OsEnvironment {
     fn random(&self) -> io::Result<u64> {
         getrandom::u64().map_err(io::Error::other)
     }

@@ -8,7 +8,7 @@ use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::{DataDir, Environment, LogDb, LogDbError, Machine, snapshot};
+use super::{DataDir, Environment, LogDb, LogDbError, OsEnvironment, snapshot};
 use crate::pb::peer as pb;
 use crate::raft::{Entry, LogId, Member, Membership, Replica, State, Vote};
 use crate::registry_test::{config, registration};
@@ -25,15 +25,15 @@ const IN_SNAPSHOT: usize = 4;
 
 /// A machine on which each new node is [`NODE`].
 #[derive(Debug)]
-struct Foreseeable;
+struct FixedRandom;
 
-impl Environment for Foreseeable {
+impl Environment for FixedRandom {
     fn random(&self) -> io::Result<u64> {
         Ok(NODE << 16)
     }
 
     fn open_log(&self, path: &Path, node: u64) -> Result<LogDb, LogDbError> {
-        Machine.open_log(path, node)
+        OsEnvironment.open_log(path, node)
     }
 
     fn has_threads(&self) -> bool {
@@ -121,7 +121,7 @@ fn state() -> State {
 }
 
 fn write(path: &Path) {
-    let mut dir = DataDir::open(path, "test", "n1", &Foreseeable).unwrap();
+    let mut dir = DataDir::open(path, "test", "n1", &FixedRandom).unwrap();
     dir.log.save_cluster(1).unwrap();
     dir.log.begin_cluster(CLUSTER, log_id(0)).unwrap();
     dir.log.next_boot().unwrap();
@@ -162,7 +162,7 @@ async fn a_data_directory_is_written_and_read_as_before() {
         assert_eq!(present.get(&key), Some(&value), "{key}");
     }
 
-    let dir = DataDir::open(old.path(), "test", "n1", &Machine).unwrap();
+    let dir = DataDir::open(old.path(), "test", "n1", &OsEnvironment).unwrap();
     assert_eq!(dir.log.entries(..).unwrap(), entries());
     assert_eq!(
         dir.log.read_vote().unwrap(),

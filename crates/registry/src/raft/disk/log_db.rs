@@ -50,9 +50,9 @@ pub(crate) enum LogDbError {
     #[error("the log has a hole: {count} entries from {first} to {last}")]
     Hole { count: u64, first: u64, last: u64 },
     #[error("the log is truncated: the last transaction is {found}, but {expected} was written")]
-    EndLost { found: u64, expected: u64 },
+    Truncated { found: u64, expected: u64 },
     #[error("the file is missing, but {0} exists")]
-    Lost(String),
+    FileMissing(String),
     #[error("{path}: {error}")]
     Mark { path: PathBuf, error: io::Error },
     #[error("the log lacks the record {0:?}")]
@@ -87,7 +87,7 @@ impl LogDb {
         if !path.try_exists()? {
             // A new one would have forgotten whom this node voted for.
             if mark.try_exists()? {
-                return Err(LogDbError::Lost(mark.display().to_string()));
+                return Err(LogDbError::FileMissing(mark.display().to_string()));
             }
             create(path, node)?;
         }
@@ -105,7 +105,7 @@ impl LogDb {
             error,
         })?;
         if self.transaction < expected {
-            return Err(LogDbError::EndLost {
+            return Err(LogDbError::Truncated {
                 found: self.transaction,
                 expected,
             });
@@ -193,16 +193,16 @@ fn builder() -> redb::Builder {
 
 /// Makes the log under another name first: a crash leaves either a whole one or none.
 fn create(path: &Path, node: u64) -> Result<(), LogDbError> {
-    let unfinished = path.with_extension("new");
-    if unfinished.try_exists()? {
-        fs::remove_file(&unfinished)?;
+    let temporary = path.with_extension("new");
+    if temporary.try_exists()? {
+        fs::remove_file(&temporary)?;
     }
     // redb would make it readable by everybody.
-    private_file::create(&unfinished)?;
-    let db = builder().create(&unfinished).map_err(redb::Error::from)?;
+    private_file::create(&temporary)?;
+    let db = builder().create(&temporary).map_err(redb::Error::from)?;
     prepare(&db, node)?;
     drop(db);
-    fs::rename(&unfinished, path)?;
+    fs::rename(&temporary, path)?;
     private_file::sync_directory(path)?;
     Ok(())
 }
@@ -326,7 +326,7 @@ impl LogDb {
     }
 
     /// Leaves the committed index on disk as it is until it changes again.
-    pub(crate) fn forget_dirty(&mut self) {
+    pub(crate) fn clear_dirty(&mut self) {
         self.committed_is_dirty = false;
     }
 
@@ -487,7 +487,7 @@ struct HighWaterMark {
 }
 
 /// The number, big endian, and the CRC-32 of its octets.
-const LENGTH: usize = 8 + 4;
+const MARK_LENGTH: usize = 8 + 4;
 
 impl HighWaterMark {
     /// The mark in the file `path`, and what it says; makes the file, with `number`, if there is none.
@@ -499,7 +499,7 @@ impl HighWaterMark {
         let open = OpenOptions::new().read(true).write(true).open(path);
         match open {
             Ok(file) => {
-                let number = read(&file)?;
+                let number = read_mark(&file)?;
                 Ok((Self { file }, number))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -511,12 +511,12 @@ impl HighWaterMark {
 
     /// Under another name first: a crash leaves either a whole one or none.
     fn create(path: &Path, number: u64) -> io::Result<Self> {
-        let unfinished = path.with_extension("mark-new");
-        let file = private_file::create(&unfinished)?;
+        let temporary = path.with_extension("mark-new");
+        let file = private_file::create(&temporary)?;
         let mark = Self { file };
         mark.raise(number)?;
         mark.file.sync_all()?;
-        std::fs::rename(&unfinished, path)?;
+        std::fs::rename(&temporary, path)?;
         private_file::sync_directory(path)?;
         Ok(mark)
     }
@@ -524,24 +524,24 @@ impl HighWaterMark {
     /// Notes that transaction `number` is on disk.
     fn raise(&self, number: u64) -> io::Result<()> {
         let number = number.to_be_bytes();
-        let mut bytes = [0; LENGTH];
+        let mut bytes = [0; MARK_LENGTH];
         bytes[..8].copy_from_slice(&number);
         bytes[8..].copy_from_slice(&crc32fast::hash(&number).to_be_bytes());
         self.file.write_all_at(&bytes, 0)
     }
 }
 
-fn read(file: &File) -> io::Result<u64> {
+fn read_mark(file: &File) -> io::Result<u64> {
     let damaged = || {
         io::Error::new(
             io::ErrorKind::InvalidData,
             "it contains no transaction number",
         )
     };
-    if file.metadata()?.len() != LENGTH as u64 {
+    if file.metadata()?.len() != MARK_LENGTH as u64 {
         return Err(damaged());
     }
-    let mut bytes = [0; LENGTH];
+    let mut bytes = [0; MARK_LENGTH];
     file.read_exact_at(&mut bytes, 0)?;
     let (number, crc) = bytes.split_first_chunk::<8>().ok_or_else(damaged)?;
     if crc != crc32fast::hash(number).to_be_bytes() {
@@ -555,7 +555,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_survives_and_says_when_it_is_damaged() {
+    fn a_mark_persists_and_detects_damage() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
         let (mark, number) = HighWaterMark::open(&path, 5).unwrap();

@@ -25,7 +25,7 @@ use crate::raft::type_config::{Entry, LogId, StorageError, TypeConfig, Vote};
 /// - A job is answered after its transaction is on disk.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
-    jobs: Jobs,
+    jobs: JobRunner,
     /// The index that Raft has last called committed, for those who must not wait for the disk.
     committed: Arc<AtomicU64>,
     /// Seconds that each append took, with its fsync.
@@ -34,7 +34,7 @@ pub(crate) struct LogStore {
 
 /// Where jobs are done.
 #[derive(Debug, Clone)]
-enum Jobs {
+enum JobRunner {
     /// On the storage thread.
     Thread(mpsc::Sender<Job>),
     /// Where they come up; see [`super::Environment::has_threads`].
@@ -49,10 +49,10 @@ enum Job {
 /// The thread that owns the log has ended.
 #[derive(Debug, thiserror::Error)]
 #[error("the storage thread has ended")]
-struct Ended;
+struct StorageThreadEnded;
 
 /// How long the committed index may lag on disk while nothing else is written.
-const IDLE: Duration = Duration::from_millis(100);
+const FLUSH_DELAY: Duration = Duration::from_millis(100);
 
 impl LogStore {
     /// Starts the storage thread. It ends when it is closed or the last handle is dropped, and
@@ -68,15 +68,15 @@ impl LogStore {
                     let _ = closer.send(());
                 }
             })?;
-        Ok(Self::new(Jobs::Thread(jobs)))
+        Ok(Self::new(JobRunner::Thread(jobs)))
     }
 
     /// A store without a thread: each job is done before the call for it returns.
     pub(crate) fn inline(db: LogDb, lock: File) -> Self {
-        Self::new(Jobs::Inline(Arc::new(Mutex::new(Some((db, lock))))))
+        Self::new(JobRunner::Inline(Arc::new(Mutex::new(Some((db, lock))))))
     }
 
-    fn new(jobs: Jobs) -> Self {
+    fn new(jobs: JobRunner) -> Self {
         Self {
             jobs,
             committed: Arc::default(),
@@ -94,16 +94,16 @@ impl LogStore {
         &self,
         job: impl FnOnce(&mut LogDb) -> Result<T, LogDbError> + Send + 'static,
     ) -> Result<T, AnyError> {
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let job = Job::Run(Box::new(move |db| {
             // Nobody waits any more: the job is done all the same.
-            let _ = answer.send(job(db).map_err(|error| db.with_cause(error)));
+            let _ = sender.send(job(db).map_err(|error| db.with_cause(error)));
         }));
         self.jobs.send(job).map_err(|error| AnyError::new(&error))?;
-        match answered.await {
+        match receiver.await {
             // `new` would put the name of the error's type before its words.
             Ok(result) => result.map_err(AnyError::error),
-            Err(_) => Err(AnyError::new(&Ended)),
+            Err(_) => Err(AnyError::new(&StorageThreadEnded)),
         }
     }
 
@@ -118,17 +118,17 @@ impl LogStore {
 
 // === impl Jobs ===
 
-impl Jobs {
-    fn send(&self, job: Job) -> Result<(), Ended> {
+impl JobRunner {
+    fn send(&self, job: Job) -> Result<(), StorageThreadEnded> {
         match self {
-            Self::Thread(jobs) => jobs.send(job).map_err(|_| Ended),
-            Self::Inline(open) => do_inline(&mut open.lock(), job),
+            Self::Thread(jobs) => jobs.send(job).map_err(|_| StorageThreadEnded),
+            Self::Inline(open) => run_inline(&mut open.lock(), job),
         }
     }
 }
 
-fn do_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), Ended> {
-    let (db, _lock) = open.as_mut().ok_or(Ended)?;
+fn run_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), StorageThreadEnded> {
+    let (db, _lock) = open.as_mut().ok_or(StorageThreadEnded)?;
     match job {
         Job::Run(job) => job(db),
         Job::Close(closer) => {
@@ -144,7 +144,7 @@ fn do_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), Ended> {
 fn run(mut db: LogDb, queue: &mpsc::Receiver<Job>) -> Option<oneshot::Sender<()>> {
     loop {
         let job = if db.committed_is_dirty() {
-            queue.recv_timeout(IDLE)
+            queue.recv_timeout(FLUSH_DELAY)
         } else {
             queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
         };
@@ -172,7 +172,7 @@ fn flush(db: &mut LogDb) {
             %error,
             "Cannot write the committed index"
         );
-        db.forget_dirty();
+        db.clear_dirty();
     }
 }
 
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_failure_names_what_was_wrong_with_the_disk() {
+    async fn every_failure_reports_the_original_disk_error() {
         let disk = FullDisk::default();
         let is_full = Arc::clone(&disk.is_full);
         let lock = tempfile::tempfile().unwrap();

@@ -15,7 +15,7 @@ mod store_test;
 
 pub use self::data_dir::OpenError;
 pub(crate) use self::data_dir::{DataDir, corrupted, snapshot_error};
-pub(crate) use self::environment::{Environment, Machine, run_blocking};
+pub(crate) use self::environment::{Environment, OsEnvironment, run_blocking};
 #[cfg(test)]
 pub(crate) use self::log_db::{LogDb, LogDbError};
 pub(crate) use self::log_store::LogStore;

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-const DIRECTORY: u32 = 0o700;
-const FILE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
 
 /// Opens a file for writing, or makes it. What is in it stays.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
@@ -21,7 +21,7 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 
 fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.write(true).create(true).mode(FILE);
+    options.write(true).create(true).mode(FILE_MODE);
     options
 }
 
@@ -31,24 +31,24 @@ pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
-    match fs::DirBuilder::new().mode(DIRECTORY).create(path) {
+    match fs::DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => return made,
     }
     // A link to a directory will do as well.
-    tighten(path, DIRECTORY)?;
+    restrict_permissions(path, DIRECTORY_MODE)?;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_file() {
-            tighten(&entry.path(), FILE)?;
+            restrict_permissions(&entry.path(), FILE_MODE)?;
         }
     }
     Ok(())
 }
 
-fn tighten(path: &Path, most: u32) -> io::Result<()> {
+fn restrict_permissions(path: &Path, mask: u32) -> io::Result<()> {
     let present = fs::metadata(path)?.permissions().mode() & 0o7777;
-    let wanted = present & most;
+    let wanted = present & mask;
     if wanted == present {
         return Ok(());
     }
@@ -62,7 +62,7 @@ fn tighten(path: &Path, most: u32) -> io::Result<()> {
             );
             Ok(())
         }
-        tightened => tightened,
+        result => result,
     }
 }
 
@@ -83,21 +83,21 @@ mod tests {
     }
 
     #[test]
-    fn what_others_could_read_they_can_read_no_longer() {
+    fn existing_permissions_are_restricted_to_the_owner() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("a/b");
         make_directory(&data).unwrap();
-        assert_eq!(mode(&data), DIRECTORY);
+        assert_eq!(mode(&data), DIRECTORY_MODE);
         let new = data.join("new");
         create(&new).unwrap();
-        assert_eq!(mode(&new), FILE);
+        assert_eq!(mode(&new), FILE_MODE);
 
         let old = data.join("old");
         fs::write(&old, "kept").unwrap();
         fs::set_permissions(&old, Permissions::from_mode(0o664)).unwrap();
         fs::set_permissions(&data, Permissions::from_mode(0o755)).unwrap();
         make_directory(&data).unwrap();
-        assert_eq!((mode(&data), mode(&old)), (DIRECTORY, FILE));
+        assert_eq!((mode(&data), mode(&old)), (DIRECTORY_MODE, FILE_MODE));
         open(&old).unwrap();
         assert_eq!(fs::read_to_string(&old).unwrap(), "kept");
     }

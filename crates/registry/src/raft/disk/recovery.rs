@@ -6,10 +6,10 @@ use std::{fs, io};
 use openraft::CommittedLeaderId;
 
 use super::data_dir::{
-    DataDir, IDENTITY, LOG, OpenError, SNAPSHOT, corrupted, first_snapshot, io_error, log_error,
-    snapshot_error, take_first_snapshot,
+    DataDir, IDENTITY, LOG, OpenError, SNAPSHOT, activate_first_snapshot, corrupted,
+    first_snapshot, io_error, log_error, snapshot_error,
 };
-use super::environment::{Environment, Machine};
+use super::environment::{Environment, OsEnvironment};
 use super::log_db::LogDbError;
 use super::snapshot::SnapshotFile;
 use super::{private_file, snapshot};
@@ -39,7 +39,7 @@ impl Survivor {
         if !has_log.map_err(|error| io_error(path, error))? {
             return Ok(None);
         }
-        let dir = DataDir::open(path, cluster, node, &Machine)?;
+        let dir = DataDir::open(path, cluster, node, &OsEnvironment)?;
         let state = replay(path, &dir)?;
         let cluster = dir.log.cluster().map_err(in_log(path))?;
         let cluster = cluster.filter(|_| state.applied.is_some());
@@ -68,15 +68,15 @@ impl Survivor {
         let (cluster, first) = self.prepare(member)?;
         let begun = self.dir.log.begin_cluster(cluster, first);
         begun.map_err(in_log(&self.path))?;
-        take_first_snapshot(&self.path, cluster)?;
+        activate_first_snapshot(&self.path, cluster)?;
         Ok(cluster)
     }
 
     /// Writes what changes nothing yet.
     fn prepare(&self, member: Member) -> Result<(u64, LogId), OpenError> {
         let failed = |error| io_error(&self.path, error);
-        self.keep_copy().map_err(failed)?;
-        let cluster = Machine.random().map_err(failed)?.max(1);
+        self.back_up().map_err(failed)?;
+        let cluster = OsEnvironment.random().map_err(failed)?.max(1);
         let id = self.id().0;
         let term = self.state.applied.map_or(0, |last| last.leader_id.term) + 1;
         let index = self.state.revision() + REVISION_GAP;
@@ -93,7 +93,7 @@ impl Survivor {
         Ok((cluster, first))
     }
 
-    fn keep_copy(&self) -> io::Result<()> {
+    fn back_up(&self) -> io::Result<()> {
         let copy = self.copy();
         private_file::make_directory(&copy)?;
         let mark = Path::new(LOG).with_extension("mark");
@@ -114,9 +114,9 @@ fn in_log(path: &Path) -> impl Fn(LogDbError) -> OpenError {
 
 fn replay(path: &Path, dir: &DataDir) -> Result<State, OpenError> {
     let replica = Replica::new();
-    let kept = dir.snapshot.load();
-    if let Some((kept, _)) = kept.map_err(|error| snapshot_error(path, error))? {
-        replica.install(kept.table, kept.last_log_id, kept.membership);
+    let stored = dir.snapshot.load();
+    if let Some((stored, _)) = stored.map_err(|error| snapshot_error(path, error))? {
+        replica.install(stored.table, stored.last_log_id, stored.membership);
     }
     let applied = replica.read(|state| state.applied);
     if dir.log.purged() > applied {
@@ -166,19 +166,19 @@ mod tests {
             registry.register(gateway.clone()).await.unwrap();
             registry.shutdown().await;
 
-            let survivor = Survivor::open(&config.data_dir, &config.cluster, &config.node);
-            let mut survivor = survivor.unwrap().unwrap();
+            let recovery = Survivor::open(&config.data_dir, &config.cluster, &config.node);
+            let mut recovery = recovery.unwrap().unwrap();
             let member = Member {
                 name: config.node.clone(),
                 address: config.advertise.clone(),
             };
-            let (new, first) = survivor.prepare(member).unwrap();
-            let mut expected = survivor.cluster;
+            let (new, first) = recovery.prepare(member).unwrap();
+            let mut expected = recovery.cluster;
             if is_decided {
-                survivor.dir.log.begin_cluster(new, first).unwrap();
+                recovery.dir.log.begin_cluster(new, first).unwrap();
                 expected = new;
             }
-            drop(survivor);
+            drop(recovery);
 
             let (registry, _services) = Registry::open(config).await.unwrap();
             registry.join().await.unwrap();

@@ -13,7 +13,7 @@ use crate::raft::codec;
 use crate::raft::codec::Invalid;
 use crate::raft::replica::State;
 use crate::raft::type_config::{LogId, SnapshotMeta, StoredMembership};
-use crate::table::{Absence, Awaited, Away, Lapsed, Name, NodeRow, Row, Table};
+use crate::table::{Absence, Awaited, AwayDomains, Expired, Name, NodeRow, Row, Table};
 use crate::{DomainKey, Incarnation, NodeId, NodeSecret, Rank, RegistrationId, Seat};
 
 /// The table at one log index, as it is sent and as it is kept: a header, then a protobuf message.
@@ -85,7 +85,7 @@ impl SnapshotContent {
         let removed = message.removed.into_iter();
         table.restore_removed(removed.map(|node| (NodeId(node.id), node.name.into())));
         table.away = decode_away(message.away)?;
-        decode_vacancies(message.awaited, message.lapsed, &mut table)?;
+        decode_absent(message.awaited, message.lapsed, &mut table)?;
         Ok(Self {
             cluster: message.cluster_id,
             id: message.id,
@@ -125,8 +125,8 @@ pub(crate) fn encode(cluster: u64, state: &State) -> (SnapshotMeta, Bytes) {
         lapsed: state
             .table
             .vacancies
-            .all_lapsed()
-            .map(encode_lapsed)
+            .all_expired()
+            .map(encode_expired)
             .collect(),
     };
     append(&head, &mut bytes);
@@ -186,17 +186,17 @@ fn encode_awaited((name, awaited): (&Name, &Awaited)) -> pb::AwaitedRow {
     }
 }
 
-fn encode_lapsed((name, lapsed): (&Name, &Lapsed)) -> pb::LapsedRow {
+fn encode_expired((name, expired): (&Name, &Expired)) -> pb::LapsedRow {
     pb::LapsedRow {
-        row: Some(row_message(name, &lapsed.row)),
-        hour: lapsed.hour,
-        was_active: lapsed.was_active,
+        row: Some(row_message(name, &expired.row)),
+        hour: expired.hour,
+        was_active: expired.was_active,
     }
 }
 
-fn decode_vacancies(
+fn decode_absent(
     awaited: Vec<pb::AwaitedRow>,
-    lapsed: Vec<pb::LapsedRow>,
+    expired: Vec<pb::LapsedRow>,
     table: &mut Table,
 ) -> Result<(), Invalid> {
     let decode = |row: Option<_>| decode_row(row.ok_or(Invalid::Missing("a row"))?);
@@ -206,14 +206,14 @@ fn decode_vacancies(
             .vacancies
             .add_awaited(name, Awaited { row, incarnation });
     }
-    for message in lapsed {
+    for message in expired {
         let (name, row) = decode(message.row)?;
-        let lapsed = Lapsed {
+        let expired = Expired {
             row,
             hour: message.hour,
             was_active: message.was_active,
         };
-        table.vacancies.add_lapsed(name, lapsed);
+        table.vacancies.add_expired(name, expired);
     }
     Ok(())
 }
@@ -254,7 +254,7 @@ fn encode_removed(table: &Table) -> Vec<pb::RemovedNode> {
     removed.collect()
 }
 
-fn encode_away(away: &Away) -> pb::Away {
+fn encode_away(away: &AwayDomains) -> pb::Away {
     let names = away.iter().map(|(domain, absence)| pb::AwayName {
         domain: domain.to_string(),
         hold_ms: absence.hold_ms,
@@ -267,7 +267,7 @@ fn encode_away(away: &Away) -> pb::Away {
     }
 }
 
-fn decode_away(away: Option<pb::Away>) -> Result<Away, Invalid> {
+fn decode_away(away: Option<pb::Away>) -> Result<AwayDomains, Invalid> {
     let pb::Away {
         hour,
         names,
@@ -282,7 +282,7 @@ fn decode_away(away: Option<pb::Away>) -> Result<Away, Invalid> {
     });
     let names = names.collect::<Result<_, Invalid>>()?;
     let displaced = displaced.map(|domain| codec::domain(&domain)).transpose()?;
-    Ok(Away::restore(hour, names, displaced))
+    Ok(AwayDomains::restore(hour, names, displaced))
 }
 
 fn decode_row(row: pb::SnapshotRow) -> Result<(Name, Row), Invalid> {
@@ -309,7 +309,7 @@ fn decode_row(row: pb::SnapshotRow) -> Result<(Name, Row), Invalid> {
 pub(crate) struct SnapshotFile {
     path: Arc<Path>,
     /// Last log id of the snapshot kept; locked while one is written.
-    kept: Arc<Mutex<Option<LogId>>>,
+    stored: Arc<Mutex<Option<LogId>>>,
 }
 
 // === impl SnapshotFile ===
@@ -318,7 +318,7 @@ impl SnapshotFile {
     pub(crate) fn new(path: PathBuf) -> Self {
         Self {
             path: path.into(),
-            kept: Arc::default(),
+            stored: Arc::default(),
         }
     }
 
@@ -330,7 +330,7 @@ impl SnapshotFile {
             Err(error) => return Err(error.into()),
         };
         let content = SnapshotContent::decode(&bytes)?;
-        *self.kept.lock() = content.last_log_id;
+        *self.stored.lock() = content.last_log_id;
         Ok(Some((content, bytes)))
     }
 
@@ -338,17 +338,17 @@ impl SnapshotFile {
     /// slowly must not replace one that was received meanwhile, behind which the log is gone.
     /// Durable when it returns. Blocking.
     pub(crate) fn store(&self, last_log_id: Option<LogId>, bytes: &[u8]) -> io::Result<()> {
-        let mut kept = self.kept.lock();
-        if *kept > last_log_id {
+        let mut stored = self.stored.lock();
+        if *stored > last_log_id {
             return Ok(());
         }
-        let unfinished = self.path.with_extension("new");
-        let mut file = private_file::create(&unfinished)?;
+        let temporary = self.path.with_extension("new");
+        let mut file = private_file::create(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(&unfinished, &self.path)?;
+        fs::rename(&temporary, &self.path)?;
         private_file::sync_directory(&self.path)?;
-        *kept = last_log_id;
+        *stored = last_log_id;
         Ok(())
     }
 }

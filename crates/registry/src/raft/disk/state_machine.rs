@@ -60,18 +60,18 @@ impl StateMachine {
         if content.cluster != self.cluster.load(Ordering::Acquire) {
             return Err(SnapshotError::ForeignCluster);
         }
-        self.remember(content.meta(), bytes);
+        self.set_current(content.meta(), bytes);
         self.replica
             .install(content.table, content.last_log_id, content.membership);
         self.replica.announce_applied();
         Ok(())
     }
 
-    fn remember(&self, meta: SnapshotMeta, bytes: Bytes) {
+    fn set_current(&self, meta: SnapshotMeta, bytes: Bytes) {
         let mut current = self.current.lock();
         let newer = current
             .as_ref()
-            .is_some_and(|(kept, _)| kept.last_log_id > meta.last_log_id);
+            .is_some_and(|(stored, _)| stored.last_log_id > meta.last_log_id);
         if !newer {
             *current = Some((meta, bytes));
         }
@@ -92,13 +92,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for entry in entries {
             self.replica.apply_entry(entry);
-            answers.push(());
+            responses.push(());
         }
         self.replica.announce_applied();
-        Ok(answers)
+        Ok(responses)
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
@@ -119,13 +119,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let failed =
             |error: AnyError| StorageIOError::write_snapshot(Some(meta.signature()), error);
         let (file, bytes) = (self.file.clone(), *snapshot);
-        let kept = run_blocking(&*self.environment, move || {
+        let stored = run_blocking(&*self.environment, move || {
             let content = SnapshotContent::decode(&bytes)?;
             file.store(content.last_log_id, &bytes)?;
             Ok::<_, SnapshotError>((content, bytes))
         });
-        let (content, bytes) = match kept.await {
-            Ok(kept) => kept.map_err(|error| failed(AnyError::new(&error)))?,
+        let (content, bytes) = match stored.await {
+            Ok(stored) => stored.map_err(|error| failed(AnyError::new(&error)))?,
             Err(error) => return Err(failed(AnyError::new(&error)).into()),
         };
         self.accept(content, bytes)
@@ -146,10 +146,10 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         let failed = |error: AnyError| StorageIOError::write_snapshot(None, error);
         let cluster = self.cluster.load(Ordering::Acquire);
         let (file, replica) = (self.file.clone(), Arc::clone(&self.replica));
-        let kept = run_blocking(&*self.environment, move || {
+        let stored = run_blocking(&*self.environment, move || {
             let start = Instant::now();
             // Holds up the log for as long as it takes; a copy of the table would take longer.
-            let ((meta, bytes), held_up) = replica.read(|state| {
+            let ((meta, bytes), blocked) = replica.read(|state| {
                 let start = Instant::now();
                 (snapshot::encode(cluster, state), start.elapsed())
             });
@@ -160,17 +160,17 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                 event = "snapshot_saved",
                 revision,
                 size,
-                ?held_up,
+                held_up = ?blocked,
                 ?took,
                 "Saved a snapshot of the component table"
             );
             Ok::<_, io::Error>((meta, bytes))
         });
-        let (meta, bytes) = match kept.await {
-            Ok(kept) => kept.map_err(|error| failed(AnyError::new(&error)))?,
+        let (meta, bytes) = match stored.await {
+            Ok(stored) => stored.map_err(|error| failed(AnyError::new(&error)))?,
             Err(error) => return Err(failed(AnyError::new(&error)).into()),
         };
-        self.remember(meta.clone(), bytes.clone());
+        self.set_current(meta.clone(), bytes.clone());
         Ok(Snapshot {
             meta,
             snapshot: Box::new(bytes),

@@ -10,7 +10,7 @@ use openraft::{CommittedLeaderId, EntryPayload, RaftSnapshotBuilder};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::environment::Machine;
+use super::environment::OsEnvironment;
 use super::log_db::LogDb;
 use super::log_store::LogStore;
 use super::snapshot::{SnapshotContent, SnapshotError, SnapshotFile};
@@ -38,7 +38,12 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 fn machine(path: &Path, cluster: u64) -> Result<StateMachine, SnapshotError> {
     let file = SnapshotFile::new(path.to_owned());
     let cluster = Arc::new(AtomicU64::new(cluster));
-    StateMachine::open(Arc::new(Replica::new()), file, cluster, Arc::new(Machine))
+    StateMachine::open(
+        Arc::new(Replica::new()),
+        file,
+        cluster,
+        Arc::new(OsEnvironment),
+    )
 }
 
 #[test]
@@ -162,7 +167,7 @@ impl Expected {
 }
 
 /// What a killed process leaves: the files as they are, without the end of anything.
-fn left_by_a_kill(path: &Path) -> PathBuf {
+fn copy_as_if_killed(path: &Path) -> PathBuf {
     let dir = path.with_extension("killed");
     fs::create_dir_all(&dir).unwrap();
     let copy = dir.join("log");
@@ -184,13 +189,13 @@ proptest! {
         for step in &steps {
             expected.apply(step, &mut db);
             expected.check(&db);
-            let reopened = LogDb::open(&left_by_a_kill(&path), NODE).unwrap();
+            let reopened = LogDb::open(&copy_as_if_killed(&path), NODE).unwrap();
             expected.check(&reopened);
             // May lag behind, never run ahead.
             prop_assert!(reopened.committed() <= db.committed());
         }
         db.flush_committed().unwrap();
-        let reopened = LogDb::open(&left_by_a_kill(&path), NODE).unwrap();
+        let reopened = LogDb::open(&copy_as_if_killed(&path), NODE).unwrap();
         prop_assert_eq!(reopened.committed(), db.committed());
     }
 
@@ -209,7 +214,7 @@ proptest! {
         db.save_vote(Vote::new(3, NODE)).unwrap();
         db.append(&entries[150..]).unwrap();
         let path = if killed {
-            left_by_a_kill(&path)
+            copy_as_if_killed(&path)
         } else {
             drop(db);
             path
@@ -244,7 +249,7 @@ fn a_log_with_a_hole_is_refused() {
 }
 
 #[test]
-fn a_log_that_is_gone_is_not_made_anew() {
+fn a_missing_log_is_not_recreated() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     drop(LogDb::open(&path, NODE).unwrap());

@@ -72,7 +72,7 @@ impl Channels {
         // A peer with a name is at one address at a time.
         let PeerAddress { name, .. } = &key.0;
         open.retain(|(known, lane), _| name.is_none() || known.name != *name || *lane != key.1);
-        let _here = self.runtime.enter();
+        let _guard = self.runtime.enter();
         let channel = self.once(key.0.clone())?;
         open.insert(key, channel.clone());
         Ok(channel)

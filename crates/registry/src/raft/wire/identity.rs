@@ -72,7 +72,7 @@ impl Identity {
     pub(crate) fn check(&self, header: Option<pb::Header>) -> Result<NodeId, Status> {
         let header = header.ok_or_else(no_header)?;
         if self.cluster().is_some() {
-            self.check_cluster_of(header)?;
+            self.check_cluster_and_warn(header)?;
             self.check_target(header)?;
         } else {
             self.check_target(header)?;
@@ -82,7 +82,7 @@ impl Identity {
     }
 
     /// Two clusters that are pointed at each other by mistake should find it in both logs.
-    fn check_cluster_of(&self, header: pb::Header) -> Result<(), Status> {
+    fn check_cluster_and_warn(&self, header: pb::Header) -> Result<(), Status> {
         let checked = self.check_cluster(header.cluster_id);
         if checked.is_err()
             && header.cluster_id != 0
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_for_others_and_of_others_are_refused() {
+    async fn requests_for_another_node_or_cluster_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let identity = open(&dir);
         let refusal = |outcome: Result<NodeId, Status>| outcome.unwrap_err().code();

@@ -16,7 +16,7 @@ pub(crate) enum Contradiction {
          an older copy, or a copy of it is in use elsewhere; stop the node and empty its data_dir to rejoin as \
          a new node"
     )]
-    Forgotten { acknowledged: u64 },
+    EntriesLost { acknowledged: u64 },
     /// By another one, which has then voted for a leader that lacks what was committed.
     #[error(
         "the leader's entry {index} differs from the committed one: a node was started on an older copy of its \
@@ -56,13 +56,13 @@ pub(crate) fn check_request(
 /// Refuses to say that this node lacks `previous` if the leader, in the same term, has had it
 /// `acknowledged`.
 pub(crate) fn check_answer(
-    answer: &AppendEntriesResponse<u64>,
+    response: &AppendEntriesResponse<u64>,
     previous: Option<LogId>,
     acknowledged: u64,
 ) -> Result<(), Contradiction> {
-    let lacks = matches!(answer, AppendEntriesResponse::Conflict);
+    let lacks = matches!(response, AppendEntriesResponse::Conflict);
     if lacks && previous.is_some_and(|previous| previous.index <= acknowledged) {
-        return Err(Contradiction::Forgotten { acknowledged });
+        return Err(Contradiction::EntriesLost { acknowledged });
     }
     Ok(())
 }
@@ -70,13 +70,13 @@ pub(crate) fn check_answer(
 /// Up to where each peer has acknowledged this node's log while it leads. The peer is told, so that one
 /// that has lost some of it since finds out: see [`super::contradiction`].
 #[derive(Debug, Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedIndexes {
     /// Under another vote this node leads anew, and a peer may have had to give up what it had.
     peers: Mutex<BTreeMap<u64, (Vote, u64)>>,
 }
 
-impl Acknowledged {
-    pub(super) fn note(&self, peer: u64, vote: Vote, index: u64) {
+impl AcknowledgedIndexes {
+    pub(super) fn record(&self, peer: u64, vote: Vote, index: u64) {
         let mut peers = self.peers.lock();
         let known = peers.entry(peer).or_insert((vote, index));
         if known.0 == vote {
@@ -87,7 +87,7 @@ impl Acknowledged {
     }
 
     /// 0: nothing is known.
-    pub(super) fn by(&self, peer: u64, vote: Vote) -> u64 {
+    pub(super) fn get(&self, peer: u64, vote: Vote) -> u64 {
         let peers = self.peers.lock();
         let known = peers.get(&peer).filter(|known| known.0 == vote);
         known.map_or(0, |known| known.1)
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn another_entry_in_the_place_of_an_applied_one_is_found() {
+    fn an_overwritten_applied_entry_is_detected() {
         let applied = Some(id(3, 10));
         let check =
             |previous, entries: &[LogId]| check_request(&request(previous, entries), applied);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_found() {
+    fn a_gap_is_detected() {
         assert!(is_consecutive(&request(id(1, 4), &[id(1, 5), id(2, 6)])));
         assert!(is_consecutive(&request(id(1, 4), &[])));
         assert!(!is_consecutive(&request(id(1, 4), &[id(1, 6)])));
@@ -147,10 +147,10 @@ mod tests {
     }
 
     #[test]
-    fn lacking_what_was_acknowledged_is_found() {
+    fn lost_acknowledged_entries_are_detected() {
         let conflict = AppendEntriesResponse::Conflict;
-        let forgotten = Err(Contradiction::Forgotten { acknowledged: 5 });
-        assert_eq!(check_answer(&conflict, Some(id(1, 5)), 5), forgotten);
+        let lost = Err(Contradiction::EntriesLost { acknowledged: 5 });
+        assert_eq!(check_answer(&conflict, Some(id(1, 5)), 5), lost);
         assert_eq!(check_answer(&conflict, Some(id(1, 6)), 5), Ok(()));
         assert_eq!(check_answer(&conflict, None, 5), Ok(()));
         let success = AppendEntriesResponse::Success;
@@ -158,16 +158,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_counts_under_one_vote() {
+    fn acknowledgements_are_scoped_to_one_vote() {
         let (first, second) = (Vote::new_committed(1, 7), Vote::new_committed(2, 7));
-        let peers = Acknowledged::default();
-        assert_eq!(peers.by(8, first), 0);
-        peers.note(8, first, 5);
-        peers.note(8, first, 3);
-        assert_eq!(peers.by(8, first), 5);
-        assert_eq!(peers.by(9, first), 0);
-        assert_eq!(peers.by(8, second), 0);
-        peers.note(8, second, 4);
-        assert_eq!(peers.by(8, second), 4);
+        let peers = AcknowledgedIndexes::default();
+        assert_eq!(peers.get(8, first), 0);
+        peers.record(8, first, 5);
+        peers.record(8, first, 3);
+        assert_eq!(peers.get(8, first), 5);
+        assert_eq!(peers.get(9, first), 0);
+        assert_eq!(peers.get(8, second), 0);
+        peers.record(8, second, 4);
+        assert_eq!(peers.get(8, second), 4);
     }
 }

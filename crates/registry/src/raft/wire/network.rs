@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 
 use super::channels::{Channels, Lane};
 use super::identity::Identity;
-use super::log_check::Acknowledged;
+use super::log_check::AcknowledgedIndexes;
 use crate::NodeId;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
@@ -36,12 +36,12 @@ pub(crate) struct Network {
     identity: Arc<Identity>,
     replica: Arc<Replica>,
     peers: Arc<Reachability>,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<AcknowledgedIndexes>,
 }
 
 /// One peer, as openraft talks to it. Cheap to make: the connection is kept in [`Channels`].
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct RaftPeer {
     id: u64,
     name: String,
     /// Where it was when it became a member.
@@ -50,10 +50,10 @@ pub(crate) struct Peer {
 }
 
 type RpcError = RPCError<u64, Member, RaftError<u64>>;
-type SnapshotError = StreamingError<TypeConfig, Fatal<u64>>;
+type SnapshotRpcError = StreamingError<TypeConfig, Fatal<u64>>;
 
 /// Octets of one message of a snapshot.
-const CHUNK: usize = 256 * 1024;
+const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 /// Pause before an unreachable peer is tried again.
 const BACKOFF: Duration = Duration::from_millis(200);
 
@@ -81,10 +81,10 @@ impl Network {
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Peer;
+    type Network = RaftPeer;
 
-    async fn new_client(&mut self, target: u64, node: &Member) -> Peer {
-        Peer {
+    async fn new_client(&mut self, target: u64, node: &Member) -> RaftPeer {
+        RaftPeer {
             id: target,
             name: node.name.clone(),
             address: node.address.clone(),
@@ -95,7 +95,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 // === impl Peer ===
 
-impl Peer {
+impl RaftPeer {
     fn client(&self, lane: Lane) -> Result<RaftClient<Channel>, Unreachable> {
         // A node that came back elsewhere has said so in the table.
         let address = self.network.replica.read(|state| {
@@ -122,7 +122,7 @@ impl Peer {
     }
 
     /// Remembers what the peer has acknowledged, by its answer to `rpc`.
-    fn note_acknowledged(
+    fn record_acknowledged(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
         outcome: &AppendEntriesResponse<u64>,
@@ -135,14 +135,14 @@ impl Peer {
         };
         if let Some(matching) = matching {
             let peers = &self.network.acknowledged;
-            peers.note(self.id, rpc.vote, matching.index);
+            peers.record(self.id, rpc.vote, matching.index);
         }
     }
 
     /// Waits for an answer no longer than `option` says: a call that hangs would hold up
     /// openraft. Where an answer is merely late openraft tries again at once, since it has waited
     /// already; otherwise it pauses first.
-    async fn within<T, E: From<Timeout<u64>> + From<Unreachable>>(
+    async fn call_with_timeout<T, E: From<Timeout<u64>> + From<Unreachable>>(
         &self,
         option: &RPCOption,
         action: RPCTypes,
@@ -170,13 +170,13 @@ impl Peer {
     }
 }
 
-impl RaftNetwork<TypeConfig> for Peer {
+impl RaftNetwork<TypeConfig> for RaftPeer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        if self.network.peers.is_hushed(self.id) {
+        if self.network.peers.is_suppressed(self.id) {
             let reason = AnyError::error("leadership is being handed over");
             return Err(Unreachable::new(&reason).into());
         }
@@ -187,7 +187,7 @@ impl RaftNetwork<TypeConfig> for Peer {
             previous: rpc.prev_log_id.map(Into::into),
             entries: rpc.entries.iter().map(Into::into).collect(),
             committed: rpc.leader_commit.map(Into::into),
-            acknowledged: self.network.acknowledged.by(self.id, rpc.vote),
+            acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
         };
         let call = async {
             match client.append_entries(request()).await {
@@ -197,9 +197,10 @@ impl RaftNetwork<TypeConfig> for Peer {
                 outcome => outcome,
             }
         };
-        let answer = self.within::<_, RpcError>(&option, RPCTypes::AppendEntries, call);
-        let outcome = append_outcome(answer.await?).ok_or_else(|| malformed("append"))?;
-        self.note_acknowledged(&rpc, &outcome);
+        let response =
+            self.call_with_timeout::<_, RpcError>(&option, RPCTypes::AppendEntries, call);
+        let outcome = append_outcome(response.await?).ok_or_else(|| malformed("append"))?;
+        self.record_acknowledged(&rpc, &outcome);
         Ok(outcome)
     }
 
@@ -215,13 +216,13 @@ impl RaftNetwork<TypeConfig> for Peer {
             last_log_id: rpc.last_log_id.map(Into::into),
         };
         let call = client.vote(request);
-        let answer = self.within::<_, RpcError>(&option, RPCTypes::Vote, call);
-        let answer = answer.await?;
-        let vote: Vote = answer.vote.ok_or_else(|| malformed("vote"))?.into();
+        let response = self.call_with_timeout::<_, RpcError>(&option, RPCTypes::Vote, call);
+        let response = response.await?;
+        let vote: Vote = response.vote.ok_or_else(|| malformed("vote"))?.into();
         Ok(VoteResponse {
             vote,
-            vote_granted: answer.granted,
-            last_log_id: answer.last_log_id.map(Into::into),
+            vote_granted: response.granted,
+            last_log_id: response.last_log_id.map(Into::into),
         })
     }
 
@@ -231,7 +232,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, SnapshotError> {
+    ) -> Result<SnapshotResponse<u64>, SnapshotRpcError> {
         let mut client = self.client(Lane::Snapshot)?;
         let head = pb::SnapshotHead {
             header: self.header(),
@@ -239,12 +240,13 @@ impl RaftNetwork<TypeConfig> for Peer {
             size: snapshot.snapshot.len() as u64,
         };
         let call = client.install_snapshot(iter(chunks(head, *snapshot.snapshot)));
-        let answer = self.within::<_, SnapshotError>(&option, RPCTypes::InstallSnapshot, call);
-        let answer = tokio::select! {
-            answer = answer => answer?,
+        let response =
+            self.call_with_timeout::<_, SnapshotRpcError>(&option, RPCTypes::InstallSnapshot, call);
+        let response = tokio::select! {
+            response = response => response?,
             closed = cancel => return Err(closed.into()),
         };
-        let vote = answer.vote.ok_or_else(|| malformed("snapshot"))?;
+        let vote = response.vote.ok_or_else(|| malformed("snapshot"))?;
         Ok(SnapshotResponse::new(vote.into()))
     }
 
@@ -267,9 +269,9 @@ fn for_version_1(mut request: pb::AppendEntriesRequest) -> pb::AppendEntriesRequ
     request
 }
 
-fn append_outcome(answer: pb::AppendEntriesResponse) -> Option<AppendEntriesResponse<u64>> {
+fn append_outcome(response: pb::AppendEntriesResponse) -> Option<AppendEntriesResponse<u64>> {
     use pb::append_entries_response::Outcome;
-    Some(match answer.outcome? {
+    Some(match response.outcome? {
         Outcome::Success(_) => AppendEntriesResponse::Success,
         Outcome::Partial(partial) => {
             AppendEntriesResponse::PartialSuccess(partial.matching.map(Into::into))
@@ -285,7 +287,7 @@ fn chunks(head: pb::SnapshotHead, mut bytes: Bytes) -> Vec<pb::SnapshotChunk> {
         data: Bytes::new(),
     }];
     while !bytes.is_empty() {
-        let data = bytes.split_to(CHUNK.min(bytes.len()));
+        let data = bytes.split_to(SNAPSHOT_CHUNK_BYTES.min(bytes.len()));
         chunks.push(pb::SnapshotChunk { head: None, data });
     }
     chunks
@@ -305,37 +307,37 @@ fn malformed(what: impl fmt::Display) -> NetworkError {
 pub(crate) struct Reachability {
     unreachable: Mutex<BTreeMap<u64, String>>,
     /// Those that hear nothing of this node as their leader.
-    hushed: Mutex<BTreeSet<u64>>,
+    suppressed: Mutex<BTreeSet<u64>>,
     /// When each peer last responded.
-    heard: Mutex<BTreeMap<u64, Instant>>,
+    last_responses: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// Some peers hear nothing of this node as their leader; see [`Reachability::hush`].
-pub(crate) struct Hush<'a>(&'a Reachability);
+pub(crate) struct SuppressGuard<'a>(&'a Reachability);
 
-impl Drop for Hush<'_> {
+impl Drop for SuppressGuard<'_> {
     fn drop(&mut self) {
-        self.0.hushed.lock().clear();
+        self.0.suppressed.lock().clear();
     }
 }
 
 impl Reachability {
     /// Sends these peers, and no others, no entries of the log and no heartbeats while the guard lives.
-    pub(crate) fn hush(&self, peers: BTreeSet<u64>) -> Hush<'_> {
-        *self.hushed.lock() = peers;
-        Hush(self)
+    pub(crate) fn hush(&self, peers: BTreeSet<u64>) -> SuppressGuard<'_> {
+        *self.suppressed.lock() = peers;
+        SuppressGuard(self)
     }
 
-    fn is_hushed(&self, id: u64) -> bool {
-        self.hushed.lock().contains(&id)
+    fn is_suppressed(&self, id: u64) -> bool {
+        self.suppressed.lock().contains(&id)
     }
 
     pub(crate) fn last_heard(&self, id: u64) -> Option<Instant> {
-        self.heard.lock().get(&id).copied()
+        self.last_responses.lock().get(&id).copied()
     }
 
     pub(crate) fn reached(&self, id: u64, peer: &str) {
-        self.heard.lock().insert(id, Instant::now());
+        self.last_responses.lock().insert(id, Instant::now());
         if self.unreachable.lock().remove(&id).is_some() {
             tracing::info!(
                 event = "peer_reachable",
