@@ -1,4 +1,5 @@
-//! Follows the component table from node to node, and prints each change once. `docs/guides/api.md` explains the rules.
+//! Follows the component table from node to node, and prints each change once. `docs/guides/api.md`
+//! explains the rules.
 //!
 //! ```sh
 //! cargo run -p switchyard-registry --example watch -- 127.0.0.1:7381 127.0.0.1:7382 127.0.0.1:7383
@@ -18,10 +19,10 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 
-/// Longer than a node takes to catch up or to give up, and as long as four heartbeats.
+/// Four heartbeats, which is longer than a node takes to catch up or to report failure.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A row is known by domain, `is_subdomain` and node.
+/// Rows keyed by domain, `is_subdomain`, node and connection.
 type Table = BTreeMap<(String, bool, String, u64), Component>;
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ struct LiveList {
     table: Table,
     cluster_id: u64,
     revision: u64,
-    /// So many times a node has not known `revision`.
+    /// How often a node has rejected `revision`.
     refusals: usize,
 }
 
@@ -38,7 +39,7 @@ async fn main() -> ExitCode {
     let nodes: Vec<String> = std::env::args().skip(1).collect();
     let mut list = LiveList::default();
     for node in nodes.iter().cycle() {
-        // Every node gets its chance to know the revision before the list starts anew.
+        // Try to resume on every node before starting from a snapshot.
         let from_scratch = list.revision == 0 || list.refusals >= nodes.len();
         if let Err(error) = list.follow(node, from_scratch).await {
             eprintln!("{node}: {error}");
@@ -55,7 +56,7 @@ async fn main() -> ExitCode {
 }
 
 impl LiveList {
-    /// Follows one node for as long as it is of use.
+    /// Watches one node until its stream fails or becomes stale.
     async fn follow(&mut self, node: &str, from_scratch: bool) -> Result<(), Box<dyn Error>> {
         let from_revision = if from_scratch { 0 } else { self.revision };
         eprintln!("{node}: watching from {from_revision}");
@@ -70,7 +71,7 @@ impl LiveList {
                     return Err("its table is older than this list".into());
                 }
                 rows.extend(changes.map(|(_, row)| (key(&row), row)));
-                // Half a snapshot counts for nothing.
+                // Apply a snapshot only once it is complete.
                 let Some(rows) = snapshot.take_if(|_| message.snapshot_end) else {
                     continue;
                 };
@@ -89,7 +90,7 @@ impl LiveList {
         Ok(())
     }
 
-    /// Reports only what differs, so that a second snapshot doubles nothing.
+    /// Reports only the differences, so that a second snapshot yields no duplicates.
     fn replace(&mut self, revision: u64, new: &Table) {
         let old = self.table.clone();
         for (kind, rows, others) in [(Kind::Removed, &old, new), (Kind::Added, new, &old)] {
@@ -137,7 +138,7 @@ async fn open(node: &str, from_revision: u64) -> Result<Streaming<WatchResponse>
             .metadata_mut()
             .insert("authorization", format!("Bearer {token}").parse()?);
     }
-    // All components of a node that has died are one message.
+    // The removal of all components of a dead node is one message.
     let mut client = RegistryClient::new(channel).max_decoding_message_size(usize::MAX);
     Ok(client.watch(request).await?.into_inner())
 }

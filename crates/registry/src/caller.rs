@@ -1,37 +1,37 @@
+//! The address and certificate names of a request's sender.
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tonic::Extensions;
 
-/// Where a request comes from. Whoever accepts connections puts it into the extensions of their
-/// requests, as the `ConnectInfo` of tonic.
+/// The origin of a request. The code that accepts a connection inserts it into the extensions of
+/// each request, as tonic's `ConnectInfo`.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
-    /// The other end of the connection.
+    /// The remote address.
     pub address: Option<SocketAddr>,
-    /// The DNS names in the certificate by which the other end has proved who it is. `None`: it
-    /// has not, on a port of plain text for example.
+    /// The DNS names in the caller's verified certificate. `None` without one, as on a plaintext
+    /// port.
     pub names: Option<Arc<[String]>>,
 }
 
-// === impl Caller ===
-
 impl Caller {
-    /// That of a request with these extensions. Without one, nothing is known of it.
+    /// Reads the caller from a request's extensions. All fields are `None` if it is absent.
     #[must_use]
     pub fn of(extensions: &Extensions) -> Self {
         extensions.get::<Self>().cloned().unwrap_or_default()
     }
 
-    /// Whether it may be the node called `name`, for all that is known of it.
+    /// Whether the caller can be the node `name`. True if it has no certificate to check.
     pub(crate) fn may_be(&self, name: &str) -> bool {
         let names = self.names.as_ref();
         names.is_none_or(|names| carries(names, name))
     }
 }
 
-/// Whether a node called `name` may show a certificate with `names`: one of them is its name, in
-/// any case as names in DNS are. There are no wildcards: each node has a certificate of its own.
+/// Whether a certificate with `names` is valid for the node `name`. The comparison ignores case, as
+/// DNS does. Wildcards do not match, because each node has its own certificate.
 #[must_use]
 pub fn carries(names: &[String], name: &str) -> bool {
     names

@@ -1,27 +1,27 @@
-/// How a registration deals with other nodes that hold its name (contract R3, S8). Decided when the
-/// log entry is applied, so the same on every node.
+/// How a registration treats other nodes that hold its name (contract R3, S8). Conflicts are
+/// decided when the log entry is applied, so all nodes agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Claim {
     /// Several nodes may hold the name (`conflict_scope = "node"`). Refused while another node
-    /// holds it exclusively: a name that is promised to one is not open to anybody.
+    /// holds it exclusively.
     #[default]
     Shared,
-    /// One holder in the cluster (`conflict_scope = "cluster"`). Refused while another node holds
-    /// the name, however it does.
+    /// Only one node may hold the name (`conflict_scope = "cluster"`). Refused while another node
+    /// holds it with any claim.
     Exclusive,
-    /// As [`Self::Exclusive`], but other nodes lose the name in the same log entry (`kick_old`).
+    /// Like [`Self::Exclusive`], but other nodes lose the name in the same log entry (`kick_old`).
     TakeOver,
 }
 
 impl Claim {
-    /// Nobody else may hold the name from then on.
+    /// Whether the claim excludes other nodes.
     #[must_use]
     pub const fn is_exclusive(self) -> bool {
         !matches!(self, Self::Shared)
     }
 
-    /// What a registration asks for when it is made anew, in another life of its node or after a
-    /// failure: who was taken over meanwhile must not take the name back.
+    /// The claim to use when registering again, in a new incarnation or after a failure. A
+    /// component that was taken over meanwhile must not take the name back.
     #[must_use]
     pub const fn again(self) -> Self {
         match self {

@@ -1,9 +1,12 @@
+//! Versions of the formats that nodes share.
+
 use std::fmt;
 
 /// A level of the formats that nodes share: log entries, snapshots and link frames.
 ///
-/// Each node supports one version and all lower ones. The version of a cluster is the lowest among its members,
-/// including members that are down. See [`Registry::cluster_version`](crate::Registry::cluster_version).
+/// Each node supports one version and all lower ones. The version of a cluster is the lowest among
+/// its members, including members that are down. See
+/// [`Registry::cluster_version`](crate::Registry::cluster_version).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(pub u32);
 
@@ -12,7 +15,8 @@ impl ClusterVersion {
     pub const V1: Self = Self(1);
     /// Release 566df52: adds expected domains, hold times, internal registrations and uplinks.
     pub const V2: Self = Self(2);
-    /// Release 72cffac, the first whose nodes record their version in the log. Adds [`Placement`](crate::Placement).
+    /// Release 72cffac, the first whose nodes record their version in the log. Adds
+    /// [`Placement`](crate::Placement).
     pub const V3: Self = Self(3);
     /// Adds [`Seat`](crate::Seat).
     pub const V4: Self = Self(4);

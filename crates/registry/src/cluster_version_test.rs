@@ -1,4 +1,5 @@
-//! The cluster version, with members of the releases represented by the log entries that they write.
+//! The cluster version, with members of the releases represented by the log entries that they
+//! write.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! The registry's settings.
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use strum::{EnumString, VariantNames};
 use crate::dialer::Dialer;
 use crate::{DomainKey, NodeSecret};
 
-/// One of the nodes that form the cluster (`cluster.members`).
+/// An initial member: one of the nodes that form the cluster (`cluster.members`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Founder {
     /// Its `node.name`.
@@ -17,7 +19,7 @@ pub struct Founder {
     pub address: String,
 }
 
-/// What the registry of one node must know before it can start.
+/// The settings of one node's registry.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// `cluster.name`, the same on every node.
@@ -26,22 +28,23 @@ pub struct Config {
     pub node: String,
     /// Where peers reach this node, `host:port` (`cluster.advertise`).
     pub advertise: String,
-    /// `general.hosts`: where components with `is_subdomain="true"` are reached (contract R4).
+    /// `general.hosts`, under which components with `is_subdomain="true"` are reached (contract
+    /// R4).
     pub hosts: BTreeSet<DomainKey>,
-    /// What the other nodes are to know, and nobody else: see [`crate::Registry::secrets`].
+    /// A secret shared only with the other nodes; see [`crate::Registry::secrets`].
     pub secret: NodeSecret,
-    /// The founders, the same list on each of them. Empty, without `seeds`: this node alone is the
-    /// cluster.
+    /// The initial members, which must all have the same list. If it is empty and there are no
+    /// `seeds`, this node forms a cluster alone.
     pub members: Vec<Founder>,
-    /// Where nodes of a running cluster may be, `host:port` each: this node is no founder and asks
-    /// them to be taken in. None: it is a founder. Empty: it waits until an operator adds it.
+    /// Addresses (`host:port`) of a running cluster that this node asks to join. `None` for an
+    /// initial member. If empty, the node waits until an operator adds it.
     pub seeds: Option<Vec<String>>,
-    /// As many voters the leader makes of the learners that are alive, as long as there are fewer
-    /// (`cluster.voters`, the same on every node).
+    /// The leader promotes live learners until there are this many voters (`cluster.voters`, the
+    /// same on every node).
     pub voters: usize,
-    /// Directory that belongs to this node alone; made if it does not exist.
+    /// This node's private data directory. Created if it does not exist.
     pub data_dir: PathBuf,
-    /// Leases and time limits.
+    /// Leases and timeouts.
     pub timings: Timings,
     /// How to connect to peers.
     pub dialer: Arc<dyn Dialer>,
@@ -49,21 +52,20 @@ pub struct Config {
     pub on_no_quorum: OnNoQuorum,
 }
 
-/// What becomes of a registration that the cluster cannot commit (contract R6).
+/// What happens to a registration that the cluster cannot commit (contract R6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "snake_case")]
 pub enum OnNoQuorum {
-    /// It fails, and the component tries elsewhere.
+    /// It fails, so the component can try another node.
     #[default]
     Refuse,
-    /// It holds for this node only, and is published when quorum returns. If another node turns
-    /// out to hold the name exclusively, or the registration is exclusive and another node holds
-    /// the name at all, it is a [`crate::Loss`] then.
+    /// It is valid on this node only, and is published when the quorum returns. It then becomes a
+    /// [`crate::Loss`] if another node holds the name and either claim is exclusive.
     AcceptLocal,
 }
 
 impl Config {
-    /// The founders; this node alone if none are configured, nobody if it has seeds instead.
+    /// The initial members: this node alone if none are configured, and none if it has seeds.
     pub(crate) fn founders(&self) -> Vec<Founder> {
         if !self.members.is_empty() || self.seeds.is_some() {
             return self.members.clone();
@@ -75,33 +77,32 @@ impl Config {
     }
 }
 
-/// How many voters there should be, unless the configuration says otherwise: one may die.
+/// The default number of voters, which tolerates one failure.
 pub const DEFAULT_VOTERS: usize = 3;
 
-/// Leases, time limits and thresholds of the registry.
+/// The registry's leases, timeouts and thresholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timings {
-    /// How long a node that is silent keeps its registrations. Renewed three times within.
+    /// How long a silent node keeps its registrations. Nodes renew three times per lease.
     pub lease: Duration,
-    /// How often the leader tells its followers that it lives.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Shortest patience with an election. A follower that has a leader grants it `election_max`
-    /// of silence first: it stands for election after `election_max + election_min` at the
-    /// earliest, `2 * election_max` at the latest.
+    /// Minimum election timeout. A follower with a leader first waits `election_max`, so it stands
+    /// for election after between `election_max + election_min` and `2 * election_max` of silence.
     pub election_min: Duration,
-    /// Longest patience with an election.
+    /// Maximum election timeout.
     pub election_max: Duration,
-    /// Longest transfer of one snapshot.
+    /// Timeout for transferring one snapshot.
     pub snapshot: Duration,
-    /// Longest wait for a registration to be committed. Below the listeners' default
-    /// `state_timeout` of 5 s, so that who waits is told why.
+    /// Timeout for committing a registration. It is below the listeners' default `state_timeout` of
+    /// 5 s, so that the component is told the reason.
     pub propose: Duration,
-    /// Longest wait for a linearizable read.
+    /// Timeout for a linearizable read.
     pub confirm: Duration,
-    /// Longest wait for the departure to be committed when the node leaves.
+    /// Timeout for committing a graceful leave.
     pub leave: Duration,
-    /// Log entries from one snapshot to the next; a fifth of them is kept behind it for followers
-    /// that lag a little.
+    /// Number of log entries between snapshots. A fifth as many are kept from before a snapshot,
+    /// for followers that lag slightly.
     pub snapshot_entries: u64,
 }
 

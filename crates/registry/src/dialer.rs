@@ -1,3 +1,5 @@
+//! How the registry opens connections to its peers.
+
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -12,31 +14,29 @@ use tonic::codegen::{Service, http};
 /// A node to connect to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct PeerAddress {
-    /// Where it is, `host:port`.
+    /// Its address, `host:port`.
     pub address: String,
-    /// The `node.name` that must answer there; none: it is not known yet, as that of a seed.
+    /// The `node.name` expected at that address. `None` if unknown, as for a seed.
     pub name: Option<String>,
 }
 
-/// How a registry connects to its peers: [`TcpDialer`], something that puts TLS on top of it, or a
-/// simulated network.
+/// Opens connections to peers: [`TcpDialer`], a TLS wrapper around it, or a simulated network.
 ///
-/// What it returns is handed to HTTP/2 as it is. Time limits are the caller's: the future is
-/// dropped when it takes too long.
+/// The returned stream is passed directly to HTTP/2. The caller applies timeouts by dropping the
+/// future.
 pub trait Dialer: fmt::Debug + Send + Sync {
-    /// Connects to a peer, and sees that it is the node that `peer` names if it can tell.
+    /// Connects to a peer and, if the transport can, verifies its name.
     ///
     /// # Errors
     ///
-    /// In words for the log: they are shown beside the peer's name.
+    /// The error's message is logged next to the peer's name.
     fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>>;
 
-    /// Speaks to a peer over `stream`, which leads to it in another way than [`Self::dial`] takes, and sees that it
-    /// is the node that `peer` names if it can tell.
+    /// Like [`Self::dial`], but runs the handshake over an existing `stream`, such as a relay.
     ///
     /// # Errors
     ///
-    /// As [`Self::dial`].
+    /// Same as [`Self::dial`].
     fn speak(
         &self,
         stream: Box<dyn PeerStream>,
@@ -45,23 +45,24 @@ pub trait Dialer: fmt::Debug + Send + Sync {
         Box::pin(ready(Ok(stream)))
     }
 
-    /// Whether a connection to a peer with a name proves that the peer has that name.
+    /// Whether connecting to a named peer authenticates that name.
     fn proves_names(&self) -> bool {
         false
     }
 
-    /// Whether peers authenticate by a secret that all nodes share, and that a removed node therefore still knows.
+    /// Whether peers authenticate by a secret that all nodes share, and that a removed node
+    /// therefore still knows.
     fn uses_cluster_secret(&self) -> bool {
         false
     }
 
-    /// The names in the certificate with which this node proves who it is.
+    /// The names in this node's own certificate.
     fn own_names(&self) -> Arc<[String]> {
         Arc::default()
     }
 }
 
-/// An ordered stream of octets to a peer.
+/// An ordered byte stream to a peer.
 pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
@@ -75,14 +76,14 @@ impl Dialer for TcpDialer {
         let address = peer.address.clone();
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
-            // Messages are small, and each is waited for.
+            // Messages are small and latency-sensitive.
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Box<dyn PeerStream>)
         })
     }
 }
 
-/// Connects a channel of tonic to one peer, whenever it has no connection.
+/// Connects a tonic channel to one peer, and reconnects it when needed.
 #[derive(Debug, Clone)]
 pub struct Connector {
     dialer: Arc<dyn Dialer>,
@@ -90,7 +91,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connects to `peer` by `dialer`, whatever URI the channel has.
+    /// Creates a connector that dials `peer` and ignores the channel's URI.
     #[must_use]
     pub fn new(dialer: Arc<dyn Dialer>, peer: PeerAddress) -> Self {
         Self { dialer, peer }

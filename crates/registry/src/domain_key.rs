@@ -2,27 +2,25 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-/// Longest key in octets: that of a domainpart (RFC 7622 §3.2).
+/// Maximum key length in octets, that of a domainpart (RFC 7622 §3.2).
 pub(crate) const MAX_LEN: usize = 1023;
 
-/// A domain, or the prefix of one, as the table holds it: a string that somebody else has prepared, so
-/// that two spellings of one domain are one key. To the registry it means nothing more.
+/// A domain or a domain prefix, as the table stores it.
 ///
-/// Cloning costs a reference count.
+/// The caller prepares the string, so that two spellings of one domain yield the same key. The
+/// registry treats it as opaque. Cloning increments a reference count.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct DomainKey(Arc<str>);
 
-/// Prepares a domain that a client of the API asks for, as those are prepared that are registered; or
-/// says why it is none.
+/// Prepares a domain from an API request in the same way as registered domains, or returns why it
+/// is invalid.
 pub type PrepareDomain = fn(&str) -> Result<DomainKey, String>;
 
 impl DomainKey {
-    /// The key of `domain`.
+    /// Wraps a prepared domain.
     ///
-    /// ### To ensure correctness
-    ///
-    /// The caller has prepared it, and it has 1 to 1023 octets, as every domain has: other nodes read
-    /// no other key.
+    /// The caller must have prepared it, and it must have 1 to 1023 octets. Other nodes reject any
+    /// other length.
     #[must_use]
     pub fn prepared(domain: impl Into<Arc<str>>) -> Self {
         let key = domain.into();
@@ -30,20 +28,22 @@ impl DomainKey {
         Self(key)
     }
 
-    /// Takes over what another node has prepared, perhaps one of another version, which prepares in
-    /// another way: every node must have the same table. `None` if no preparation can give that.
+    /// Accepts a key that another node has prepared. `None` if its length is invalid.
+    ///
+    /// The key is not prepared again: another version may prepare differently, and all nodes must
+    /// have the same table.
     #[must_use]
     pub fn read(name: &str) -> Option<Self> {
         is_bounded(name).then(|| Self(name.into()))
     }
 
-    /// Sorts before every domain, and is none.
+    /// A sentinel that sorts before every valid key.
     pub(crate) fn least() -> Self {
         Self("".into())
     }
 
-    /// Whether it may be that of a component. What has a slash is none: nodes keep such keys among themselves, as for
-    /// connections of which the cluster has one, and no client of the API is told.
+    /// Whether the key can be a component's domain. Keys with a slash are internal, such as those
+    /// that assign an uplink to one node, and the API does not show them.
     #[must_use]
     pub fn is_domain(&self) -> bool {
         !self.0.contains('/')

@@ -1,9 +1,11 @@
+//! Rate limiting for log messages.
+
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Keeps a log line that anybody on the network can cause to one in a while.
+/// Limits a log message that remote clients can trigger to one per interval.
 #[derive(Debug, Default)]
 pub struct LogLimit {
     state: Mutex<State>,
@@ -18,7 +20,8 @@ struct State {
 const INTERVAL: Duration = Duration::from_secs(10);
 
 impl LogLimit {
-    /// Whether to write the line now, and how many were not written since the last one.
+    /// Returns the number of messages suppressed since the last one, or `None` to suppress this
+    /// one.
     pub fn admit(&self) -> Option<u64> {
         let mut state = self.state.lock();
         if state.last.is_some_and(|last| last.elapsed() < INTERVAL) {

@@ -1,14 +1,16 @@
+//! The names that components register, and the domains that they stand for.
+
 use std::{fmt, iter};
 
 use crate::DomainKey;
 
 /// What a component registers: a domain, or a prefix under every host that its node serves.
 ///
-/// A name stands for the domains at which its component is reached. Two names that share one of them
-/// are one name, for every rule on names (contract R4): all who need to know ask [`Self::domains`].
+/// A name stands for the [domains](Self::domains) at which its component is reached. For every rule
+/// on names, two names that share a domain count as one (contract R4).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name {
-    /// The domain; the prefix under every served host if `is_subdomain`.
+    /// The domain, or the prefix if `is_subdomain` is set.
     pub domain: DomainKey,
     /// Registered with `is_subdomain="true"`.
     pub is_subdomain: bool,
@@ -33,25 +35,26 @@ impl Name {
         }
     }
 
-    /// Comes before every other name.
+    /// A sentinel that sorts before every valid name.
     pub(crate) fn least() -> Self {
         Self::of_domain(DomainKey::least())
     }
 
-    /// The domains at which the component is reached if its node serves `hosts`: none for a prefix
+    /// The domains at which the component is reached if its node serves `hosts`. Empty for a prefix
     /// without hosts.
     pub fn domains(&self, hosts: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<DomainKey> {
         if !self.is_subdomain {
             return vec![self.domain.clone()];
         }
-        // Both are prepared, and so is the whole. If it is no domain all the same, as one that is too
-        // long for DNS, it is nobody's address: nobody can ask for it.
+        // Both parts are prepared, so the result is too. If it is still not a valid domain (too
+        // long for DNS, say), no stanza can be addressed to it, which is harmless.
         let under = |host: &str| DomainKey::read(&format!("{}.{host}", self.domain));
         let hosts = hosts.into_iter();
         hosts.filter_map(|host| under(host.as_ref())).collect()
     }
 
-    /// This name, and as names the domains that it stands for. Two names are one if these meet.
+    /// This name, followed by a name for each domain of a prefix. Two names count as one if these
+    /// sets intersect.
     pub(crate) fn same_names(
         self,
         hosts: impl IntoIterator<Item = impl AsRef<str>>,
@@ -63,14 +66,14 @@ impl Name {
         iter::once(self).chain(domains.into_iter().map(Self::of_domain))
     }
 
-    /// Every name that may have `domain` among its domains, whatever hosts are served.
+    /// Every name that can stand for `domain`, regardless of the served hosts.
     pub(crate) fn all_with(domain: &DomainKey) -> impl Iterator<Item = Self> {
         let itself = Self::of_domain(domain.clone());
         iter::once(itself).chain(Self::prefixes_of(domain).map(|(prefix, _)| prefix))
     }
 
-    /// The prefixes that may have `domain` among their domains, each with the host that its node must
-    /// serve for that.
+    /// The prefixes that can stand for `domain`, each with the host that its node would have to
+    /// serve.
     pub fn prefixes_of(domain: &DomainKey) -> impl Iterator<Item = (Self, &str)> {
         let dots = domain.as_str().match_indices('.');
         dots.filter_map(|(at, _)| {

@@ -1,12 +1,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// What a node has made at random, and the whole cluster knows and nobody else. `Debug` does not show it.
+/// A random secret of one node, shared only within the cluster. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct NodeSecret(Arc<[u8]>);
 
 impl NodeSecret {
-    /// It may be empty: a node of an earlier version had none.
+    /// Wraps `bytes`, which are empty for a node of cluster version 1.
     #[must_use]
     pub fn new(bytes: &[u8]) -> Self {
         Self(bytes.into())

@@ -32,8 +32,8 @@ pub struct Placement {
 pub struct Rank {
     /// Higher than that of every older instance.
     pub order: u64,
-    /// The instance's input to the hash policies. A replacement inherits the slot, and so the share, of the instance
-    /// that left.
+    /// The instance's input to the hash policies. A replacement inherits the slot, and so the
+    /// share, of the instance that left.
     pub slot: u32,
 }
 

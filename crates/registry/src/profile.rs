@@ -1,3 +1,5 @@
+//! What a node reports about itself for the cluster status.
+
 use std::fmt;
 
 use hmac::{Hmac, KeyInit, Mac};
@@ -7,36 +9,36 @@ use crate::NodeSecret;
 use crate::pb::peer as pb;
 use crate::pb::peer::setting::Value;
 
-/// What the program says of its node, for the status of the cluster (contract A6).
+/// Supplies a node's details for the cluster status (contract A6).
 pub trait Profile: Send + Sync {
     /// Version and commit.
     fn version(&self) -> &str;
 
-    /// What it runs with, as far as that is to be the same on all nodes.
+    /// The settings that should be the same on all nodes.
     fn settings(&self) -> &[Setting];
 
-    /// What it finds wrong with itself at this moment.
+    /// The node's current problems and warnings.
     fn findings(&self) -> Findings;
 }
 
-/// What an operator should know, in words, with the remedy.
+/// Messages for the operator, each with its remedy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// What is wrong.
+    /// Current faults.
     pub problems: Vec<String>,
-    /// What will go wrong, or should not stay as it is.
+    /// Upcoming faults, and conditions that should be corrected.
     pub warnings: Vec<String>,
 }
 
-/// A key of the configuration, and its value in a form that is the same wherever it means the same.
+/// A configuration key with its value in canonical form, so that equivalent values compare equal.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Setting(pb::Setting);
 
-/// Longer values are compared, and not sent.
+/// Longer values are sent only as a digest.
 const MAX_TEXT_LEN: usize = 4096;
 
 impl Setting {
-    /// One that whoever may read the status may see. The items of a list have `", "` between them.
+    /// A setting whose value appears in the status. List items must be separated by `", "`.
     pub fn shown(key: &str, value: impl fmt::Display) -> Self {
         match value.to_string() {
             text if text.len() > MAX_TEXT_LEN => Self::hidden(key, &text),
@@ -44,13 +46,14 @@ impl Setting {
         }
     }
 
-    /// One of which nobody learns more than whether it differs (contract L4).
+    /// A secret setting. The status reveals only whether it differs (contract L4).
     #[must_use]
     pub fn hidden(key: &str, value: &str) -> Self {
         Self::new(key, Value::Digest(Sha256::digest(value).to_vec()))
     }
 
-    /// The same as a key of the listener on `port`, which is number `position` of `section`, from 1.
+    /// Scopes the setting to the listener on `port`, which is number `position` (from 1) in
+    /// `section`.
     #[must_use]
     pub fn of_listener(self, section: &str, position: u32, port: u16) -> Self {
         Self(pb::Setting {
@@ -69,7 +72,7 @@ impl Setting {
         })
     }
 
-    /// `KEY = VALUE`, as the node learns it whose secret is `key`.
+    /// Formats `KEY = VALUE` as received by the node whose secret is `key`.
     #[must_use]
     pub fn in_words(&self, key: &NodeSecret) -> String {
         let value = match self.told(key).and_then(|message| message.value) {
@@ -80,7 +83,8 @@ impl Setting {
         format!("{} = {value}", self.0.key)
     }
 
-    /// As it is told to the node whose secret is `key`. Without one, what is hidden is not told at all.
+    /// The message for the node whose secret is `key`. `None` for a hidden setting if `key` is
+    /// empty.
     pub(crate) fn told(&self, key: &NodeSecret) -> Option<pb::Setting> {
         let mut message = self.0.clone();
         if let Some(Value::Digest(digest)) = &mut message.value {
@@ -96,7 +100,7 @@ impl fmt::Debug for Setting {
     }
 }
 
-/// None if there is no key.
+/// The HMAC-SHA256 of `value`. `None` if `key` is empty.
 pub(crate) fn keyed_digest(key: &NodeSecret, value: &[u8]) -> Option<Vec<u8>> {
     let key = Some(key.as_ref()).filter(|key| !key.is_empty())?;
     let digest = Hmac::<Sha256>::new_from_slice(key)

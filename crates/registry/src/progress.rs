@@ -1,8 +1,10 @@
+//! Log messages during long waits.
+
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Says what a long wait is for, now and then.
+/// Logs the reason for a long wait at growing intervals.
 #[derive(Debug)]
 pub(crate) struct Progress {
     /// The stable `event` key of the log lines.
@@ -10,33 +12,33 @@ pub(crate) struct Progress {
     what: &'static str,
     since: Instant,
     reported: Instant,
-    /// Time from one line to the next; grows.
+    /// Time until the next message.
     interval: Duration,
-    /// A line that comes later is a warning.
+    /// Messages after this much waiting are warnings.
     warn_after: Duration,
 }
 
-/// How urgent a line is.
+/// The log level of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Urgency {
-    /// Starts take this long.
+    /// The wait is normal for a starting node.
     Info,
-    /// Somebody has to look into it. MongooseIM's default `loglevel` shows only this.
+    /// An operator should investigate. MongooseIM's default `loglevel` shows only this level.
     Warning,
 }
 
 const INITIAL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
-/// A wait that is longer is not one for nodes that are just starting.
+/// Nodes that are merely starting take less than this.
 const WARN_AFTER: Duration = Duration::from_secs(30);
 
 impl Progress {
-    /// Starts to wait for `what`, which may come by itself: a warning once it takes unusually long.
+    /// Starts a wait that may end by itself. Messages become warnings after [`WARN_AFTER`].
     pub(crate) fn new(event: &'static str, what: &'static str) -> Self {
         Self::since(event, what, WARN_AFTER, Instant::now())
     }
 
-    /// Starts to wait for the end of `what`, which does not come by itself: a warning at once.
+    /// Starts a wait that needs intervention. All messages are warnings.
     pub(crate) fn of_refusal(event: &'static str, what: &'static str) -> Self {
         Self::since(event, what, Duration::ZERO, Instant::now())
     }
@@ -52,7 +54,7 @@ impl Progress {
         }
     }
 
-    /// Logs why the wait is not over, unless that was done a moment ago.
+    /// Logs `reason`, unless the previous message was too recent.
     pub(crate) fn report(&mut self, reason: &str) {
         let now = Instant::now();
         let seconds = now.duration_since(self.since).as_secs();
@@ -64,7 +66,7 @@ impl Progress {
         }
     }
 
-    /// Whether it is time for a line, and for which.
+    /// The level of the next message, if one is due.
     fn next_line(&mut self, now: Instant) -> Option<Urgency> {
         if now.duration_since(self.reported) < self.interval {
             return None;
@@ -82,8 +84,8 @@ impl Progress {
 mod tests {
     use super::*;
 
-    /// The lines of ten minutes in which there is something to report every half second: when each
-    /// came, in seconds, and how urgent it was.
+    /// The time in seconds and the level of each message, for ten minutes with a report every half
+    /// second.
     fn lines(warn_after: Duration) -> Vec<(f64, Urgency)> {
         let start = Instant::now();
         let mut progress = Progress::since("waiting", "Waiting", warn_after, start);

@@ -1,58 +1,63 @@
+//! Registrations, and the ids of nodes and incarnations that they refer to.
+
 use std::fmt;
 
 use crate::{Claim, Name, Placement, Rank};
 
-/// A node's identity in Raft, chosen at random when its data directory is made and never used
-/// again by another: a node whose data were lost comes back with another one.
+/// A node's id in Raft, chosen at random when its data directory is created. It is never reused: a
+/// node that lost its data rejoins with a new one.
 ///
 /// Below 2^53, so that every JSON reader keeps it exact.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(pub u64);
 
-/// One life of a node's process: the Raft log index at which it joined. Larger is later.
+/// One period of a node's service, numbered by the Raft log index at which it joined. Larger is
+/// later.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Incarnation(pub u64);
 
-/// Tells the registrations of a node apart. The node numbers them: of two of one name the
-/// table keeps the later one. The API calls it the component's `connection`.
+/// Distinguishes the registrations of one node, which assigns them in increasing order. Of two for
+/// the same name, the table keeps the later. The API calls it the component's `connection`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RegistrationId(pub u64);
 
-/// A name that is asked for.
+/// A request to register a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewRegistration {
-    /// What the component is to be reached by.
+    /// The name at which the component is reached.
     pub name: Name,
-    /// What tells this registration from others of this life: larger is later.
+    /// Unique within the node's incarnation. Larger is later.
     pub id: RegistrationId,
     /// Left out of disco#items for users (contract H2).
     pub hidden: bool,
-    /// Not to be reached from outside the cluster (contract F2).
+    /// Unreachable from outside the cluster (contract F2).
     pub internal: bool,
-    /// How long its senders wait for its return once its connection has ended, in milliseconds (contract P2).
+    /// How long senders wait for the component after its connection ends, in milliseconds (contract
+    /// P2).
     pub hold_ms: u32,
-    /// How it deals with other nodes that hold the name (contract R3).
+    /// How it treats other nodes that hold the name (contract R3).
     pub claim: Claim,
 }
 
-/// A row of the component table: this node holds this name.
+/// A row of the component table: one node's registration of one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
-    /// What is held.
+    /// The registered name.
     pub name: Name,
     /// The node the component is connected to.
     pub node: NodeId,
-    /// The node's life in which it registered.
+    /// The node's incarnation in which it registered.
     pub incarnation: Incarnation,
-    /// Which registration of that life it is.
+    /// Its id within that incarnation.
     pub id: RegistrationId,
     /// Left out of disco#items for users (contract H2).
     pub hidden: bool,
-    /// Not to be reached from outside the cluster (contract F2).
+    /// Unreachable from outside the cluster (contract F2).
     pub internal: bool,
-    /// How long its senders wait for its return once its connection has ended, in milliseconds (contract P2).
+    /// How long senders wait for the component after its connection ends, in milliseconds (contract
+    /// P2).
     pub hold_ms: u32,
-    /// Nobody else may hold the name (contract R3, `conflict_scope = "cluster"`).
+    /// No other node may hold the name (contract R3, `conflict_scope = "cluster"`).
     pub exclusive: bool,
     /// How it shares the name with other instances.
     pub placement: Placement,

@@ -1,4 +1,4 @@
-//! What only the inside of a registry can bring about.
+//! Tests of situations that need access to the registry's internals.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) fn config(dir: &tempfile::TempDir) -> Config {
     Config {
         cluster: "test".to_owned(),
         node: "n1".to_owned(),
-        // Nobody calls: the cluster has one node.
+        // Never dialled, because the cluster has one node.
         advertise: "127.0.0.1:1".to_owned(),
         hosts: BTreeSet::new(),
         secret: Default::default(),
@@ -51,8 +51,7 @@ pub(crate) fn registration(domain: &str, connection: u64) -> NewRegistration {
     }
 }
 
-/// A node that the cluster has given up (its lease ran out while it was cut off) comes back with
-/// what is connected to it, and nothing else.
+/// A node whose lease expired during a partition registers exactly its connected components again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_r5_a_node_declared_dead_registers_again_in_a_new_incarnation() {
     let dir = tempfile::tempdir().unwrap();
@@ -74,12 +73,12 @@ async fn contract_r5_a_node_declared_dead_registers_again_in_a_new_incarnation()
     let deadline = Instant::now() + TIMEOUT;
     registry.core.submit(&expired, deadline).await.unwrap();
     assert_eq!(registry.routes().list(), []);
-    // Gone before the node notices: must not come back.
+    // Disconnected before the node notices, so it must not be registered again.
     registry.unregister(
         &Name::of_domain(DomainKey::prepared("goes.example")),
         RegistrationId(2),
     );
-    // The next registration finds out, and waits for the next life.
+    // The next registration detects the expiry, and waits for the new incarnation.
     registry
         .register(registration("new.example", 3))
         .await
@@ -101,8 +100,7 @@ async fn contract_r5_a_node_declared_dead_registers_again_in_a_new_incarnation()
     registry.leave().await;
 }
 
-/// A proposal that was given up for lost and arrives after all must not bring back what its
-/// successor removed.
+/// A proposal that timed out but is committed later must not restore what its successor removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_r5_changes_that_arrive_late_have_no_effect() {
     use crate::table::{Changes, RowChange};
@@ -115,7 +113,7 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
         .await
         .unwrap();
     registry.unregister(&name, RegistrationId(1));
-    // Behind the unregistration, in order.
+    // Changes are applied in order, so this also waits for the unregistration.
     registry
         .register(registration("b.example", 2))
         .await
@@ -140,8 +138,8 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
     registry.leave().await;
 }
 
-/// A node that was cut off comes back, and another has a name meanwhile that only one may hold:
-/// the table keeps its owner, and the component is told.
+/// Another node took an exclusive name during the partition. It keeps the name, and the returning
+/// node reports a loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
     use crate::table::{Changes, RowChange};
@@ -150,7 +148,7 @@ async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
     let first = registry.join().await.unwrap();
     let mut losses = registry.losses();
     let name = Name::of_domain(DomainKey::prepared("a.example"));
-    // Who has taken a name over once does not do so again.
+    // A takeover is not repeated on re-registration.
     let taking = NewRegistration {
         claim: Claim::TakeOver,
         ..registration("a.example", 1)
@@ -190,12 +188,12 @@ async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
             claim: Claim::Exclusive,
         })],
     });
-    // Apart, as they are when a lease runs out first.
+    // In separate entries, as when the lease expires first.
     for command in [expired, taken] {
         let batch = Batch::from(command);
         registry.core.submit(&batch, deadline).await.unwrap();
     }
-    // Whatever is proposed next finds out.
+    // The next proposal detects the expiry.
     registry
         .register(registration("c.example", 3))
         .await
@@ -225,7 +223,7 @@ async fn a_raft_panic_is_reported_as_fatal() {
     assert_eq!(wait_for_raft_exit(watched).await, Fatal::Stopped);
 }
 
-/// Whoever asks without quorum hears so at once, also after a hint at a leader that is gone.
+/// Without a quorum, a read fails at once, even after a hint at a leader that is gone.
 #[tokio::test]
 async fn contract_r7_a_failed_leader_hint_is_not_trusted_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -261,7 +259,7 @@ async fn a_drain_is_tracked_only_while_a_client_waits() {
     registry.leave().await;
 }
 
-/// On one thread, so that nothing happens between the entry and the end of the wait for it.
+/// Single-threaded, so that `join` is cancelled right after its entry is applied.
 #[tokio::test]
 async fn contract_r5_a_node_that_stops_while_joining_leaves_gracefully() {
     let dir = tempfile::tempdir().unwrap();

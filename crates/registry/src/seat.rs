@@ -1,10 +1,11 @@
-//! What lets an instance outlive its connection (contract C). Needs cluster version 4.
+//! The state that lets an instance outlive its connection (contract C). Needs cluster version 4.
 
 use std::net::IpAddr;
 
 use crate::{NodeId, Registration, RegistrationId};
 
-/// Names an instance on every node and is never reused. It is normally the key of the instance's first connection.
+/// Names an instance on every node and is never reused. It is normally the key of the instance's
+/// first connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct InstanceId(pub ConnectionKey);
 
@@ -14,7 +15,8 @@ pub type ConnectionKey = (NodeId, RegistrationId);
 /// The hash of the secret that resumes an instance.
 pub type TokenDigest = [u8; 32];
 
-/// The part of a row that passes from one connection of an instance to the next, together with the row's rank.
+/// An instance record: the part of a row that passes, with the row's rank, from one connection of
+/// an instance to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Seat {
@@ -22,17 +24,18 @@ pub struct Seat {
     pub instance: InstanceId,
     /// The address of its latest connection.
     pub source: IpAddr,
-    /// If present, only this token continues the instance. Otherwise any connection from `source` does.
+    /// If present, only this token continues the instance. Otherwise any connection from `source`
+    /// does.
     pub token: Option<TokenDigest>,
     /// How many connections have continued it.
     pub resumptions: u32,
-    /// See [`Succession::HeirTo`]. An heir takes no traffic.
+    /// Set for a pending successor, which takes no traffic. See [`Succession::HeirTo`].
     pub heir_to: Option<ConnectionKey>,
     /// A node of cluster version 3 would derive another rank for this row from the log.
     pub(crate) has_inherited_rank: bool,
 }
 
-/// What a connection asks for, so that its instance can outlive it.
+/// A connection's request for an instance record, so that its instance can outlive it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SeatRequest {
@@ -44,22 +47,25 @@ pub struct SeatRequest {
     pub succession: Succession,
 }
 
-/// Which instance a connection continues. All but [`Self::Resumes`] also accept an awaited instance from the same
-/// source, and start a new instance if there is nothing to continue.
+/// Which instance a connection continues. All but [`Self::Resumes`] also accept an awaited instance
+/// from the same source, and start a new instance if there is nothing to continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Succession {
-    /// No particular one.
+    /// No particular instance.
     Any,
-    /// That of this connection or an earlier one of its node, which is known to be dead.
+    /// The instance of this connection, or of an earlier one on its node, which is known to be
+    /// dead.
     Replaces(ConnectionKey),
-    /// The same for a node that does not respond, as soon as that connection leaves the table.
+    /// Like [`Self::Replaces`], for a node that does not respond. The new connection is a *pending
+    /// successor* until the old one leaves the table.
     HeirTo(ConnectionKey),
-    /// That of this connection, which has the same token. Otherwise the registration is refused.
+    /// The instance of this connection, which must have the same token. Otherwise the registration
+    /// is refused.
     Resumes(ConnectionKey),
 }
 
-/// How a node ends a connection whose instance is expected back.
+/// The hold of an instance whose connection has ended and which is expected back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Vacancy {
@@ -69,20 +75,20 @@ pub struct Vacancy {
     pub keeps_token: bool,
 }
 
-/// An instance with a seat.
+/// A connected or awaited instance with its record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Seated {
     /// Its row. If it is awaited, this is its last row, and `hold_ms` is that of the [`Vacancy`].
     pub registration: Registration,
-    /// Its seat.
+    /// Its instance record.
     pub seat: Seat,
     /// It has no connection, and keeps its role and share.
     pub is_awaited: bool,
 }
 
 impl Seat {
-    /// The seat of a new instance.
+    /// Creates the record of a new instance.
     #[must_use]
     pub const fn new(instance: InstanceId, source: IpAddr, token: Option<TokenDigest>) -> Self {
         Self {
@@ -103,7 +109,7 @@ impl Seat {
 }
 
 impl SeatRequest {
-    /// A request with these fields.
+    /// Creates a request.
     #[must_use]
     pub const fn new(source: IpAddr, token: Option<TokenDigest>, succession: Succession) -> Self {
         Self {
@@ -115,7 +121,7 @@ impl SeatRequest {
 }
 
 impl Vacancy {
-    /// A vacancy with these fields.
+    /// Creates a hold.
     #[must_use]
     pub const fn new(hold_ms: u32, keeps_token: bool) -> Self {
         Self {
@@ -126,7 +132,7 @@ impl Vacancy {
 }
 
 impl Seated {
-    /// An instance with these fields.
+    /// Combines a row with its instance record.
     #[must_use]
     pub const fn new(registration: Registration, seat: Seat, is_awaited: bool) -> Self {
         Self {
@@ -136,7 +142,7 @@ impl Seated {
         }
     }
 
-    /// Its present or last connection.
+    /// Its current or last connection.
     #[must_use]
     pub const fn key(&self) -> ConnectionKey {
         (self.registration.node, self.registration.id)

@@ -1,3 +1,5 @@
+//! Spawning and stopping the registry's background tasks.
+
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -5,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// What runs in the background of one node's registry, all of which ends with it.
+/// The background tasks of one registry, which all stop with it.
 #[derive(Debug, Clone)]
 pub(crate) struct Tasks {
     all: TaskTracker,
@@ -24,8 +26,8 @@ impl Default for Tasks {
 }
 
 impl Tasks {
-    /// Runs `task` until it is over or the registry ends, whether or not anybody waits for it. None: it was
-    /// ended.
+    /// Runs `task` until it finishes or the registry stops, even if the handle is dropped. The
+    /// output is `None` if it was cancelled.
     pub(crate) fn spawn<F>(&self, task: F) -> JoinHandle<Option<F::Output>>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -34,8 +36,8 @@ impl Tasks {
         self.all.spawn(task)
     }
 
-    /// Ready at the next multiple of `period` since the start. Periodic tasks share their wake-ups that way, and those
-    /// are most of an idle node's CPU time.
+    /// Ready at the next multiple of `period` since the start. Periodic tasks share their wake-ups
+    /// that way, and those are most of an idle node's CPU time.
     pub(crate) async fn next_tick(&self, period: Duration) {
         let now = Instant::now();
         let past = (now - self.started)
@@ -44,12 +46,12 @@ impl Tasks {
         sleep_until(now + period - Duration::from_nanos_u128(past.unwrap_or(0))).await;
     }
 
-    /// Ready once the registry ends.
+    /// Resolves when the registry stops.
     pub(crate) async fn stopped(&self) {
         self.stop.cancelled().await;
     }
 
-    /// Ends all of them, and waits until they have ended.
+    /// Cancels all tasks and waits for them.
     pub(crate) async fn end(&self) {
         self.stop.cancel();
         self.all.close();

@@ -1,4 +1,7 @@
-//! Generated from `proto/`.
+//! The gRPC messages and services generated from `proto/`.
+//!
+//! Owns the generated code and its JSON serialisation, and calls nothing else. Start at the
+//! `.proto` files.
 
 pub mod registry_api;
 
@@ -6,7 +9,7 @@ use serde::{Serialize, Serializer};
 
 use self::cluster::node::Role;
 
-/// What nodes say to each other, and the records on disk.
+/// `switchyard.peer.v1`: messages between nodes, and the records on disk.
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
 pub(crate) mod peer {
     include!(concat!(env!("OUT_DIR"), "/switchyard.peer.v1.rs"));
@@ -25,7 +28,7 @@ pub mod cluster {
 }
 
 impl Role {
-    /// What people and programs read.
+    /// The role's name in text and JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -5,8 +5,9 @@ use tonic::{IntoRequest, Request};
 pub use crate::pb::registry::LookupRequest as LookupInstanceRequest;
 pub use crate::pb::registry::*;
 
-/// A `Lookup` of a domain. [`LookupInstanceRequest`] is the same message with `from` and `to`. The two types are
-/// separate because programs build this one as a struct literal, which a new field would break.
+/// A `Lookup` of a domain. [`LookupInstanceRequest`] is the same message with `from` and `to`. The
+/// two types are separate because programs build this one as a struct literal, which a new field
+/// would break.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct LookupRequest {
     /// The domain to look up.

@@ -1,6 +1,5 @@
-//! Between openraft's types and the messages of `raft.proto`, which are both the wire and the disk.
-//!
-//! Between the types of [`crate::seat`] and their messages in `raft.proto`.
+//! Converts openraft's types and the table's commands to and from the messages of `raft.proto`,
+//! which serve as both wire and disk format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +15,7 @@ use crate::{
     TokenDigest, Vacancy,
 };
 
-/// A message that no version of this program would have written.
+/// A message that this version cannot decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Invalid {
     #[error("the message does not decode: {0}")]
@@ -386,7 +385,7 @@ impl From<Claim> for pb::Claim {
     }
 }
 
-/// Nodes that read a claim in different ways would have different tables: an unknown one is refused.
+/// Rejects an unknown claim, because nodes that interpret it differently would diverge.
 fn claim(number: i32) -> Result<Claim, Invalid> {
     Ok(match pb::Claim::try_from(number) {
         Ok(pb::Claim::Shared) => Claim::Shared,
@@ -426,7 +425,7 @@ pub(super) fn placement(message: Option<pb::Placement>) -> Result<Placement, Inv
     })
 }
 
-/// A name from a message.
+/// Decodes a name.
 pub(super) fn name(name: &str, is_subdomain: bool) -> Result<Name, Invalid> {
     Ok(Name {
         domain: domain(name)?,
@@ -434,13 +433,13 @@ pub(super) fn name(name: &str, is_subdomain: bool) -> Result<Name, Invalid> {
     })
 }
 
-/// What a node serves, from a message.
+/// Decodes a node's served hosts.
 pub(super) fn hosts(hosts: Vec<String>) -> Result<BTreeSet<DomainKey>, Invalid> {
     hosts.iter().map(|host| domain(host)).collect()
 }
 
-/// A domain from a message. The node that wrote it has prepared it; preparing it again could only
-/// make nodes of different versions disagree.
+/// Decodes a domain. Its writer has prepared it, and preparing it again could make nodes of
+/// different versions disagree.
 pub(super) fn domain(name: &str) -> Result<DomainKey, Invalid> {
     DomainKey::read(name).ok_or_else(|| Invalid::Domain(name.to_owned()))
 }
@@ -454,8 +453,9 @@ pub(super) fn encode_version(version: ClusterVersion) -> u32 {
     }
 }
 
-/// Without a version field, the secret tells the releases apart: only version 2 has one. A record that passed through
-/// an older node has lost fields, so the result can be too low but never too high.
+/// Without a version field, the secret tells the releases apart: only version 2 has one. A record
+/// that passed through an older node has lost fields, so the result can be too low but never too
+/// high.
 pub(super) fn decode_version(stated: u32, secret: &[u8]) -> ClusterVersion {
     match (stated, secret) {
         (0, []) => ClusterVersion::V1,

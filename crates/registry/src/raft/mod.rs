@@ -1,7 +1,10 @@
-//! Raft around the table: openraft, and everything of it that touches disk or network.
+//! Replicates the table with openraft, including its storage and transport.
 //!
-//! What is stored and sent is ours (`raft.proto`), so that another version of openraft is a change
-//! of this crate alone.
+//! Owns this node's copy of the table, the data directory (`disk`) and the connections to peers
+//! (`wire`). Calls `table` and `pb`. Start at [`Replica`] in `replica.rs`.
+//!
+//! The stored and transmitted formats are our own (`raft.proto`), so upgrading openraft affects
+//! only this crate.
 
 mod codec;
 pub(crate) mod disk;

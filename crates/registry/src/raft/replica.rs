@@ -1,3 +1,5 @@
+//! This node's copy of the table, and the subscriptions to its changes.
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,22 +12,24 @@ use super::type_config::{Entry, Member};
 use crate::table::{Batch, Command, Delta, Routes, ServedHosts, Table};
 use crate::{ClusterVersion, NodeId};
 
-/// Deltas kept for watchers that come back with a revision, and how far a watcher may fall behind.
+/// Number of deltas kept for watchers that resume from a revision. Also the maximum lag of a
+/// watcher.
 pub(crate) const HISTORY: usize = 8192;
-/// Changes in the deltas kept: one delta may have hundreds. The last delta is kept in any case.
+/// Maximum number of changes in the kept deltas, each of which may have hundreds. The latest delta
+/// is always kept.
 pub(crate) const HISTORY_CHANGES: usize = 8 * HISTORY;
 
-/// This node's copy of the table, with everybody who follows it.
+/// This node's copy of the table, with its subscribers.
 ///
 /// The state machine writes it; the API, the leases and the routing index read it. A delta becomes
-/// visible to all of them under one lock, so that a snapshot and what follows it fit together.
+/// visible to all of them under one lock, so a snapshot and the deltas after it are consistent.
 #[derive(Debug)]
 pub(crate) struct Replica {
     inner: RwLock<Inner>,
     routes: Arc<Routes>,
     applied: watch::Sender<u64>,
     deltas: broadcast::Sender<Arc<Delta>>,
-    /// Log index at which somebody became a member last, or ceased to be one.
+    /// Log index of the latest membership change.
     membership_changes: watch::Sender<u64>,
     /// Derived from the state, for reading without the lock.
     cluster_version: AtomicU32,
@@ -45,21 +49,21 @@ pub(crate) struct State {
 struct Inner {
     state: State,
     history: DeltaHistory,
-    /// Revision of the last snapshot that has replaced the table.
+    /// Revision of the last installed snapshot.
     installed: u64,
 }
 
-/// The last deltas, without gaps.
+/// The latest deltas, without gaps.
 #[derive(Debug, Default)]
 struct DeltaHistory {
     deltas: VecDeque<Arc<Delta>>,
-    /// Changes in all of them.
+    /// Total number of changes in `deltas`.
     changes: usize,
     /// Revision after which the history is complete.
     complete_after: u64,
 }
 
-/// The history does not reach back that far, or the table has not got there yet.
+/// The requested revision is older than the history, or has not been applied yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutOfRange {
     TooOld,
@@ -98,23 +102,24 @@ impl Replica {
         &self.routes
     }
 
-    /// Log index that the table reflects.
+    /// Subscribes to the applied log index.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// Follows who is a member.
+    /// Subscribes to membership changes.
     pub(crate) fn membership_changes(&self) -> watch::Receiver<u64> {
         self.membership_changes.subscribe()
     }
 
-    /// Reads the table. `read` must be short: it holds up the state machine.
+    /// Reads the table. `read` must be short, because it blocks the state machine.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        // Not behind an entry that waits for a snapshot to be read: leases and heartbeats read too.
+        // Overtakes a writer that is waiting for a snapshot to be encoded, because leases and
+        // heartbeats read too.
         read(&self.inner.read_recursive().state)
     }
 
-    /// What a node is called, once this one knows.
+    /// The name of node `id`, if known.
     pub(crate) fn name_of(&self, id: NodeId) -> Option<String> {
         self.read(|state| {
             let row = state.table.node(id).map(|row| row.name.to_string());
@@ -123,7 +128,7 @@ impl Replica {
         })
     }
 
-    /// Reads the table and follows what happens to it from there.
+    /// Reads the table and atomically subscribes to the deltas after that state.
     pub(crate) fn read_and_subscribe<T>(
         &self,
         read: impl FnOnce(&State) -> T,
@@ -132,13 +137,13 @@ impl Replica {
         (read(&inner.state), self.deltas.subscribe())
     }
 
-    /// Follows what happens to the table from now on.
+    /// Subscribes to future deltas.
     pub(crate) fn deltas(&self) -> broadcast::Receiver<Arc<Delta>> {
         self.deltas.subscribe()
     }
 
-    /// Follows what happens to the table from now on, for somebody who has seen `revision`. What he
-    /// has missed since, up to the revision that comes back too, is in the [history](Self::history).
+    /// Subscribes to future deltas for a watcher that has seen `revision`. Also returns the current
+    /// revision; the deltas in between are in the [history](Self::history).
     pub(crate) fn subscribe_after(
         &self,
         revision: u64,
@@ -151,12 +156,13 @@ impl Replica {
         Ok((inner.state.revision(), self.deltas.subscribe()))
     }
 
-    /// The first deltas after `revision`, at most `limit`; `None` if that is no longer known.
+    /// Up to `limit` deltas after `revision`. `None` if the history does not reach back that far.
     pub(crate) fn history(&self, revision: u64, limit: usize) -> Option<Vec<Arc<Delta>>> {
         self.inner.read().history.after(revision, limit)
     }
 
-    /// Whether a snapshot has taken the place of entries after `revision`: what came and went in them is in no delta.
+    /// Whether a snapshot replaced entries after `revision`. Rows that were both added and removed
+    /// in those entries appear in no delta.
     pub(crate) fn has_gap_after(&self, revision: u64) -> bool {
         self.inner.read_recursive().installed > revision
     }
@@ -170,7 +176,7 @@ impl Replica {
         }
     }
 
-    /// Applies the parts of one log entry. `batch` is none for entries that do not concern the table.
+    /// Applies the parts of one log entry. `batch` is `None` for entries without commands.
     pub(crate) fn apply(
         &self,
         log_id: LogId<u64>,
@@ -180,7 +186,7 @@ impl Replica {
         let mut inner = self.inner.write();
         let Inner { state, history, .. } = &mut *inner;
         if membership.is_some() || batch.is_some_and(removes_node) {
-            // Whoever wakes waits for the table.
+            // Woken readers block on the lock until the entry is applied.
             self.membership_changes.send_replace(log_id.index);
         }
         let mut delta = Delta::new(log_id.index);
@@ -202,11 +208,11 @@ impl Replica {
         delta.changes.shrink_to_fit();
         let delta = Arc::new(delta);
         history.push(Arc::clone(&delta));
-        // Fails when nobody watches.
+        // Fails only if there are no subscribers.
         let _ = self.deltas.send(delta);
     }
 
-    /// Replaces the table by that of a snapshot.
+    /// Replaces the table with that of a snapshot.
     pub(crate) fn install(
         &self,
         mut table: Table,
@@ -222,7 +228,7 @@ impl Replica {
             applied,
             membership,
         };
-        // What happened in between is unknown: the difference has one revision for all of it.
+        // The skipped entries are unknown, and their combined delta has a single revision.
         inner.history = DeltaHistory {
             complete_after: revision,
             ..DeltaHistory::default()
@@ -236,7 +242,7 @@ impl Replica {
         }
     }
 
-    /// Tells those who wait for a log index that it has been applied.
+    /// Wakes the tasks that wait for a log index to be applied.
     pub(crate) fn announce_applied(&self) {
         let revision = self.read(State::revision);
         self.applied.send_if_modified(|applied| {
@@ -267,7 +273,7 @@ impl State {
         })
     }
 
-    /// Log index that the table reflects; 0: none.
+    /// The applied log index, or 0.
     pub(crate) fn revision(&self) -> u64 {
         self.applied.map_or(0, |log_id| log_id.index)
     }

@@ -1,17 +1,18 @@
+//! openraft's type parameters, and aliases for its types with those parameters filled in.
+
 use std::fmt;
 
 use bytes::Bytes;
 
 use crate::table::Batch;
 
-/// The types that this crate gives to openraft. No other module sees openraft's names for them.
+/// The types with which this crate instantiates openraft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = Batch;
-    /// The log index, which says all there is to say: whether a command took effect is read from
-    /// the table.
+    /// Empty: the proposer needs only the log index, and reads a command's outcome from the table.
     type R = ();
     type NodeId = u64;
     type Node = Member;
@@ -21,7 +22,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Responder = openraft::impls::OneshotResponder<Self>;
 }
 
-/// A node as Raft's membership knows it: where to reach it, and under which name it joined.
+/// A node in Raft's membership: its address, and the name under which it joined.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) name: String,

@@ -1,3 +1,5 @@
+//! Computes the changes that bring the table in line with this node's registrations.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 
@@ -9,90 +11,89 @@ use crate::{
     Succession, Vacancy,
 };
 
-/// What the components of this node hold and ask for, and where the table may differ from that.
+/// The registrations of this node's components, and the names for which the table may differ.
 ///
-/// Of those who hold or ask for a name, the table is to have the latest. Once that one is released or
-/// refused, the one before it is wanted again: a newcomer that fails leaves everything as it was.
-/// Registrations that share their node are wanted in addition to the one before them.
+/// The table should have the latest registration of each name. Once that is released or refused,
+/// the previous one is wanted again, so a failed newcomer changes nothing. Registrations with
+/// `shares_node` are wanted in addition to the one before them.
 ///
-/// Decides, and does nothing: the reconciler proposes what [`Self::next_proposal`] says.
+/// Does no I/O: the reconciler submits what [`Self::next_proposal`] returns.
 #[derive(Debug)]
 pub(crate) struct DesiredRows {
     node: NodeId,
-    /// What the node serves: names that share a domain there are one name (contract R4).
+    /// The node's served hosts. Names that share a domain under them count as one (contract R4).
     hosts: BTreeSet<DomainKey>,
     names: BTreeMap<Name, NameEntry>,
-    /// The names of which the table may not have what is wanted, in the order in which that came about.
+    /// The names for which the table may differ, in the order in which they were marked.
     dirty: BTreeMap<DirtySeq, Name>,
     last_seq: DirtySeq,
-    /// Whether the cluster has version 4. Otherwise entries leave out seats and vacancies.
+    /// Whether the cluster has version 4. Otherwise proposals omit instance records and holds.
     supports_records: bool,
 }
 
-/// When a name became unsettled: larger is later.
+/// Orders the dirty names: larger is later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct DirtySeq(u64);
 
-/// Who waits for the outcome of a registration.
+/// Receives the outcome of a registration.
 pub(crate) type ReplySender = oneshot::Sender<Result<(), RegistrationError>>;
 
-/// The changes of a log entry, and of which names it settles what.
+/// The changes for one log entry, and the dirty names that they cover.
 #[derive(Debug, Default)]
 pub(crate) struct Proposal {
-    /// In the order in which the table is to see them; none if it has what is wanted.
+    /// In the order in which they must be applied. Empty if the table is already correct.
     pub(crate) changes: Vec<RowChange>,
-    /// Each with the registrations that it asks for.
+    /// Each name with the registrations that the proposal requests for it.
     names: Vec<(Name, Vec<RegistrationId>)>,
 }
 
-/// Those who hold or ask for one name.
+/// The local registrations of one name.
 #[derive(Debug, Default)]
 struct NameEntry {
-    /// In the order of their registrations. Most names have one.
+    /// Sorted by id. Most names have one.
     locals: Vec<LocalRegistration>,
-    /// Its place among the unsettled, if it is one of them.
+    /// The name's key in `dirty`, while it is dirty.
     dirty_seq: Option<DirtySeq>,
-    /// The table has, or may get, a row of this node that nobody wants once all of them have gone.
+    /// The table has, or may get, a row of this node, which must be removed after the last release.
     may_have_row: bool,
     /// The released registrations whose instances are expected back.
     holds: Vec<(RegistrationId, Vacancy)>,
 }
 
-/// What the table has for this node. What becomes of somebody who wants the name:
+/// This node's rows of one name. They decide the outcome of a local registration:
 ///
 /// | the table has | outcome |
 /// |---|---|
-/// | its registration | it has the name |
-/// | a later one | if it held the name it waits, since the later one may go; else it is superseded |
-/// | none or an earlier one, though the entry asked for it | it is refused |
+/// | its row | accepted |
+/// | a later row | superseded if pending; if accepted it stays, as the later one may end |
+/// | no row or an earlier one, although it was proposed | refused |
 ///
-/// A row that nobody here wants does not count: it is removed.
+/// A row without a local registration does not count, because it is about to be removed.
 #[derive(Debug, Clone, Copy)]
 struct TableView<'a> {
-    /// The registrations that have the name.
+    /// This node's rows of the name.
     rows: &'a [Row],
-    /// The latest one that has it, or shares a domain with it (contract R4), and which replaces older ones.
+    /// This node's newest row that overlaps the name (contract R4) and replaces older ones.
     latest: Option<RegistrationId>,
     supports_records: bool,
 }
 
 #[derive(Debug)]
 struct LocalRegistration {
-    /// How it is registered next.
+    /// What the next proposal for it contains.
     new: NewRegistration,
     placement: Placement,
     instance: Option<Box<SeatRequest>>,
-    /// None once it has been told that it holds the name.
+    /// `None` once the caller has been told that it holds the name.
     reply: Option<ReplySender>,
 }
 
-/// Names in one log entry at most.
 const MAX_NAMES_PER_ENTRY: usize = 512;
 
-// === those who hold names ===
+// === requests from components ===
 
 impl DesiredRows {
-    /// Nothing held yet, by a node that serves `hosts`.
+    /// Creates an empty set for a node that serves `hosts`.
     pub(crate) fn new(node: NodeId, hosts: BTreeSet<DomainKey>) -> Self {
         Self {
             node,
@@ -104,7 +105,7 @@ impl DesiredRows {
         }
     }
 
-    /// Somebody asks for a name; `reply` is told what comes of it.
+    /// Adds a registration. Its outcome is sent to `reply`.
     pub(crate) fn request(
         &mut self,
         new: NewRegistration,
@@ -135,7 +136,7 @@ impl DesiredRows {
         }
     }
 
-    /// Makes an heir an instance of its own.
+    /// Turns a pending successor into an independent instance.
     pub(crate) fn cancel_succession(&mut self, name: &Name, id: RegistrationId) {
         let local = self.names.get_mut(name).and_then(|entry| entry.find(id));
         if let Some(request) = local.and_then(|it| it.instance.as_mut())
@@ -146,7 +147,8 @@ impl DesiredRows {
         }
     }
 
-    /// Notes whether the cluster has version 4. Connections from before an upgrade then get their seats.
+    /// Records whether the cluster has version 4. Connections from before an upgrade then get their
+    /// instance records.
     pub(crate) fn set_supports_records(&mut self, supports_records: bool) {
         if !std::mem::replace(&mut self.supports_records, supports_records) && supports_records {
             self.mark_all_dirty();
@@ -161,7 +163,7 @@ impl DesiredRows {
         self.release(name, id);
     }
 
-    /// Somebody holds or wants the name no longer.
+    /// Removes a registration, whether pending or accepted.
     pub(crate) fn release(&mut self, name: &Name, id: RegistrationId) {
         let Some(entry) = self.names.get_mut(name) else {
             return;
@@ -179,8 +181,8 @@ impl DesiredRows {
         }
     }
 
-    /// Lets who still asks for a name hold it on this node alone, until the table has it too. False if
-    /// it does not ask any more.
+    /// Accepts a pending registration for this node only, until the table has it too. Returns false
+    /// if it is no longer pending.
     pub(crate) fn accept_locally(&mut self, name: &Name, id: RegistrationId) -> bool {
         let entry = self.names.get_mut(name);
         let local = entry.and_then(|entry| entry.find(id));
@@ -194,19 +196,19 @@ impl DesiredRows {
         })
     }
 
-    /// True while `id` holds or asks for the name.
+    /// Whether `id` is a pending or accepted registration of `name`.
     pub(crate) fn has(&self, name: &Name, id: RegistrationId) -> bool {
         let entry = self.names.get(name);
         entry.is_some_and(|entry| entry.has(id))
     }
 
-    /// How many names are held or asked for.
+    /// The number of names with a pending or accepted registration.
     pub(crate) fn len(&self) -> usize {
         let entries = self.names.values();
         entries.filter(|entry| !entry.locals.is_empty()).count()
     }
 
-    /// How many names are held here and missing in the table.
+    /// The number of names that are accepted here but missing from the table.
     pub(crate) fn unpublished(&self, table: &Table) -> usize {
         let is_missing = |name: &&Name| {
             let view = TableView::of(name, table, self.node, self.supports_records);
@@ -221,10 +223,10 @@ impl DesiredRows {
     }
 }
 
-// === what the table has of them ===
+// === reconciliation with the table ===
 
 impl DesiredRows {
-    /// What the next entry is to change, and which names it is about: none if all are settled.
+    /// The changes for the next log entry. `None` if no name is dirty.
     pub(crate) fn next_proposal(&mut self, table: &Table) -> Option<Proposal> {
         let mut proposal = Proposal::default();
         for name in self.dirty.values().take(MAX_NAMES_PER_ENTRY) {
@@ -261,8 +263,8 @@ impl DesiredRows {
         (!proposal.names.is_empty()).then_some(proposal)
     }
 
-    /// The entry has been applied, and `table` is what came of it: tells those who wait, and returns who
-    /// has lost a name that it held.
+    /// Compares an applied proposal with the resulting `table`, and responds to pending
+    /// registrations. Returns the accepted registrations that have lost their name.
     pub(crate) fn settle(
         &mut self,
         proposal: Proposal,
@@ -290,7 +292,8 @@ impl DesiredRows {
         lost
     }
 
-    /// The cluster does not accept the entry: tells those who wait. Who holds a name goes on.
+    /// Fails the pending registrations in a proposal that the cluster refused. Accepted ones
+    /// remain.
     pub(crate) fn refuse(&mut self, proposal: &Proposal, error: &RegistrationError) {
         for (name, _) in &proposal.names {
             if let Some(entry) = self.names.get_mut(name) {
@@ -303,8 +306,8 @@ impl DesiredRows {
         }
     }
 
-    /// Releases and returns the replicas in a refused `proposal`. After an older node has joined, they would block every
-    /// later entry of this node.
+    /// Releases and returns the replicas in a refused `proposal`. After an older node has joined,
+    /// they would block every later entry of this node.
     pub(crate) fn release_placed(&mut self, proposal: &Proposal) -> Vec<(Name, RegistrationId)> {
         let mut released = Vec::new();
         for change in &proposal.changes {
@@ -318,7 +321,7 @@ impl DesiredRows {
         released
     }
 
-    /// Another node has taken the name from `id`.
+    /// Removes `id`, because another node has taken its name.
     pub(crate) fn lose(&mut self, name: &Name, id: RegistrationId) {
         let entry = self.names.get_mut(name);
         if let Some(local) = entry.and_then(|entry| entry.find(id)) {
@@ -327,7 +330,7 @@ impl DesiredRows {
         self.release(name, id);
     }
 
-    /// Looks for what an entry of the log has changed that is not wanted.
+    /// Marks the names as dirty for which `delta` made an unwanted change.
     pub(crate) fn observe(&mut self, delta: &Delta) {
         for change in &delta.changes {
             match change {
@@ -348,8 +351,8 @@ impl DesiredRows {
         }
     }
 
-    /// The table may have nothing of what is wanted, as in a new life of the node. Returns the last of
-    /// their turns.
+    /// Marks every name as dirty, as needed in a new incarnation. Returns the latest sequence
+    /// number.
     pub(crate) fn mark_all_dirty(&mut self) -> DirtySeq {
         let names: Vec<Name> = self.names.keys().cloned().collect();
         for name in names {
@@ -358,14 +361,14 @@ impl DesiredRows {
         self.last_seq
     }
 
-    /// Whether nothing is unsettled that was so at `dirty_seq`.
+    /// Whether all names that were marked up to `dirty_seq` have been settled.
     pub(crate) fn is_settled_until(&self, dirty_seq: DirtySeq) -> bool {
         let first = self.dirty.keys().next();
         first.is_none_or(|first| *first > dirty_seq)
     }
 
-    /// A row has gone: who wants it has to have it again, and so has whoever holds the same by another
-    /// name, which the row may have taken.
+    /// Marks `name` and the names that overlap it as dirty, after its row was removed. That row may
+    /// have replaced theirs.
     fn mark_overlapping_dirty(&mut self, name: &Name) {
         let domains = name.domains(&self.hosts);
         let same = domains.iter().flat_map(Name::all_with);
@@ -386,7 +389,7 @@ impl DesiredRows {
     }
 }
 
-// === impl Seen ===
+// === impl TableView ===
 
 impl<'a> TableView<'a> {
     fn of(name: &Name, table: &'a Table, node: NodeId, supports_records: bool) -> Self {
@@ -401,7 +404,7 @@ impl<'a> TableView<'a> {
 // === impl NameEntry ===
 
 impl NameEntry {
-    /// The rows that have no claimant.
+    /// The rows that have no local registration.
     fn unwanted(&self, view: TableView<'_>) -> impl Iterator<Item = RegistrationId> {
         view.rows
             .iter()
@@ -409,7 +412,7 @@ impl NameEntry {
             .filter(|id| !self.has(*id))
     }
 
-    /// The claimants whose row is missing or outdated, unless a later one replaces them.
+    /// The registrations whose row is missing or outdated, unless a later one replaces them.
     fn wanted(&self, view: TableView<'_>) -> impl Iterator<Item = &LocalRegistration> {
         let first = self.locals.iter().rposition(|it| !it.placement.shares_node);
         let latest = self.latest(view);
@@ -421,13 +424,14 @@ impl NameEntry {
         })
     }
 
-    /// The latest registration that the table has, once the unwanted one has gone.
+    /// The table's newest row, unless that is about to be removed.
     fn latest(&self, view: TableView<'_>) -> Option<RegistrationId> {
         view.latest
             .filter(|id| !self.unwanted(view).any(|it| it == *id))
     }
 
-    /// Tells those who wait, as far as it is decided. Returns who held the name and has been refused it.
+    /// Responds to the pending registrations whose outcome is decided. Returns the accepted ones
+    /// that the table has refused.
     fn settle(&mut self, requested: &[RegistrationId], view: TableView<'_>) -> Vec<RegistrationId> {
         let latest = self.latest(view);
         let mut refused = Vec::new();
@@ -445,7 +449,7 @@ impl NameEntry {
                 refused.extend(id.filter(|_| is_held));
                 return false;
             }
-            // Who is superseded and holds the name waits: the later one may yet go.
+            // A superseded registration that was accepted stays, because the later one may end.
             true
         });
         self.may_have_row = !view.rows.is_empty();
@@ -461,16 +465,16 @@ impl NameEntry {
     }
 }
 
-// === impl Claimant ===
+// === impl LocalRegistration ===
 
 impl LocalRegistration {
-    /// Whether it waits for the outcome of a resumption.
+    /// Whether this is a resumption whose outcome is pending.
     fn is_resuming(&self) -> bool {
         let resumes = |it: &SeatRequest| matches!(it.succession, Succession::Resumes(_));
         self.reply.is_some() && self.instance.as_deref().is_some_and(resumes)
     }
 
-    /// Whether `row`, which is its own, needs an update.
+    /// Whether this registration's `row` needs an update.
     fn is_ahead_of(&self, row: &Row, supports_records: bool) -> bool {
         let is_outdated = |request: &SeatRequest| {
             row.seat.is_none_or(|record| {
@@ -481,7 +485,7 @@ impl LocalRegistration {
             || supports_records && self.instance.as_deref().is_some_and(is_outdated)
     }
 
-    /// The table has its `row`. If it must register again, it continues only its own instance.
+    /// Notes that the table has `row`. Any later re-registration continues only the same instance.
     fn confirm(&mut self, row: &Row) {
         if row.seat.is_none() {
             self.drop_token();
@@ -502,17 +506,17 @@ impl LocalRegistration {
         self.instance.iter_mut().for_each(|it| it.token = None);
     }
 
-    /// Tells who asks, once. From then on the name is not taken from other nodes any more.
+    /// Sends the outcome, once. From then on, re-registration no longer takes the name over.
     fn respond(&mut self, outcome: Result<(), RegistrationError>) {
         if let Some(reply) = self.reply.take() {
-            // Who does not wait any longer releases the name.
+            // A caller that has stopped waiting releases the name itself.
             let _ = reply.send(outcome);
             self.new.claim = self.new.claim.again();
         }
     }
 }
 
-/// Why a name was not registered, as far as that is known.
+/// Why a registration failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistrationError {
     /// No majority of the cluster can be reached (contract R6).
@@ -521,10 +525,10 @@ pub enum RegistrationError {
     /// A later registration of this node has the name.
     #[error("superseded by a newer connection")]
     Superseded,
-    /// Another node has the name, and one of the two does not share it (contract R3).
+    /// Another node holds the name, and one of the two claims is exclusive (contract R3).
     #[error("connected to another node")]
     Taken,
-    /// The cluster does not accept what this node proposes.
+    /// The cluster rejected this node's proposal.
     #[error("refused by the cluster: {0}")]
     Refused(String),
     /// This node has left the cluster or its registry has failed.

@@ -1,3 +1,5 @@
+//! Runs the desired rows against a table under random delays, timeouts and takeovers.
+
 use std::collections::{BTreeSet, VecDeque};
 
 use proptest::prelude::*;
@@ -13,36 +15,35 @@ use crate::{
 const NODE: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 
-/// What happens to the node, its components and the cluster.
+/// An event on the node or in the cluster.
 #[derive(Debug, Clone)]
 enum Step {
     Request(Name, Claim),
     Share(Name, Policy),
     Drain(prop::sample::Index),
-    /// Of those who hold or ask for a name, one ends.
+    /// A pending or accepted registration ends.
     Release(prop::sample::Index),
-    /// Another node changes what it holds.
+    /// Another node changes its registrations.
     Other(RowChange),
     Propose(ProposalResult),
-    /// What was given up is committed after all.
+    /// The proposal that timed out is committed after all.
     Late,
-    /// The node hears of the next change of the table.
+    /// The node observes the next delta.
     ObserveDelta,
-    /// The cluster has given the node up.
+    /// The node was declared dead and rejoins.
     NewIncarnation,
 }
 
-/// What becomes of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProposalResult {
     Applied,
-    /// Nobody answers.
+    /// The leader does not respond.
     TimedOut,
 }
 
 type Outcome = oneshot::Receiver<Result<(), RegistrationError>>;
 
-/// Somebody who asked for a name and has not ended.
+/// A connected component with a pending or accepted registration.
 #[derive(Debug)]
 struct Component {
     name: Name,
@@ -187,7 +188,7 @@ impl World {
         });
     }
 
-    /// As the reconciler does it. False if there is nothing to do.
+    /// Mirrors one round of the reconciler. Returns false if there is nothing to do.
     fn propose(&mut self, result: ProposalResult) -> bool {
         let Some(proposal) = self.desired.next_proposal(&self.table) else {
             return false;
@@ -226,13 +227,13 @@ impl World {
         self.desired.observe(&delta);
     }
 
-    /// The component is told, and ends.
+    /// Disconnects a component that has lost its name.
     fn lose(&mut self, name: &Name, id: RegistrationId) {
         self.components
             .retain(|it| !(it.name == *name && it.id == id && it.is_held));
     }
 
-    /// Those who have asked hear what came of it.
+    /// Delivers the outcomes of pending registrations.
     fn poll_outcomes(&mut self) {
         self.components.retain_mut(|component| {
             match component.outcome.try_recv() {
@@ -244,7 +245,7 @@ impl World {
         });
     }
 
-    /// Nothing happens any more but what has to.
+    /// Runs without further failures until nothing is left to do.
     fn converge(&mut self) {
         for _ in 0..1000 {
             let is_over = self.deltas.is_empty() && !self.propose(ProposalResult::Applied);
@@ -332,8 +333,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Whatever is lost, late or taken away: in the end everybody has been told, and the table has the
-    /// latest of those who hold a name and nobody else.
+    /// Despite timeouts, late commits and takeovers, every request gets a response, and the table
+    /// ends up with exactly the latest registration of each name.
     #[test]
     fn contract_r5_the_table_gets_what_is_held_and_nothing_else(
         steps in prop::collection::vec(step(), 1..60)
@@ -347,7 +348,7 @@ proptest! {
     }
 }
 
-/// What a takeover that fails leaves behind (contract R6, S8).
+/// Contract R6 and S8.
 #[test]
 fn a_failed_takeover_restores_the_previous_holder() {
     let name = Name::of_domain(DomainKey::prepared("a.h"));

@@ -1,3 +1,5 @@
+//! Publishes the domains that this node's configuration expects.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,18 +10,17 @@ use crate::cluster::{Core, SubmitError};
 use crate::table::{Batch, Command};
 use crate::{ClusterVersion, DomainKey, Name};
 
-/// Domains that this node's configuration names: their components are away, never unknown, as long as any node
-/// says so (contract P1).
+/// The domains named in this node's configuration. While any node expects a domain, it is reported
+/// as away and never as unknown (contract P1).
 #[derive(Clone)]
 pub(crate) struct ExpectedDomains {
     core: Core,
-    /// With their [`crate::Registration::hold_ms`].
+    /// Each with its [`crate::Registration::hold_ms`].
     domains: watch::Sender<BTreeMap<DomainKey, u32>>,
 }
 
-/// So many go into an entry of the log.
 const MAX_DOMAINS_PER_ENTRY: usize = 1000;
-/// Within the hour for which a domain is remembered.
+/// Well below the hour for which the table remembers a domain.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ExpectedDomains {
@@ -30,7 +31,7 @@ impl ExpectedDomains {
         }
     }
 
-    /// These names are expected from now on, and no others.
+    /// Replaces the set of expected names.
     pub(crate) fn replace(&self, names: impl IntoIterator<Item = (Name, u32)>) {
         let hosts = &self.core.config.hosts;
         let domains = names.into_iter().flat_map(|(name, hold_ms)| {
@@ -40,12 +41,12 @@ impl ExpectedDomains {
         self.domains.send_replace(domains.collect());
     }
 
-    /// How long somebody waits for `domain`, if it is one of them.
+    /// The hold time of `domain`, if it is expected.
     pub(crate) fn hold_ms(&self, domain: &str) -> Option<u32> {
         self.domains.borrow().get(domain).copied()
     }
 
-    /// Tells the cluster, and again before it forgets. Never ends.
+    /// Publishes the domains, and repeats that before the table drops them. Never returns.
     pub(crate) async fn publish(self) {
         let mut domains = self.domains.subscribe();
         loop {
@@ -58,7 +59,7 @@ impl ExpectedDomains {
                     self.core.config.timings.propose
                 }
             };
-            // It cannot be dropped: it is held here.
+            // `changed` cannot fail, because `self` holds the sender.
             let _ = timeout(pause, domains.changed()).await;
         }
     }
@@ -72,7 +73,7 @@ impl ExpectedDomains {
         Ok(())
     }
 
-    /// Those whom nobody holds, and the cluster has not been told about in this hour.
+    /// The domains without a holder that have not been marked as away in the current hour.
     fn unpublished(&self) -> Vec<(DomainKey, u32)> {
         let domains = self.domains.borrow();
         self.core.replica.read(|state| {

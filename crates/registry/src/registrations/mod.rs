@@ -1,4 +1,9 @@
-//! The names that the components of this node hold: what is wanted against what the table has.
+//! Keeps this node's rows in the table equal to what its components have registered.
+//!
+//! Owns the desired rows, the task that proposes their difference from the table, and the domains
+//! that the configuration expects. Calls `cluster` to submit commands, `raft` and `table` to read
+//! the outcome, and `life` for the current incarnation. Start at [`Reconciler`] in `reconciler.rs`;
+//! its decisions are in `desired_rows.rs`.
 
 mod desired_rows;
 #[cfg(test)]

@@ -1,3 +1,5 @@
+//! The tasks that submit this node's registrations and watch for their loss.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,24 +20,23 @@ use crate::{
     Vacancy,
 };
 
-/// Keeps what the components of this node hold, and what the table has of it, the same.
+/// Keeps the table in line with the registrations of this node's components.
 #[derive(Clone)]
 pub(crate) struct Reconciler {
     core: Core,
     desired: Arc<Mutex<DesiredRows>>,
-    /// Wakes [`Self::run`]: something may be unsettled.
+    /// Wakes [`Self::run`] when a name may be dirty.
     dirty: Arc<Notify>,
-    /// Who is told about losses. Unbounded: a loss is a connection that ends, and a reader that stops reading
-    /// drops its end.
+    /// Subscribers to losses. Unbounded, because each loss ends a connection, and a subscriber that
+    /// stops reading drops its receiver.
     losses: Arc<Mutex<Vec<mpsc::UnboundedSender<Loss>>>>,
-    /// There are components that were accepted without quorum.
+    /// Whether some components were accepted without quorum.
     is_local_only: Arc<AtomicBool>,
 }
 
-/// Pause before what has failed is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-// === those who ask ===
+// === requests from components ===
 
 impl Reconciler {
     pub(crate) fn new(core: Core) -> Self {
@@ -79,7 +80,7 @@ impl Reconciler {
             }
             return Ok(());
         }
-        // It may have been told meanwhile.
+        // The outcome may have arrived meanwhile.
         let outcome = outcome.try_recv();
         let outcome = outcome.unwrap_or(Err(RegistrationError::NoQuorum));
         outcome.inspect_err(|_| self.unregister(&name, id))
@@ -109,17 +110,17 @@ impl Reconciler {
         self.dirty.notify_one();
     }
 
-    /// Whether `id` holds the name, or asks for it.
+    /// Whether `id` is a pending or accepted registration of `name`.
     pub(crate) fn has(&self, name: &Name, id: RegistrationId) -> bool {
         self.desired.lock().has(name, id)
     }
 
-    /// How many names the components of this node hold or ask for.
+    /// The number of names with a pending or accepted registration.
     pub(crate) fn count(&self) -> usize {
         self.desired.lock().len()
     }
 
-    /// How many names are held here and in no table yet.
+    /// The number of names that are accepted here but missing from the table.
     pub(crate) fn unpublished(&self) -> usize {
         let read = |state: &State| self.desired.lock().unpublished(&state.table);
         self.core.replica.read(read)
@@ -138,10 +139,11 @@ impl Reconciler {
     }
 }
 
-// === the log ===
+// === background tasks ===
 
 impl Reconciler {
-    /// Watches what the log does to the names of this node, and tells who loses one. Ends with the table.
+    /// Watches the deltas for changes to this node's names, and publishes losses. Runs until the
+    /// replica is dropped.
     pub(crate) async fn follow(self) {
         let mut deltas = self.core.replica.deltas();
         loop {
@@ -166,8 +168,10 @@ impl Reconciler {
         self.desired.lock().observe(delta);
     }
 
-    /// Proposes what the table lacks of what is wanted, in each life of the node, and says in `life` when the
-    /// table has everything that was held before. Tells `stale` of a life that the cluster has ended.
+    /// Proposes the missing changes in each incarnation of the node.
+    ///
+    /// Marks `state` as settled once the table has all registrations from before the incarnation.
+    /// Sends an incarnation that the cluster has ended to `stale`.
     pub(crate) async fn run(self, state: watch::Sender<Life>, stale: mpsc::Sender<Incarnation>) {
         let mut states = state.subscribe();
         loop {
@@ -175,7 +179,7 @@ impl Reconciler {
             let Ok(Some(incarnation)) = joined.map(|state| state.incarnation) else {
                 return;
             };
-            // What is under way then has no effect any more.
+            // A proposal in flight has no effect once its incarnation has ended.
             tokio::select! {
                 _ = states.wait_for(|state| state.incarnation != Some(incarnation)) => {}
                 () = self.reconcile(incarnation, &state, &stale) => {}
@@ -183,7 +187,7 @@ impl Reconciler {
         }
     }
 
-    /// Keeps the table right throughout one life of the node. Never ends.
+    /// Reconciles the table throughout one incarnation. Never returns.
     async fn reconcile(
         &self,
         incarnation: Incarnation,
@@ -192,8 +196,8 @@ impl Reconciler {
     ) {
         let before = self.begin();
         let mut sequence = 0;
-        // An entry has been given up, and may be in the log. It has no effect once one with a later sequence
-        // number has been applied, so that one is proposed even if it changes nothing.
+        // A failed proposal may still be in the log. It becomes void once a later sequence number
+        // is applied, so the next proposal is submitted even if it is empty.
         let mut is_in_doubt = false;
         loop {
             if self.desired.lock().is_settled_until(before) {
@@ -225,7 +229,7 @@ impl Reconciler {
         }
     }
 
-    /// The table has nothing of this node in a new life.
+    /// Marks every name as dirty, because a new incarnation starts without rows.
     fn begin(&self) -> DirtySeq {
         let mut desired = self.desired.lock();
         let count = desired.len();
@@ -280,7 +284,7 @@ impl Reconciler {
 
     fn refuse(&self, proposal: &Proposal, error: SubmitError) {
         let error = match error {
-            // Who asks knows by himself when to give up.
+            // `register` has its own deadline.
             SubmitError::NoQuorum => return,
             SubmitError::Refused(reason) => RegistrationError::Refused(reason),
             SubmitError::NotMember => RegistrationError::Refused(error.to_string()),
@@ -293,8 +297,8 @@ impl Reconciler {
         }
     }
 
-    /// What the entry did is read from the table, which is right even if an earlier attempt had put the same
-    /// into the log.
+    /// Reads the proposal's outcome from the table, which is correct even if an earlier attempt was
+    /// committed too.
     fn settle(&self, incarnation: Incarnation, proposal: Proposal) {
         let node = self.core.id();
         let lost = self.core.replica.read(|state| {
@@ -316,12 +320,12 @@ impl Reconciler {
     }
 }
 
-/// What is to be done for the table.
+/// The reconciler's next step.
 enum NextProposal {
     Proposal(Proposal),
-    /// It has what is wanted.
+    /// The table is up to date.
     Nothing,
-    /// The cluster has ended this life.
+    /// The cluster has ended this incarnation.
     IncarnationEnded,
 }
 

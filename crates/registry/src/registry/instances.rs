@@ -1,6 +1,5 @@
-//! The state of this node's instances among the replicas of a component.
-//!
-//! Instances that outlive their connections.
+//! The methods of [`Registry`] for individual instances: their roles, draining, holds and
+//! resumption.
 
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use crate::{
     RegistrationError, RegistrationId, Seat, TokenDigest, Vacancy,
 };
 
-/// The registration ids that one process may use.
+/// The number of registration ids that one process may use.
 const IDS_PER_PROCESS: u64 = 1_000_000_000;
 
 // === replicas ===
@@ -109,7 +108,8 @@ impl Registry {
         self.core.supports(needed)
     }
 
-    /// A registration id above all that earlier processes of this node have used. Count upwards from it.
+    /// A registration id above all that earlier processes of this node have used. Count upwards
+    /// from it.
     #[must_use]
     pub fn first_registration(&self) -> RegistrationId {
         RegistrationId(
@@ -120,17 +120,19 @@ impl Registry {
         )
     }
 
-    /// Like [`Self::unregister`], but an instance with a seat is awaited. Returns before the change is committed.
+    /// Like [`Self::unregister`], but an instance with a record is awaited for `hold`. Returns
+    /// before the change is committed.
     pub fn vacate(&self, name: &Name, id: RegistrationId, hold: Vacancy) {
         self.reconciler.release_with_hold(name, id, hold);
     }
 
-    /// Ends the wait of an [heir](crate::Succession::HeirTo), whose predecessor is alive after all.
+    /// Turns a [pending successor](crate::Succession::HeirTo) into an independent instance, because
+    /// its predecessor is alive after all.
     pub fn disinherit(&self, name: &Name, id: RegistrationId) {
         self.reconciler.cancel_succession(name, id);
     }
 
-    /// The seat of a connection of this node, once it is committed.
+    /// The instance record of a connection of this node, once it is committed.
     #[must_use]
     pub fn seat(&self, name: &Name, id: RegistrationId) -> Option<Seat> {
         self.core.replica.read(|state| {
@@ -139,14 +141,16 @@ impl Registry {
         })
     }
 
-    /// The present or last connection of the instance of `name` that has `token`, according to this node's table.
+    /// The present or last connection of the instance of `name` that has `token`, according to this
+    /// node's table.
     #[must_use]
     pub fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<ConnectionKey> {
         let read = |state: &crate::raft::State| state.table.find_token(name, token);
         self.core.replica.read(read)
     }
 
-    /// The last connections of the instances of `name` that are not connected, and are awaited or could still resume.
+    /// The last connections of the instances of `name` that are not connected, and are awaited or
+    /// could still resume.
     #[must_use]
     pub fn absent_instances(&self, name: &Name) -> Vec<ConnectionKey> {
         self.core.replica.read(|state| {
@@ -158,8 +162,8 @@ impl Registry {
         })
     }
 
-    /// Ends the [absent instances](Self::absent_instances) whose last connections were `keys`. Their roles pass on, and
-    /// they cannot resume.
+    /// Ends the [absent instances](Self::absent_instances) whose last connections were `keys`.
+    /// Their roles pass on, and they cannot resume.
     ///
     /// # Errors
     ///
@@ -179,12 +183,13 @@ impl Registry {
         committed.map(drop).map_err(|_| NoQuorum)
     }
 
-    /// Until when the table keeps this node's instances that have `hold`, connected or awaited, if the node is cut off
-    /// from now on. `None` between two incarnations.
+    /// Until when the table keeps this node's instances that have `hold`, connected or awaited, if
+    /// the node is cut off from now on. `None` between two incarnations.
     #[must_use]
     pub fn keeps_rows_until(&self, hold: Duration) -> Option<Instant> {
         let (timings, lease_end) = (self.core.config.timings, self.lease.end_time()?);
-        // The hold starts no earlier than the last renewal, but a new leader can only estimate that time.
+        // The hold starts no earlier than the last renewal, but a new leader can only estimate that
+        // time.
         Some(lease_end + hold.saturating_sub(timings.lease + timings.election_max))
     }
 

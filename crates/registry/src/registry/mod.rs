@@ -1,3 +1,9 @@
+//! The crate's public handle, which wires the other folders together.
+//!
+//! Owns the start and shutdown of all background tasks, and delegates everything else. May call
+//! every other folder. Start at [`Registry::open`], then read [`Registry::join`] and
+//! [`Registry::register`].
+
 mod instances;
 
 use std::collections::BTreeSet;
@@ -33,9 +39,9 @@ use crate::{
     PeerAddress, Placement, PrepareDomain, Profile, RegistrationId, SeatRequest, UpgradeRequired,
 };
 
-/// One node's part of the registry: its copy of the component table, and the way to change it.
+/// One node's handle to the registry: reads its copy of the component table and proposes changes.
 ///
-/// A handle; clones are of the same registry.
+/// Clones refer to the same registry.
 #[derive(Clone)]
 pub struct Registry {
     pub(crate) core: Core,
@@ -55,17 +61,17 @@ pub struct Registry {
 // === opening and closing ===
 
 impl Registry {
-    /// Opens the data directory, or makes it, and starts Raft from what is there. The node takes
-    /// part in nothing until [`Self::join`]; its peers reach it through the services returned.
+    /// Opens or creates the data directory and starts Raft from it. The node stays passive until
+    /// [`Self::join`]. Peers reach it through the returned services.
     ///
     /// # Errors
     ///
-    /// When the directory cannot be used; nothing in it is changed then.
+    /// If the directory cannot be used. It is then left unchanged.
     pub async fn open(config: Config) -> Result<(Self, PeerServices), OpenError> {
         Self::open_in(config, Arc::new(OsEnvironment)).await
     }
 
-    /// As [`Self::open`], in an environment of the caller's.
+    /// Like [`Self::open`], with a custom environment.
     pub(crate) async fn open_in(
         config: Config,
         environment: Arc<dyn Environment>,
@@ -135,13 +141,14 @@ impl Registry {
         }
     }
 
-    /// Becomes a member of the cluster, forming it with the other founders if there is none yet,
-    /// and begins a life in it. Takes as long as that takes; says now and then in the log what it
-    /// waits for. Cancel safe.
+    /// Becomes a member of the cluster and starts an incarnation. If there is no cluster yet, forms
+    /// it with the other initial members.
+    ///
+    /// Has no timeout, and periodically logs what it is waiting for. Cancel safe.
     ///
     /// # Errors
     ///
-    /// When it will never succeed as things are configured.
+    /// If joining can never succeed with this configuration.
     pub async fn join(&self) -> Result<Incarnation, JoinError> {
         self.core.may_stand.store(true, Ordering::Relaxed);
         become_member(&self.core).await?;
@@ -149,14 +156,14 @@ impl Registry {
         let incarnation = self.lifecycle.begin().await?;
         self.lifecycle.settled(incarnation).await;
         let mut alive = self.incarnation();
-        // Fails after the end of everything only.
+        // Fails only after shutdown.
         let _ = alive.wait_for(|alive| *alive >= Some(incarnation)).await;
-        // That a leader is there again is noted a moment later, and nothing is registered before.
+        // The quorum state lags the election slightly, and registrations fail until it catches up.
         self.core.quorum.until_found().await;
         Ok(incarnation)
     }
 
-    /// The only voter need not wait for anybody before it leads.
+    /// Starts an election at once if this node is the only voter.
     async fn elect_if_sole_voter(&self) {
         let alone = {
             let metrics = self.core.raft.metrics();
@@ -169,21 +176,23 @@ impl Registry {
         }
     }
 
-    /// Has another voter lead, if this node does, before it takes no more part: an election would keep
-    /// everybody waiting. Bounded in time. False if it did not lead, or an election has to follow: the log
-    /// says why.
+    /// Hands leadership to another voter before this node stops, which saves the cluster an
+    /// election. Has a timeout.
+    ///
+    /// Returns false if this node was not the leader or the transfer failed. The log gives the
+    /// reason.
     pub async fn transfer_leadership(&self) -> bool {
         self.membership.transfer_leadership().await
     }
 
-    /// Leaves the cluster's duties: the node's registrations go at once, then [`Self::shutdown`].
-    /// Bounded in time.
+    /// Leaves gracefully: removes the node's registrations at once, then calls [`Self::shutdown`].
+    /// Has a timeout.
     pub async fn leave(&self) {
         self.lifecycle.end().await;
         self.shutdown().await;
     }
 
-    /// Stops, without a word to the cluster, and closes the files.
+    /// Stops without notifying the cluster, and closes the files.
     pub async fn shutdown(&self) {
         self.core.tasks.end().await;
         if let Err(error) = self.core.raft.shutdown().await {
@@ -192,8 +201,9 @@ impl Registry {
         self.core.store.close().await;
     }
 
-    /// Resolves when Raft or its storage has failed for good (a full disk, for one), or the cluster
-    /// does not have this node any longer, with the reason: the node must exit. Pending for ever after an orderly end.
+    /// Resolves with the reason when the node must exit: Raft or its storage has failed permanently
+    /// (on a full disk, for example), or the node is no longer a member. Never resolves after an
+    /// orderly shutdown.
     pub async fn failed(&self) -> String {
         let mut fatal = self.core.fatal.subscribe();
         let refused = async {
@@ -208,7 +218,7 @@ impl Registry {
         }
     }
 
-    /// True once this node has learnt that the cluster does not have it any longer.
+    /// Whether this node has learnt that it was removed from the cluster.
     #[must_use]
     pub fn was_removed(&self) -> bool {
         self.core.was_removed.load(Ordering::Relaxed)
@@ -223,7 +233,7 @@ impl Registry {
     }
 }
 
-/// Waits until Raft has ended, and says how.
+/// Waits until Raft has stopped, and returns the reason.
 pub(crate) async fn wait_for_raft_exit(
     mut metrics: watch::Receiver<RaftMetrics<u64, Member>>,
 ) -> Fatal<u64> {
@@ -232,7 +242,7 @@ pub(crate) async fn wait_for_raft_exit(
         if let Err(fatal) = state {
             return fatal;
         }
-        // It says why it ends, unless it panics.
+        // Raft publishes a reason before it stops, unless it panics.
         if metrics.changed().await.is_err() {
             return Fatal::Panicked;
         }
@@ -242,23 +252,22 @@ pub(crate) async fn wait_for_raft_exit(
 // === registrations ===
 
 impl Registry {
-    /// Registers a name. When this returns `Ok` the registration is committed in
-    /// the cluster and in this node's table. If the future is dropped before it is ready, call
-    /// [`Self::unregister`].
+    /// Registers a name. On `Ok`, the registration is committed and applied to this node's table.
+    /// If the future is dropped early, call [`Self::unregister`].
     ///
-    /// An earlier registration of this node for the same name stands back, and comes back should this one
-    /// fail or end before it is unregistered itself. Whether a newcomer may have the name is the caller's
-    /// decision (contract S8). What it means for other nodes, its [`Claim`](crate::Claim) says; the log
-    /// decides.
+    /// It replaces this node's earlier registration of the name. That one is restored if this one
+    /// fails or ends while the earlier one is still registered. The caller decides whether a
+    /// newcomer may replace it (contract S8). Conflicts with other nodes are decided in log order,
+    /// according to the [`Claim`](crate::Claim).
     ///
-    /// Under [`OnNoQuorum::AcceptLocal`](crate::OnNoQuorum::AcceptLocal) it returns `Ok` without quorum as well; the name is in no
-    /// table until there is one (contract R6).
+    /// With [`OnNoQuorum::AcceptLocal`](crate::OnNoQuorum::AcceptLocal), it also returns `Ok`
+    /// without a quorum. The name is then in no table until the quorum returns (contract R6).
     ///
     /// # Errors
     ///
-    /// When another node has the name, and one of the two does not share it. When the cluster cannot
-    /// commit it in time (a few seconds), or at once if it is known not to; should it be committed
-    /// after all, it is undone.
+    /// If another node holds the name and either claim is exclusive. If the cluster cannot commit
+    /// it within a few seconds, or at once if the quorum is known to be lost; a late commit is
+    /// undone.
     pub async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
         self.register_instance(new, Placement::default()).await
     }
@@ -268,7 +277,8 @@ impl Registry {
     /// # Errors
     ///
     /// Also [`RegistrationError::Taken`] if another instance has a different policy, and
-    /// [`RegistrationError::Refused`] if the cluster does not [support](Self::supports_replicas) the placement.
+    /// [`RegistrationError::Refused`] if the cluster does not [support](Self::supports_replicas)
+    /// the placement.
     pub async fn register_instance(
         &self,
         new: NewRegistration,
@@ -277,8 +287,8 @@ impl Registry {
         self.register_seated(new, placement, None).await
     }
 
-    /// Like [`Self::register_instance`], with a seat if there is a request for one. Below cluster version 4 the request
-    /// waits for the upgrade, without its token.
+    /// Like [`Self::register_instance`], with an instance record if there is a `request`. Below
+    /// cluster version 4, the request waits for the upgrade and loses its token.
     ///
     /// # Errors
     ///
@@ -310,60 +320,63 @@ impl Registry {
         Ok(())
     }
 
-    /// Whether `id` holds the name, or asks for it: false once it has lost it to another node (see
-    /// [`Self::losses`]).
+    /// Whether `id` is a pending or accepted registration of `name`. False once it has lost the
+    /// name to another node (see [`Self::losses`]).
     #[must_use]
     pub fn holds(&self, name: &Name, id: RegistrationId) -> bool {
         self.reconciler.has(name, id)
     }
 
-    /// Who loses its name to another node, from now on: a component of this node that does must be
-    /// disconnected with `conflict` (contract S8). What this node misses, after a snapshot, concerns other nodes
-    /// only. Ends with the registry.
+    /// Subscribes to the registrations that lose their name to another node. A component of this
+    /// node that does must be disconnected with `conflict` (contract S8).
+    ///
+    /// A snapshot can hide losses of other nodes, but not of this one. The channel closes with the
+    /// registry.
     #[must_use]
     pub fn losses(&self) -> mpsc::UnboundedReceiver<Loss> {
         self.reconciler.losses()
     }
 
-    /// How many components of this node are in no table yet: accepted without quorum, or about to
-    /// be registered anew.
+    /// The number of this node's components that are not in the table yet, because they were
+    /// accepted without quorum or are about to be registered again.
     #[must_use]
     pub fn unpublished(&self) -> usize {
         self.reconciler.unpublished()
     }
 
-    /// Gives a name up, if `id` still holds it (contract R5). Returns at once; repeated until the table
-    /// says so.
+    /// Releases a name if `id` still holds it (contract R5). Returns at once, and retries in the
+    /// background until the change is committed.
     pub fn unregister(&self, name: &Name, id: RegistrationId) {
         self.reconciler.unregister(name, id);
     }
 
-    /// Waits until this node's table has everything that was committed before this call, and
-    /// returns the log index that it reflects then (contract R7). Many callers cost one question
-    /// to the leader.
+    /// Performs a quorum read: waits until this node's table has everything committed before the
+    /// call, and returns its log index (contract R7). Concurrent callers share one request to the
+    /// leader.
     ///
     /// # Errors
     ///
-    /// When no majority answers in time (two seconds by default).
+    /// If no majority responds in time (two seconds by default).
     pub async fn confirm(&self) -> Result<u64, NoQuorum> {
         self.confirm.confirm().await
     }
 
-    /// Components of these names, and of no others, are expected from now on though nobody holds them: their
-    /// senders wait for them for so many milliseconds, and are never told that they are unknown (contract P1).
+    /// Replaces the set of names that this node expects, each with its hold in milliseconds. While
+    /// such a name has no holder, senders wait for it and are never told that it is unknown
+    /// (contract P1).
     pub fn expect(&self, names: impl IntoIterator<Item = (Name, u32)>) {
         self.expected.replace(names);
     }
 
-    /// The names under which components of `domain` register: itself, and its prefixes under hosts that some node
-    /// serves (contract R4).
+    /// The names under which components of `domain` register: itself, and its prefixes under hosts
+    /// that some node serves (contract R4).
     #[must_use]
     pub fn names_of(&self, domain: &DomainKey) -> Vec<Name> {
         self.core.replica.read(|state| state.table.names_of(domain))
     }
 
-    /// Since when the component of `domain` has no routes, and for how long it is waited for (contract P1, P2), which
-    /// may be over. None: it is not expected, and was not there lately.
+    /// When `domain` lost its routes, and its hold, which may have ended (contract P1, P2). `None`
+    /// if the domain is neither expected nor recently seen.
     #[must_use]
     pub fn absence(&self, domain: &DomainKey) -> Option<(Instant, Duration)> {
         let (connected, absence) = self.core.replica.read(|state| {
@@ -373,7 +386,7 @@ impl Registry {
         });
         let left_at = || self.routes().left_at(domain.as_ref());
         let (since, hold_ms) = match (connected, absence) {
-            // The routes follow the table.
+            // The table already has a new holder, and the routes are about to follow.
             (Some(hold_ms), _) => (Instant::now(), hold_ms),
             (None, Some(absence)) => (left_at(), absence.hold_ms),
             (None, None) => (left_at(), self.expected.hold_ms(domain.as_ref())?),
@@ -381,35 +394,35 @@ impl Registry {
         Some((since, Duration::from_millis(hold_ms.into())))
     }
 
-    /// The read side of the table, for routing.
+    /// The index that routing reads.
     #[must_use]
     pub fn routes(&self) -> &Arc<Routes> {
         self.core.replica.routes()
     }
 }
 
-// === who and where ===
+// === node and cluster state ===
 
 impl Registry {
-    /// This node's identity.
+    /// This node's id.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.core.id()
     }
 
-    /// What this node is called.
+    /// This node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.core.config.node
     }
 
-    /// What this node has given as its [`secret`](Config::secret).
+    /// This node's [`secret`](Config::secret).
     #[must_use]
     pub fn secret(&self) -> &NodeSecret {
         &self.core.config.secret
     }
 
-    /// What each node has given as its [`secret`](Config::secret).
+    /// The [`secret`](Config::secret) of every node.
     #[must_use]
     pub fn secrets(&self) -> Vec<NodeSecret> {
         self.core.replica.read(|state| {
@@ -418,17 +431,18 @@ impl Registry {
         })
     }
 
-    /// Who is heard on `cluster.listen`, for other services there.
+    /// The authorisation check of `cluster.listen`, for other services on that port.
     #[must_use]
     pub fn peer_gate(&self) -> PeerGate {
         self.gate.clone()
     }
 
-    /// The connection to `cluster.listen` of another node, for calls of services that are not the registry's.
+    /// The connection to another node's `cluster.listen`, for calls to services other than the
+    /// registry's.
     ///
     /// # Errors
     ///
-    /// When its address is none.
+    /// If the node's address is invalid.
     pub fn channel(&self, node: &NodeInfo) -> Result<Channel, Status> {
         let peer = PeerAddress {
             address: node.address.to_string(),
@@ -437,7 +451,8 @@ impl Registry {
         self.core.channel(peer, Lane::Operator)
     }
 
-    /// The names of the other members that are not in the table: they have stopped, died or are cut off.
+    /// The names of the other members that are not in the table: they have stopped, died or are cut
+    /// off.
     #[must_use]
     pub fn absent_members(&self) -> Vec<String> {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
@@ -454,16 +469,19 @@ impl Registry {
         *self.core.replica.applied().borrow()
     }
 
-    /// The highest version that all members are known to support, including members that are down. Costs one atomic load.
+    /// The highest version that all members are known to support, including members that are down.
+    /// Costs one atomic load.
     ///
-    /// It falls when a member is downgraded, and is [`ClusterVersion::V1`] until a new member has joined for the first
-    /// time. Check it before writing a new format, not before using state that is already in the table.
+    /// It falls when a member is downgraded, and is [`ClusterVersion::V1`] until a new member has
+    /// joined for the first time. Check it before writing a new format, not before using state that
+    /// is already in the table.
     #[must_use]
     pub fn cluster_version(&self) -> ClusterVersion {
         self.core.replica.cluster_version()
     }
 
-    /// Checks that all members support `needed`. Waits up to two seconds for a member that is just joining.
+    /// Checks that all members support `needed`. Waits up to two seconds for a member that is just
+    /// joining.
     ///
     /// # Errors
     ///
@@ -476,64 +494,66 @@ impl Registry {
         self.core.require_version(needed, feature).await
     }
 
-    /// The cluster that this node belongs to, once it belongs to one.
+    /// The cluster's id, once this node belongs to one.
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.core.cluster()
     }
 
-    /// This node's present life: none while it is not joined, has not registered its components
-    /// anew after the cluster had given it up, or cannot renew its lease.
+    /// Subscribes to this node's current incarnation. It is `None` while the node is not joined,
+    /// cannot renew its lease, or is still registering its components again after being declared
+    /// dead.
     #[must_use]
     pub fn incarnation(&self) -> watch::Receiver<Option<Incarnation>> {
         self.alive.clone()
     }
 
-    /// Whether nothing can be registered, since no majority of the voters answers.
+    /// Subscribes to whether the quorum is lost, in which case nothing can be registered.
     #[must_use]
     pub fn quorum_lost(&self) -> watch::Receiver<bool> {
         self.core.quorum.subscribe()
     }
 
-    /// True while this node's lease runs, so that nobody can have given it up yet. Never true for
-    /// longer than the leader's side of the lease; where [`Self::incarnation`] needs a moment to
-    /// follow, as after the process was stopped for a while, this is exact. Costs a look at the
-    /// clock.
+    /// Whether this node's lease is valid, so that it cannot have been declared dead.
+    ///
+    /// Never true for longer than the leader's side of the lease. It is exact even when
+    /// [`Self::incarnation`] lags, as after the process was suspended. Costs one clock read.
     #[must_use]
     pub fn lease_runs(&self) -> bool {
         self.lease.runs()
     }
 
-    /// True while an operator wants this node to take no components.
+    /// Whether an operator has drained this node, so that it accepts no components.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.core.drain.is_drained()
     }
 
-    /// What operators want of this node's ports.
+    /// This node's drain state.
     #[must_use]
     pub fn drain(&self) -> &Drain {
         &self.core.drain
     }
 
-    /// What this node says of itself from now on.
+    /// Sets the source of this node's version, settings and findings in the cluster status.
     pub fn set_profile(&self, profile: Arc<dyn Profile>) {
         self.core.profile.send_replace(Some(profile));
     }
 
-    /// In how many keys the configurations of the nodes differed a few seconds ago, where they must agree.
+    /// The number of configuration keys that must match across nodes, but differed a few seconds
+    /// ago.
     #[must_use]
     pub fn config_differences(&self) -> usize {
         self.observer.differences()
     }
 
-    /// The cluster as this node sees it, and what is wrong with it. Asks the other nodes, for a second at most.
+    /// The cluster's status and problems as this node sees them. Queries the other nodes for at
+    /// most a second.
     pub async fn status(&self) -> StatusResponse {
         self.observer.describe().await
     }
 
-    /// The gRPC services for operators and programs, for `api.listen`. What they are asked for is
-    /// prepared by `prepare`.
+    /// The gRPC services for `api.listen`. `prepare` normalises the domains in requests.
     #[must_use]
     pub fn api_services(&self, prepare: PrepareDomain) -> ApiServices {
         let core = self.core.clone();
@@ -553,19 +573,19 @@ impl Registry {
 // === metrics ===
 
 impl Registry {
-    /// Where Raft stands on this node.
+    /// This node's Raft state.
     #[must_use]
     pub fn raft_status(&self) -> RaftStatus {
         self.core.raft_status()
     }
 
-    /// Seconds that each append to the log took, with its fsync.
+    /// Duration of each log append in seconds, including its fsync.
     #[must_use]
     pub fn fsync_time(&self) -> Histogram {
         self.core.store.fsync_time.clone()
     }
 
-    /// Seconds that each successful [`Self::register`] took.
+    /// Duration of each successful [`Self::register`] in seconds.
     #[must_use]
     pub fn registration_time(&self) -> Histogram {
         self.registration_time.clone()

@@ -1,26 +1,29 @@
 //! Instances without a connection.
 //!
-//! An *awaited* instance keeps its role and share. When its hold ends it *lapses*: it keeps neither, but the table
-//! remembers its hash slot and its token for an hour or two.
+//! An *awaited* instance keeps its role and share. When its hold ends it *expires*: it keeps
+//! neither, but the table remembers its hash slot and its token for an hour or two.
 
 use std::collections::BTreeMap;
 
 use super::rows::Row;
 use crate::{ConnectionKey, Incarnation, Name, Policy};
 
-/// Lapsed instances are a convenience, so beyond these bounds they are forgotten.
+/// Expired instances are kept on a best-effort basis, and dropped beyond these bounds.
 const MAX_EXPIRED_PER_NAME: usize = 256;
 const MAX_EXPIRED_NAMES: usize = 128 * 1024;
-/// Hours after which a lapsed instance is forgotten. The first may be nearly over when it lapses.
+/// Hour ticks after which an expired instance is dropped. The first tick may come immediately.
 const RETENTION_HOURS: u64 = 2;
 
-/// Each list is in order of departure and never empty. Every row has a seat.
+/// The awaited and expired instances of each name.
+///
+/// Each list is in order of departure and never empty. Every row has an instance record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AbsentInstances {
     awaited: BTreeMap<Name, Vec<Awaited>>,
     expired: BTreeMap<Name, Vec<Expired>>,
 }
 
+/// An instance whose hold is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Awaited {
     pub(crate) row: Row,
@@ -28,9 +31,11 @@ pub(crate) struct Awaited {
     pub(crate) incarnation: Incarnation,
 }
 
+/// An instance that has lost its role and share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Expired {
     pub(crate) row: Row,
+    /// The hour in which it expired.
     pub(crate) hour: u64,
     /// It was the active instance under `standby`.
     pub(crate) was_active: bool,
@@ -91,7 +96,7 @@ impl AbsentInstances {
         retain(&mut self.expired, name, keep);
     }
 
-    /// Forgets the instances that lapsed too long before `hour`.
+    /// Drops the instances that expired [`RETENTION_HOURS`] or more before `hour`.
     pub(super) fn prune(&mut self, hour: u64) {
         self.expired.retain(|_, list| {
             list.retain(|it| it.hour + RETENTION_HOURS > hour);

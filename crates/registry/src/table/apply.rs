@@ -9,7 +9,7 @@ use super::rows::{NodeRow, Row, ServedHosts};
 use crate::{Claim, ClusterVersion, Incarnation, NodeId, Placement, Rank, Vacancy};
 
 impl Table {
-    /// Applies the command of log index `revision` and says in `delta` what it changed.
+    /// Applies the command at log index `revision` and appends its effects to `delta`.
     pub(crate) fn apply(&mut self, revision: u64, command: &Command, delta: &mut Delta) {
         let start = delta.changes.len();
         match command {
@@ -58,8 +58,8 @@ impl Table {
         self.repeat_affected(delta, start);
     }
 
-    /// Fills in the hosts of nodes recorded at cluster version 1. That version does not replicate them, and expects
-    /// `general.hosts` to be the same on every node.
+    /// Fills in the hosts of nodes recorded at cluster version 1. That version does not replicate
+    /// them, and expects `general.hosts` to be the same on every node.
     pub(crate) fn assume_hosts(&mut self, hosts: &ServedHosts) {
         for row in self.nodes.values_mut() {
             if row.version == ClusterVersion::V1 && row.hosts.is_empty() {
@@ -68,7 +68,7 @@ impl Table {
         }
     }
 
-    /// True while `incarnation` is the present life of `node`.
+    /// Whether `incarnation` is the current incarnation of `node`.
     pub(crate) fn is_current(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.node(node)
             .is_some_and(|row| row.incarnation == Some(incarnation))
@@ -94,7 +94,8 @@ impl Table {
         self.nodes.insert(node, row);
     }
 
-    /// A node that lost its data comes back with another id under its old name.
+    /// Removes other nodes called `name`. A node that lost its data rejoins under its old name with
+    /// a new id.
     fn remove_same_name(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
         let same_name: Vec<NodeId> = self
             .nodes()
@@ -106,7 +107,7 @@ impl Table {
         }
     }
 
-    /// Forgets a node for good. One that never joined is noted all the same, as `name`: it must not.
+    /// Removes a node permanently. An id that never joined is banned too, under `name`.
     fn remove(&mut self, node: NodeId, name: &str, delta: &mut Delta) {
         self.end_incarnation(node, Ending::Removed, delta);
         let row = self.nodes.remove(&node);
@@ -126,7 +127,7 @@ impl Table {
         }
     }
 
-    /// Ends the present life of a node, if it is in one, and removes what it holds.
+    /// Ends the node's current incarnation, if it has one, and removes its rows.
     fn end_incarnation(&mut self, node: NodeId, ending: Ending, delta: &mut Delta) {
         for name in self.held.remove(&node).unwrap_or_default() {
             while let Some(row) = self.rows_on(&name, node).last() {

@@ -1,32 +1,34 @@
+//! Domains that are known but have no connected component.
+
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use crate::DomainKey;
 
-/// Domains that somebody held lately, and nobody holds now: their components are expected back, and who
-/// writes to them is told to wait (contract P1).
+/// Domains that lost their last holder recently. Their components are expected back, so senders are
+/// told to wait (contract P1).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AwayDomains {
-    /// Counts the hours: a replicated table has no clock.
+    /// Number of hour ticks so far. A replicated table has no clock.
     hour: u64,
     names: BTreeMap<DomainKey, Absence>,
-    /// The last that had to make room.
+    /// The domain evicted last. The next eviction continues after it.
     displaced: Option<DomainKey>,
 }
 
-/// Since when nobody holds a domain.
+/// The record of one away domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Absence {
-    /// As its last holder had it, see [`crate::Registration::hold_ms`].
+    /// The [`crate::Registration::hold_ms`] of its last holder.
     pub(crate) hold_ms: u32,
-    /// The hour in which it was left.
+    /// The hour in which its last holder left.
     pub(crate) hour: u64,
 }
 
-/// Among so many domains each new one takes the place of another. Those go in turn, in the order of their names:
-/// whoever registers many names for a moment hardly meets a component that is restarting (contract G3).
+/// At this size, each new domain evicts another. Eviction goes round-robin in name order, so a
+/// client that briefly registers many names rarely evicts a restarting component (contract G3).
 const MAX_DOMAINS: usize = 128 * 1024;
-/// Hours after which a domain is forgotten. The first of them may be nearly over when it is left.
+/// Hour ticks after which a domain is dropped. The first tick may come immediately.
 const RETENTION_HOURS: u64 = 2;
 
 impl AwayDomains {
@@ -64,7 +66,7 @@ impl AwayDomains {
         self.names.get(domain).copied()
     }
 
-    /// Its last holder has gone.
+    /// Marks `domain` as away, because it has no holder.
     pub(super) fn insert(&mut self, domain: DomainKey, hold_ms: u32) {
         if self.names.len() >= MAX_DOMAINS && !self.names.contains_key(&domain) {
             self.evict();
@@ -84,7 +86,7 @@ impl AwayDomains {
         self.displaced = next;
     }
 
-    /// Somebody holds it.
+    /// Unmarks `domain`, because it has a holder again.
     pub(super) fn remove(&mut self, domain: &DomainKey) {
         self.names.remove(domain);
     }

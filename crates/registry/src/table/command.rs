@@ -1,3 +1,5 @@
+//! The commands that log entries carry.
+
 use std::collections::BTreeSet;
 
 pub(crate) use crate::name::Name;
@@ -6,44 +8,44 @@ use crate::{
     Placement, RegistrationId, SeatRequest, Vacancy,
 };
 
-/// What changes the component table. Each command is conditional, so that repeats, late arrivals
-/// and messages of the dead have no effect.
+/// A change to the component table. Commands are conditional, so duplicates, late arrivals and
+/// commands from ended incarnations have no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// A life of a node begins; the command's log index is its incarnation. Without effect unless
-    /// `boot` is higher than in the node's last life, except that a repeat with a higher `version` completes
-    /// the node's record.
+    /// Starts an incarnation of a node, numbered by the command's log index.
+    ///
+    /// Ignored unless `boot` is higher than in the node's last incarnation, except that a repeat
+    /// with a higher `version` completes the node's record.
     NodeJoined {
         node: NodeId,
         name: String,
         address: String,
         boot: u64,
-        /// `general.hosts` of the node: where the prefixes of its components are reached (contract R4).
+        /// The node's `general.hosts`, under which its prefixes are reached (contract R4).
         hosts: BTreeSet<DomainKey>,
         secret: NodeSecret,
         version: ClusterVersion,
     },
-    /// The node says goodbye: its registrations go.
+    /// The node leaves gracefully. Removes its registrations.
     NodeLeft {
         node: NodeId,
         incarnation: Incarnation,
     },
-    /// The node's lease has run out: its registrations go.
+    /// The node's lease has expired. Removes its registrations.
     NodeExpired {
         node: NodeId,
         incarnation: Incarnation,
     },
-    /// An operator has removed the node, called `name`: its registrations go, and its identity never
-    /// comes back.
+    /// An operator has removed the node called `name`. Removes its registrations and bans its id.
     NodeRemoved { node: NodeId, name: String },
-    /// An hour or more has passed since the last one, on the leader's clock.
+    /// At least an hour has passed on the leader's clock since the previous tick.
     HourPassed,
-    /// A node's configuration names these domains, with their [`crate::Registration::hold_ms`]: as long as nobody
-    /// holds them, they count as left in this hour.
+    /// Domains named in a node's configuration, each with its [`crate::Registration::hold_ms`].
+    /// Those without a holder are marked as away from the current hour.
     Expected(Vec<(DomainKey, u32)>),
     /// A node changes its own registrations.
     Changes(Changes),
-    /// These instances are no longer awaited.
+    /// Ends the holds of these instances.
     Lapse(Vec<Lapse>),
 }
 
@@ -74,11 +76,10 @@ impl Command {
     }
 }
 
-/// Changes that a node makes among its own registrations, in order.
+/// An ordered list of changes to one node's registrations.
 ///
-/// Without effect unless `incarnation` is the node's present one and `sequence` is higher than
-/// that of the last changes: a batch that was given up for lost and arrives after its successor
-/// must not undo it.
+/// Ignored unless `incarnation` is current and `sequence` is higher than the last one applied. A
+/// proposal that timed out may be committed after its successor, and must not undo it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Changes {
     pub(crate) node: NodeId,
@@ -87,24 +88,25 @@ pub(crate) struct Changes {
     pub(crate) changes: Vec<RowChange>,
 }
 
-/// One change of a node's registrations.
+/// One change to a node's registrations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RowChange {
-    /// Takes the place of older registrations of the same name by the node, and of those of
-    /// other nodes as its claim says. Names that share a domain are the same (see [`Name`]).
+    /// Adds a row. It replaces the node's older registrations of the name, and those of other nodes
+    /// if its claim says so. Names that share a domain count as one (see [`Name`]).
     Register(NewRegistration),
-    /// The same with a placement other than the default. Repeated for a row, it can start draining it.
+    /// Like [`Self::Register`], with a non-default placement. Repeating it can start draining the
+    /// row.
     Place(NewRegistration, Placement),
-    /// The same for an instance that can outlive its connection. Repeated for a row, it can also give it a seat or end
-    /// its wait as an heir.
+    /// Like [`Self::Place`], for an instance that can outlive its connection. Repeating it can also
+    /// give the row an instance record, or end its wait as a pending successor.
     RegisterWithRecord(NewRegistration, Placement, SeatRequest),
-    /// Like [`Self::Unregister`], but an instance with a seat is awaited.
+    /// Like [`Self::Unregister`], but an instance with a record is awaited.
     UnregisterWithHold {
         name: Name,
         id: RegistrationId,
         hold: Vacancy,
     },
-    /// Without effect if another registration holds the name (contract R5).
+    /// Removes the row `id`. A newer registration of the name is unaffected (contract R5).
     Unregister { name: Name, id: RegistrationId },
 }
 

@@ -1,4 +1,4 @@
-//! Rebuilds a table from a snapshot, and finds the changes that the snapshot skipped.
+//! The component table: its queries, its row operations, and its conversion to and from snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -14,25 +14,28 @@ use crate::{
     RegistrationId, Seated,
 };
 
-/// The replicated state machine: which node is in which life, and which domains it holds.
+/// The replicated state machine: each node's incarnation, and the names that it holds.
 ///
-/// Pure and deterministic: the same commands at the same log indexes give the same table and the
-/// same deltas on every node.
+/// Deterministic: the same commands at the same log indexes yield the same table and the same
+/// deltas on every node.
 ///
-/// Invariants: a row's node is joined and the row belongs to its present incarnation; a node holds
-/// a name once, apart from rows that share their node; all rows of a name have one policy;
-/// who holds a name exclusively is its only holder; no two nodes share a name of their
-/// own; no node is among the removed. Names that share a domain are one name here (see [`Name`]).
+/// Invariants, where names that share a domain count as one (see [`Name`]):
+///
+/// - A row's node is joined, and the row belongs to its current incarnation.
+/// - A node holds a name once, apart from rows with `shares_node`.
+/// - All rows of a name have the same policy.
+/// - An exclusive row is the only row of its name.
+/// - Node names are unique, and no node is also in `removed`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(super) nodes: BTreeMap<NodeId, NodeRow>,
-    /// Never an empty vector; sorted by [`Row::key`].
+    /// Each vector is non-empty and sorted by [`Row::key`].
     pub(super) rows: BTreeMap<Name, Vec<Row>>,
-    /// The names that each node holds: derived from `rows`.
+    /// The names that each node holds. Derived from `rows`.
     pub(crate) held: BTreeMap<NodeId, BTreeSet<Name>>,
-    /// Identities that never come back, with the names that their nodes had.
+    /// Permanently banned node ids, with the names that their nodes had.
     pub(super) removed: BTreeMap<NodeId, Arc<str>>,
-    /// Domains that somebody held lately, and nobody holds now (contract P1).
+    /// Domains that lost their last holder recently (contract P1).
     pub(crate) away: AwayDomains,
     pub(crate) vacancies: AbsentInstances,
 }
@@ -48,35 +51,35 @@ impl Table {
         self.nodes.iter().map(|(id, row)| (*id, row))
     }
 
-    /// True if the identity never comes back: its node was removed, or lost its data.
+    /// Whether `id` is permanently banned, because its node was removed or lost its data.
     pub(crate) fn is_removed(&self, id: NodeId) -> bool {
         self.removed.contains_key(&id)
     }
 
-    /// The identities that never come back, with the names that their nodes had.
+    /// The banned node ids, with the names that their nodes had.
     pub(crate) fn removed(&self) -> impl Iterator<Item = (NodeId, &Arc<str>)> {
         self.removed.iter().map(|(id, name)| (*id, name))
     }
 
-    /// The holders of a name, sorted by node.
+    /// The rows of `name`, sorted by node.
     pub(crate) fn holders(&self, name: &Name) -> &[Row] {
         self.rows.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The rows by which `node` holds `name`, oldest first.
+    /// The rows of `name` on `node`, oldest first.
     pub(crate) fn rows_on(&self, name: &Name, node: NodeId) -> &[Row] {
         let rows = self.holders(name);
         &rows[rows.partition_point(|row| row.node < node)
             ..rows.partition_point(|row| row.node <= node)]
     }
 
-    /// What `node` serves itself.
+    /// The served hosts of `node`.
     pub(crate) fn hosts(&self, node: NodeId) -> ServedHosts {
         self.node(node)
             .map_or_else(ServedHosts::default, |row| Arc::clone(&row.hosts))
     }
 
-    /// The names that have `domain` among their domains on some node.
+    /// The names that resolve to `domain` on at least one node.
     pub(crate) fn names_of(&self, domain: &DomainKey) -> Vec<Name> {
         let is_served = |host: &str| self.nodes.values().any(|node| node.hosts.contains(host));
         let prefixes = Name::prefixes_of(domain).filter(|(_, host)| is_served(host));
@@ -86,7 +89,7 @@ impl Table {
             .collect()
     }
 
-    /// Who is reached at `domain`, by that name or by a prefix of it.
+    /// The connected instances that are reached at `domain`, by name or by prefix.
     pub(crate) fn instances(&self, domain: &DomainKey) -> Vec<(Name, &Row)> {
         let name = Name::of_domain(domain.clone());
         let mut instances: Vec<_> = self
@@ -120,7 +123,7 @@ impl Table {
         found
     }
 
-    /// The same as [`Self::overlapping`] among the awaited instances. One may appear twice.
+    /// Like [`Self::overlapping`], for awaited instances. The result may contain duplicates.
     pub(super) fn awaited_overlapping(&self, name: &Name, node: NodeId) -> Vec<(Name, Row)> {
         let same = self.vacancies.awaited(name).iter();
         let domains = name.domains(&*self.hosts(node));
@@ -131,7 +134,7 @@ impl Table {
             .collect()
     }
 
-    /// Every instance at `domain` that has a seat, whether connected or awaited.
+    /// The connected and awaited instances at `domain` that have an instance record.
     pub(crate) fn registered_instances(&self, domain: &DomainKey) -> Vec<Seated> {
         let connected = self
             .instances(domain)
@@ -150,7 +153,8 @@ impl Table {
         connected.chain(awaited).collect()
     }
 
-    /// The id by which operators refer to the instance of `row`: the node and number of its first connection.
+    /// The id by which operators refer to the instance of `row`: the node and number of its first
+    /// connection.
     pub(crate) fn instance_name(&self, row: &Row) -> String {
         let (node, id) = row
             .seat
@@ -160,7 +164,8 @@ impl Table {
         format!("{}/{id}", name.map_or("", |it| it))
     }
 
-    /// The lowest cluster version whose nodes route the connected instances correctly, and the names that need it.
+    /// The lowest cluster version whose nodes route the connected instances correctly, and the
+    /// names that need it.
     pub(crate) fn required_version(&self) -> (ClusterVersion, Vec<&Name>) {
         let version = |row: &Row| {
             if row.seat.is_some_and(|it| it.has_inherited_rank) {
@@ -179,7 +184,8 @@ impl Table {
         (highest, names.map(|(name, _)| name).collect())
     }
 
-    /// What a question for `domain` is about, sorted: who is reached there, and who has it as a prefix.
+    /// The result of a lookup: the rows reached at `domain`, and those that have it as their
+    /// prefix.
     pub(crate) fn find(&self, domain: &DomainKey) -> BTreeMap<Name, Vec<Row>> {
         let prefix = Name::of_prefix(domain.clone());
         let holders = self.holders(&prefix).iter();
@@ -191,7 +197,7 @@ impl Table {
         found
     }
 
-    /// Who has `name`, or would share a domain with `node` if that held it.
+    /// The rows of `name`, and the rows that share a domain with `name` if `node` holds it.
     pub(super) fn overlapping(
         &self,
         name: &Name,
@@ -205,33 +211,33 @@ impl Table {
             .collect()
     }
 
-    /// The latest registration by which `node` has `name`, or one that is the same, and which replaces older ones.
+    /// The newest registration on `node` that overlaps `name` and replaces older ones.
     pub(crate) fn newest(&self, name: &Name, node: NodeId) -> Option<RegistrationId> {
         let overlapping = self.overlapping(name, node).into_values();
         let own = overlapping.filter(|row| row.node == node && !row.placement.shares_node);
         own.map(|row| row.id).max()
     }
 
-    /// The names of components in order, with their holders.
+    /// The names of components in order, with their rows.
     pub(crate) fn components(&self) -> impl Iterator<Item = (&Name, &[Row])> {
         self.names().filter(|(name, _)| name.domain.is_domain())
     }
 
-    /// The same from `start` on.
+    /// Like [`Self::components`], starting at `start`.
     pub(crate) fn components_from(&self, start: &Name) -> impl Iterator<Item = (&Name, &[Row])> {
         let rows = self.rows.range(start..);
         let components = rows.filter(|(name, _)| name.domain.is_domain());
         components.map(|(name, rows)| (name, rows.as_slice()))
     }
 
-    /// All names in order, with their holders: those of components, and what nodes keep beside them.
+    /// All names in order, with their rows. Includes internal keys, such as those of uplinks.
     pub(crate) fn names(&self) -> impl Iterator<Item = (&Name, &[Row])> {
         self.rows.iter().map(|(name, rows)| (name, rows.as_slice()))
     }
 
-    /// A row as others see it.
+    /// Converts a row to its public form.
     pub(crate) fn registration(&self, name: &Name, row: &Row) -> Registration {
-        // A row outlives neither its node nor its node's life (see the invariants).
+        // A row never outlives its node's incarnation (see the invariants).
         let incarnation = self.node(row.node).and_then(|node| node.incarnation);
         Registration {
             name: name.clone(),
@@ -247,6 +253,7 @@ impl Table {
         }
     }
 
+    /// Derives the role of `row` from the ranks. An older awaited instance keeps a standby waiting.
     pub(crate) fn role(&self, name: &Name, row: &Row) -> InstanceRole {
         let is_ahead = |other: &Row| other.rank.order < row.rank.order;
         let has_older = || {
@@ -265,7 +272,7 @@ impl Table {
         }
     }
 
-    /// The oldest of the [rivals](Self::rivals) that is not draining.
+    /// The oldest [overlapping](Self::overlapping) row that is not draining.
     fn oldest(&self, name: &Name, node: NodeId) -> Option<(Name, Row)> {
         let overlapping = self
             .overlapping(name, node)
@@ -276,8 +283,9 @@ impl Table {
             .min_by_key(|(_, row)| row.rank.order)
     }
 
-    /// Repeats the rows that the changes from index `start` on affect: a promoted standby, and a remaining instance on
-    /// the same node. Watchers that keep one row per name and node need the latter.
+    /// Repeats the rows that the changes from index `start` on affect: a promoted standby, and a
+    /// remaining instance on the same node. Watchers that keep one row per name and node need the
+    /// latter.
     pub(super) fn repeat_affected(&self, delta: &mut Delta, start: usize) {
         let mut affected = BTreeMap::new();
         for change in &delta.changes[start..] {
@@ -333,7 +341,7 @@ impl Table {
 // === rows ===
 
 impl Table {
-    /// Adds a row that nothing is in the way of.
+    /// Adds a row. The caller has checked that no other row blocks it.
     pub(super) fn insert_row(&mut self, name: &Name, row: Row, delta: &mut Delta) {
         // Most names have one holder.
         let rows = self.rows.entry(name.clone());
@@ -382,7 +390,7 @@ impl Table {
     }
 }
 
-// === what an entry has changed ===
+// === deltas ===
 
 impl Delta {
     pub(super) fn push_joined(&mut self, id: NodeId, row: &NodeRow, incarnation: Incarnation) {
@@ -413,8 +421,8 @@ impl Delta {
 // === snapshots ===
 
 impl Table {
-    /// Puts a table together again from what [`Self::nodes`] and [`Self::names`] listed. Rows
-    /// that break an invariant are left out; they cannot come from a table.
+    /// Rebuilds a table from the output of [`Self::nodes`] and [`Self::names`]. Skips rows that
+    /// break an invariant, which a valid table cannot have produced.
     pub(crate) fn restore(
         nodes: impl IntoIterator<Item = (NodeId, NodeRow)>,
         rows: impl IntoIterator<Item = (Name, Row)>,
@@ -442,7 +450,7 @@ impl Table {
         table
     }
 
-    /// Puts back what [`Self::removed`] listed.
+    /// Restores the output of [`Self::removed`].
     pub(crate) fn restore_removed(
         &mut self,
         removed: impl IntoIterator<Item = (NodeId, Arc<str>)>,
@@ -450,7 +458,7 @@ impl Table {
         self.removed.extend(removed);
     }
 
-    /// What turns `self` into `newer`, a table of log index `revision`.
+    /// The delta that turns `self` into `newer`, the table at log index `revision`.
     pub(crate) fn difference(&self, newer: &Self, revision: u64) -> Delta {
         let mut delta = Delta::new(revision);
         for (name, rows) in self.names() {
@@ -494,7 +502,7 @@ impl Table {
         delta
     }
 
-    /// True if `self` has `row` of `other` in the same life of its node.
+    /// Whether `self` also has `row` of `other`, in the same incarnation of its node.
     fn holds(&self, other: &Self, name: &Name, row: &Row) -> bool {
         let incarnation_in = |table: &Self| table.node(row.node).and_then(|node| node.incarnation);
         // Older releases do not store ranks in their snapshots.

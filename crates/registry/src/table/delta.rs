@@ -1,3 +1,5 @@
+//! The effects of a log entry on the table, as routing, watchers and the event log receive them.
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -12,20 +14,20 @@ pub(crate) struct Delta {
     pub(crate) changes: Vec<Change>,
 }
 
-/// One change of the table.
+/// One change to the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// A node holds a name.
+    /// A row was added.
     Added(FullRow),
-    /// A node holds a name no longer. The role is [`InstanceRole::Awaited`] if the instance is expected back.
+    /// A row was removed. The role is [`InstanceRole::Awaited`] if the instance is expected back.
     Removed(FullRow),
     /// The role of a row may have changed, or another instance on its node has left.
     Updated(FullRow),
     /// An instance is no longer awaited. A snapshot also reports a newly awaited one this way.
     Awaited(FullRow),
-    /// A life of a node has begun.
+    /// An incarnation has started.
     NodeJoined { id: NodeId, info: NodeInfo },
-    /// A life of a node has ended. What it held was removed before, in the same delta.
+    /// An incarnation has ended. The removals of its rows come earlier in the same delta.
     NodeGone {
         id: NodeId,
         incarnation: Incarnation,
@@ -34,7 +36,8 @@ pub(crate) enum Change {
     },
 }
 
-/// A row, and what the table said of its node then: it may have forgotten the node since.
+/// A row with a copy of its node's details, since the node may have left the table by the time the
+/// row is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FullRow {
     pub(crate) registration: Registration,
@@ -43,33 +46,33 @@ pub(crate) struct FullRow {
     pub(crate) seat: Option<Seat>,
     /// See [`Table::instance_name`](super::Table::instance_name).
     pub(crate) instance: String,
-    /// What the node serves.
+    /// The node's served hosts.
     pub(crate) hosts: ServedHosts,
 }
 
-/// A node in its present life.
+/// A node in its current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeInfo {
     /// Its `node.name`.
     pub name: Arc<str>,
     /// Where its peers reach it, `host:port`.
     pub address: Arc<str>,
-    /// Its present life.
+    /// Its current incarnation.
     pub incarnation: Incarnation,
 }
 
-/// Why a life of a node has ended.
+/// Why an incarnation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It said that it leaves.
+    /// The node left gracefully.
     Left,
-    /// It was silent for longer than its lease.
+    /// The node's lease expired.
     LeaseEnded,
-    /// It has begun another life.
+    /// The node started another incarnation.
     Renewed,
-    /// An operator has removed it for good, or a node without data has taken its name.
+    /// An operator removed the node, or a node with an empty data directory took its name.
     Removed,
-    /// It ended in a gap of the log that a snapshot has bridged.
+    /// It ended in log entries that a snapshot skipped.
     Unknown,
 }
 
@@ -88,8 +91,10 @@ impl Delta {
         }
     }
 
-    /// Who lost a name to another node that holds it exclusively now. Of a difference between two
-    /// tables as well: there it may also have lost the name in another way before.
+    /// The registrations that lost their name to an exclusive row on another node.
+    ///
+    /// Also works on a [difference](super::Table::difference) of two tables. There, a registration
+    /// may have ended for another reason before the takeover.
     pub(crate) fn takeovers(&self) -> Vec<Loss> {
         let new_owners: HashMap<Name, NodeId> = self
             .changes
@@ -123,16 +128,16 @@ impl Delta {
     }
 }
 
-/// A component lost its name to another node (contract S8, `conflict_scope = "cluster"`): it was taken
-/// over, or could not be registered anew because the name is taken.
+/// A component lost its name to another node (contract S8, `conflict_scope = "cluster"`). It was
+/// taken over, or the name was taken when its node tried to register it again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
-    /// What it held.
+    /// The lost name.
     pub name: Name,
-    /// The node that it is connected to.
+    /// The node that the component is connected to.
     pub node: NodeId,
-    /// By which registration it had the name.
+    /// The registration that held the name.
     pub registration: RegistrationId,
-    /// The node that took the name over; none if it had the name before.
+    /// The node that took the name over. `None` if the registration was refused instead.
     pub by: Option<NodeId>,
 }

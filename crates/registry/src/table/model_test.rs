@@ -1,4 +1,4 @@
-//! The table against a model that says the rules in the plainest way.
+//! Compares the table with a naive model of its rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,8 +30,8 @@ struct ModelNode {
     hosts: BTreeSet<DomainKey>,
 }
 
-/// A name is the set of domains at which it is reached where `hosts` are served. Two names are one if
-/// the sets meet (contract R4).
+/// The domains at which `name` is reached on a node that serves `hosts`. Two names count as one if
+/// these sets intersect (contract R4).
 fn domains_of(name: &Name, hosts: &BTreeSet<DomainKey>) -> BTreeSet<String> {
     match name.is_subdomain {
         false => BTreeSet::from([name.domain.to_string()]),
@@ -190,7 +190,7 @@ fn nodes(table: &Table) -> BTreeMap<u64, ModelNode> {
     table.nodes().map(|(id, row)| (id.0, node(row))).collect()
 }
 
-/// What somebody knows who is told the deltas alone. Fails on a delta that does not fit.
+/// The state rebuilt from deltas alone. Panics on an inconsistent delta.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Follower {
     model_rows: BTreeSet<ModelRow>,
@@ -274,8 +274,7 @@ fn check_invariants(table: &Table) {
     assert_eq!(names.len(), table.nodes.len(), "two nodes of one name");
 }
 
-/// Whoever loses a name to another node is told: the names that this entry gives to one node and
-/// takes from another.
+/// Checks that the delta reports a loss for exactly the names that it moves between nodes.
 fn check_takeovers(delta: &Delta) {
     let lost: BTreeSet<(Name, u64, u64)> = delta
         .takeovers()
@@ -308,7 +307,7 @@ fn check_takeovers(delta: &Delta) {
 
 // === generated commands ===
 
-/// Names of which some share domains: `p` is `p.h` and `p.x.h`, `p.x` is `p.x.h` and `p.x.x.h`.
+/// Names that partly overlap: `p` covers `p.h` and `p.x.h`, and `p.x` covers `p.x.h` and `p.x.x.h`.
 fn name() -> impl Strategy<Value = Name> {
     let name = |domain, is_subdomain| Name {
         domain: DomainKey::prepared(domain),
@@ -321,7 +320,7 @@ fn name() -> impl Strategy<Value = Name> {
     ]
 }
 
-/// What nodes serve, most often the same.
+/// Served hosts, usually the same on all nodes.
 fn hosts() -> impl Strategy<Value = BTreeSet<DomainKey>> {
     let hosts = |hosts: &[&str]| {
         let hosts = hosts.iter().map(|host| DomainKey::prepared(*host));
@@ -348,8 +347,8 @@ fn row_change() -> impl Strategy<Value = RowChange> {
     ]
 }
 
-/// Commands whose incarnation and sequence are chosen relative to what is true when they are
-/// applied, most often right, often late.
+/// A command whose incarnation and sequence are chosen when it is applied: usually current,
+/// sometimes stale.
 #[derive(Debug, Clone)]
 enum Step {
     Join {
@@ -376,7 +375,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    // More than names: identities do not come back.
+    // More ids than node names, because removed ids are never reused.
     let node = || 1..12_u64;
     let rarely = || prop::bool::weighted(0.15);
     prop_oneof![
@@ -485,7 +484,7 @@ proptest! {
             }
             past.push(command);
         }
-        // A snapshot holds all of it, and whoever skips to it learns what changed.
+        // A snapshot restores the whole table, and a follower that skips to it sees every change.
         let rows = table.names().flat_map(|(name, rows)| {
             rows.iter().map(|row| (name.clone(), *row)).collect::<Vec<(Name, Row)>>()
         });

@@ -1,3 +1,5 @@
+//! The concurrent index from domains to instances that routing reads.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -12,18 +14,18 @@ use super::component_table::Table;
 use super::delta::{Change, Delta, FullRow, NodeInfo};
 use crate::{DomainKey, Incarnation, NodeId, Registration, Seated};
 
-/// The read side of the component table, for routing: this node's copy, as far as it has applied
-/// the log. Reading never waits for Raft.
+/// The routing index over this node's copy of the component table, as of the last applied log
+/// entry. Reads never wait for Raft.
 #[derive(Debug, Default)]
 pub struct Routes {
     generation: AtomicU64,
     /// Notified with each change.
     changed: Notify,
-    /// Who is reached at a domain, by that name or by a prefix of it (contract R4).
+    /// The instances reached at each domain, by name or by prefix (contract R4).
     domains: DashMap<DomainKey, Listing>,
-    /// Who holds a prefix: to be listed.
+    /// The holders of each prefix, for [`Self::list`].
     prefixes: DashMap<DomainKey, Listing>,
-    /// Registrations in both.
+    /// Number of component registrations.
     count: AtomicUsize,
     nodes: Mutex<JoinedNodes>,
     departures: DomainDepartures,
@@ -35,12 +37,12 @@ pub struct Routes {
 pub struct Listing {
     /// The connected ones.
     pub rows: Arc<[Registration]>,
-    /// Those that have a seat, including the awaited ones.
+    /// Those that have an instance record, including the awaited ones.
     pub seats: Arc<[Seated]>,
 }
 
 impl Listing {
-    /// A listing with these fields.
+    /// Creates a listing.
     #[must_use]
     pub fn new(rows: Vec<Registration>, seats: Vec<Seated>) -> Self {
         Self {
@@ -54,36 +56,34 @@ impl Listing {
     }
 }
 
-/// When domains were left by their last holders, as far as this process has seen it: a table has no clock.
+/// When this process saw each domain lose its last holder. The table itself has no clock.
 #[derive(Debug)]
 struct DomainDepartures {
-    /// What was left before that was left then, as far as is known.
+    /// The process's start, which is assumed for departures that it has not seen.
     since: Instant,
     left: DashMap<DomainKey, Instant>,
 }
 
-/// Of so many departures the old ones are forgotten.
+/// Number of departures from which old ones are pruned.
 const PRUNE_THRESHOLD: usize = 64 * 1024;
-/// Longest time for which somebody waits for a component.
+/// The maximum time for which senders wait for a component.
 const MAX_HOLD: Duration = Duration::from_secs(600);
 
-/// A life of a node begins or ends.
+/// The start or end of a node's incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeEvent {
-    /// The node has joined, perhaps anew under another incarnation; then [`Self::Gone`] of the
-    /// former one came first.
+    /// The node has joined. If it had an earlier incarnation, [`Self::Gone`] was sent for it first.
     Joined {
         /// The node.
         id: NodeId,
         /// Its name, address and incarnation.
         info: NodeInfo,
     },
-    /// The node has left or expired, or a new life of it begins: nothing of this incarnation will
-    /// ever be routable again.
+    /// The node has left, expired or rejoined. Nothing of this incarnation is ever routable again.
     Gone {
         /// The node.
         id: NodeId,
-        /// The life that has ended.
+        /// The incarnation that has ended.
         incarnation: Incarnation,
     },
 }
@@ -91,23 +91,23 @@ pub enum NodeEvent {
 #[derive(Debug, Default)]
 struct JoinedNodes {
     joined: BTreeMap<NodeId, NodeInfo>,
-    /// Unbounded: an event is a node that comes or goes, and a reader that stops reading drops its
-    /// end.
+    /// Unbounded, because nodes join and leave rarely, and a subscriber that stops reading drops
+    /// its receiver.
     subscribers: Vec<mpsc::UnboundedSender<NodeEvent>>,
 }
 
 // === impl Routes ===
 
 impl Routes {
-    /// Goes up with each change of the table: an answer is good as long as the generation read
-    /// *before* asking for it stays.
+    /// Increases with each change to the table. A lookup stays valid as long as the generation read
+    /// *before* it is unchanged.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        // Pairs with the release in `apply`: who sees a generation sees what it changed.
+        // Pairs with the release in `apply`, so a reader of a generation also sees its changes.
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Waits until the generation is another than `seen`.
+    /// Waits until the generation differs from `seen`.
     pub async fn changed(&self, seen: u64) {
         loop {
             let changed = self.changed.notified();
@@ -118,28 +118,28 @@ impl Routes {
         }
     }
 
-    /// Who is reached at `domain`, a prepared domain: by that name, or by a prefix under a host that its
-    /// node serves (contract R4). One for each instance; never empty.
+    /// The connected instances reached at the prepared `domain`: by name, or by a prefix under a
+    /// host that their node serves (contract R4). The slice is never empty.
     #[must_use]
     pub fn lookup(&self, domain: &str) -> Option<Arc<[Registration]>> {
         let rows = Arc::clone(&self.domains.get(domain)?.rows);
         (!rows.is_empty()).then_some(rows)
     }
 
-    /// Like [`Self::lookup`], with the seats.
+    /// Like [`Self::lookup`], with the instance records.
     #[must_use]
     pub fn listing(&self, domain: &str) -> Listing {
         let listing = self.domains.get(domain);
         listing.map(|it| it.clone()).unwrap_or_default()
     }
 
-    /// A node that is joined.
+    /// The node `id`, if it is joined.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<NodeInfo> {
         self.nodes.lock().joined.get(&id).cloned()
     }
 
-    /// All that are joined.
+    /// All joined nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<(NodeId, NodeInfo)> {
         let nodes = self.nodes.lock();
@@ -147,21 +147,21 @@ impl Routes {
         nodes.map(|(id, info)| (*id, info.clone())).collect()
     }
 
-    /// When the last holder of `domain` went, as far as this process knows. For a name that is no domain, one that is
-    /// hidden does not count: nobody could send there.
+    /// When this process saw the last holder of `domain` leave. For a key that is not a domain,
+    /// hidden rows do not count, because they were never routable.
     #[must_use]
     pub fn left_at(&self, domain: &str) -> Instant {
         let left = self.departures.left.get(domain);
         left.map_or(self.departures.since, |at| *at)
     }
 
-    /// How many components are registered.
+    /// The number of registered components.
     #[must_use]
     pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Every component, in no order and not as of one moment: enough for disco#items.
+    /// All components, unordered. Not an atomic snapshot, which is enough for disco#items.
     #[must_use]
     pub fn list(&self) -> Vec<Registration> {
         let mut all = Vec::with_capacity(self.count());
@@ -178,8 +178,8 @@ impl Routes {
         all
     }
 
-    /// Follows which nodes are joined, until the registry is gone. Starts with a [`NodeEvent::Joined`] for each
-    /// that is.
+    /// Subscribes to node events until the registry is dropped. Starts with a [`NodeEvent::Joined`]
+    /// for each joined node.
     #[must_use]
     pub fn subscribe_nodes(&self) -> mpsc::UnboundedReceiver<NodeEvent> {
         let (sender, receiver) = mpsc::unbounded_channel();
@@ -189,14 +189,14 @@ impl Routes {
                 id: *id,
                 info: info.clone(),
             };
-            // The receiver is at hand: sending cannot fail.
+            // Cannot fail: the receiver is still in scope.
             let _ = sender.send(event);
         }
         nodes.subscribers.push(sender);
         receiver
     }
 
-    /// Follows `delta`, after which the table is `table`.
+    /// Updates the index for `delta`. `table` is the state after it.
     pub(crate) fn apply(&self, table: &Table, delta: &Delta) {
         for change in &delta.changes {
             match change {
@@ -223,7 +223,7 @@ impl Routes {
         }
     }
 
-    /// Looks up anew who has the name of `row`, which is in the table or was.
+    /// Rebuilds the listings for the name of `row`, which was added, changed or removed.
     fn refresh(&self, table: &Table, row: &FullRow, has_left: bool) {
         let name = &row.registration.name;
         for domain in name.domains(&*row.hosts) {
@@ -233,7 +233,7 @@ impl Routes {
                 .map(|(name, row)| table.registration(name, row))
                 .collect();
             routes.sort_unstable_by_key(|route| (route.node, route.id));
-            // Who was about to be there has not left.
+            // A hidden uplink row was never routable, so its removal is not a departure.
             let is_routable = |it: &Registration| domain.is_domain() || !it.hidden;
             if has_left && is_routable(&row.registration) && !routes.iter().any(is_routable) {
                 self.departures.record(domain.clone());
@@ -250,7 +250,7 @@ impl Routes {
     }
 }
 
-/// 1, if the row is that of a component.
+/// 1 if the row belongs to a component, otherwise 0.
 fn component_count(row: &FullRow) -> usize {
     usize::from(row.registration.name.domain.is_domain())
 }
@@ -263,7 +263,7 @@ fn set(index: &DashMap<DomainKey, Listing>, domain: DomainKey, listing: Listing)
     }
 }
 
-// === impl Departures ===
+// === impl DomainDepartures ===
 
 impl Default for DomainDepartures {
     fn default() -> Self {
@@ -277,7 +277,8 @@ impl Default for DomainDepartures {
 impl DomainDepartures {
     fn record(&self, domain: DomainKey) {
         let known = self.left.len();
-        // Twice as many each time, if all of them are recent: a node may leave a hundred thousand at once.
+        // Prune only at powers of two, because all entries may be recent: a failed node can take
+        // 100,000 domains with it.
         if known >= PRUNE_THRESHOLD && known.is_power_of_two() {
             self.left.retain(|_, at| at.elapsed() < MAX_HOLD);
         }
@@ -285,7 +286,7 @@ impl DomainDepartures {
     }
 }
 
-// === impl Nodes ===
+// === impl JoinedNodes ===
 
 impl JoinedNodes {
     fn join(&mut self, id: NodeId, info: &NodeInfo) {
@@ -361,7 +362,7 @@ mod tests {
                 changes: vec![change],
             })
         };
-        // Two holders, a prefix, a newer connection of a holder, one holder less.
+        // Add two holders and a prefix, replace one holder's connection, then remove that holder.
         apply(&routes, &mut table, 3, &changes(1, 1, register(false, 1)));
         apply(&routes, &mut table, 4, &changes(2, 1, register(false, 1)));
         apply(&routes, &mut table, 5, &changes(2, 2, register(true, 2)));
@@ -467,7 +468,7 @@ mod tests {
         assert_eq!(names("p.one.org").len(), 2, "itself and the prefix");
         let elsewhere = DomainKey::prepared("p.elsewhere.org");
         assert_eq!(names("p.elsewhere.org"), [Name::of_domain(elsewhere)]);
-        // Its hosts are forgotten with the node.
+        // Removing a node also drops its hosts.
         let removed = Command::NodeRemoved {
             node: NodeId(2),
             name: String::new(),

@@ -1,3 +1,5 @@
+//! The stored rows of the table: one per node, and one per registration.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -6,28 +8,28 @@ use crate::{
     Seat,
 };
 
-/// A node that the table knows.
+/// The table's record of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeRow {
     pub(crate) name: Arc<str>,
     pub(crate) address: Arc<str>,
-    /// Counts its lives.
+    /// The node's own counter of its incarnations.
     pub(crate) boot: u64,
-    /// Its present life; none after it has left or expired.
+    /// The current incarnation. `None` after the node has left or expired.
     pub(crate) incarnation: Option<Incarnation>,
-    /// Sequence of the last [`Changes`] of its present life.
+    /// Sequence number of the last [`Changes`](super::Changes) in the current incarnation.
     pub(crate) sequence: u64,
-    /// Where the prefixes of its components are reached (contract R4).
+    /// The hosts under which its prefixes are reached (contract R4).
     pub(crate) hosts: ServedHosts,
     pub(crate) secret: NodeSecret,
     /// The highest cluster version that the node is known to support.
     pub(crate) version: ClusterVersion,
 }
 
-/// What a node serves itself.
+/// A node's `general.hosts`.
 pub(crate) type ServedHosts = Arc<BTreeSet<DomainKey>>;
 
-/// A node holds a name.
+/// One registration of a name by a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) node: NodeId,
@@ -37,7 +39,7 @@ pub(crate) struct Row {
     pub(crate) internal: bool,
     /// See [`crate::Registration::hold_ms`].
     pub(crate) hold_ms: u32,
-    /// Nobody else may hold the name (contract R3, `conflict_scope = "cluster"`).
+    /// No other node may hold the name (contract R3, `conflict_scope = "cluster"`).
     pub(crate) exclusive: bool,
     pub(crate) placement: Placement,
     pub(crate) rank: Rank,

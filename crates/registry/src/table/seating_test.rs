@@ -21,7 +21,7 @@ const HOLD: Vacancy = Vacancy::new(15_000, true);
 pub(crate) struct World {
     pub(crate) table: Table,
     routes: Routes,
-    /// What a watcher knows.
+    /// The roles as a watcher derives them from deltas.
     roles: BTreeMap<ConnectionKey, InstanceRole>,
     policy: Policy,
     claim: Claim,
@@ -236,7 +236,7 @@ fn contract_b1_a_copy_that_reconnects_prefers_its_share() {
         .for_each(|it| world.leave(keys[it], None));
     let back = world.connect(1, plain(3, Succession::Any)).unwrap();
     assert_eq!(world.row(back).rank.slot, 2);
-    // A replacement from a new address gets the share that was given up last.
+    // A replacement from a new address gets the most recently freed share.
     world.leave(back, None);
     let replacement = world.connect(1, plain(9, Succession::Any)).unwrap();
     assert_eq!(world.row(replacement).rank.slot, 2);

@@ -1,4 +1,5 @@
-//! Decides which instance a connection belongs to, and what remains of an instance when its connection ends.
+//! Decides which instance a connection belongs to, and what remains of an instance when its
+//! connection ends.
 
 use super::absent::{Awaited, Expired};
 use super::command::{Lapse, Name};
@@ -55,7 +56,7 @@ impl Table {
             return;
         }
 
-        // Version 3 knows neither seats nor predecessors.
+        // Version 3 knows neither instance records nor predecessors.
         let connected = self.overlapping(name, new.node).into_values();
         let staying = connected.filter(|it| !it.is_replaced_by(&new, takes_over));
         let version_3_rows: Vec<_> = staying.collect();
@@ -171,8 +172,8 @@ impl Table {
 
     /// The id of a new instance with the connection `key`.
     ///
-    /// A node that was declared dead can register a connection again whose instance another one has continued. That one
-    /// keeps the id, and its own key becomes the id of the new instance.
+    /// A node that was declared dead can register a connection again whose instance another one has
+    /// continued. That one keeps the id, and its own key becomes the id of the new instance.
     fn free_id(&self, name: &Name, key: ConnectionKey) -> InstanceId {
         let holder = |key: &ConnectionKey| {
             let mut rows = self.known(name).map(|it| it.row);
@@ -185,7 +186,8 @@ impl Table {
         InstanceId(last.unwrap_or(key))
     }
 
-    /// Whether `row` lapsed as the active instance under `standby`, and another has taken its place.
+    /// Whether `row` expired as the active instance under `standby`, and another has taken its
+    /// place.
     fn has_lost_role(&self, name: &Name, row: &Row) -> bool {
         let mut expired = self.vacancies.expired(name).iter();
         expired.any(|it| it.row.key() == row.key() && it.was_active)
@@ -193,8 +195,8 @@ impl Table {
                 && self.awaited_overlapping(name, row.node).is_empty())
     }
 
-    /// The rank of a new instance. It prefers the slot that it had, then that of the latest instance to leave from its
-    /// address, then that of the latest to leave at all.
+    /// The rank of a new instance. It prefers the slot that it had, then that of the latest
+    /// instance to leave from its address, then that of the latest to leave at all.
     fn next_rank(
         &self,
         name: &Name,
@@ -228,7 +230,8 @@ impl Table {
         }
     }
 
-    /// Removes a row. Its heir takes its place; otherwise it is awaited, if it has a `hold` and can return.
+    /// Removes a row. Its pending successor, if any, takes its place. Otherwise the instance is
+    /// awaited, if it has a `hold` and can return.
     pub(super) fn disconnect(
         &mut self,
         name: &Name,
@@ -289,6 +292,7 @@ impl Table {
         }
     }
 
+    /// Expires an awaited instance. A final expiry also revokes its token.
     pub(super) fn end_hold(&mut self, expiry: &Lapse, delta: &mut Delta) {
         let Lapse { name, key, .. } = expiry;
         if let Some(mut row) = self.stop_awaiting(name, *key, delta) {
@@ -304,7 +308,7 @@ impl Table {
         }
     }
 
-    /// Forgets all seats, because a member that cannot read them has joined.
+    /// Drops all instance records, because a member that cannot read them has joined.
     pub(super) fn remove_records(&mut self, delta: &mut Delta) {
         let absent = std::mem::take(&mut self.vacancies);
         for (name, awaited) in absent.all_awaited() {
@@ -342,7 +346,7 @@ impl Table {
         rows.filter(move |row| row.seat.is_some_and(|it| it.heir_to == Some(key)))
     }
 
-    /// Makes the remaining heirs of `key` instances of their own.
+    /// Turns the remaining pending successors of `key` into independent instances.
     fn release_successors(&mut self, name: &Name, key: ConnectionKey, delta: &mut Delta) {
         for mut row in self.pending_successors(name, key).collect::<Vec<_>>() {
             row.seat.iter_mut().for_each(|it| it.heir_to = None);
@@ -350,7 +354,7 @@ impl Table {
         }
     }
 
-    /// The connected, awaited and lapsed instances of `name`.
+    /// The connected, awaited and expired instances of `name`.
     fn known(&self, name: &Name) -> impl Iterator<Item = Predecessor> {
         let awaited = self.vacancies.awaited(name).iter().map(|it| &it.row);
         let ranked = self.holders(name).iter().chain(awaited);
@@ -400,7 +404,8 @@ fn last_removal(delta: &mut Delta) -> Option<&mut Change> {
     changes.rfind(|it| matches!(it, Change::Removed(_)))
 }
 
-/// Whether a node of cluster version 3, which has `overlapping`, would route differently after registering `new`.
+/// Whether a node of cluster version 3, whose table has the rows `overlapping`, would route
+/// differently after registering `new`.
 fn differs_from_version_3(new: &Row, overlapping: &[Row]) -> bool {
     let ranks: Vec<_> = overlapping.iter().map(|it| it.rank).collect();
     match new.placement.policy {

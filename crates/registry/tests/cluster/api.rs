@@ -26,7 +26,7 @@ pub(crate) async fn api(node: &Node) -> (Channel, PeerServer) {
     (endpoint.connect().await.unwrap(), server)
 }
 
-/// Folds case, and takes no empty label.
+/// Folds case, and rejects empty labels.
 fn prepare(domain: &str) -> Result<DomainKey, String> {
     match domain.contains("..") {
         true => Err("a label is empty".to_owned()),

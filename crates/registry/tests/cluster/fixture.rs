@@ -20,12 +20,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::{Routes, RoutesBuilder};
 use tonic::transport::Server;
 
-/// Longest wait for anything in a test.
+/// Timeout for every wait in a test.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for connections to close.
+/// Timeout for closing connections.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The nodes of a cluster to be: their names, addresses and data directories.
+/// The names, addresses and data directories of a planned cluster.
 pub(crate) struct Plan {
     pub(crate) initial_members: Vec<Founder>,
     pub(crate) timings: Timings,
@@ -39,14 +39,14 @@ pub(crate) struct Node {
     server: PeerServer,
 }
 
-/// What a node serves to its peers.
+/// A node's peer port.
 pub(crate) struct PeerServer {
     task: JoinHandle<()>,
     stop: CancellationToken,
 }
 
 impl Plan {
-    /// Founders `n1`, `n2`, … on free ports.
+    /// Plans the initial members `n1`, `n2`, … on free ports.
     pub(crate) async fn new(count: usize) -> Self {
         let mut initial_members = Vec::new();
         for number in 1..=count {
@@ -104,7 +104,7 @@ pub(crate) async fn start(config: Config) -> Result<Node, JoinError> {
     start_at(&address, config).await
 }
 
-/// Starts a node that listens elsewhere than it says.
+/// Starts a node that listens on `address` instead of its advertised one.
 pub(crate) async fn start_at(address: &str, config: Config) -> Result<Node, JoinError> {
     let address: SocketAddr = address.parse().unwrap();
     let (registry, services) = Registry::open(config).await.unwrap();
@@ -144,8 +144,9 @@ pub(crate) async fn serve(address: SocketAddr, routes: Routes) -> PeerServer {
 }
 
 impl PeerServer {
-    /// Stops to listen and closes the connections, except where nothing was ever said: whoever gives a request up
-    /// while it connects leaves such a connection behind until its next request, and the server would wait for that.
+    /// Stops listening and closes the connections, with a timeout. A request that is cancelled
+    /// while connecting leaves an unused connection open, for which the server would wait
+    /// indefinitely.
     pub(crate) async fn stop(self) {
         self.stop.cancel();
         if let Ok(ended) = timeout(CLOSE_TIMEOUT, self.task).await {
@@ -155,7 +156,7 @@ impl PeerServer {
 }
 
 impl Node {
-    /// Ends without a word, as if the process had been killed.
+    /// Stops without notifying the cluster, as if the process had been killed.
     pub(crate) async fn kill(self) {
         self.registry.shutdown().await;
         self.server.stop().await;
@@ -187,7 +188,7 @@ impl Node {
         }
     }
 
-    /// Which of `nodes` leads the others.
+    /// The index of the leader in `nodes`.
     pub(crate) async fn leader_of(nodes: &[Self]) -> usize {
         for _ in 0..1000 {
             for (index, node) in nodes.iter().enumerate() {
@@ -202,13 +203,13 @@ impl Node {
     }
 }
 
-/// An address where nobody listens, given out once: a node that is down for a moment finds its port free. Those are
-/// below the ports that the system takes for outgoing connections.
+/// A free address. Each is handed out once, and is below the ephemeral port range, so a restarting
+/// node finds its port free.
 async fn free_address() -> SocketAddr {
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 10_000;
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Programs that run at the same time begin at different places.
+    // Concurrent test processes start at different ports.
     let start = std::process::id().wrapping_mul(97);
     loop {
         let port = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
@@ -219,7 +220,7 @@ async fn free_address() -> SocketAddr {
     }
 }
 
-/// Starts a node that cannot go on; returns why.
+/// Starts a node that is expected to fail, and returns the reason.
 pub(crate) async fn failure(config: Config) -> String {
     let address: SocketAddr = config.advertise.parse().unwrap();
     let (registry, services) = Registry::open(config).await.unwrap();
@@ -237,7 +238,7 @@ pub(crate) async fn failure(config: Config) -> String {
     reason.expect("an end in time")
 }
 
-/// Starts two founders; returns what the first has against the second.
+/// Starts two initial members, and returns the error with which the first rejects the second.
 pub(crate) async fn refused(first: Config, second: Config) -> String {
     let (second_registry, services) = Registry::open(second.clone()).await.unwrap();
     let mut routes = RoutesBuilder::default();

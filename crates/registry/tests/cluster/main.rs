@@ -1,6 +1,6 @@
 //! Clusters of registries: formation, registration, failure and return.
 
-// A failure in what the tests share is a failed test.
+// A panic in a test helper just fails the test.
 #[allow(clippy::unwrap_used)]
 mod api;
 #[allow(clippy::unwrap_used)]
@@ -34,7 +34,7 @@ async fn contract_r7_a_registration_on_any_node_is_seen_by_all_after_confirm() {
             assert_eq!(reader.holders(domain), [node.id()]);
         }
     }
-    // Followers learn last what is committed.
+    // Followers are the last to learn of a commit.
     for round in 0..60 {
         let (writer, reader) = (&nodes[round % 3], &nodes[(round + 1) % 3]);
         let domain = format!("d{round}.example");
@@ -150,7 +150,7 @@ async fn contract_r6_without_quorum_registrations_are_refused_and_local_routes_s
         assert_ne!(node.role(), Role::Leader);
         assert!(!node.alive || node.id == first.id().0, "{node:?}");
     }
-    // It knows that its lease has run out before anybody else acts on it.
+    // The node notices that its lease has expired before the cluster acts on it.
     let mut alive = first.registry.incarnation();
     let lost = alive.wait_for(Option::is_none);
     timeout(Duration::from_secs(30), lost)
@@ -179,7 +179,7 @@ async fn contract_r6_without_quorum_registrations_are_refused_and_local_routes_s
     Node::leave_all(vec![first, second]).await;
 }
 
-/// More than one log entry holds: what cannot be undone yet must not be in the way of who asks.
+/// A backlog of unregistrations that exceeds one log entry must not block new registrations.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_r6_many_unregistrations_without_quorum_block_no_registration() {
     const GONE: u64 = 1500;
@@ -265,7 +265,7 @@ async fn a_cluster_killed_as_a_whole_comes_back() {
 async fn an_initial_member_that_lost_its_data_rejoins_with_a_new_id() {
     let plan = Plan::new(3).await;
     let mut nodes = plan.start_all().await;
-    // The first founder: without its data it must not form a second cluster.
+    // Without its data, the first initial member must not form a second cluster.
     let wiped = nodes.remove(0);
     let (old, cluster) = (wiped.id(), wiped.registry.cluster_id());
     wiped.register("a.example", 1).await;
@@ -326,7 +326,7 @@ async fn a_node_that_comes_late_gets_the_table_as_a_snapshot() {
     let status = second.registry.status().await;
     let roles: Vec<_> = status.nodes.iter().map(|node| node.role()).collect();
     assert_eq!(roles, [Role::Leader, Role::Learner]);
-    // From its snapshot, its log and the leader's entries it is the same again.
+    // It catches up from its snapshot, its log and the leader's entries.
     second.kill().await;
     first.register("more.example", 1000).await;
     let second = start(config).await.unwrap();
@@ -367,7 +367,7 @@ async fn a_node_that_advertises_another_nodes_address_is_refused() {
         advertise: other_plan.initial_members[0].address.clone(),
         ..own.clone()
     };
-    // It listens where it did: what it says of itself is wrong.
+    // It listens on its old address, but advertises a wrong one.
     let refusal = start_at(&own.advertise, wrong).await.err().unwrap();
     let refusal = refusal.to_string();
     assert!(refusal.contains("cluster.advertise is "), "{refusal}");

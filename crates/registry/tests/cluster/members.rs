@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: nodes that join, are promoted, removed and replaced.
+//! Membership: nodes that join, and are promoted, removed or replaced.
 
 use std::fs;
 use std::path::Path;
@@ -20,8 +20,8 @@ use crate::fixture::{Node, Plan, eventually, failure, registration, start};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The configuration of node `index`: the first `initial_members` form the cluster, the others know the
-/// first one alone.
+/// The configuration of node `index`. The first `initial_members` nodes form the cluster, and the
+/// others have the first node as their seed.
 fn config(plan: &Plan, initial_members: usize, index: usize) -> Config {
     let mut config = plan.config(index);
     config.members.truncate(initial_members);
@@ -48,7 +48,7 @@ async fn until_voters(node: &Node, expected: &[&str]) {
     eventually("voters", || async { voters(node).await == expected }).await;
 }
 
-/// Also one that was elected a moment before, as in a rolling restart.
+/// This includes a leader that was just elected, as in a rolling restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leaving_leader_transfers_leadership_at_once() {
     for size in [3, 5] {
@@ -79,7 +79,7 @@ async fn a_leaving_leader_transfers_leadership_at_once() {
     }
 }
 
-/// Follows a change to its end.
+/// Reads the progress of a change until it is done.
 async fn finish(
     response: Result<tonic::Response<Streaming<ChangeProgress>>, Status>,
 ) -> Result<String, Status> {
@@ -127,7 +127,7 @@ async fn nodes_with_seeds_join_and_vote_while_voters_are_few() {
     third.registry.confirm().await.unwrap();
     assert_eq!(third.holders("learner.example"), [fourth.id()]);
 
-    // Any node answers; the leader itself may be the one that goes.
+    // Any node accepts the request, and the leader itself may be removed.
     let (channel, api) = api(&fourth).await;
     let mut cluster = ClusterClient::new(channel);
     let initial_member = first.id();
@@ -137,7 +137,7 @@ async fn nodes_with_seeds_join_and_vote_while_voters_are_few() {
     assert!(reason.contains("was removed from the cluster"), "{reason}");
     first.kill().await;
 
-    // Neither again nor by another name of it is it there, and its identity never comes back.
+    // Removal is idempotent, by name or by id, and the id stays banned.
     let again = remove(&mut cluster, "n1").await.unwrap();
     assert_eq!(again, "n1 was removed before");
     remove(&mut cluster, &initial_member.to_string())
@@ -159,7 +159,7 @@ async fn nodes_with_seeds_join_and_vote_while_voters_are_few() {
     Node::leave_all(vec![wiped, second, third, fourth]).await;
 }
 
-/// A learner never stands for election, so it believes in the last leader that it has heard from.
+/// A learner never stands for election, so it keeps trusting the last leader that it heard from.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_is_told_that_it_was_removed_though_its_leader_is_gone() {
     let plan = Plan::new(4).await;
@@ -186,13 +186,13 @@ async fn a_learner_is_told_that_it_was_removed_though_its_leader_is_gone() {
     Node::leave_all(nodes).await;
 }
 
-/// Without its vote there is no leader, and it does not know the only candidate as a voter.
+/// The election needs its vote, but it does not know that the only candidate is a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_down_votes_for_one_that_has_become_a_voter_meanwhile() {
     let plan = Plan::new(4).await;
     let mut nodes = join_all((0..4).map(|index| start_one(&plan, 3, index))).await;
     let new = nodes.pop().unwrap();
-    // Only what is on its disk when it goes can tell it later whom to believe.
+    // After the restart, it can authorise peers only from what is on its disk.
     new.register("learner.example", 1).await;
     let down = nodes.pop().unwrap();
     eventually("it has heard of n4", || async {
@@ -339,7 +339,7 @@ async fn clusters_pointed_at_each_other_keep_apart() {
     Node::leave_all(vec![own, other]).await;
 }
 
-/// A name belongs to one node: a second that takes it by mistake is told so.
+/// Node names are unique.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_name_in_use_is_refused_with_a_reason() {
     let plan = Plan::new(2).await;
@@ -358,7 +358,8 @@ async fn thirty_nodes_hold_the_table() {
     const NODES: usize = 30;
     let mut plan = Plan::new(NODES).await;
     plan.timings = Timings {
-        // Thirty unoptimised nodes share two threads, and the heartbeat is also the deadline of a Raft call.
+        // Thirty unoptimised nodes share two threads, and the heartbeat is also the deadline of a
+        // Raft call.
         heartbeat: Duration::from_secs(1),
         election_min: Duration::from_secs(2),
         election_max: Duration::from_secs(3),
@@ -443,7 +444,7 @@ async fn a_node_fails_if_its_cluster_lost_committed_entries() {
     nodes.remove(1).kill().await;
     copy(&plan.data_dir(1), &backup);
 
-    // The third misses what the first two commit, and the second forgets it.
+    // The third node misses what the first two commit, and the second then loses it.
     nodes.push(plan.start(1).await);
     for connection in 2..9 {
         nodes[0].register("second.example", connection).await;
@@ -461,7 +462,7 @@ async fn a_node_fails_if_its_cluster_lost_committed_entries() {
     Node::leave_all(nodes).await;
 }
 
-/// Nothing of a registry goes on behind its end.
+/// No task of a registry outlives its shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operators_stream_ends_when_the_node_stops() {
     let node = Plan::new(1).await.start(0).await;

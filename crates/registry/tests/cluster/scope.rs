@@ -40,7 +40,7 @@ async fn contract_r3_of_claims_on_several_nodes_at_once_exactly_one_wins() {
             node.registry.confirm().await.unwrap();
             assert_eq!(node.holders(&domain), [nodes[winner].id()]);
         }
-        // Nor does anybody else get in, who would share the name.
+        // A shared claim is refused too.
         let other = &nodes[(winner + 1) % 3];
         let shared = other.registry.register(registration(&domain, 9)).await;
         assert_eq!(shared, Err(RegistrationError::Taken));
@@ -89,7 +89,7 @@ fn sorted(nodes: &[Node]) -> Vec<switchyard_registry::NodeId> {
     ids
 }
 
-/// From before there is a cluster, through the loss of quorum, to its return.
+/// Covers the time before the cluster forms, the loss of quorum, and its return.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_r6_what_is_accepted_without_quorum_is_published_when_there_is_one() {
     let plan = Plan::new(3).await;

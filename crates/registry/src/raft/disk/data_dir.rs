@@ -1,3 +1,5 @@
+//! Opens, locks and validates a node's data directory.
+
 use std::fmt::Write as _;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -9,14 +11,14 @@ use super::private_file;
 use super::snapshot::{SnapshotError, SnapshotFile};
 use crate::NodeId;
 
-/// The files of one node's registry, locked against other processes, and readable by their owner alone.
+/// One node's registry files, locked against other processes and readable only by their owner.
 ///
 /// ```text
-/// identity       who the node is, text; written once, before everything else
+/// identity       the node's names and id as text; written once, before everything else
 /// lock           held while the node runs
-/// registry.redb  Raft's log, vote and progress
+/// registry.redb  Raft's log, vote and commit index
 /// registry.mark  the number of the last transaction in it
-/// snapshot       the table at one log index; replaced as a whole
+/// snapshot       the table at one log index; replaced atomically
 /// ```
 #[derive(Debug)]
 pub(crate) struct DataDir {
@@ -34,13 +36,13 @@ pub enum OpenError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         error: io::Error,
     },
     /// Another process holds its lock.
     #[error("the data directory {0} is in use by another process")]
     Locked(PathBuf),
-    /// It was made for a cluster of another name.
+    /// It belongs to a cluster with another name.
     #[error("the data directory {path} belongs to cluster {found:?}, not {expected:?}")]
     OtherCluster {
         /// The directory.
@@ -50,7 +52,7 @@ pub enum OpenError {
         /// The cluster in the configuration.
         expected: String,
     },
-    /// It was made for a node of another name.
+    /// It belongs to a node with another name.
     #[error("the data directory {path} belongs to node {found:?}, not {expected:?}")]
     OtherNode {
         /// The directory.
@@ -65,7 +67,7 @@ pub enum OpenError {
     Version {
         /// The file.
         path: PathBuf,
-        /// What is different.
+        /// How the format differs.
         detail: String,
     },
     /// A file is damaged or missing.
@@ -84,7 +86,7 @@ pub enum OpenError {
     Start {
         /// The directory.
         path: PathBuf,
-        /// What openraft says.
+        /// The error from openraft.
         detail: String,
     },
 }
@@ -97,7 +99,7 @@ pub(super) const SNAPSHOT: &str = "snapshot";
 // === impl DataDir ===
 
 impl DataDir {
-    /// Opens `path` for the node `node` of the cluster `cluster`, or makes it.
+    /// Opens or creates the directory `path` for `node` in `cluster`.
     pub(crate) fn open(
         path: &Path,
         cluster: &str,
@@ -132,12 +134,12 @@ impl DataDir {
     }
 }
 
-/// Where the snapshot with which a recovery begins `cluster` waits until the log is that cluster's.
+/// Where a recovery stages the first snapshot of `cluster`, until the log belongs to that cluster.
 pub(super) fn first_snapshot(path: &Path, cluster: u64) -> PathBuf {
     path.join(format!("{SNAPSHOT}.{cluster:016x}"))
 }
 
-/// The last step of a recovery, if that is still to be taken.
+/// Moves the staged snapshot into place, if there is one. This is the last step of a recovery.
 pub(super) fn activate_first_snapshot(path: &Path, cluster: u64) -> Result<(), OpenError> {
     let (first, snapshot) = (first_snapshot(path, cluster), path.join(SNAPSHOT));
     if !first.exists() {
@@ -158,7 +160,7 @@ fn lock(path: &Path) -> Result<File, OpenError> {
     }
 }
 
-/// Gives the node an id that no other has had: 48 random bits.
+/// Writes the identity file, with a new node id of 48 random bits.
 fn make_identity(
     file: &Path,
     cluster: &str,
@@ -236,7 +238,7 @@ pub(crate) fn corrupted(path: &Path, detail: impl Into<String>) -> OpenError {
 }
 
 pub(super) fn log_error(path: &Path, error: LogDbError) -> OpenError {
-    // redb says so when the file does not start as its files do, or ends early.
+    // redb reports these kinds for a file with a wrong header or a truncated file.
     let unreadable = |path: &Path, error: io::Error| match error.kind() {
         io::ErrorKind::InvalidData => corrupted(path, error.to_string()),
         io::ErrorKind::UnexpectedEof => corrupted(path, "it is too short"),

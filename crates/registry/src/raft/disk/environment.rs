@@ -1,3 +1,5 @@
+//! The registry's access to randomness, the disk and threads.
+
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -6,21 +8,21 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use super::log_db::{LogDb, LogDbError};
 
-/// What a registry takes from the machine beside its network and its clock, so that a simulation
-/// can give it other chances and another disk.
+/// What the registry needs from the system, apart from the network and the clock. The simulation
+/// substitutes seeded randomness and its own disk.
 pub(crate) trait Environment: fmt::Debug + Send + Sync {
-    /// 64 bits that nobody can foretell.
+    /// Returns 64 unpredictable bits.
     fn random(&self) -> io::Result<u64>;
 
-    /// Opens the log at `path`, or makes one for the node `node`.
+    /// Opens the log at `path`, or creates one for `node`.
     fn open_log(&self, path: &Path, node: u64) -> Result<LogDb, LogDbError>;
 
-    /// True if work that blocks has threads of its own. False: it is done at once, where it comes
-    /// up, so that the order of events does not depend on the scheduler of the system.
+    /// Whether blocking work runs on separate threads. Otherwise it runs inline, so that the order
+    /// of events does not depend on the system's scheduler.
     fn has_threads(&self) -> bool;
 }
 
-/// The machine that the process runs on.
+/// The real operating system.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OsEnvironment;
 
@@ -38,7 +40,7 @@ impl Environment for OsEnvironment {
     }
 }
 
-/// Does work that blocks, without holding up the runtime.
+/// Runs blocking work without stalling the runtime.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     environment: &dyn Environment,
     work: impl FnOnce() -> T + Send + 'static,

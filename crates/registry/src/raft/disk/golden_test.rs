@@ -1,4 +1,4 @@
-//! The formats of this version against `tests/golden`.
+//! Checks this version's formats against `tests/golden`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,10 +20,10 @@ use crate::{
 
 const NODE: u64 = 7;
 const CLUSTER: u64 = 0x0123_4567_89ab_cdef;
-/// So many of the entries are in the snapshot.
+/// Number of entries that the snapshot covers.
 const IN_SNAPSHOT: usize = 4;
 
-/// A machine on which each new node is [`NODE`].
+/// An environment in which each new node gets the id [`NODE`].
 #[derive(Debug)]
 struct FixedRandom;
 
@@ -45,7 +45,7 @@ fn log_id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(3, NODE), index)
 }
 
-/// One of each kind, with each kind of command.
+/// Entries of every kind, with every kind of command.
 fn entries() -> Vec<Entry> {
     let (node, incarnation) = (NodeId(NODE), Incarnation(3));
     let member = |name: &str| Member {
@@ -131,12 +131,12 @@ fn write(path: &Path) {
     let (meta, bytes) = snapshot::encode(CLUSTER, &state());
     dir.snapshot.store(meta.last_log_id, &bytes).unwrap();
     drop(dir);
-    // Most of a new file is room to grow.
+    // Most of a new file is preallocated space.
     let mut log = Database::open(path.join("registry.redb")).unwrap();
     log.compact(redb::CompactionMode::Maximum).unwrap();
 }
 
-/// What the log holds beside its entries. Where redb puts it in the file is not ours.
+/// The log's metadata records. Their position in the file is up to redb, so it is not compared.
 fn records(path: &Path) -> BTreeMap<String, Vec<u8>> {
     let log = Database::open(path.join("registry.redb")).unwrap();
     let meta = TableDefinition::<&str, &[u8]>::new("meta");

@@ -1,3 +1,5 @@
+//! The Raft log in a redb file, and the mark that detects a lost last transaction.
+
 use std::fs::{File, OpenOptions};
 use std::ops::{Bound, RangeBounds};
 use std::os::unix::fs::FileExt;
@@ -13,24 +15,24 @@ use crate::pb::peer as pb;
 use crate::raft::codec::Invalid;
 use crate::raft::type_config::{Entry, LogId, Vote};
 
-/// Raft's log, vote and progress on disk: one redb file, one durable transaction for each change.
+/// Raft's log, vote and commit index in one redb file. Each change is one durable transaction.
 ///
-/// Blocking: belongs to a thread of its own, see [`super::LogStore`].
+/// All methods block, so a dedicated thread owns it; see [`super::LogStore`].
 #[derive(Debug)]
 pub(crate) struct LogDb {
     db: Database,
-    /// What `save_committed` was last told. Written with the next change, or by
-    /// [`LogDb::flush_committed`]: it only shortens the replay after a restart, so an older value
-    /// on disk is never wrong, and a registration need not wait for one more fsync.
+    /// The last value passed to `save_committed`. It is written with the next change, or by
+    /// [`LogDb::flush_committed`]. It only shortens the replay after a restart, so a stale value on
+    /// disk is safe, and a registration need not wait for another fsync.
     committed: Option<LogId>,
     committed_is_dirty: bool,
     last: Option<LogId>,
     purged: Option<LogId>,
     /// The number of the last transaction.
     transaction: u64,
-    /// Where that number is kept as well; none if the log is no file.
+    /// A second copy of that number. `None` if the log is not backed by a file.
     mark: Option<HighWaterMark>,
-    /// The first error of the disk. redb names it once, and afterwards only that there was one.
+    /// The first disk error. redb reports it once, and afterwards only that there was one.
     failure: OnceLock<String>,
 }
 
@@ -62,7 +64,7 @@ pub(crate) enum LogDbError {
 }
 
 const FORMAT: u64 = 1;
-/// Enough for the log between two snapshots; redb's own default is a gigabyte.
+/// Enough for the log between two snapshots. redb's default is a gigabyte.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
 
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
@@ -81,11 +83,11 @@ const KEY_TRANSACTION: &str = "transaction";
 // === opening ===
 
 impl LogDb {
-    /// Opens the log at `path`, or makes one for the node `node`.
+    /// Opens the log at `path`, or creates one for `node`.
     pub(crate) fn open(path: &Path, node: u64) -> Result<Self, LogDbError> {
         let mark = path.with_extension("mark");
         if !path.try_exists()? {
-            // A new one would have forgotten whom this node voted for.
+            // A new log would lack this node's vote.
             if mark.try_exists()? {
                 return Err(LogDbError::FileMissing(mark.display().to_string()));
             }
@@ -97,7 +99,7 @@ impl LogDb {
         Ok(log)
     }
 
-    /// Sees that nothing is missing at the end of the log, as far as the mark at `path` knows.
+    /// Checks the log's last transaction against the mark at `path`.
     fn check_end(&mut self, path: &Path) -> Result<(), LogDbError> {
         let opened = HighWaterMark::open(path, self.transaction);
         let (mark, expected) = opened.map_err(|error| LogDbError::Mark {
@@ -114,7 +116,7 @@ impl LogDb {
         Ok(())
     }
 
-    /// Opens the log that `file` holds, or makes one for the node `node` if it is empty.
+    /// Opens the log in `file`, or creates one for `node` if the file is empty.
     #[cfg(test)]
     pub(crate) fn open_on(file: impl redb::StorageBackend, node: u64) -> Result<Self, LogDbError> {
         let is_new = file.len().map_err(redb::Error::from)? == 0;
@@ -160,7 +162,7 @@ impl LogDb {
         Ok(())
     }
 
-    /// Decodes every entry and sees that none is missing. Returns the last one's id.
+    /// Decodes every entry and checks for gaps. Returns the id of the last one.
     fn check_entries(&self) -> Result<Option<LogId>, LogDbError> {
         let read = self.db.begin_read().map_err(redb::Error::from)?;
         let table = read.open_table(LOG).map_err(redb::Error::from)?;
@@ -191,13 +193,13 @@ fn builder() -> redb::Builder {
     builder
 }
 
-/// Makes the log under another name first: a crash leaves either a whole one or none.
+/// Creates the log under a temporary name, so a crash leaves either a complete file or none.
 fn create(path: &Path, node: u64) -> Result<(), LogDbError> {
     let temporary = path.with_extension("new");
     if temporary.try_exists()? {
         fs::remove_file(&temporary)?;
     }
-    // redb would make it readable by everybody.
+    // redb would create it world-readable.
     private_file::create(&temporary)?;
     let db = builder().create(&temporary).map_err(redb::Error::from)?;
     prepare(&db, node)?;
@@ -207,7 +209,7 @@ fn create(path: &Path, node: u64) -> Result<(), LogDbError> {
     Ok(())
 }
 
-/// Writes what every log has into an empty one.
+/// Writes the initial tables and metadata to an empty database.
 fn prepare(db: &Database, node: u64) -> Result<(), LogDbError> {
     let write = db.begin_write().map_err(redb::Error::from)?;
     write.open_table(LOG).map_err(redb::Error::from)?;
@@ -273,7 +275,7 @@ impl LogDb {
         Ok(entries)
     }
 
-    /// The last entry, or what was purged last.
+    /// The id of the last entry, or of the last purged one if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.last
     }
@@ -292,7 +294,7 @@ impl LogDb {
     }
 }
 
-// === vote, progress, identity ===
+// === vote, commit index, identity ===
 
 impl LogDb {
     pub(crate) fn save_vote(&mut self, vote: Vote) -> Result<(), LogDbError> {
@@ -303,7 +305,7 @@ impl LogDb {
         Ok(self.record::<pb::Vote>(KEY_VOTE)?.map(Into::into))
     }
 
-    /// Notes how far the log is committed, for the next change to write.
+    /// Records the commit index in memory. The next transaction writes it.
     pub(crate) fn save_committed(&mut self, committed: Option<LogId>) {
         self.committed_is_dirty |= self.committed != committed;
         self.committed = committed;
@@ -325,12 +327,12 @@ impl LogDb {
         Ok(())
     }
 
-    /// Leaves the committed index on disk as it is until it changes again.
+    /// Skips writing the commit index until it changes again.
     pub(crate) fn clear_dirty(&mut self) {
         self.committed_is_dirty = false;
     }
 
-    /// The cluster that the node belongs to, once it belongs to one.
+    /// The node's cluster id, if it has one yet.
     pub(crate) fn cluster(&self) -> Result<Option<u64>, LogDbError> {
         self.number(KEY_CLUSTER)
     }
@@ -339,14 +341,15 @@ impl LogDb {
         self.write(|write| put(write, KEY_CLUSTER, &cluster.to_le_bytes()))
     }
 
-    /// The clusters that the node has left by [`Self::begin_cluster`].
+    /// The clusters that the node has left through [`Self::begin_cluster`].
     pub(crate) fn former_clusters(&self) -> Result<Vec<u64>, LogDbError> {
         let bytes = self.meta(KEY_FORMER_CLUSTERS)?.unwrap_or_default();
         let (ids, _) = bytes.as_chunks();
         Ok(ids.iter().copied().map(u64::from_le_bytes).collect())
     }
 
-    /// Makes this the log of another cluster, which begins with a snapshot at `first`. One transaction.
+    /// Resets the log, in one transaction, for a new cluster that starts with a snapshot at
+    /// `first`.
     pub(super) fn begin_cluster(&mut self, cluster: u64, first: LogId) -> Result<(), LogDbError> {
         let former = self.former_clusters()?.into_iter().chain(self.cluster()?);
         let former: Vec<u8> = former.flat_map(u64::to_le_bytes).collect();
@@ -362,7 +365,7 @@ impl LogDb {
         Ok(())
     }
 
-    /// Begins another life of the node and returns its number, never the same twice.
+    /// Increments and returns the boot number. Each incarnation has its own.
     pub(crate) fn next_boot(&mut self) -> Result<u64, LogDbError> {
         let boot = self.last_boot()? + 1;
         self.write(|write| put(write, KEY_BOOT, &boot.to_le_bytes()))?;
@@ -374,7 +377,7 @@ impl LogDb {
         Ok(self.number(KEY_BOOT)?.unwrap_or(0))
     }
 
-    /// Puts the error of the disk that was behind it in place of "previous I/O error occurred".
+    /// Replaces redb's "previous I/O error occurred" with the original disk error.
     pub(super) fn with_cause(&self, error: LogDbError) -> LogDbError {
         match error {
             LogDbError::Db(redb::Error::PreviousIo) => match self.failure.get() {
@@ -389,7 +392,7 @@ impl LogDb {
         }
     }
 
-    /// One durable transaction.
+    /// Runs `change` in one durable transaction.
     fn write(
         &mut self,
         change: impl FnOnce(&WriteTransaction) -> Result<(), LogDbError>,
@@ -427,7 +430,7 @@ impl LogDb {
         Ok(Some(u64::from_le_bytes(bytes)))
     }
 
-    /// A record; one of no length counts as none.
+    /// Decodes a metadata record. An empty one counts as absent.
     fn record<M: Message + Default>(&self, key: &str) -> Result<Option<M>, LogDbError> {
         let Some(bytes) = self.meta(key)?.filter(|bytes| !bytes.is_empty()) else {
             return Ok(None);
@@ -456,7 +459,7 @@ fn decode_entry(bytes: &[u8]) -> Result<Entry, LogDbError> {
     Ok(entry.try_into()?)
 }
 
-/// redb refuses a range whose start lies behind its end.
+/// redb rejects a range whose start is after its end.
 fn is_empty((start, end): &(Bound<u64>, Bound<u64>)) -> bool {
     let first = match start {
         Bound::Included(first) => *first,
@@ -472,29 +475,29 @@ fn is_empty((start, end): &(Bound<u64>, Bound<u64>)) -> bool {
 
 // === high-water mark ===
 
-/// The number of the last transaction that the log has had on disk, in a file beside it.
+/// The number of the log's last durable transaction, stored in a separate file.
 ///
-/// After a crash redb takes its last transaction for one that was cut short if anything of it is
-/// damaged, and goes on with the one before. To Raft that would be a vote or an entry that was
-/// forgotten after others had been told of it. By this file the log knows better.
+/// After a crash, redb treats a damaged last transaction as incomplete and falls back to the
+/// previous one. Raft would then lose a vote or an entry that it has already acknowledged. The mark
+/// detects this.
 ///
-/// It is written after each transaction and never synced: what a killed process has written is
-/// there, and after a loss of power it names an earlier transaction, which says less and nothing
-/// wrong.
+/// It is written after each transaction and never synced. It survives a killed process. After a
+/// power loss it may name an earlier transaction, which weakens the check but never rejects a valid
+/// log.
 #[derive(Debug)]
 struct HighWaterMark {
     file: File,
 }
 
-/// The number, big endian, and the CRC-32 of its octets.
+/// The number in big-endian order, followed by its CRC-32.
 const MARK_LENGTH: usize = 8 + 4;
 
 impl HighWaterMark {
-    /// The mark in the file `path`, and what it says; makes the file, with `number`, if there is none.
+    /// Opens the mark at `path` and returns its value. Creates it with `number` if it is missing.
     ///
     /// # Errors
     ///
-    /// When it cannot be read or written, or is damaged.
+    /// If the file cannot be read or written, or is damaged.
     fn open(path: &Path, number: u64) -> io::Result<(Self, u64)> {
         let open = OpenOptions::new().read(true).write(true).open(path);
         match open {
@@ -509,7 +512,7 @@ impl HighWaterMark {
         }
     }
 
-    /// Under another name first: a crash leaves either a whole one or none.
+    /// Creates the file under a temporary name, so a crash leaves either a complete one or none.
     fn create(path: &Path, number: u64) -> io::Result<Self> {
         let temporary = path.with_extension("mark-new");
         let file = private_file::create(&temporary)?;
@@ -521,7 +524,7 @@ impl HighWaterMark {
         Ok(mark)
     }
 
-    /// Notes that transaction `number` is on disk.
+    /// Records that transaction `number` is on disk.
     fn raise(&self, number: u64) -> io::Result<()> {
         let number = number.to_be_bytes();
         let mut bytes = [0; MARK_LENGTH];

@@ -1,3 +1,5 @@
+//! Implements openraft's log storage on a dedicated thread.
+
 use std::fmt::Debug;
 use std::fs::File;
 use std::ops::{Bound, RangeBounds};
@@ -17,27 +19,27 @@ use tokio::time::Instant;
 use super::log_db::{LogDb, LogDbError};
 use crate::raft::type_config::{Entry, LogId, StorageError, TypeConfig, Vote};
 
-/// The log store of openraft: a handle to the thread that owns the [`LogDb`].
+/// openraft's log store: a handle to the thread that owns the [`LogDb`].
 ///
-/// ### To ensure correctness
+/// Raft's safety relies on two properties:
 ///
-/// - Jobs run in the order in which they are sent, so a vote and an append are never reordered.
-/// - A job is answered after its transaction is on disk.
+/// - Jobs run in the order sent, so a vote and an append are never reordered.
+/// - A job completes only after its transaction is on disk.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     jobs: JobRunner,
-    /// The index that Raft has last called committed, for those who must not wait for the disk.
+    /// Raft's latest commit index, for readers that must not wait for the disk.
     committed: Arc<AtomicU64>,
-    /// Seconds that each append took, with its fsync.
+    /// Duration of each append in seconds, including its fsync.
     pub(crate) fsync_time: Histogram,
 }
 
-/// Where jobs are done.
+/// Where jobs run.
 #[derive(Debug, Clone)]
 enum JobRunner {
     /// On the storage thread.
     Thread(mpsc::Sender<Job>),
-    /// Where they come up; see [`super::Environment::has_threads`].
+    /// On the caller's thread; see [`super::Environment::has_threads`].
     Inline(Arc<Mutex<Option<(LogDb, File)>>>),
 }
 
@@ -46,7 +48,7 @@ enum Job {
     Close(oneshot::Sender<()>),
 }
 
-/// The thread that owns the log has ended.
+/// The thread that owns the log has exited.
 #[derive(Debug, thiserror::Error)]
 #[error("the storage thread has ended")]
 struct StorageThreadEnded;
@@ -55,8 +57,8 @@ struct StorageThreadEnded;
 const FLUSH_DELAY: Duration = Duration::from_millis(100);
 
 impl LogStore {
-    /// Starts the storage thread. It ends when it is closed or the last handle is dropped, and
-    /// gives `lock` up then.
+    /// Starts the storage thread. It exits and releases `lock` when the store is closed or the last
+    /// handle is dropped.
     pub(crate) fn start(db: LogDb, lock: File) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel();
         thread::Builder::new()
@@ -71,7 +73,7 @@ impl LogStore {
         Ok(Self::new(JobRunner::Thread(jobs)))
     }
 
-    /// A store without a thread: each job is done before the call for it returns.
+    /// Creates a store without a thread, which runs each job inline.
     pub(crate) fn inline(db: LogDb, lock: File) -> Self {
         Self::new(JobRunner::Inline(Arc::new(Mutex::new(Some((db, lock))))))
     }
@@ -84,7 +86,7 @@ impl LogStore {
         }
     }
 
-    /// The last index that was committed since the start; 0: none yet.
+    /// The latest commit index since the start, or 0.
     pub(crate) fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
     }
@@ -96,18 +98,18 @@ impl LogStore {
     ) -> Result<T, AnyError> {
         let (sender, receiver) = oneshot::channel();
         let job = Job::Run(Box::new(move |db| {
-            // Nobody waits any more: the job is done all the same.
+            // The job runs even if the caller has stopped waiting.
             let _ = sender.send(job(db).map_err(|error| db.with_cause(error)));
         }));
         self.jobs.send(job).map_err(|error| AnyError::new(&error))?;
         match receiver.await {
-            // `new` would put the name of the error's type before its words.
+            // `AnyError::new` would prefix the message with the error's type name.
             Ok(result) => result.map_err(AnyError::error),
             Err(_) => Err(AnyError::new(&StorageThreadEnded)),
         }
     }
 
-    /// Ends the storage thread; returns when the files are closed.
+    /// Stops the storage thread, and waits until the files are closed.
     pub(crate) async fn close(&self) {
         let (closer, closed) = oneshot::channel();
         if self.jobs.send(Job::Close(closer)).is_ok() {
@@ -116,7 +118,7 @@ impl LogStore {
     }
 }
 
-// === impl Jobs ===
+// === impl JobRunner ===
 
 impl JobRunner {
     fn send(&self, job: Job) -> Result<(), StorageThreadEnded> {
@@ -140,7 +142,7 @@ fn run_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), StorageT
     Ok(())
 }
 
-/// Returns whom to tell that the files are closed.
+/// The storage thread's loop. Returns the sender to notify once the files are closed.
 fn run(mut db: LogDb, queue: &mpsc::Receiver<Job>) -> Option<oneshot::Sender<()>> {
     loop {
         let job = if db.committed_is_dirty() {
@@ -163,7 +165,7 @@ fn run(mut db: LogDb, queue: &mpsc::Receiver<Job>) -> Option<oneshot::Sender<()>
     }
 }
 
-/// A failure is left to the next append to report: nothing is lost by it.
+/// Writes the commit index. A failure loses no data, so it is left to the next append to stop Raft.
 fn flush(db: &mut LogDb) {
     if let Err(error) = db.flush_committed() {
         let error = db.with_cause(error);
@@ -279,7 +281,7 @@ mod tests {
 
     use super::*;
 
-    /// A disk on which nothing can be written from some time on.
+    /// A disk whose writes fail once `is_full` is set.
     #[derive(Debug, Default)]
     struct FullDisk {
         file: InMemoryBackend,

@@ -1,4 +1,4 @@
-//! What must survive a crash: Raft's log and vote, the snapshot of the table, who this node is.
+//! Durable state: Raft's log and vote, the table's snapshot, and the node's identity.
 
 mod data_dir;
 mod environment;

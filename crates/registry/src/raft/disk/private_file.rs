@@ -1,5 +1,5 @@
-//! Files that nobody but their owner can read: who a node is and who is connected is nobody else's
-//! business, and a copy of them could vote.
+//! Files that only their owner can read. They list the connected components, and a copy of them
+//! could vote as this node.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -9,12 +9,12 @@ use std::path::Path;
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// Opens a file for writing, or makes it. What is in it stays.
+/// Opens or creates a file for writing, and keeps its contents.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     options().truncate(false).open(path)
 }
 
-/// Opens a file for writing, or makes it. Nothing stays of what was in it.
+/// Opens or creates a file for writing, and truncates it.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     options().truncate(true).open(path)
 }
@@ -25,8 +25,8 @@ fn options() -> OpenOptions {
     options
 }
 
-/// Makes a directory, with those above it, or takes it and the files in it from everybody but their
-/// owner. If they are somebody else's, as volumes of containers may be, they stay as they are.
+/// Creates a directory and its parents, or restricts an existing one and its files to their owner.
+/// Files of another user, as on some container volumes, stay unchanged.
 pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -35,7 +35,7 @@ pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => return made,
     }
-    // A link to a directory will do as well.
+    // `path` may be a symbolic link to a directory.
     restrict_permissions(path, DIRECTORY_MODE)?;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -66,7 +66,7 @@ fn restrict_permissions(path: &Path, mask: u32) -> io::Result<()> {
     }
 }
 
-/// Makes a rename durable: fsync of the directory that holds `path`.
+/// Makes a rename durable by syncing the directory that contains `path`.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(directory) => File::open(directory)?.sync_all(),

@@ -1,3 +1,5 @@
+//! Turns a stopped node's data directory into that of a new single-node cluster.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -18,22 +20,23 @@ use crate::raft::replica::{Replica, State};
 use crate::raft::type_config::{LogId, Member, Membership, StoredMembership};
 use crate::table::{Command, Delta, Table};
 
-/// The data directory of a node that does not run, of which a new cluster can be made.
+/// The data directory of a stopped node, from which a new cluster can be started.
 #[derive(Debug)]
 pub(crate) struct Survivor {
     path: PathBuf,
     dir: DataDir,
     pub(crate) cluster: u64,
-    /// The table at the end of the log: what this node does not know to be committed may be so all the same.
+    /// The table after the whole log. Entries that this node has not seen committed may have been
+    /// committed nevertheless.
     pub(crate) state: State,
 }
 
-/// The revisions of the new cluster begin so far ahead. The lost nodes may have got further than this one, and a watcher
-/// that comes with one of their revisions must be told to begin anew.
+/// How far the new cluster's revisions jump ahead. The lost nodes may have been ahead of this one,
+/// and a watcher that resumes from one of their revisions must be told to start over.
 const REVISION_GAP: u64 = 1_000_000;
 
 impl Survivor {
-    /// Locks and reads the directory. None: the node has never been a member of a cluster.
+    /// Locks and reads the directory. `None` if the node has never been a member of a cluster.
     pub(crate) fn open(path: &Path, cluster: &str, node: &str) -> Result<Option<Self>, OpenError> {
         let has_log = path.join(LOG).try_exists();
         if !has_log.map_err(|error| io_error(path, error))? {
@@ -55,15 +58,17 @@ impl Survivor {
         self.dir.node
     }
 
-    /// Where the files are kept as they were before.
+    /// The directory for the backup of the files from before the recovery.
     pub(crate) fn copy(&self) -> PathBuf {
         let name = format!("before-recovery-{:016x}", self.cluster);
         self.path.join(name)
     }
 
-    /// Makes the node, as `member`, the only one of a new cluster, and returns that cluster's id.
+    /// Makes the node, as `member`, the sole member of a new cluster, and returns that cluster's
+    /// id.
     ///
-    /// One transaction of the log decides: after a crash the directory is that of the old cluster or of the new one.
+    /// One log transaction is the commit point: after a crash, the directory belongs to either the
+    /// old cluster or the new one.
     pub(crate) fn begin_cluster(mut self, member: Member) -> Result<u64, OpenError> {
         let (cluster, first) = self.prepare(member)?;
         let begun = self.dir.log.begin_cluster(cluster, first);
@@ -72,7 +77,7 @@ impl Survivor {
         Ok(cluster)
     }
 
-    /// Writes what changes nothing yet.
+    /// Writes the backup and stages the first snapshot. Neither takes effect yet.
     fn prepare(&self, member: Member) -> Result<(u64, LogId), OpenError> {
         let failed = |error| io_error(&self.path, error);
         self.back_up().map_err(failed)?;
@@ -130,7 +135,7 @@ fn replay(path: &Path, dir: &DataDir) -> Result<State, OpenError> {
     Ok(replica.read(State::clone))
 }
 
-/// What is left of a table when all of its nodes are gone: their components are away, and who was removed stays out.
+/// The table with all nodes dropped: their domains are away, and removed nodes stay banned.
 fn without_nodes(state: &State) -> Table {
     let mut old = state.table.clone();
     for (node, row) in state.table.nodes() {
@@ -139,7 +144,7 @@ fn without_nodes(state: &State) -> Table {
             old.apply(0, &ended, &mut Delta::new(0));
         }
     }
-    // The former identity of a node that was replaced must not keep that node out, which is no member now.
+    // A replaced node's former id must not ban its name, because that node has to join again.
     let is_in_use = |name: &str| old.nodes().any(|(_, row)| *row.name == *name);
     let removed = old.removed().filter(|(_, name)| !is_in_use(name));
     let mut table = Table::default();

@@ -1,3 +1,5 @@
+//! The snapshot format, and the file that stores the latest snapshot.
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use crate::raft::type_config::{LogId, SnapshotMeta, StoredMembership};
 use crate::table::{Absence, Awaited, AwayDomains, Expired, Name, NodeRow, Row, Table};
 use crate::{DomainKey, Incarnation, NodeId, NodeSecret, Rank, RegistrationId, Seat};
 
-/// The table at one log index, as it is sent and as it is kept: a header, then a protobuf message.
+/// A decoded snapshot. On the wire and on disk it is a header followed by a protobuf message:
 ///
 /// ```text
 /// "SWYSNAP1" | CRC-32 of the rest, big endian | length of the rest, big endian, 8 octets | Snapshot
@@ -30,7 +32,7 @@ pub(crate) struct SnapshotContent {
     pub(crate) table: Table,
 }
 
-/// Why bytes are no snapshot, or a snapshot cannot be kept.
+/// Why a snapshot cannot be decoded or stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     #[error(transparent)]
@@ -96,7 +98,7 @@ impl SnapshotContent {
     }
 }
 
-/// A snapshot of `state`, which is read once and not copied, and what openraft wants to know of it.
+/// Encodes `state` in one pass without copying it. Returns openraft's metadata and the bytes.
 pub(crate) fn encode(cluster: u64, state: &State) -> (SnapshotMeta, Bytes) {
     let meta = SnapshotMeta {
         last_log_id: state.applied,
@@ -139,12 +141,12 @@ pub(crate) fn encode(cluster: u64, state: &State) -> (SnapshotMeta, Bytes) {
     (meta, bytes.into())
 }
 
-/// Appends a message. Messages behind each other are read as one that has the fields of all.
+/// Appends a message. Concatenated protobuf messages decode as one with the fields of all.
 fn append(message: &pb::Snapshot, bytes: &mut Vec<u8>) {
     message.encode(bytes).expect("a Vec takes every write");
 }
 
-/// Appends the rows, each as a message of its own, in one and the same allocation.
+/// Appends each row as a separate message, reusing one allocation.
 fn append_rows(table: &Table, bytes: &mut Vec<u8>) {
     let mut message = pb::Snapshot {
         rows: vec![pb::SnapshotRow::default()],
@@ -304,11 +306,11 @@ fn decode_row(row: pb::SnapshotRow) -> Result<(Name, Row), Invalid> {
     Ok((name, row))
 }
 
-/// Where the last snapshot is kept: one file, replaced as a whole.
+/// The file with the latest snapshot. It is replaced atomically.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     path: Arc<Path>,
-    /// Last log id of the snapshot kept; locked while one is written.
+    /// Last log id of the stored snapshot. Locked during a write.
     stored: Arc<Mutex<Option<LogId>>>,
 }
 
@@ -322,7 +324,7 @@ impl SnapshotFile {
         }
     }
 
-    /// The snapshot kept, if any, and its bytes.
+    /// Reads the stored snapshot, if any, and its bytes.
     pub(crate) fn load(&self) -> Result<Option<(SnapshotContent, Bytes)>, SnapshotError> {
         let bytes = match fs::read(&self.path) {
             Ok(bytes) => Bytes::from(bytes),
@@ -334,9 +336,10 @@ impl SnapshotFile {
         Ok(Some((content, bytes)))
     }
 
-    /// Keeps `bytes` instead of the former snapshot, unless that is newer: one that was built
-    /// slowly must not replace one that was received meanwhile, behind which the log is gone.
-    /// Durable when it returns. Blocking.
+    /// Durably replaces the stored snapshot with `bytes`, unless the stored one is newer. Blocks.
+    ///
+    /// A slowly built snapshot must not replace one received meanwhile, because the log before that
+    /// one is gone.
     pub(crate) fn store(&self, last_log_id: Option<LogId>, bytes: &[u8]) -> io::Result<()> {
         let mut stored = self.stored.lock();
         if *stored > last_log_id {

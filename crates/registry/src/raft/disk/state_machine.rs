@@ -1,3 +1,5 @@
+//! Implements openraft's state machine and snapshot builder.
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,14 +18,14 @@ use crate::raft::type_config::{
     Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
-/// The state machine of openraft: applies the log to the [`Replica`] and keeps snapshots of it.
+/// openraft's state machine: applies the log to the [`Replica`] and stores snapshots of it.
 ///
-/// The table lives in memory; after a restart it is the last snapshot plus the log behind it.
+/// The table lives in memory. A restart rebuilds it from the latest snapshot and the log after it.
 #[derive(Debug, Clone)]
 pub(crate) struct StateMachine {
     replica: Arc<Replica>,
     file: SnapshotFile,
-    /// The bytes of the snapshot kept.
+    /// The stored snapshot.
     current: Arc<Mutex<Option<(SnapshotMeta, Bytes)>>>,
     /// 0 until the node belongs to a cluster.
     cluster: Arc<AtomicU64>,
@@ -31,7 +33,7 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Loads the snapshot kept, if any, into `replica`.
+    /// Loads the stored snapshot, if any, into `replica`.
     pub(crate) fn open(
         replica: Arc<Replica>,
         file: SnapshotFile,
@@ -148,7 +150,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         let (file, replica) = (self.file.clone(), Arc::clone(&self.replica));
         let stored = run_blocking(&*self.environment, move || {
             let start = Instant::now();
-            // Holds up the log for as long as it takes; a copy of the table would take longer.
+            // Blocks the state machine while it encodes, but cloning the table would take longer.
             let ((meta, bytes), blocked) = replica.read(|state| {
                 let start = Instant::now();
                 (snapshot::encode(cluster, state), start.elapsed())

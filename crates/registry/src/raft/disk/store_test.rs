@@ -1,4 +1,4 @@
-//! The stores: what openraft demands of them, and what must survive `kill -9`.
+//! Tests the stores against openraft's suite, `kill -9` and damaged files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -94,7 +94,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What the log must hold.
+/// The expected contents of the log.
 #[derive(Debug, Default)]
 struct Expected {
     term: u64,
@@ -166,7 +166,7 @@ impl Expected {
     }
 }
 
-/// What a killed process leaves: the files as they are, without the end of anything.
+/// Copies the open files without closing them, which is the state that a killed process leaves.
 fn copy_as_if_killed(path: &Path) -> PathBuf {
     let dir = path.with_extension("killed");
     fs::create_dir_all(&dir).unwrap();

@@ -1,3 +1,5 @@
+//! The pool of gRPC connections to peers.
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,20 +10,19 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::dialer::{Connector, Dialer, PeerAddress};
 
-/// Connections to peers, one for each peer and lane, kept for as long as the process runs or until the peer
-/// has moved.
+/// One connection for each peer and [`Lane`], kept until the peer's address changes.
 ///
-/// A lane is a TCP connection of its own, so that bulk on one cannot delay heartbeats on another.
+/// Each kind of traffic has its own TCP connection, so bulk data cannot delay heartbeats.
 #[derive(Debug)]
 pub(crate) struct Channels {
     dialer: Arc<dyn Dialer>,
-    /// Where the connections are worked on, whoever is the first to need one: the API has a runtime of
-    /// its own, whose callers must not delay leases.
+    /// The runtime that drives the connections, whichever task opens them. The API has its own
+    /// runtime, and its callers must not delay leases.
     runtime: Handle,
     open: Mutex<HashMap<(PeerAddress, Lane), Channel>>,
 }
 
-/// What a connection is for.
+/// The kind of traffic on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Lane {
     /// Heartbeats, votes and log entries.
@@ -30,11 +31,11 @@ pub(crate) enum Lane {
     Snapshot,
     /// Membership, proposals, reads and leases.
     Control,
-    /// What operators ask of all nodes.
+    /// Operators' requests that fan out to all nodes.
     Operator,
 }
 
-/// `host:port` is no address that a URI can hold.
+/// A `host:port` that is not valid in a URI.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not a valid peer address")]
 pub(crate) struct BadAddress(String);
@@ -46,7 +47,7 @@ const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 
 impl Channels {
-    /// Must be called within a tokio runtime: that is the one which the connections are worked on.
+    /// Must be called within the tokio runtime that is to drive the connections.
     pub(crate) fn new(dialer: Arc<dyn Dialer>) -> Self {
         Self {
             dialer,
@@ -55,21 +56,21 @@ impl Channels {
         }
     }
 
-    /// A connection to `peer` that is not kept: who asks to be taken in names any address.
+    /// Opens an unpooled connection to `peer`, because a joining node can name any address.
     pub(crate) fn once(&self, peer: PeerAddress) -> Result<Channel, BadAddress> {
         let endpoint = endpoint(&peer.address)?;
         let connector = Connector::new(Arc::clone(&self.dialer), peer);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// The connection to `peer`; made when it is first used, and again after it broke.
+    /// The pooled connection to `peer`. It connects on first use, and reconnects after a failure.
     pub(crate) fn get(&self, peer: PeerAddress, lane: Lane) -> Result<Channel, BadAddress> {
         let mut open = self.open.lock();
         let key = (peer, lane);
         if let Some(channel) = open.get(&key) {
             return Ok(channel.clone());
         }
-        // A peer with a name is at one address at a time.
+        // A named peer has one address at a time.
         let PeerAddress { name, .. } = &key.0;
         open.retain(|(known, lane), _| name.is_none() || known.name != *name || *lane != key.1);
         let _guard = self.runtime.enter();
@@ -82,10 +83,11 @@ impl Channels {
 fn endpoint(address: &str) -> Result<Endpoint, BadAddress> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| BadAddress(address.to_owned()))?;
-    // h2 expires reset streams by the real clock, which would make a simulated run depend on the machine's speed.
+    // h2 expires reset streams by the real clock, which would make a simulated run depend on the
+    // machine's speed.
     #[cfg(test)]
     let endpoint = endpoint.http2_reset_stream_duration(Duration::from_secs(3600));
-    // Fixed windows: hyper's adaptive ones start from 64 KiB whatever is asked for.
+    // Fixed windows, because hyper's adaptive ones always start at 64 KiB.
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)

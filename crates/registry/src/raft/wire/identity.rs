@@ -1,3 +1,5 @@
+//! The node and cluster ids in the header of every peer request.
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +11,7 @@ use crate::log_limit::LogLimit;
 use crate::pb::peer as pb;
 use crate::raft::disk::LogStore;
 
-/// Tells clusters apart, those of one name too: chosen at random when a cluster forms.
+/// Distinguishes clusters, even those with the same name. Chosen at random when a cluster forms.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u64);
 
@@ -25,13 +27,13 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Who this node is, for its requests and against those of others.
+/// This node's ids. Builds the headers of outgoing requests and checks those of incoming ones.
 #[derive(Debug)]
 pub(crate) struct Identity {
     id: NodeId,
     /// 0 until the node belongs to a cluster. Shared with the state machine.
     cluster: Arc<AtomicU64>,
-    /// Held while a cluster id is taken on.
+    /// Held while a cluster id is being stored.
     adopting: tokio::sync::Mutex<()>,
     store: LogStore,
     other_clusters: LogLimit,
@@ -52,7 +54,7 @@ impl Identity {
         self.id
     }
 
-    /// The cluster that the node belongs to, once it belongs to one.
+    /// The node's cluster id, if it has one yet.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         let id = self.cluster.load(Ordering::Acquire);
         (id != 0).then_some(ClusterId(id))
@@ -67,8 +69,8 @@ impl Identity {
         }
     }
 
-    /// Refuses a request that was meant for another node or comes from another cluster. Returns
-    /// who sent it.
+    /// Rejects a request that is meant for another node or comes from another cluster. Returns its
+    /// sender.
     pub(crate) fn check(&self, header: Option<pb::Header>) -> Result<NodeId, Status> {
         let header = header.ok_or_else(no_header)?;
         if self.cluster().is_some() {
@@ -81,7 +83,7 @@ impl Identity {
         Ok(NodeId(header.from))
     }
 
-    /// Two clusters that are pointed at each other by mistake should find it in both logs.
+    /// Also logs a mismatch, so that the misconfiguration shows in the logs of both clusters.
     fn check_cluster_and_warn(&self, header: pb::Header) -> Result<(), Status> {
         let checked = self.check_cluster(header.cluster_id);
         if checked.is_err()
@@ -101,7 +103,7 @@ impl Identity {
         checked
     }
 
-    /// Notes that `address`, which this node asked or was asked by, belongs to another cluster.
+    /// Logs that the peer at `address` belongs to another cluster.
     pub(crate) fn warn_of_other_cluster(&self, address: &str, name: &str, theirs: ClusterId) {
         if let Some(suppressed) = self.other_clusters.admit() {
             tracing::warn!(
@@ -116,7 +118,7 @@ impl Identity {
         }
     }
 
-    /// Refuses what comes from another cluster.
+    /// Fails unless this node belongs to `cluster`.
     pub(crate) fn check_cluster(&self, cluster: u64) -> Result<(), Status> {
         match self.cluster() {
             Some(ClusterId(own)) if own == cluster => Ok(()),
@@ -125,7 +127,7 @@ impl Identity {
         }
     }
 
-    /// As [`Self::check`], for requests of a leader to a node that may belong to no cluster yet.
+    /// Like [`Self::check`], for a leader's request to a node that may have no cluster yet.
     pub(crate) fn check_before_adopting(
         &self,
         header: Option<pb::Header>,
@@ -139,8 +141,8 @@ impl Identity {
         }
     }
 
-    /// As [`Self::check`], for requests of a leader: a node that belongs to no cluster yet joins
-    /// that of the leader, who must be known as such by then.
+    /// Like [`Self::check`], but a node without a cluster adopts the sender's. The caller must have
+    /// verified that the sender is a leader.
     pub(crate) async fn check_or_adopt(
         &self,
         header: Option<pb::Header>,
@@ -153,7 +155,7 @@ impl Identity {
         self.check(header)
     }
 
-    /// Makes the node belong to `cluster`, durably, unless it belongs to another.
+    /// Durably stores `cluster` as this node's cluster. Fails if it already belongs to another.
     pub(crate) async fn adopt(&self, cluster: ClusterId) -> Result<(), Status> {
         let _adopting = self.adopting.lock().await;
         match self.cluster() {
@@ -169,7 +171,7 @@ impl Identity {
 
     fn check_target(&self, header: pb::Header) -> Result<(), Status> {
         if header.to != self.id.0 {
-            // That node is gone, or has moved, and who asks will hear of it.
+            // The intended node is gone or has moved, which the sender will learn.
             return Err(Status::unavailable(format!(
                 "connected to the wrong node: this is {}, not {}",
                 self.id, header.to
@@ -218,7 +220,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let identity = open(&dir);
         let refusal = |outcome: Result<NodeId, Status>| outcome.unwrap_err().code();
-        // Before it belongs to a cluster, only a leader that knows its id makes it a member.
+        // A node without a cluster adopts one only from a leader that knows its id.
         assert_eq!(refusal(identity.check(header(5, 7))), Code::Unavailable);
         let outcome = identity.check_or_adopt(header(5, 8)).await;
         assert_eq!(refusal(outcome), Code::Unavailable);
@@ -229,7 +231,7 @@ mod tests {
         );
         identity.store.close().await;
 
-        // For good.
+        // The cluster id is durable.
         let identity = open(&dir);
         assert_eq!(identity.cluster(), Some(ClusterId(5)));
         assert_eq!(identity.check(header(5, 7)).unwrap(), NodeId(1));

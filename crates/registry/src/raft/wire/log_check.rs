@@ -1,3 +1,5 @@
+//! Checks on `AppendEntries` that detect gaps, and data directories restored from an older copy.
+
 use std::collections::BTreeMap;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -5,19 +7,21 @@ use parking_lot::Mutex;
 
 use crate::raft::type_config::{LogId, TypeConfig, Vote};
 
-/// Proof that a node of the cluster has forgotten what it had acknowledged, as one does whose data
-/// directory is replaced by an older copy. Raft is not made for that: openraft panics, or takes
-/// one entry for another. So the node that sees it ends instead.
+/// Proof that a node has lost entries that it acknowledged, as happens when its data directory is
+/// replaced by an older copy.
+///
+/// Raft does not tolerate this: openraft panics, or confuses two entries. The node that detects it
+/// therefore stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Contradiction {
-    /// By this node.
+    /// This node lost them.
     #[error(
         "the log lacks entries that this node acknowledged, up to {acknowledged}: its data_dir was replaced by \
          an older copy, or a copy of it is in use elsewhere; stop the node and empty its data_dir to rejoin as \
          a new node"
     )]
     EntriesLost { acknowledged: u64 },
-    /// By another one, which has then voted for a leader that lacks what was committed.
+    /// Another node lost them, and then voted for a leader that lacks committed entries.
     #[error(
         "the leader's entry {index} differs from the committed one: a node was started on an older copy of its \
          data_dir and has voted; stop this node and empty its data_dir to rejoin as a new node"
@@ -25,9 +29,10 @@ pub(crate) enum Contradiction {
     Overwritten { index: u64 },
 }
 
-/// True unless the entries leave a hole. A node that leads no longer may still be about to send what it
-/// had begun, and read it from a log that begins anew behind a snapshot by then. openraft, here, would
-/// take the hole over; to the sender, the call has failed.
+/// Whether the entries follow `prev_log_id` without a gap.
+///
+/// A deposed leader may finish a request that it had begun, reading from a log that a snapshot has
+/// since replaced. openraft would append the gap, so the call must fail instead.
 pub(crate) fn is_consecutive(rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
     let first = rpc.prev_log_id.map_or(0, |previous| previous.index + 1);
     let expected = first..;
@@ -35,14 +40,14 @@ pub(crate) fn is_consecutive(rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
     entries.all(|(entry, index)| entry.log_id.index == index)
 }
 
-/// Refuses what a correct leader never sends: another entry where one has been `applied`.
+/// Rejects an entry that differs from one already `applied`, which a correct leader never sends.
 pub(crate) fn check_request(
     rpc: &AppendEntriesRequest<TypeConfig>,
     applied: Option<LogId>,
 ) -> Result<(), Contradiction> {
     let entries = rpc.entries.iter().map(|entry| entry.log_id);
     let named = rpc.prev_log_id.into_iter().chain(entries);
-    // Entries of a later leader are greater, wherever they are.
+    // A later leader's log ids compare greater, whatever their index.
     let other = applied.and_then(|applied| {
         let mut named = named;
         named.find(|id| id.index <= applied.index && *id > applied)
@@ -53,8 +58,8 @@ pub(crate) fn check_request(
     }
 }
 
-/// Refuses to say that this node lacks `previous` if the leader, in the same term, has had it
-/// `acknowledged`.
+/// Fails if `response` reports `previous` as missing, although this node has `acknowledged` it to
+/// the leader in the same term.
 pub(crate) fn check_answer(
     response: &AppendEntriesResponse<u64>,
     previous: Option<LogId>,
@@ -67,11 +72,12 @@ pub(crate) fn check_answer(
     Ok(())
 }
 
-/// Up to where each peer has acknowledged this node's log while it leads. The peer is told, so that one
-/// that has lost some of it since finds out: see [`super::contradiction`].
+/// The highest log index that each peer has acknowledged to this leader. Requests carry it, so a
+/// peer can detect lost entries with [`check_answer`].
 #[derive(Debug, Default)]
 pub(crate) struct AcknowledgedIndexes {
-    /// Under another vote this node leads anew, and a peer may have had to give up what it had.
+    /// Valid for one vote only: between two terms of this leader, a peer may have truncated its
+    /// log.
     peers: Mutex<BTreeMap<u64, (Vote, u64)>>,
 }
 
@@ -86,7 +92,7 @@ impl AcknowledgedIndexes {
         }
     }
 
-    /// 0: nothing is known.
+    /// Returns 0 if nothing is known.
     pub(super) fn get(&self, peer: u64, vote: Vote) -> u64 {
         let peers = self.peers.lock();
         let known = peers.get(&peer).filter(|known| known.0 == vote);

@@ -1,4 +1,4 @@
-//! What is said to peers, and to whom: connections, Raft's calls, the header of every request.
+//! The transport to peers: connections, Raft's calls, and the header of every request.
 
 mod channels;
 mod identity;

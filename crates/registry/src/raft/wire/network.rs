@@ -1,3 +1,5 @@
+//! Implements openraft's network over gRPC, and tracks which peers respond.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
@@ -29,7 +31,7 @@ use crate::pb::peer::raft_client::RaftClient;
 use crate::raft::replica::Replica;
 use crate::raft::type_config::{Member, Snapshot, TypeConfig, Vote};
 
-/// Makes openraft's connections to peers.
+/// Creates openraft's clients for peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     channels: Arc<Channels>,
@@ -39,12 +41,12 @@ pub(crate) struct Network {
     acknowledged: Arc<AcknowledgedIndexes>,
 }
 
-/// One peer, as openraft talks to it. Cheap to make: the connection is kept in [`Channels`].
+/// openraft's client for one peer. Cheap to create, because [`Channels`] keeps the connection.
 #[derive(Debug)]
 pub(crate) struct RaftPeer {
     id: u64,
     name: String,
-    /// Where it was when it became a member.
+    /// The address with which it became a member.
     address: String,
     network: Network,
 }
@@ -52,9 +54,8 @@ pub(crate) struct RaftPeer {
 type RpcError = RPCError<u64, Member, RaftError<u64>>;
 type SnapshotRpcError = StreamingError<TypeConfig, Fatal<u64>>;
 
-/// Octets of one message of a snapshot.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
-/// Pause before an unreachable peer is tried again.
+/// Delay before an unreachable peer is retried.
 const BACKOFF: Duration = Duration::from_millis(200);
 
 // === impl Network ===
@@ -74,7 +75,7 @@ impl Network {
         }
     }
 
-    /// Which peers do not answer.
+    /// The record of which peers respond.
     pub(crate) fn peers(&self) -> Arc<Reachability> {
         Arc::clone(&self.peers)
     }
@@ -93,11 +94,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-// === impl Peer ===
+// === impl RaftPeer ===
 
 impl RaftPeer {
     fn client(&self, lane: Lane) -> Result<RaftClient<Channel>, Unreachable> {
-        // A node that came back elsewhere has said so in the table.
+        // The table has the current address of a node that has moved.
         let address = self.network.replica.read(|state| {
             let row = state.table.node(NodeId(self.id));
             row.map_or_else(
@@ -111,7 +112,7 @@ impl RaftPeer {
         };
         let channel = self.network.channels.get(peer, lane);
         let channel = channel.map_err(|error| Unreachable::new(&error))?;
-        // Peers are trusted with sizes: an entry holds as much as its proposer put in.
+        // No size limits: peers are trusted, and an entry can be as large as its proposer made it.
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX))
@@ -121,7 +122,7 @@ impl RaftPeer {
         Some(self.network.identity.header(self.id))
     }
 
-    /// Remembers what the peer has acknowledged, by its answer to `rpc`.
+    /// Records the index that the peer acknowledged in its response to `rpc`.
     fn record_acknowledged(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
@@ -139,9 +140,8 @@ impl RaftPeer {
         }
     }
 
-    /// Waits for an answer no longer than `option` says: a call that hangs would hold up
-    /// openraft. Where an answer is merely late openraft tries again at once, since it has waited
-    /// already; otherwise it pauses first.
+    /// Applies the timeout of `option`, because a hung call would block openraft. openraft retries
+    /// immediately after a timeout, and backs off after any other failure.
     async fn call_with_timeout<T, E: From<Timeout<u64>> + From<Unreachable>>(
         &self,
         option: &RPCOption,
@@ -255,8 +255,8 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
     }
 }
 
-/// Omits the commands that version 1 rejects, for a node that was added or downgraded after they were written. They
-/// only maintain the list of absent domains, which such a node does not have.
+/// Omits the commands that version 1 rejects, for a node that was added or downgraded after they
+/// were written. They only maintain the list of absent domains, which such a node does not have.
 fn for_version_1(mut request: pb::AppendEntriesRequest) -> pb::AppendEntriesRequest {
     use pb::command::Kind::{Expected, HourPassed};
     for entry in &mut request.entries {
@@ -301,18 +301,18 @@ fn malformed(what: impl fmt::Display) -> NetworkError {
 
 // === impl Reachability ===
 
-/// Which peers do not answer and why, so that the log says so once for each time and not for each
-/// try.
+/// Tracks which peers fail to respond and why, so that each outage is logged once and not on every
+/// attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     unreachable: Mutex<BTreeMap<u64, String>>,
-    /// Those that hear nothing of this node as their leader.
+    /// Peers to which this leader currently sends no `AppendEntries`.
     suppressed: Mutex<BTreeSet<u64>>,
     /// When each peer last responded.
     last_responses: Mutex<BTreeMap<u64, Instant>>,
 }
 
-/// Some peers hear nothing of this node as their leader; see [`Reachability::hush`].
+/// Ends the suppression when dropped; see [`Reachability::hush`].
 pub(crate) struct SuppressGuard<'a>(&'a Reachability);
 
 impl Drop for SuppressGuard<'_> {
@@ -322,7 +322,7 @@ impl Drop for SuppressGuard<'_> {
 }
 
 impl Reachability {
-    /// Sends these peers, and no others, no entries of the log and no heartbeats while the guard lives.
+    /// Withholds log entries and heartbeats from exactly these peers until the guard is dropped.
     pub(crate) fn hush(&self, peers: BTreeSet<u64>) -> SuppressGuard<'_> {
         *self.suppressed.lock() = peers;
         SuppressGuard(self)
@@ -348,7 +348,7 @@ impl Reachability {
         }
     }
 
-    /// Why the peer does not answer; empty: it does, or nothing was asked of it.
+    /// Why the last request to the peer failed. Empty if it succeeded or there was none.
     pub(crate) fn problem(&self, id: u64) -> String {
         self.unreachable
             .lock()
@@ -357,7 +357,7 @@ impl Reachability {
             .unwrap_or_default()
     }
 
-    /// True if the last that was asked of the peer failed.
+    /// Whether the last request to the peer failed.
     pub(crate) fn is_unreachable(&self, id: u64) -> bool {
         self.unreachable.lock().contains_key(&id)
     }
