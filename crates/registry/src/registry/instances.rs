@@ -145,7 +145,7 @@ impl Registry {
     /// node's table.
     #[must_use]
     pub fn find_token(&self, name: &Name, token: &TokenDigest) -> Option<ConnectionKey> {
-        let read = |state: &crate::raft::State| state.table.find_token(name, token);
+        let read = |state: &State| state.table.find_token(name, token);
         self.core.replica.read(read)
     }
 

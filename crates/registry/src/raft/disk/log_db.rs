@@ -519,7 +519,7 @@ impl HighWaterMark {
         let mark = Self { file };
         mark.raise(number)?;
         mark.file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
+        fs::rename(&temporary, path)?;
         private_file::sync_directory(path)?;
         Ok(mark)
     }
