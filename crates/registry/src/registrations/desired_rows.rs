@@ -236,12 +236,12 @@ impl DesiredRows {
             let view = TableView::of(name, table, self.node, self.supports_records);
             let unwanted = entry.unwanted(view);
             proposal.changes.extend(unwanted.map(|id| {
-                let holds = entry
+                let hold = entry
                     .holds
                     .iter()
                     .find(|it| it.0 == id && view.supports_records);
                 let name = name.clone();
-                match holds {
+                match hold {
                     Some(&(_, hold)) => RowChange::UnregisterWithHold { name, id, hold },
                     None => RowChange::Unregister { name, id },
                 }

@@ -48,10 +48,10 @@ enum Job {
     Close(oneshot::Sender<()>),
 }
 
-/// The thread that owns the log has exited.
+/// The thread that owns the log has exited. `AnyError::new` puts this type's name in the message.
 #[derive(Debug, thiserror::Error)]
 #[error("the storage thread has ended")]
-struct StorageThreadEnded;
+struct Ended;
 
 /// How long the committed index may lag on disk while nothing else is written.
 const FLUSH_DELAY: Duration = Duration::from_millis(100);
@@ -105,7 +105,7 @@ impl LogStore {
         match receiver.await {
             // `AnyError::new` would prefix the message with the error's type name.
             Ok(result) => result.map_err(AnyError::error),
-            Err(_) => Err(AnyError::new(&StorageThreadEnded)),
+            Err(_) => Err(AnyError::new(&Ended)),
         }
     }
 
@@ -121,16 +121,16 @@ impl LogStore {
 // === impl JobRunner ===
 
 impl JobRunner {
-    fn send(&self, job: Job) -> Result<(), StorageThreadEnded> {
+    fn send(&self, job: Job) -> Result<(), Ended> {
         match self {
-            Self::Thread(jobs) => jobs.send(job).map_err(|_| StorageThreadEnded),
+            Self::Thread(jobs) => jobs.send(job).map_err(|_| Ended),
             Self::Inline(open) => run_inline(&mut open.lock(), job),
         }
     }
 }
 
-fn run_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), StorageThreadEnded> {
-    let (db, _lock) = open.as_mut().ok_or(StorageThreadEnded)?;
+fn run_inline(open: &mut Option<(LogDb, File)>, job: Job) -> Result<(), Ended> {
+    let (db, _lock) = open.as_mut().ok_or(Ended)?;
     match job {
         Job::Run(job) => job(db),
         Job::Close(closer) => {
