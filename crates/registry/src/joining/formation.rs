@@ -1,18 +1,19 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Status};
 
-use super::asking::{Asking, ask_leader};
 use super::join_error::JoinError;
-use super::step::Step;
-use super::{founders, seeds};
-use crate::ClusterId;
-use crate::cluster::{self, Answer, Core};
+use super::step::{Step, check_answer, one_cluster, step_as_founder, step_from_seeds};
+use crate::cluster::{Answer, Core, Leader};
 use crate::config::Founder;
 use crate::dialer::PeerAddress;
+use crate::pb::peer as pb;
 use crate::progress::Progress;
-use crate::raft::Member;
+use crate::raft::{Member, Membership, StoredMembership};
+use crate::{ClusterId, cluster};
 
 /// Pause between two attempts: it grows from the first to the second.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -82,7 +83,7 @@ async fn ask_all(
 async fn decide(core: &Core) -> Result<Step, JoinError> {
     if let Some(configured) = &core.config.seeds {
         let answers = ask_all(core, configured.iter().cloned()).await;
-        return seeds::next_step(&core.hello(), &answers);
+        return step_from_seeds(&core.hello(), &answers);
     }
     decide_as_founder(core, &ask_founders(core).await)
 }
@@ -93,10 +94,10 @@ fn decide_as_founder(core: &Core, answers: &[(Founder, Answer)]) -> Result<Step,
         .iter()
         .filter_map(|(founder, answer)| Some((founder, answer.as_ref().ok()?)));
     for (founder, answer) in reached.clone() {
-        founders::check_answer(&own, founder, answer)?;
+        check_answer(&own, founder, answer)?;
     }
     let clusters = reached.map(|(founder, answer)| (&*founder.address, answer.cluster_id));
-    seeds::one_cluster(clusters)?;
+    one_cluster(clusters)?;
     let is_first = core
         .config
         .founders()
@@ -106,7 +107,7 @@ fn decide_as_founder(core: &Core, answers: &[(Founder, Answer)]) -> Result<Step,
         name: own.name,
         address: core.config.advertise.clone(),
     };
-    Ok(founders::next_step((own.id, me), is_first, answers))
+    Ok(step_as_founder((own.id, me), is_first, answers))
 }
 
 async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), JoinError> {
@@ -131,4 +132,89 @@ async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), J
         tracing::debug!(%error, "Cluster not formed");
     }
     Ok(())
+}
+
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Asks to be taken in, and tells a refusal that may pass from one that stays.
+#[derive(Debug)]
+pub(crate) struct Asking {
+    /// Longer than a former identity of this node may keep its name.
+    patience: Duration,
+    name_in_use_since: Option<Instant>,
+}
+
+impl Asking {
+    pub(crate) fn new(lease: Duration) -> Self {
+        Self {
+            patience: lease * 3,
+            name_in_use_since: None,
+        }
+    }
+
+    /// Asks whoever leads as far as this node knows. Ok: taken in, or why not yet.
+    pub(crate) async fn ask(&mut self, core: &Core) -> Result<Option<String>, JoinError> {
+        let Some(Leader::Other { id, address }) = core.leader() else {
+            return Ok(Some("no other leader is known".to_owned()));
+        };
+        let leader = pb::Member {
+            id,
+            name: core.name_of(id).unwrap_or_default(),
+            address: address.to_string(),
+        };
+        self.judge(ask_leader(core, leader).await)
+    }
+
+    /// Ok: taken in, or why not yet.
+    fn judge(&mut self, answer: Result<(), Status>) -> Result<Option<String>, JoinError> {
+        let Err(status) = answer else {
+            return Ok(None);
+        };
+        let reason = status.message().to_owned();
+        match status.code() {
+            Code::PermissionDenied => return Err(JoinError::Refused(reason)),
+            // By this node's former identity, until its lease runs out; or by another node.
+            Code::AlreadyExists => {
+                let since = *self.name_in_use_since.get_or_insert_with(Instant::now);
+                if since.elapsed() > self.patience {
+                    return Err(JoinError::Refused(reason));
+                }
+            }
+            _ => self.name_in_use_since = None,
+        }
+        Ok(Some(reason))
+    }
+}
+
+async fn ask_leader(core: &Core, leader: pb::Member) -> Result<(), Status> {
+    core.hear(led_by(&leader));
+    let request = pb::JoinRequest {
+        cluster: core.config.cluster.clone(),
+        node: Some(pb::Member {
+            id: core.id().0,
+            name: core.config.node.clone(),
+            address: core.config.advertise.clone(),
+        }),
+        to: leader.id,
+    };
+    let name = Some(leader.name).filter(|name| !name.is_empty());
+    let mut client = core.client_named(leader.id, name, &leader.address)?;
+    let answer = timeout(JOIN_TIMEOUT, client.join(request)).await;
+    let answer = answer.map_err(|_| Status::deadline_exceeded("request timed out"))??;
+    core.identity
+        .adopt(ClusterId(answer.into_inner().cluster_id))
+        .await
+}
+
+/// A membership of which nothing is known but who leads: it is heard when it takes this node in.
+fn led_by(leader: &pb::Member) -> StoredMembership {
+    let member = Member {
+        name: leader.name.clone(),
+        address: leader.address.clone(),
+    };
+    let voters = vec![BTreeSet::from([leader.id])];
+    StoredMembership::new(
+        None,
+        Membership::new(voters, BTreeMap::from([(leader.id, member)])),
+    )
 }

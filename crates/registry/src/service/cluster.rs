@@ -1,13 +1,19 @@
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+//! How any node carries an operator's change out: it asks who can, again and again until it is done.
 
-use super::changing::{Changing, Watcher};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status};
+
 use super::status::Observer;
-use crate::pb::cluster as pb;
-use crate::pb::cluster::cluster_server;
-use crate::pb::peer;
+use crate::cluster::Core;
+use crate::leader::Operations;
+use crate::pb::cluster::{ChangeProgress, cluster_server};
 use crate::pb::peer::change_request::Change;
+use crate::pb::{cluster as pb, peer};
+use crate::registrations::Reconciler;
 
 /// Serves `switchyard.cluster.v1.Cluster`.
 #[derive(Clone)]
@@ -32,7 +38,7 @@ impl ClusterService {
 
     /// Makes a change, and says meanwhile how it goes. It ends with the stream; the step that is
     /// under way then is finished.
-    fn follow<F>(&self, change: impl FnOnce(Changing, Watcher) -> F) -> Response<Progress>
+    fn follow<F>(&self, change: impl FnOnce(Changing, ProgressSender) -> F) -> Response<Progress>
     where
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
@@ -99,4 +105,236 @@ impl cluster_server::Cluster for ClusterService {
         let node = request.into_inner().node;
         Ok(self.follow(|changing, watcher| async move { changing.undrain(&node, &watcher).await }))
     }
+}
+
+/// Who waits for a change.
+pub(crate) type ProgressSender = mpsc::Sender<Result<ChangeProgress, Status>>;
+
+/// Longest time for a change other than a drain, which takes as long as its components take.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Longest wait for one step.
+const STEP: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Follows the report of a removal (contract G1).
+const ROTATE: &str =
+    "; it still knows the cluster secret and could join under another name: rotate the secret";
+
+/// Carries operators' changes out.
+#[derive(Clone)]
+pub(crate) struct Changing {
+    core: Core,
+    operations: Operations,
+    names: Reconciler,
+}
+
+impl Changing {
+    pub(crate) fn new(core: Core, operations: Operations, names: Reconciler) -> Self {
+        Self {
+            core,
+            operations,
+            names,
+        }
+    }
+
+    /// Makes a change, or says why not.
+    pub(crate) async fn change(
+        &self,
+        change: Change,
+        watcher: &ProgressSender,
+    ) -> Result<(), Status> {
+        self.check_membership()?;
+        let deadline = Instant::now() + PATIENCE;
+        let mut said = String::new();
+        while !watcher.is_closed() {
+            let reason = match step(&self.core, &self.operations, change.clone()).await {
+                Ok(mut answer) if answer.done => {
+                    if matches!(change, Change::Remove(_))
+                        && self.core.config.dialer.uses_cluster_secret()
+                    {
+                        answer.message += ROTATE;
+                    }
+                    return say(watcher, answer.message, true, 0).await;
+                }
+                Ok(answer) => answer.message,
+                Err(status) if is_final(status.code()) => return Err(status),
+                Err(status) => status.message().to_owned(),
+            };
+            if Instant::now() >= deadline {
+                return Err(Status::unavailable(reason));
+            }
+            if reason != said {
+                say(watcher, reason.clone(), false, 0).await?;
+                said = reason;
+            }
+            sleep(PAUSE).await;
+        }
+        Err(nobody_waits())
+    }
+
+    /// Drains a node given by its name or its id, and waits until its components have gone.
+    async fn drain(&self, node: &str, watcher: &ProgressSender) -> Result<(), Status> {
+        self.check_membership()?;
+        let mut said = None;
+        let mut before = None;
+        while !watcher.is_closed() {
+            let peer::DrainResponse {
+                remaining,
+                was_drained,
+            } = self.drain_step(node).await?;
+            let is_first = before.is_none();
+            let already = *before.get_or_insert(if was_drained { "already " } else { "" });
+            // One that was accepted at that moment is seen when it is asked again.
+            if remaining == 0 && (was_drained || !is_first) {
+                let message =
+                    format!("{node} is {already}drained: no component is connected to it");
+                return say(watcher, message, true, 0).await;
+            }
+            if remaining > 0 && said != Some(remaining) {
+                let message = format!("{node}: components still connected: {remaining}");
+                say(watcher, message, false, remaining).await?;
+                said = Some(remaining);
+            }
+            sleep(PAUSE).await;
+        }
+        Err(nobody_waits())
+    }
+
+    /// Puts a node back into service that is given by its name or its id.
+    async fn undrain(&self, node: &str, watcher: &ProgressSender) -> Result<(), Status> {
+        self.check_membership()?;
+        let (id, address) = self.locate(node)?;
+        let answer = self.undrain_step(id, &address).await;
+        let answer = answer.map_err(|status| not_undrained(node, &status))?;
+        let message = match answer.was_drained {
+            true => format!("{node} is in service again: its ports are open"),
+            false => format!("{node} is already in service: it is not drained"),
+        };
+        say(watcher, message, true, 0).await
+    }
+
+    async fn undrain_step(&self, id: u64, address: &str) -> Result<peer::UndrainResponse, Status> {
+        if id == self.core.id().0 {
+            return self.core.drain.undrain().await;
+        }
+        let header = Some(self.core.identity.header(id));
+        let mut client = self.core.client_of(id, address)?;
+        let call = timeout(STEP, client.undrain(peer::UndrainRequest { header })).await;
+        let answer = call.map_err(|_| Status::deadline_exceeded("request timed out"))?;
+        Ok(answer?.into_inner())
+    }
+
+    /// A node that waits to be taken in can do nothing for an operator.
+    fn check_membership(&self) -> Result<(), Status> {
+        let metrics = self.core.raft.metrics();
+        let metrics = metrics.borrow();
+        let mut members = metrics.membership_config.membership().nodes();
+        match members.next() {
+            Some(_) => Ok(()),
+            None => Err(Status::failed_precondition(format!(
+                "{} belongs to no cluster yet: query a member of the cluster (--api)",
+                self.core.config.node
+            ))),
+        }
+    }
+
+    async fn drain_step(&self, node: &str) -> Result<peer::DrainResponse, Status> {
+        let (id, address) = self.locate(node)?;
+        if id == self.core.id().0 {
+            return Ok(self.core.drain.drain(self.names.count()));
+        }
+        let header = Some(self.core.identity.header(id));
+        let mut client = self.core.client_of(id, &address)?;
+        let call = timeout(STEP, client.drain(peer::DrainRequest { header })).await;
+        let answer = call.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
+        let answer = answer.map_err(|status| {
+            Status::unavailable(format!(
+                "{node} does not answer: {}; if it is stopped, there is nothing to drain",
+                status.message()
+            ))
+        })?;
+        Ok(answer.into_inner())
+    }
+
+    /// The id and the address of a member.
+    fn locate(&self, node: &str) -> Result<(u64, String), Status> {
+        let metrics = self.core.raft.metrics().borrow().clone();
+        let members = metrics.membership_config.membership();
+        let by_name = members.nodes().find(|(_, member)| member.name == node);
+        let by_id = || members.nodes().find(|(id, _)| id.to_string() == node);
+        let (id, member) = by_name.or_else(by_id).ok_or_else(|| {
+            let mut names: Vec<&str> = members.nodes().map(|(_, member)| &*member.name).collect();
+            names.sort_unstable();
+            let names = names.join(", ");
+            Status::not_found(format!(
+                "no node {node:?} in the cluster: there are {names}"
+            ))
+        })?;
+        let address = self.core.address(*id, Some(member)).unwrap_or_default();
+        Ok((*id, address.to_string()))
+    }
+}
+
+/// One step, by the leader.
+async fn step(
+    core: &Core,
+    operations: &Operations,
+    change: Change,
+) -> Result<peer::ChangeResponse, Status> {
+    if core.leader().is_none() {
+        return Err(Status::unavailable(format!(
+            "no leader is known: {}",
+            core.why_no_quorum()
+        )));
+    }
+    let here = operations.step(core.id(), change.clone());
+    core.ask_leader(STEP, here, |mut client, header| async move {
+        let request = peer::ChangeRequest {
+            header: Some(header),
+            change: Some(change),
+        };
+        Ok(client.change(request).await?.into_inner())
+    })
+    .await
+}
+
+fn not_undrained(node: &str, status: &Status) -> Status {
+    let reason = status.message();
+    match status.code() {
+        Code::Aborted => Status::failed_precondition(format!("{node} is still drained: {reason}")),
+        Code::Unimplemented => Status::failed_precondition(format!(
+            "{node} runs an earlier version, which cannot be undrained: restart it"
+        )),
+        _ => Status::unavailable(format!(
+            "{node} does not answer: {reason}; if it is stopped, start it, which also undrains it"
+        )),
+    }
+}
+
+/// True for refusals of the change itself; everything else may pass.
+fn is_final(code: Code) -> bool {
+    matches!(
+        code,
+        Code::NotFound | Code::FailedPrecondition | Code::InvalidArgument | Code::PermissionDenied
+    )
+}
+
+/// An error if nobody waits any more.
+async fn say(
+    watcher: &ProgressSender,
+    message: String,
+    done: bool,
+    remaining: u64,
+) -> Result<(), Status> {
+    let progress = ChangeProgress {
+        message,
+        done,
+        remaining,
+    };
+    let said = watcher.send(Ok(progress)).await;
+    said.map_err(|_| nobody_waits())
+}
+
+fn nobody_waits() -> Status {
+    Status::cancelled("the client cancelled the request")
 }

@@ -1,23 +1,66 @@
 //! What is asked over gRPC: by peers in `peer`, by programs and operators in the rest.
 
-mod api;
-mod changing;
 mod cluster;
 pub(crate) mod convert;
 mod listing;
-mod long_answers;
 pub(crate) mod peer;
-mod pulse;
 mod registry;
-mod snapshots;
+mod response_queue;
 mod status;
-mod watcher;
-mod watching;
+mod watch;
 
-pub use self::api::{API_DESCRIPTOR_SET, API_SERVICES, ApiServices, LONGEST_QUESTION};
-pub(crate) use self::changing::Changing;
-pub(crate) use self::cluster::ClusterService;
-pub(crate) use self::pulse::Pulse;
+use std::sync::Arc;
+
+use tonic::service::RoutesBuilder;
+
+use crate::pb::cluster::cluster_server::ClusterServer;
+use crate::pb::registry::registry_server::RegistryServer;
+
+pub(crate) use self::cluster::{Changing, ClusterService};
+pub use self::registry::Balancer;
 pub(crate) use self::registry::RegistryService;
 pub(crate) use self::status::Observer;
-pub use registry::Balancer;
+pub(crate) use self::watch::Pulse;
+
+/// The encoded descriptors of the API's protocol files, for gRPC reflection.
+pub const API_DESCRIPTOR_SET: &[u8] =
+    include_bytes!(concat!(env!("OUT_DIR"), "/api_descriptor.bin"));
+
+/// Full names of the API's services, for gRPC health checking.
+pub const API_SERVICES: [&str; 2] = [
+    "switchyard.registry.v1.Registry",
+    "switchyard.cluster.v1.Cluster",
+];
+
+/// The longest message that the API takes, in bytes: there are no long questions, and each may be
+/// kept half for as long as its caller likes.
+pub const LONGEST_QUESTION: usize = 16 * 1024;
+
+/// The gRPC services for operators and programs (contract A1).
+#[derive(Clone)]
+pub struct ApiServices {
+    registry: RegistryService,
+    cluster: ClusterService,
+}
+
+impl ApiServices {
+    pub(crate) fn new(registry: RegistryService, cluster: ClusterService) -> Self {
+        Self { registry, cluster }
+    }
+
+    /// Lets `Lookup` report which instance serves a pair of JIDs.
+    #[must_use]
+    pub fn with_balancer(mut self, balancer: Arc<dyn Balancer>) -> Self {
+        self.registry.balancer = Some(balancer);
+        self
+    }
+
+    /// Adds the services to a server.
+    pub fn add_to(self, routes: &mut RoutesBuilder) {
+        let registry = RegistryServer::new(self.registry);
+        let cluster = ClusterServer::new(self.cluster);
+        routes
+            .add_service(registry.max_decoding_message_size(LONGEST_QUESTION))
+            .add_service(cluster.max_decoding_message_size(LONGEST_QUESTION));
+    }
+}

@@ -4,10 +4,8 @@ use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::listing::Listing;
-use super::long_answers::LongAnswers;
-use super::pulse::Pulse;
-use super::snapshots::Snapshots;
-use super::watching;
+use super::response_queue::LongAnswers;
+use super::watch::{self, Pulse, Snapshots};
 use crate::cluster::{NoQuorum, ReadGate};
 use crate::pb::registry as pb;
 use crate::pb::registry::registry_server;
@@ -145,8 +143,8 @@ impl registry_server::Registry for RegistryService {
         request: Request<pb::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let from = request.into_inner().from_revision;
-        watching::catch_up(&self.replica, &self.pulse, from).await?;
-        let stream = watching::watch(
+        watch::catch_up(&self.replica, &self.pulse, from).await?;
+        let stream = watch::watch(
             &self.replica,
             &self.snapshots,
             &self.long_answers,

@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::chance::Chance;
 use super::contenders;
 use super::history::Call;
 use super::linearizability::Cell as Action;
 use super::node::{Node, TICK, name};
+use super::rng::Chance;
 use crate::{Claim, DomainKey, Name, NewRegistration, NodeId, RegistrationId, Registry};
 
 /// Domains that components of all nodes may hold at the same time.

@@ -8,9 +8,10 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::chance::Chance;
 use super::components::{DOMAINS, domain};
-use super::node::{self, Node};
+use super::node;
+use super::node::Node;
+use super::rng::Chance;
 use crate::{Claim, Name, NewRegistration, RegistrationId, Registry};
 
 /// The number of the name, beside those of [`super::components`].

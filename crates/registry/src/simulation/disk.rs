@@ -4,7 +4,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use super::chance::Chance;
+use super::rng::Chance;
 
 /// The file of one node's log, on a disk that loses what was not synced when the power goes.
 ///

@@ -5,12 +5,10 @@
 //! The registries are the real ones, each on a runtime of its own with a clock of its own, over
 //! turmoil's network; their logs are on simulated disks.
 
-mod chance;
 mod checks;
 mod components;
 mod contenders;
 mod disk;
-mod environment;
 mod history;
 mod linearizability;
 mod network;
@@ -18,6 +16,7 @@ mod node;
 mod operators;
 mod plan;
 mod record;
+mod rng;
 mod run;
 
 use std::ops::Range;

@@ -1,6 +1,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +13,14 @@ use tokio::time::{Instant, sleep};
 use tonic::service::RoutesBuilder;
 use tonic::transport::Server;
 
-use super::chance::Chance;
-use super::components;
 use super::disk::Platter;
-use super::environment::SimulatedMachine;
-use super::network::{self, PORT, SimulatedDialer};
-use super::operators;
+use super::network::{PORT, SimulatedDialer};
 use super::plan::{Order, Plan};
 use super::record::{Record, Sample};
+use super::rng::Chance;
+use super::{components, network, operators};
 use crate::raft::State;
+use crate::raft::disk::{Environment, LogDb, LogDbError};
 use crate::{Config, Founder, OnNoQuorum, Registry, Timings};
 
 /// A node of the simulated cluster: what survives its restarts.
@@ -207,5 +207,32 @@ impl Node {
             self.record.borrow_mut().samples.push(sample);
             sleep(TICK).await;
         }
+    }
+}
+
+/// The machine of a simulated node.
+#[derive(Debug)]
+struct SimulatedMachine {
+    chance: Mutex<Chance>,
+    platter: Platter,
+}
+
+impl Environment for SimulatedMachine {
+    fn random(&self) -> io::Result<u64> {
+        Ok(self.chance.lock().next())
+    }
+
+    fn open_log(&self, _path: &Path, node: u64) -> Result<LogDb, LogDbError> {
+        // A log is made under another name first.
+        if self.platter.is_empty() {
+            let unfinished = Platter::default();
+            drop(LogDb::open_on(unfinished.open(), node)?);
+            self.platter.rename_from(&unfinished);
+        }
+        LogDb::open_on(self.platter.open(), node)
+    }
+
+    fn has_threads(&self) -> bool {
+        false
     }
 }

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use super::chance::Chance;
+use super::rng::Chance;
 
 /// Everything that happens to the cluster from outside in one run, as its seed says.
 #[derive(Debug, Clone, PartialEq, Eq)]

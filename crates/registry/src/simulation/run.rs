@@ -6,12 +6,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use tempfile::TempDir;
 use turmoil::Sim;
 
-use super::chance::Chance;
-use super::checks::{self, Check};
-use super::linearizability::{self, Verdict};
+use super::checks::Check;
+use super::linearizability::Verdict;
 use super::node::{End, Node, TICK, name};
 use super::plan::{Fault, Order, Plan};
 use super::record::{Record, Sample};
+use super::rng::Chance;
+use super::{checks, linearizability};
 
 /// One run of the simulated cluster: a time with faults, in which nothing may go wrong, then a time
 /// without, in which everything must come right.

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinError;
 use tonic::{Request, Response, Status};
 
-use super::peer_gate::PeerGate;
+use super::gate::PeerGate;
 use crate::caller::Caller;
 use crate::cluster::{Core, Leader, ReadGate, not_the_leader, proof_of_leadership};
 use crate::joining::is_member;

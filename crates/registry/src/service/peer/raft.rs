@@ -5,7 +5,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::peer_gate::PeerGate;
+use super::gate::PeerGate;
 use crate::NodeId;
 use crate::caller::Caller;
 use crate::cluster::Core;

@@ -3,6 +3,230 @@
 
 mod diagnosis;
 mod differences;
-mod observer;
 
-pub(crate) use self::observer::Observer;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tonic::Status;
+
+use self::diagnosis::Diagnosis;
+use crate::NodeId;
+use crate::cluster::{Core, Leader, ReadGate, Report, not_the_leader};
+use crate::leader::Liveness;
+use crate::life::OwnLease;
+use crate::pb::cluster::node::Role;
+use crate::pb::cluster::{Node, StatusResponse};
+use crate::pb::peer as pb;
+
+/// Describes the cluster to all who ask: the other nodes are asked once for those who come together.
+#[derive(Clone)]
+pub(crate) struct Observer {
+    view: View,
+    asking: ReadGate<StatusResponse>,
+}
+
+/// The cluster as this node sees it.
+#[derive(Clone)]
+struct View {
+    core: Core,
+    /// For when this node leads.
+    liveness: Liveness,
+    lease: OwnLease,
+    /// Where configurations differed when they were compared last.
+    differences: Arc<Mutex<Vec<String>>>,
+}
+
+/// Longest wait for the answers of other nodes.
+const ASK: Duration = Duration::from_secs(1);
+/// How often configurations are compared while nobody asks.
+const COMPARE: Duration = Duration::from_secs(5);
+/// Time from one description to the next at least, however many ask (contract G3).
+const SPACING: Duration = Duration::from_millis(20);
+
+// === impl Observer ===
+
+impl Observer {
+    pub(crate) fn new(core: Core, liveness: Liveness, lease: OwnLease) -> Self {
+        let view = View {
+            core,
+            liveness,
+            lease,
+            differences: Arc::default(),
+        };
+        let looking = view.clone();
+        let look = move || {
+            let view = looking.clone();
+            async move { view.describe().await }
+        };
+        let asking = ReadGate::new(look, SPACING, &view.core.tasks);
+        Self { view, asking }
+    }
+
+    /// In how many keys the configurations of the nodes differ.
+    pub(crate) fn differences(&self) -> usize {
+        self.view.differences.lock().len()
+    }
+
+    /// Compares the configurations for the log and the metrics, from when this node has one. Never ends.
+    pub(crate) async fn keep_comparing(self) {
+        let mut profile = self.view.core.profile.subscribe();
+        // Cannot fail: the sender is held here.
+        let _ = profile.wait_for(Option::is_some).await;
+        loop {
+            let _ = timeout(COMPARE, profile.changed()).await;
+            self.describe().await;
+        }
+    }
+
+    /// Describes the cluster.
+    pub(crate) async fn describe(&self) -> StatusResponse {
+        match self.asking.ask().await {
+            Some(status) => status,
+            // The node stops.
+            None => self.view.describe().await,
+        }
+    }
+}
+
+// === impl View ===
+
+impl View {
+    async fn describe(&self) -> StatusResponse {
+        let core = &self.core;
+        let asking = ask_leader(core, &self.liveness);
+        let (progress, reports) = tokio::join!(biased; asking, core.ask_for_reports(ASK));
+        let mut status = self.by_leader(progress.unwrap_or_default());
+        for node in &mut status.nodes {
+            match reports.get(&node.id) {
+                Some(Report::Given(report)) => {
+                    node.version.clone_from(&report.version);
+                    node.drained = report.drained;
+                    node.applied = node.applied.max(report.applied);
+                }
+                Some(Report::Missing(reason)) if node.problem.is_empty() => {
+                    node.problem.clone_from(reason);
+                }
+                _ => {}
+            }
+        }
+        let diagnosis = Diagnosis {
+            status: &status,
+            reports: &reports,
+            is_meant_alone: core.config.voters == 1 || core.config.founders().len() == 1,
+        };
+        let differences = diagnosis.differences();
+        self.note(&differences.problems);
+        let findings = diagnosis.findings(differences);
+        (status.problems, status.warnings) = (findings.problems, findings.warnings);
+        status
+    }
+
+    /// Tells the log what is news.
+    fn note(&self, differences: &[String]) {
+        let before = std::mem::replace(&mut *self.differences.lock(), differences.to_vec());
+        for difference in differences.iter().filter(|it| !before.contains(it)) {
+            tracing::warn!(
+                event = "config_mismatch",
+                difference,
+                "Configurations of nodes differ"
+            );
+        }
+        if differences.is_empty() && !before.is_empty() {
+            tracing::info!(
+                event = "config_mismatch_resolved",
+                "Configurations of the reachable nodes match again"
+            );
+        }
+    }
+
+    /// The nodes by this node's table, and by what the leader knows of them.
+    fn by_leader(&self, progress: Vec<pb::NodeProgress>) -> StatusResponse {
+        let Self { core, lease, .. } = self;
+        let mut progress: BTreeMap<u64, pb::NodeProgress> =
+            progress.into_iter().map(|node| (node.id, node)).collect();
+        let applied = core.replica.read(|state| state.revision());
+        let metrics = core.raft.metrics().borrow().clone();
+        let leader = known_leader(core);
+        // Between two leaders nobody vouches for anybody, and the table's word has to do. It does not
+        // when the cluster may have changed its mind without this node.
+        let table_counts = !core.quorum.is_lost() && leader != Some(core.id().0);
+        let membership = metrics.membership_config.membership();
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let mut nodes: Vec<Node> = membership
+            .nodes()
+            .map(|(id, member)| {
+                let row = core
+                    .replica
+                    .read(|state| state.table.node(NodeId(*id)).cloned());
+                let role = if leader == Some(*id) {
+                    Role::Leader
+                } else if voters.contains(id) {
+                    Role::Follower
+                } else {
+                    Role::Learner
+                };
+                let incarnation = row.as_ref().and_then(|row| row.incarnation);
+                let incarnation = incarnation.map_or(0, |incarnation| incarnation.0);
+                let mut known = progress.remove(id).unwrap_or_else(|| pb::NodeProgress {
+                    alive: table_counts,
+                    ..pb::NodeProgress::default()
+                });
+                if *id == core.id().0 {
+                    known.acknowledged = applied;
+                    known.alive = lease.runs();
+                }
+                Node {
+                    node: member.name.clone(),
+                    id: *id,
+                    cluster_version: row.as_ref().map_or(0, |row| row.version.0),
+                    address: row
+                        .map_or_else(|| member.address.clone(), |row| row.address.to_string()),
+                    role: role.into(),
+                    incarnation,
+                    applied: known.acknowledged,
+                    alive: incarnation != 0 && known.alive,
+                    drained: known.drained,
+                    problem: known.problem,
+                    ..Node::default()
+                }
+            })
+            .collect();
+        nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        let leading = nodes.iter().find(|node| leader == Some(node.id));
+        StatusResponse {
+            cluster: core.config.cluster.clone(),
+            leader: leading.map_or_else(String::new, |node| node.node.clone()),
+            // At least as new as every row above.
+            revision: core.replica.read(|state| state.revision()),
+            cluster_version: core.replica.cluster_version().0,
+            answered_by: core.config.node.clone(),
+            cluster_id: core.cluster().map_or_else(String::new, |id| id.to_string()),
+            nodes,
+            ..StatusResponse::default()
+        }
+    }
+}
+
+/// Who leads, unless nobody can without a majority.
+fn known_leader(core: &Core) -> Option<u64> {
+    if core.quorum.is_lost() {
+        return None;
+    }
+    match core.leader()? {
+        Leader::Me => Some(core.id().0),
+        Leader::Other { id, .. } => Some(id),
+    }
+}
+
+async fn ask_leader(core: &Core, liveness: &Liveness) -> Result<Vec<pb::NodeProgress>, Status> {
+    let here = async { liveness.progress().ok_or_else(not_the_leader) };
+    core.ask_leader(ASK, here, |mut client, header| async move {
+        let header = Some(header);
+        let answer = client.progress(pb::ProgressRequest { header }).await?;
+        Ok(answer.into_inner().nodes)
+    })
+    .await
+}

@@ -5,7 +5,7 @@ mod agreement;
 mod convergence;
 mod fencing;
 mod leadership;
-mod memory;
+mod monotonicity;
 mod ownership;
 mod removal;
 #[cfg(test)]
@@ -25,7 +25,7 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
         Box::<agreement::Agreement>::default(),
         Box::<fencing::Fencing>::default(),
         Box::<leadership::Leadership>::default(),
-        Box::<memory::Memory>::default(),
+        Box::<monotonicity::Memory>::default(),
         Box::<ownership::Ownership>::default(),
         Box::<removal::Removal>::default(),
     ]

@@ -45,8 +45,8 @@ impl Check for Memory {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample::sample;
     use super::*;
+    use crate::simulation::checks::sample::sample;
 
     #[test]
     fn a_vote_that_is_forgotten_is_found() {

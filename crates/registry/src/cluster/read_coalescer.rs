@@ -2,8 +2,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep_until};
 use tonic::Status;
 
-use super::ask_leader::SubmitError;
 use super::core::Core;
+use super::leader_requests::SubmitError;
 use crate::tasks::Tasks;
 
 /// No majority of the cluster can be reached.

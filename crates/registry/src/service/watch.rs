@@ -1,17 +1,20 @@
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt, TryStreamExt};
-use tokio::time::timeout;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{broadcast, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 
-use super::long_answers::LongAnswers;
-use super::pulse::Pulse;
-use super::snapshots::{Snapshot, Snapshots};
-use super::watcher::{Watcher, too_slow};
+use super::convert;
+use super::response_queue::LongAnswers;
+use crate::cluster::{NoQuorum, ReadGate};
 use crate::pb::registry as pb;
 use crate::raft::{OutOfRange, Replica, State};
+use crate::table::{Delta, FullRow};
+use crate::tasks::Tasks;
 
 type Message = Result<pb::WatchResponse, Status>;
 
@@ -113,6 +116,263 @@ fn out_of_range(reason: OutOfRange) -> Status {
     })
 }
 
+/// Time from one heartbeat to the next.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+
+/// Where one watch stands: it gets what it has missed from the history, then deltas as they come, and heartbeats.
+struct Watcher {
+    replica: Arc<Replica>,
+    /// Everything up to this revision has been sent.
+    sent: u64,
+    /// `deltas` has what comes after this revision.
+    subscribed: u64,
+    deltas: broadcast::Receiver<Arc<Delta>>,
+    freshness: watch::Receiver<Freshness>,
+    /// Everything that was committed before this time has been sent.
+    current_at: Option<Instant>,
+    /// It is set when the watcher reads on: a slow reader must get more than heartbeats.
+    next_heartbeat: Option<Instant>,
+}
+
+impl Watcher {
+    /// One that has seen everything up to the revision `sent`.
+    fn new(
+        replica: &Arc<Replica>,
+        sent: u64,
+        freshness: watch::Receiver<Freshness>,
+    ) -> Result<Self, OutOfRange> {
+        let (subscribed, deltas) = replica.subscribe_after(sent)?;
+        Ok(Self {
+            replica: Arc::clone(replica),
+            sent,
+            subscribed,
+            deltas,
+            freshness,
+            current_at: None,
+            next_heartbeat: None,
+        })
+    }
+
+    /// The next message. None follows an error.
+    async fn next(&mut self, long_answers: &LongAnswers) -> Result<pb::WatchResponse, Status> {
+        let due = *self
+            .next_heartbeat
+            .get_or_insert_with(|| Instant::now() + HEARTBEAT);
+        while Instant::now() < due {
+            let Ok(delta) = timeout_at(due, self.next_delta()).await else {
+                break;
+            };
+            let delta = delta?;
+            self.advance(delta.revision)?;
+            // All components of a node that has died are one message.
+            let response = move || convert::watch_response(&delta);
+            if let Some(response) = long_answers.make(response).await? {
+                return Ok(response);
+            }
+        }
+        self.heartbeat()
+    }
+
+    /// Cancel safe.
+    async fn next_delta(&mut self) -> Result<Arc<Delta>, Status> {
+        if self.sent < self.subscribed {
+            let mut missed = self.replica.history(self.sent, 1).ok_or_else(too_slow)?;
+            match missed.pop_if(|delta| delta.revision <= self.subscribed) {
+                Some(delta) => return Ok(delta),
+                None => self.advance(self.subscribed)?,
+            }
+        }
+        self.deltas.recv().await.map_err(|_lagged| too_slow())
+    }
+
+    fn heartbeat(&mut self) -> Result<pb::WatchResponse, Status> {
+        // The revision is read first: a delta is in the channel by the time that the table shows it.
+        let revision = self.replica.read(State::revision);
+        if self.sent >= self.subscribed && self.deltas.is_empty() {
+            self.advance(revision)?;
+        }
+        self.next_heartbeat = None;
+        let millis = |at: Instant| at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+        Ok(pb::WatchResponse {
+            revision: self.sent,
+            heartbeat: Some(pb::Heartbeat {
+                has_quorum: self.freshness.borrow().has_quorum,
+                staleness_ms: self.current_at.map(millis),
+            }),
+            ..pb::WatchResponse::default()
+        })
+    }
+
+    fn advance(&mut self, revision: u64) -> Result<(), Status> {
+        if self.replica.has_gap_after(self.sent) {
+            return Err(Status::unavailable(
+                "this node was far behind, and has skipped changes; watch another node from the last revision seen",
+            ));
+        }
+        self.sent = revision;
+        if let Some((confirmed, at)) = self.freshness.borrow().confirmed
+            && confirmed <= revision
+        {
+            self.current_at = Some(at);
+        }
+        Ok(())
+    }
+}
+
+/// What ends a watch that is further behind than anything is kept.
+fn too_slow() -> Status {
+    Status::resource_exhausted(
+        "the watcher reads too slowly; watch again from the last revision seen",
+    )
+}
+
+/// Copies of the table that there may be at once, however many watchers read them.
+const MOST: usize = 4;
+
+/// The copies of the table that watchers are being shown (contract G3).
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    /// The latest last.
+    shown: Mutex<Vec<Weak<Snapshot>>>,
+}
+
+/// The table at one revision.
+#[derive(Debug)]
+struct Snapshot {
+    revision: u64,
+    /// Rows in all.
+    length: usize,
+    /// None once the history no longer reaches back to it: who still reads it then could not go on
+    /// behind it.
+    rows: RwLock<Option<Vec<FullRow>>>,
+}
+
+impl Snapshots {
+    /// The table as it is; or, where that would be one copy too many, as it was when the last copy was
+    /// made, from where the history goes on.
+    fn take(&self, replica: &Replica) -> Arc<Snapshot> {
+        let mut shown = self.shown.lock();
+        let mut alive = Vec::with_capacity(MOST);
+        for snapshot in shown.iter().filter_map(Weak::upgrade) {
+            match replica.history(snapshot.revision, 0) {
+                Some(_) => alive.push(snapshot),
+                None => *snapshot.rows.write() = None,
+            }
+        }
+        let is_latest = |last: &&Arc<Snapshot>| last.revision == replica.read(State::revision);
+        if let Some(last) = alive
+            .last()
+            .filter(|last| alive.len() == MOST || is_latest(last))
+        {
+            return Arc::clone(last);
+        }
+        let taken = Arc::new(replica.read(Snapshot::new));
+        alive.push(Arc::clone(&taken));
+        *shown = alive.iter().map(Arc::downgrade).collect();
+        taken
+    }
+}
+
+#[cfg(test)]
+impl Snapshots {
+    /// Copies that somebody reads.
+    fn alive(&self) -> usize {
+        let shown = self.shown.lock();
+        shown.iter().filter_map(Weak::upgrade).count()
+    }
+}
+
+impl Snapshot {
+    fn new(state: &State) -> Self {
+        let table = &state.table;
+        let rows = table
+            .components()
+            .flat_map(|(name, rows)| rows.iter().map(move |row| (name, row)));
+        let rows: Vec<_> = rows.map(|(name, row)| table.full_row(name, row)).collect();
+        Self {
+            revision: state.revision(),
+            length: rows.len(),
+            rows: RwLock::new(Some(rows)),
+        }
+    }
+
+    /// At most `most` rows from the one with the number `start` on. `None` when it has been given up.
+    fn rows(&self, start: usize, most: usize) -> Option<Vec<pb::Change>> {
+        let rows = self.rows.read();
+        let rows = rows.as_ref()?.iter().skip(start).take(most);
+        Some(rows.map(convert::component).map(convert::added).collect())
+    }
+}
+
+/// The pause between two questions to the leader.
+const EVERY: Duration = Duration::from_secs(1);
+
+/// Finds out for all watchers together how fresh this node's table is. It asks nothing while nobody watches.
+#[derive(Clone)]
+pub(crate) struct Pulse {
+    confirmation: ReadGate<Result<u64, NoQuorum>>,
+    freshness: watch::Sender<Freshness>,
+    cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
+}
+
+/// What the leader has said last.
+#[derive(Debug, Clone, Copy, Default)]
+struct Freshness {
+    /// The last question was answered.
+    has_quorum: bool,
+    /// This revision has everything that was committed before that time.
+    confirmed: Option<(u64, Instant)>,
+}
+
+impl Pulse {
+    /// Asks by `confirmation`, as one of `tasks`.
+    pub(crate) fn new(
+        confirmation: ReadGate<Result<u64, NoQuorum>>,
+        cluster_id: impl Fn() -> u64 + Send + Sync + 'static,
+        tasks: &Tasks,
+    ) -> Self {
+        let pulse = Self {
+            confirmation,
+            freshness: watch::Sender::default(),
+            cluster_id: Arc::new(cluster_id),
+        };
+        tasks.spawn(pulse.clone().beat());
+        pulse
+    }
+
+    /// Brings the table up to date. False if there is no quorum for that.
+    async fn confirm(&self) -> bool {
+        let asked = Instant::now();
+        let revision = self.confirmation.confirm().await.ok();
+        self.freshness.send_modify(|freshness| {
+            freshness.has_quorum = revision.is_some();
+            freshness.confirmed = freshness
+                .confirmed
+                .max(revision.map(|revision| (revision, asked)));
+        });
+        revision.is_some()
+    }
+
+    /// Is kept up to date for as long as it is held.
+    fn subscribe(&self) -> watch::Receiver<Freshness> {
+        self.freshness.subscribe()
+    }
+
+    /// The cluster whose revisions these are.
+    fn cluster_id(&self) -> u64 {
+        (self.cluster_id)()
+    }
+
+    async fn beat(self) {
+        loop {
+            sleep(EVERY).await;
+            if !self.freshness.is_closed() {
+                self.confirm().await;
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -122,10 +382,8 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::cluster::{NoQuorum, ReadGate};
     use crate::raft::{HISTORY, HISTORY_CHANGES};
     use crate::table::{Batch, Changes, Command, Name, RowChange};
-    use crate::tasks::Tasks;
     use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, RegistrationId};
 
     const NODE: NodeId = NodeId(1);
@@ -398,7 +656,7 @@ mod tests {
             watchers.push(watcher);
             register_some(&replica, index, [format!("late{index}.example")]);
         }
-        assert_eq!(snapshots.alive(), super::super::snapshots::MOST);
+        assert_eq!(snapshots.alive(), MOST);
         for watcher in &mut watchers {
             let mut seen = SNAPSHOT_ROWS;
             while seen < SNAPSHOT_ROWS + 11 {

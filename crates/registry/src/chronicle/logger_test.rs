@@ -6,9 +6,8 @@ use futures::FutureExt;
 use openraft::{CommittedLeaderId, LogId};
 use tokio::time::Instant;
 
-use super::chronicler::{Chronicler, View, named};
-use super::follow::see;
-use super::news::{Named, News, Voters};
+use super::event::{Named, News, Voters};
+use super::logger::{Chronicler, View, named, see};
 use crate::raft::{HISTORY, Replica};
 use crate::table::{Batch, Changes, Command, Delta, Ending, Name, RowChange, Table};
 use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, RegistrationId};
@@ -83,7 +82,7 @@ fn tell(chronicle: &mut Chronicler, log: &[Command]) -> Vec<News> {
 
 fn joined(node: u64, incarnation: u64) -> News {
     News::Joined {
-        node: self::node(node),
+        node: node(node),
         incarnation: Incarnation(incarnation),
         address: "host:1".into(),
     }
@@ -112,7 +111,7 @@ fn lives_are_told_with_what_went_with_them() {
         },
     ];
     let gone = |node, incarnation, ending, registrations, up| News::Gone {
-        node: self::node(node),
+        node: node(node),
         incarnation: Incarnation(incarnation),
         ending,
         registrations,
