@@ -7,33 +7,33 @@ use crate::{Incarnation, NodeId};
 
 /// What has happened in the cluster, as an operator reads it in the log of any node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum ClusterEvent {
     /// A node has begun a life.
     Joined {
-        node: Named,
+        node: NamedNode,
         incarnation: Incarnation,
         address: Arc<str>,
     },
     /// The life of a node has ended.
     Gone {
-        node: Named,
+        node: NamedNode,
         incarnation: Incarnation,
         ending: Ending,
         /// Registrations that went with it.
         registrations: usize,
         /// Voters that are left in a life.
-        voters: Voters,
+        voters: VoterCount,
     },
     /// A node has become a member.
-    MemberAdded { node: Named, is_voter: bool },
+    MemberAdded { node: NamedNode, is_voter: bool },
     /// A learner votes.
-    Promoted { node: Named, voters: usize },
+    Promoted { node: NamedNode, voters: usize },
     /// A voter has become a learner.
-    Demoted { node: Named, voters: usize },
+    Demoted { node: NamedNode, voters: usize },
     /// A node is no member any longer.
-    MemberGone { node: Named, was_voter: bool },
+    MemberRemoved { node: NamedNode, was_voter: bool },
     /// Another node leads, or the same one again after an election.
-    Leads { node: Named, term: u64 },
+    LeaderElected { node: NamedNode, term: u64 },
     /// No leader is known, or so many voters do not answer that there can be none.
     QuorumLost {
         /// All of them, by name.
@@ -42,7 +42,7 @@ pub(crate) enum News {
         silent: Option<String>,
     },
     /// There is a leader with a majority again.
-    QuorumFound {
+    QuorumRestored {
         /// How long there was none.
         after: Duration,
     },
@@ -50,19 +50,19 @@ pub(crate) enum News {
 
 /// A node by its name and its identity.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Named {
+pub(crate) struct NamedNode {
     pub(crate) id: NodeId,
     pub(crate) name: Arc<str>,
 }
 
 /// How many voters are in a life, of how many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Voters {
+pub(crate) struct VoterCount {
     pub(crate) up: usize,
     pub(crate) of: usize,
 }
 
-impl fmt::Display for Voters {
+impl fmt::Display for VoterCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.up, self.of)
     }
@@ -70,12 +70,12 @@ impl fmt::Display for Voters {
 
 // === impl News ===
 
-impl News {
+impl ClusterEvent {
     /// Writes one line.
     pub(super) fn log(&self) {
         match self {
             Self::Joined {
-                node: Named { id, name },
+                node: NamedNode { id, name },
                 incarnation,
                 address,
             } => {
@@ -93,7 +93,7 @@ impl News {
                 voters,
             } => log_gone(node, *incarnation, *ending, *registrations, *voters),
             Self::MemberAdded {
-                node: Named { id, name },
+                node: NamedNode { id, name },
                 is_voter,
             } => {
                 tracing::info!(
@@ -103,7 +103,7 @@ impl News {
                 );
             }
             Self::Promoted {
-                node: Named { id, name },
+                node: NamedNode { id, name },
                 voters,
             } => tracing::info!(
                 event = "voter_added",
@@ -111,15 +111,15 @@ impl News {
                 "Node became a voter"
             ),
             Self::Demoted {
-                node: Named { id, name },
+                node: NamedNode { id, name },
                 voters,
             } => tracing::info!(
                 event = "voter_removed",
                 node = %name, %id, voters,
                 "Node is no longer a voter"
             ),
-            Self::MemberGone {
-                node: Named { id, name },
+            Self::MemberRemoved {
+                node: NamedNode { id, name },
                 was_voter,
             } => {
                 let was = role(*was_voter);
@@ -129,8 +129,8 @@ impl News {
                     "Node is no longer a member"
                 );
             }
-            Self::Leads {
-                node: Named { id, name },
+            Self::LeaderElected {
+                node: NamedNode { id, name },
                 term,
             } => tracing::info!(
                 event = "leader_elected",
@@ -145,7 +145,7 @@ impl News {
                     "Quorum lost: registrations fail until a majority of the voters is reachable"
                 );
             }
-            Self::QuorumFound { after } => {
+            Self::QuorumRestored { after } => {
                 tracing::info!(
                     event = "quorum_restored",
                     seconds = after.as_secs(),
@@ -157,11 +157,11 @@ impl News {
 }
 
 fn log_gone(
-    Named { id, name }: &Named,
+    NamedNode { id, name }: &NamedNode,
     incarnation: Incarnation,
     ending: Ending,
     registrations: usize,
-    voters: Voters,
+    voters: VoterCount,
 ) {
     let voters_up = voters.to_string();
     match ending {

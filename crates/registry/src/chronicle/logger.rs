@@ -6,13 +6,13 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-use super::event::{self, Named, News, Voters};
+use super::event::{self, ClusterEvent, NamedNode, VoterCount};
 use crate::cluster::Core;
 use crate::raft::{Member, Replica, State};
 use crate::table::{Change, Delta, FullRow};
 use crate::{Incarnation, NodeId};
 
-type Metrics = RaftMetrics<u64, Member>;
+type RaftNodeMetrics = RaftMetrics<u64, Member>;
 
 /// Writes the chronicle from this node's first life on: what it catches up with before that is no
 /// news. Ends with the table.
@@ -22,48 +22,48 @@ pub(crate) async fn follow(core: Core, mut alive: watch::Receiver<Option<Incarna
     };
     let mut metrics = core.raft.metrics();
     let mut quorum = core.quorum.subscribe();
-    let (joined, mut deltas) = core.replica.read_and_subscribe(in_a_life);
-    let mut key = Key::of(&core, &metrics.borrow_and_update());
+    let (joined, mut deltas) = core.replica.read_and_subscribe(joined_nodes);
+    let mut key = ViewKey::of(&core, &metrics.borrow_and_update());
     let view = view(&core, &metrics.borrow());
     log_overview(core.id(), incarnation, &view, &joined);
-    let mut chronicle = Chronicler::new(core.id(), view, joined);
+    let mut logger = EventLogger::new(core.id(), view, joined);
     loop {
-        let news = tokio::select! {
-            delta = deltas.recv() => match see(&mut chronicle, &core.replica, &mut deltas, delta) {
-                Some(news) => news,
+        let events = tokio::select! {
+            delta = deltas.recv() => match handle_delta(&mut logger, &core.replica, &mut deltas, delta) {
+                Some(events) => events,
                 None => return,
             },
-            changed = either(&mut metrics, &mut quorum) => {
+            changed = either_changed(&mut metrics, &mut quorum) => {
                 if changed.is_err() {
                     return;
                 }
                 let metrics = metrics.borrow_and_update().clone();
-                let now = Key::of(&core, &metrics);
+                let now = ViewKey::of(&core, &metrics);
                 if now == key {
                     continue;
                 }
                 key = now;
-                chronicle.see_cluster(view(&core, &metrics), Instant::now())
+                logger.on_view(view(&core, &metrics), Instant::now())
             }
         };
-        news.iter().for_each(News::log);
+        events.iter().for_each(ClusterEvent::log);
     }
 }
 
 /// What the next entry tells; none if there will be no more. What was missed is no news any more, but what came of
 /// it counts.
-pub(super) fn see(
-    chronicle: &mut Chronicler,
+pub(super) fn handle_delta(
+    logger: &mut EventLogger,
     replica: &Replica,
     deltas: &mut broadcast::Receiver<Arc<Delta>>,
     next: Result<Arc<Delta>, RecvError>,
-) -> Option<Vec<News>> {
+) -> Option<Vec<ClusterEvent>> {
     match next {
-        Ok(delta) => Some(chronicle.see_table(&delta)),
+        Ok(delta) => Some(logger.on_delta(&delta)),
         Err(RecvError::Lagged(_)) => {
             let joined;
-            (joined, *deltas) = replica.read_and_subscribe(in_a_life);
-            chronicle.catch_up(joined);
+            (joined, *deltas) = replica.read_and_subscribe(joined_nodes);
+            logger.catch_up(joined);
             Some(Vec::new())
         }
         Err(RecvError::Closed) => None,
@@ -71,14 +71,14 @@ pub(super) fn see(
 }
 
 /// The nodes that are in a life.
-fn in_a_life(state: &State) -> BTreeSet<NodeId> {
+fn joined_nodes(state: &State) -> BTreeSet<NodeId> {
     let nodes = state.table.nodes();
     let joined = nodes.filter(|(_, row)| row.incarnation.is_some());
     joined.map(|(id, _)| id).collect()
 }
 
-async fn either(
-    metrics: &mut watch::Receiver<Metrics>,
+async fn either_changed(
+    metrics: &mut watch::Receiver<RaftNodeMetrics>,
     quorum: &mut watch::Receiver<bool>,
 ) -> Result<(), RecvError> {
     let changed = tokio::select! {
@@ -90,15 +90,15 @@ async fn either(
 
 /// What there is to tell changes with this alone; metrics change with every entry of the log.
 #[derive(PartialEq, Eq)]
-struct Key {
+struct ViewKey {
     leader: Option<u64>,
     term: u64,
     membership: Option<openraft::LogId<u64>>,
     is_quorum_lost: bool,
 }
 
-impl Key {
-    fn of(core: &Core, metrics: &Metrics) -> Self {
+impl ViewKey {
+    fn of(core: &Core, metrics: &RaftNodeMetrics) -> Self {
         Self {
             leader: metrics.current_leader,
             term: metrics.current_term,
@@ -108,12 +108,12 @@ impl Key {
     }
 }
 
-fn view(core: &Core, metrics: &Metrics) -> View {
+fn view(core: &Core, metrics: &RaftNodeMetrics) -> ClusterView {
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     let is_silent = |id: &NodeId| *id != core.id() && core.peers.is_unreachable(id.0);
     let leader = metrics.current_leader.map(NodeId);
-    View {
+    ClusterView {
         names: membership
             .nodes()
             .map(|(id, member)| (NodeId(*id), member.name.as_str().into()))
@@ -125,7 +125,12 @@ fn view(core: &Core, metrics: &Metrics) -> View {
     }
 }
 
-fn log_overview(own: NodeId, incarnation: Incarnation, view: &View, joined: &BTreeSet<NodeId>) {
+fn log_overview(
+    own: NodeId,
+    incarnation: Incarnation,
+    view: &ClusterView,
+    joined: &BTreeSet<NodeId>,
+) {
     let leader = view.leader.map(|(id, _)| view.name(id));
     let up = view.names_of(joined.iter());
     let down = view.names_of(view.names.keys().filter(|id| !joined.contains(id)));
@@ -145,9 +150,9 @@ fn log_overview(own: NodeId, incarnation: Incarnation, view: &View, joined: &BTr
 ///
 /// Sans-IO. It does not tell of this node's own lives: whoever begins and ends them does.
 #[derive(Debug)]
-pub(crate) struct Chronicler {
+pub(crate) struct EventLogger {
     own: NodeId,
-    seen: View,
+    seen: ClusterView,
     /// The nodes that are in a life.
     joined: BTreeSet<NodeId>,
     quorum_lost_at: Option<Instant>,
@@ -155,7 +160,7 @@ pub(crate) struct Chronicler {
 
 /// The members and their leader at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     /// Of all members.
     pub(crate) names: BTreeMap<NodeId, Arc<str>>,
     pub(crate) voters: BTreeSet<NodeId>,
@@ -168,10 +173,10 @@ pub(crate) struct View {
 
 // === impl Chronicler ===
 
-impl Chronicler {
+impl EventLogger {
     /// Of the node `own`, from a moment on at which `view` held and the nodes `joined` were in a
     /// life.
-    pub(crate) fn new(own: NodeId, view: View, joined: BTreeSet<NodeId>) -> Self {
+    pub(crate) fn new(own: NodeId, view: ClusterView, joined: BTreeSet<NodeId>) -> Self {
         Self {
             own,
             seen: view,
@@ -186,18 +191,18 @@ impl Chronicler {
     }
 
     /// What an entry of the log tells.
-    pub(crate) fn see_table(&mut self, delta: &Delta) -> Vec<News> {
+    pub(crate) fn on_delta(&mut self, delta: &Delta) -> Vec<ClusterEvent> {
         let changes = delta.changes.iter();
         changes
-            .filter_map(|change| self.see_change(delta, change))
+            .filter_map(|change| self.on_change(delta, change))
             .collect()
     }
 
-    fn see_change(&mut self, delta: &Delta, change: &Change) -> Option<News> {
+    fn on_change(&mut self, delta: &Delta, change: &Change) -> Option<ClusterEvent> {
         match change {
             Change::NodeJoined { id, info } => {
                 self.joined.insert(*id);
-                (*id != self.own).then(|| News::Joined {
+                (*id != self.own).then(|| ClusterEvent::Joined {
                     node: named(*id, &info.name),
                     incarnation: info.incarnation,
                     address: Arc::clone(&info.address),
@@ -210,16 +215,16 @@ impl Chronicler {
                 ending,
             } => {
                 self.joined.remove(id);
-                let is_its = |change: &&Change| {
+                let is_own_row = |change: &&Change| {
                     matches!(change, Change::Removed(FullRow { registration, .. })
                         if (registration.node, registration.incarnation) == (*id, *incarnation)
                             && registration.name.domain.is_domain())
                 };
-                (*id != self.own).then(|| News::Gone {
+                (*id != self.own).then(|| ClusterEvent::Gone {
                     node: named(*id, name),
                     incarnation: *incarnation,
                     ending: *ending,
-                    registrations: delta.changes.iter().filter(is_its).count(),
+                    registrations: delta.changes.iter().filter(is_own_row).count(),
                     voters: self.voters(),
                 })
             }
@@ -227,34 +232,34 @@ impl Chronicler {
         }
     }
 
-    fn voters(&self) -> Voters {
-        Voters {
+    fn voters(&self) -> VoterCount {
+        VoterCount {
             up: self.seen.voters.intersection(&self.joined).count(),
             of: self.seen.voters.len(),
         }
     }
 
     /// What has changed in the cluster since it was last seen.
-    pub(crate) fn see_cluster(&mut self, mut new: View, now: Instant) -> Vec<News> {
+    pub(crate) fn on_view(&mut self, mut new: ClusterView, now: Instant) -> Vec<ClusterEvent> {
         // An election that ends as it began is no news, but for the term.
         new.leader = new.leader.or(self.seen.leader);
-        let mut news = self.membership_news(&new);
-        news.extend(self.leader_news(&new));
-        news.extend(self.quorum_news(&new, now));
+        let mut events = self.membership_events(&new);
+        events.extend(self.leader_event(&new));
+        events.extend(self.quorum_event(&new, now));
         self.seen = new;
-        news
+        events
     }
 
-    fn membership_news(&self, new: &View) -> Vec<News> {
+    fn membership_events(&self, new: &ClusterView) -> Vec<ClusterEvent> {
         let old = &self.seen;
         let voters = new.voters.len();
-        let come_or_changed = new.names.iter().filter_map(|(id, name)| {
+        let added_or_changed = new.names.iter().filter_map(|(id, name)| {
             let node = named(*id, name);
             let is_voter = new.voters.contains(id);
             match (old.names.contains_key(id), old.voters.contains(id)) {
-                (false, _) => Some(News::MemberAdded { node, is_voter }),
-                (true, false) if is_voter => Some(News::Promoted { node, voters }),
-                (true, true) if !is_voter => Some(News::Demoted { node, voters }),
+                (false, _) => Some(ClusterEvent::MemberAdded { node, is_voter }),
+                (true, false) if is_voter => Some(ClusterEvent::Promoted { node, voters }),
+                (true, true) if !is_voter => Some(ClusterEvent::Demoted { node, voters }),
                 (true, _) => None,
             }
         });
@@ -262,20 +267,20 @@ impl Chronicler {
             .names
             .iter()
             .filter(|(id, _)| !new.names.contains_key(id));
-        let gone = left.map(|(id, name)| News::MemberGone {
+        let gone = left.map(|(id, name)| ClusterEvent::MemberRemoved {
             node: named(*id, name),
             was_voter: old.voters.contains(id),
         });
-        come_or_changed.chain(gone).collect()
+        added_or_changed.chain(gone).collect()
     }
 
-    fn leader_news(&self, new: &View) -> Option<News> {
+    fn leader_event(&self, new: &ClusterView) -> Option<ClusterEvent> {
         let (id, term) = new.leader.filter(|_| new.leader != self.seen.leader)?;
         let node = named(id, &new.name(id));
-        Some(News::Leads { node, term })
+        Some(ClusterEvent::LeaderElected { node, term })
     }
 
-    fn quorum_news(&mut self, new: &View, now: Instant) -> Option<News> {
+    fn quorum_event(&mut self, new: &ClusterView, now: Instant) -> Option<ClusterEvent> {
         if !new.names.contains_key(&self.own) {
             // Whoever is no member any longer hears from nobody.
             return None;
@@ -285,7 +290,7 @@ impl Chronicler {
                 return None;
             }
             self.quorum_lost_at = Some(now);
-            return Some(News::QuorumLost {
+            return Some(ClusterEvent::QuorumLost {
                 voters: new.names_of(new.voters.iter()),
                 // Whoever does not answer is not known at once.
                 silent: Some(new.names_of(new.silent.iter())).filter(|names| !names.is_empty()),
@@ -293,11 +298,11 @@ impl Chronicler {
         }
         let since = self.quorum_lost_at.take()?;
         let after = now.duration_since(since);
-        Some(News::QuorumFound { after })
+        Some(ClusterEvent::QuorumRestored { after })
     }
 }
 
-impl View {
+impl ClusterView {
     fn name(&self, id: NodeId) -> Arc<str> {
         let unknown = || id.to_string().into();
         self.names.get(&id).map_or_else(unknown, Arc::clone)
@@ -309,8 +314,8 @@ impl View {
     }
 }
 
-pub(super) fn named(id: NodeId, name: &Arc<str>) -> Named {
-    Named {
+pub(super) fn named(id: NodeId, name: &Arc<str>) -> NamedNode {
+    NamedNode {
         id,
         name: Arc::clone(name),
     }

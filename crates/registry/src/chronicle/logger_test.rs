@@ -6,8 +6,8 @@ use futures::FutureExt;
 use openraft::{CommittedLeaderId, LogId};
 use tokio::time::Instant;
 
-use super::event::{Named, News, Voters};
-use super::logger::{Chronicler, View, named, see};
+use super::event::{ClusterEvent, NamedNode, VoterCount};
+use super::logger::{ClusterView, EventLogger, handle_delta, named};
 use crate::raft::{HISTORY, Replica};
 use crate::table::{Batch, Changes, Command, Delta, Ending, Name, RowChange, Table};
 use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, RegistrationId};
@@ -15,16 +15,16 @@ use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, Registration
 const OWN: NodeId = NodeId(1);
 
 /// Nodes with ids from 1: voters (`V`) and learners (`L`).
-fn view(members: &str, leader: Option<(u64, u64)>) -> View {
+fn view(members: &str, leader: Option<(u64, u64)>) -> ClusterView {
     let ids = || (1..).map(NodeId).zip(members.chars());
-    View {
+    ClusterView {
         names: ids().map(|(id, _)| (id, name(id))).collect(),
         voters: ids()
             .filter(|(_, kind)| *kind == 'V')
             .map(|(id, _)| id)
             .collect(),
         leader: leader.map(|(id, term)| (NodeId(id), term)),
-        ..View::default()
+        ..ClusterView::default()
     }
 }
 
@@ -32,12 +32,12 @@ fn name(id: NodeId) -> Arc<str> {
     format!("n{id}").into()
 }
 
-fn node(id: u64) -> Named {
+fn node(id: u64) -> NamedNode {
     named(NodeId(id), &name(NodeId(id)))
 }
 
-fn chronicle(members: &str) -> Chronicler {
-    Chronicler::new(OWN, view(members, Some((1, 5))), BTreeSet::from([OWN]))
+fn logger(members: &str) -> EventLogger {
+    EventLogger::new(OWN, view(members, Some((1, 5))), BTreeSet::from([OWN]))
 }
 
 fn join(node: u64, boot: u64) -> Command {
@@ -69,19 +69,19 @@ fn register(node: u64, incarnation: u64, domain: &str) -> Command {
 }
 
 /// What the chronicle tells of a log, entry by entry from index 1.
-fn tell(chronicle: &mut Chronicler, log: &[Command]) -> Vec<News> {
+fn events_of(logger: &mut EventLogger, log: &[Command]) -> Vec<ClusterEvent> {
     let mut table = Table::default();
-    let mut news = Vec::new();
+    let mut events = Vec::new();
     for (index, command) in (1..).zip(log) {
         let mut delta = Delta::new(index);
         table.apply(index, command, &mut delta);
-        news.extend(chronicle.see_table(&delta));
+        events.extend(logger.on_delta(&delta));
     }
-    news
+    events
 }
 
-fn joined(node: u64, incarnation: u64) -> News {
-    News::Joined {
+fn joined(node: u64, incarnation: u64) -> ClusterEvent {
+    ClusterEvent::Joined {
         node: node(node),
         incarnation: Incarnation(incarnation),
         address: "host:1".into(),
@@ -89,8 +89,8 @@ fn joined(node: u64, incarnation: u64) -> News {
 }
 
 #[test]
-fn lives_are_told_with_what_went_with_them() {
-    let mut chronicle = chronicle("VVV");
+fn incarnations_are_logged_with_their_registrations() {
+    let mut logger = logger("VVV");
     let log = [
         join(2, 1),
         register(2, 1, "a.example"),
@@ -110,12 +110,12 @@ fn lives_are_told_with_what_went_with_them() {
             name: "n3".to_owned(),
         },
     ];
-    let gone = |node, incarnation, ending, registrations, up| News::Gone {
+    let gone = |node, incarnation, ending, registrations, up| ClusterEvent::Gone {
         node: node(node),
         incarnation: Incarnation(incarnation),
         ending,
         registrations,
-        voters: Voters { up, of: 3 },
+        voters: VoterCount { up, of: 3 },
     };
     let expected = [
         joined(2, 1),
@@ -125,105 +125,108 @@ fn lives_are_told_with_what_went_with_them() {
         joined(3, 6),
         gone(3, 6, Ending::Left, 0, 1),
     ];
-    assert_eq!(tell(&mut chronicle, &log), expected);
+    assert_eq!(events_of(&mut logger, &log), expected);
 }
 
 #[test]
-fn a_node_does_not_tell_of_its_own_lives() {
+fn a_node_does_not_log_its_own_incarnations() {
     let removed = Command::NodeRemoved {
         node: OWN,
         name: "n1".to_owned(),
     };
     let log = [join(1, 1), join(1, 2), removed];
-    assert_eq!(tell(&mut chronicle("V"), &log), []);
+    assert_eq!(events_of(&mut logger("V"), &log), []);
 }
 
 #[test]
-fn every_change_of_the_members_is_told_once() {
-    let mut chronicle = chronicle("VVVL");
-    let mut see = |members| chronicle.see_cluster(view(members, Some((1, 5))), Instant::now());
-    let added = News::MemberAdded {
+fn every_membership_change_is_logged_once() {
+    let mut logger = logger("VVVL");
+    let mut update = |members| logger.on_view(view(members, Some((1, 5))), Instant::now());
+    let added = ClusterEvent::MemberAdded {
         node: node(5),
         is_voter: false,
     };
-    assert_eq!(see("VVVLL"), [added]);
-    let promoted = News::Promoted {
+    assert_eq!(update("VVVLL"), [added]);
+    let promoted = ClusterEvent::Promoted {
         node: node(4),
         voters: 4,
     };
-    assert_eq!(see("VVVVL"), [promoted]);
-    let demoted = News::Demoted {
+    assert_eq!(update("VVVVL"), [promoted]);
+    let demoted = ClusterEvent::Demoted {
         node: node(3),
         voters: 3,
     };
-    assert_eq!(see("VVLVL"), [demoted]);
-    let gone = |id, was_voter| News::MemberGone {
+    assert_eq!(update("VVLVL"), [demoted]);
+    let gone = |id, was_voter| ClusterEvent::MemberRemoved {
         node: node(id),
         was_voter,
     };
-    assert_eq!(see("VVL"), [gone(4, true), gone(5, false)]);
-    assert_eq!(see("VVL"), []);
+    assert_eq!(update("VVL"), [gone(4, true), gone(5, false)]);
+    assert_eq!(update("VVL"), []);
 }
 
 #[test]
-fn leaders_and_quorums_are_told_when_they_change() {
+fn leader_and_quorum_changes_are_logged() {
     let start = Instant::now();
-    let mut chronicle = chronicle("VVV");
-    let leads = |id, term| News::Leads {
+    let mut logger = logger("VVV");
+    let leads = |id, term| ClusterEvent::LeaderElected {
         node: node(id),
         term,
     };
     let same = view("VVV", Some((1, 5)));
-    assert_eq!(chronicle.see_cluster(same, start), []);
+    assert_eq!(logger.on_view(same, start), []);
     // An election begins and is won, first by another, then by the same again.
-    assert_eq!(chronicle.see_cluster(view("VVV", None), start), []);
+    assert_eq!(logger.on_view(view("VVV", None), start), []);
     let other = view("VVV", Some((2, 6)));
-    assert_eq!(chronicle.see_cluster(other, start), [leads(2, 6)]);
+    assert_eq!(logger.on_view(other, start), [leads(2, 6)]);
     let again = view("VVV", Some((2, 7)));
-    assert_eq!(chronicle.see_cluster(again.clone(), start), [leads(2, 7)]);
+    assert_eq!(logger.on_view(again.clone(), start), [leads(2, 7)]);
 
-    let lost = View {
+    let lost = ClusterView {
         silent: BTreeSet::from([NodeId(3), NodeId(1)]),
         is_quorum_lost: true,
         leader: None,
         ..again.clone()
     };
-    let expected = News::QuorumLost {
+    let expected = ClusterEvent::QuorumLost {
         voters: "n1, n2, n3".to_owned(),
         silent: Some("n1, n3".to_owned()),
     };
-    assert_eq!(chronicle.see_cluster(lost.clone(), start), [expected]);
-    assert_eq!(chronicle.see_cluster(lost, start), []);
+    assert_eq!(logger.on_view(lost.clone(), start), [expected]);
+    assert_eq!(logger.on_view(lost, start), []);
     let after = Duration::from_secs(7);
-    let found = News::QuorumFound { after };
-    assert_eq!(chronicle.see_cluster(again, start + after), [found]);
+    let found = ClusterEvent::QuorumRestored { after };
+    assert_eq!(logger.on_view(again, start + after), [found]);
 
     // Nobody has been asked yet.
-    let lost = View {
+    let lost = ClusterView {
         is_quorum_lost: true,
         ..view("VVV", Some((2, 7)))
     };
-    let told = chronicle.see_cluster(lost, start + after);
+    let events = logger.on_view(lost, start + after);
     assert!(
-        matches!(&told[..], [News::QuorumLost { silent: None, .. }]),
-        "{told:?}"
+        matches!(&events[..], [ClusterEvent::QuorumLost { silent: None, .. }]),
+        "{events:?}"
     );
 
     // Once it is removed, this node has nothing to say on that.
-    let mut removed = View {
+    let mut removed = ClusterView {
         is_quorum_lost: true,
         ..view("VVV", None)
     };
     removed.names.remove(&OWN);
-    let told = chronicle.see_cluster(removed, start + after);
-    assert!(matches!(told[..], [News::MemberGone { .. }]), "{told:?}");
+    let events = logger.on_view(removed, start + after);
+    assert!(
+        matches!(events[..], [ClusterEvent::MemberRemoved { .. }]),
+        "{events:?}"
+    );
 }
 
 /// More happens than the chronicle is kept: who is up is right again behind that.
 #[test]
-fn voters_that_are_up_are_counted_anew_after_a_lag() {
+fn live_voters_are_recounted_after_a_lag() {
     let replica = Replica::new();
-    let mut chronicle = chronicle("VVV");
+    let mut logger = logger("VVV");
     let mut deltas = replica.deltas();
     let mut index = 0;
     let mut apply = |command: Command| {
@@ -233,18 +236,18 @@ fn voters_that_are_up_are_counted_anew_after_a_lag() {
     };
     (1..=3).for_each(|node| apply(join(node, 1)));
     (0..=HISTORY as u64).for_each(|boot| apply(join(2, boot + 2)));
-    let mut see_next = || {
+    let mut handle_next = || {
         let next = deltas.recv().now_or_never().unwrap();
-        see(&mut chronicle, &replica, &mut deltas, next).unwrap()
+        handle_delta(&mut logger, &replica, &mut deltas, next).unwrap()
     };
-    assert_eq!(see_next(), []);
+    assert_eq!(handle_next(), []);
     apply(Command::NodeLeft {
         node: NodeId(3),
         incarnation: Incarnation(3),
     });
-    let news = see_next();
-    let [News::Gone { voters, .. }] = &news[..] else {
-        panic!("{news:?}");
+    let events = handle_next();
+    let [ClusterEvent::Gone { voters, .. }] = &events[..] else {
+        panic!("{events:?}");
     };
-    assert_eq!(*voters, Voters { up: 2, of: 3 });
+    assert_eq!(*voters, VoterCount { up: 2, of: 3 });
 }

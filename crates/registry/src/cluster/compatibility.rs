@@ -5,7 +5,7 @@ use crate::table::{Command, Table};
 use crate::{ClusterVersion, UpgradeRequired};
 
 /// A refusal lists at most this many domains, because it travels in a gRPC header.
-const LISTED: usize = 10;
+const MAX_LISTED_DOMAINS: usize = 10;
 
 /// A node is too old to route the connected instances.
 #[derive(Debug, thiserror::Error)]
@@ -75,10 +75,13 @@ pub(super) fn check_join(table: &Table, command: &Command) -> Result<(), Downgra
     if *version >= needed {
         return Ok(());
     }
-    let listed = names.iter().take(LISTED).map(|it| it.domain.as_str());
+    let listed = names
+        .iter()
+        .take(MAX_LISTED_DOMAINS)
+        .map(|it| it.domain.as_str());
     let mut domains = listed.collect::<Vec<_>>().join(", ");
-    if names.len() > LISTED {
-        domains += &format!(" and {} more", names.len() - LISTED);
+    if names.len() > MAX_LISTED_DOMAINS {
+        domains += &format!(" and {} more", names.len() - MAX_LISTED_DOMAINS);
     }
     Err(Downgrade {
         node: name.clone(),

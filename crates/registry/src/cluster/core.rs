@@ -44,9 +44,9 @@ pub(crate) struct Core {
     pub(crate) quorum: Quorum,
     pub(crate) tasks: Tasks,
     /// Who leads, as others say, while Raft does not know or knows an old one.
-    pub(crate) hint: Arc<Mutex<Option<Hint>>>,
+    pub(crate) hint: Arc<Mutex<Option<LeaderHint>>>,
     /// The latest membership that members have told of: this node's own log may not have got there.
-    pub(crate) heard: Arc<watch::Sender<StoredMembership>>,
+    pub(crate) reported_membership: Arc<watch::Sender<StoredMembership>>,
     /// Whether this node takes part in elections other than as a voter.
     pub(crate) may_stand: Arc<AtomicBool>,
     /// Which peers do not answer, and why.
@@ -72,7 +72,7 @@ pub(crate) enum Leader {
 
 /// A leader that this node has been told of.
 #[derive(Debug, Clone)]
-pub(crate) struct Hint {
+pub(crate) struct LeaderHint {
     pub(super) id: u64,
     name: String,
     address: Arc<str>,
@@ -82,7 +82,7 @@ pub(crate) struct Hint {
 
 // === impl Hint ===
 
-impl Hint {
+impl LeaderHint {
     fn leader(&self) -> Leader {
         Leader::Other {
             id: self.id,
@@ -103,7 +103,7 @@ impl Core {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let mut hint = self.hint.lock();
-        let hinted = |hint: &Option<Hint>| hint.as_ref().map(Hint::leader);
+        let hinted = |hint: &Option<LeaderHint>| hint.as_ref().map(LeaderHint::leader);
         let Some(id) = metrics.current_leader else {
             return hinted(&hint);
         };
@@ -142,17 +142,17 @@ impl Core {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let silent = membership.voter_ids().filter_map(|id| {
+        let unreachable = membership.voter_ids().filter_map(|id| {
             let problem = self.peers.problem(id);
             let name = &membership.get_node(&id)?.name;
             (!problem.is_empty()).then(|| format!("{name}: {problem}"))
         });
-        let silent: Vec<String> = silent.collect();
-        match silent[..] {
+        let unreachable: Vec<String> = unreachable.collect();
+        match unreachable[..] {
             [] => "a majority of the voters is unreachable".to_owned(),
             _ => format!(
                 "a majority of the voters is unreachable ({})",
-                silent.join("; ")
+                unreachable.join("; ")
             ),
         }
     }
@@ -160,7 +160,7 @@ impl Core {
     /// Notes who leads, for as long as Raft does not know better.
     pub(crate) fn hint_leader(&self, leader: &pb::Member) {
         let vote = self.raft.metrics().borrow().vote;
-        *self.hint.lock() = Some(Hint {
+        *self.hint.lock() = Some(LeaderHint {
             id: leader.id,
             name: leader.name.clone(),
             address: leader.address.as_str().into(),
@@ -169,18 +169,18 @@ impl Core {
     }
 
     /// Notes who belongs to the cluster by the word of one who does, unless a later word is known.
-    pub(crate) fn hear(&self, membership: StoredMembership) {
-        self.heard.send_if_modified(|latest| {
-            let is_news = membership.log_id() >= latest.log_id() && membership != *latest;
-            if is_news {
+    pub(crate) fn note_membership(&self, membership: StoredMembership) {
+        self.reported_membership.send_if_modified(|latest| {
+            let is_newer = membership.log_id() >= latest.log_id() && membership != *latest;
+            if is_newer {
                 *latest = membership;
             }
-            is_news
+            is_newer
         });
     }
 
     /// True when waiting for the cluster is in vain.
-    pub(super) fn is_hopeless(&self) -> bool {
+    pub(super) fn should_fail_fast(&self) -> bool {
         self.quorum.is_lost() && self.hint.lock().is_none()
     }
 
@@ -298,7 +298,7 @@ pub(crate) fn not_the_leader() -> Status {
 }
 
 /// Why the log did not take something.
-pub(crate) type WriteError = RaftError<u64, ClientWriteError<u64, Member>>;
+pub(crate) type RaftWriteError = RaftError<u64, ClientWriteError<u64, Member>>;
 
 /// Why the leader did not append a batch to the log.
 #[derive(Debug, thiserror::Error)]
@@ -310,7 +310,7 @@ pub(crate) enum AppendError {
     #[error("this node does not lead the cluster")]
     NotLeading,
     #[error(transparent)]
-    Raft(#[from] WriteError),
+    Raft(#[from] RaftWriteError),
 }
 
 impl From<AppendError> for Status {
@@ -325,7 +325,7 @@ impl From<AppendError> for Status {
 }
 
 /// Maps what openraft says to a proposal.
-pub(crate) fn write_status(error: WriteError) -> Status {
+pub(crate) fn write_status(error: RaftWriteError) -> Status {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => not_the_leader(),
         error => Status::unavailable(error.to_string()),
@@ -414,7 +414,7 @@ impl Core {
             channels,
             store,
             hint: Arc::default(),
-            heard: Arc::default(),
+            reported_membership: Arc::default(),
             may_stand: Arc::default(),
             peers,
             latency_warning: Arc::default(),

@@ -27,7 +27,7 @@ enum Phase {
 }
 
 /// Longest wait for the ports. The connections of before have to end first.
-const OPENING: Duration = Duration::from_secs(25);
+const UNDRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Drain {
     /// True while the node takes no components.
@@ -98,7 +98,11 @@ impl Drain {
             }
             is_drained
         });
-        let _ = timeout(OPENING, self.until(|phase| *phase != Phase::Undraining)).await;
+        let _ = timeout(
+            UNDRAIN_TIMEOUT,
+            self.until(|phase| *phase != Phase::Undraining),
+        )
+        .await;
         Err(Status::aborted(match &*self.0.borrow() {
             Phase::InService => return Ok(pb::UndrainResponse { was_drained }),
             Phase::Failed(reason) => reason,

@@ -15,7 +15,7 @@ use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 
 /// What a node says of itself; an error if it does not answer.
-pub(crate) type Answer = Result<pb::HelloResponse, String>;
+pub(crate) type HelloResult = Result<pb::HelloResponse, String>;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -26,13 +26,13 @@ impl Core {
             cluster: self.config.cluster.clone(),
             id: self.id().0,
             name: self.config.node.clone(),
-            founders: founders(&self.config.founders()),
+            founders: sorted_initial_members(&self.config.founders()),
             cluster_id: self.cluster().map_or(0, |cluster| cluster.0),
         }
     }
 
     /// What a member says of itself.
-    pub(crate) async fn ask_member(&self, id: u64) -> Answer {
+    pub(crate) async fn ask_member(&self, id: u64) -> HelloResult {
         let address = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
@@ -44,78 +44,78 @@ impl Core {
             address: address.to_string(),
             name: self.name_of(id),
         };
-        let answer = ask(self, peer).await?;
-        match answer.id == id {
-            true => Ok(answer),
-            false => Err(format!("its address is in use by {}", answer.name)),
+        let response = send_hello(self, peer).await?;
+        match response.id == id {
+            true => Ok(response),
+            false => Err(format!("its address is in use by {}", response.name)),
         }
     }
 }
 
-fn founders(founders: &[Founder]) -> Vec<pb::Founder> {
-    let mut sorted = founders.to_vec();
+fn sorted_initial_members(members: &[Founder]) -> Vec<pb::Founder> {
+    let mut sorted = members.to_vec();
     sorted.sort();
-    let founders = sorted
+    let members = sorted
         .into_iter()
         .map(|Founder { name, address }| pb::Founder { name, address });
-    founders.collect()
+    members.collect()
 }
 
 /// Asks `peer` who it is. Where connections prove names, one whose name was not known is asked
 /// again by the name that it has given, and no node's answer counts as another's (contract G1).
-pub(crate) async fn ask(core: &Core, peer: PeerAddress) -> Answer {
+pub(crate) async fn send_hello(core: &Core, peer: PeerAddress) -> HelloResult {
     if !core.config.dialer.proves_names() {
-        return ask_once(core, peer).await;
+        return hello_once(core, peer).await;
     }
     let address = peer.address.clone();
     let name = match peer.name.clone() {
         Some(name) => name,
-        None => ask_once(core, peer).await?.name,
+        None => hello_once(core, peer).await?.name,
     };
     let proven = PeerAddress {
         address,
         name: Some(name.clone()),
     };
-    let answer = ask_once(core, proven).await?;
-    match answer.name.eq_ignore_ascii_case(&name) {
-        true => Ok(answer),
+    let response = hello_once(core, proven).await?;
+    match response.name.eq_ignore_ascii_case(&name) {
+        true => Ok(response),
         false => Err(format!(
             "the peer identifies as {}, but its certificate is for {name}",
-            answer.name
+            response.name
         )),
     }
 }
 
-async fn ask_once(core: &Core, peer: PeerAddress) -> Answer {
-    ask_by(core, core.client(peer)).await
+async fn hello_once(core: &Core, peer: PeerAddress) -> HelloResult {
+    call_hello(core, core.client(peer)).await
 }
 
 /// Asks who is at an address that a stranger has named.
-pub(crate) async fn ask_stranger(core: &Core, peer: PeerAddress) -> Answer {
+pub(crate) async fn probe_address(core: &Core, peer: PeerAddress) -> HelloResult {
     let channel = core.channels.once(peer);
     let channel = channel.map_err(|error| Status::unavailable(error.to_string()));
-    ask_by(core, channel.map(MembershipClient::new)).await
+    call_hello(core, channel.map(MembershipClient::new)).await
 }
 
-async fn ask_by(core: &Core, client: Result<MembershipClient<Channel>, Status>) -> Answer {
+async fn call_hello(core: &Core, client: Result<MembershipClient<Channel>, Status>) -> HelloResult {
     let call = async {
         let mut client = client?;
         Ok::<_, Status>(client.hello(core.hello()).await?.into_inner())
     };
     match timeout(HELLO_TIMEOUT, call).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(status)) if !core.config.dialer.proves_names() && is_not_understood(&status) => {
-            Err(NOT_UNDERSTOOD.to_owned())
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(status)) if !core.config.dialer.proves_names() && is_protocol_mismatch(&status) => {
+            Err(PROTOCOL_MISMATCH.to_owned())
         }
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("request timed out".to_owned()),
     }
 }
 
-const NOT_UNDERSTOOD: &str = "protocol mismatch with the peer: if it speaks TLS, the cluster secret or [cluster.tls] is missing here";
+const PROTOCOL_MISMATCH: &str = "protocol mismatch with the peer: if it speaks TLS, the cluster secret or [cluster.tls] is missing here";
 
 /// Whether a call failed over what came back, and not for want of a connection or by what a node has to say.
-fn is_not_understood(status: &Status) -> bool {
+fn is_protocol_mismatch(status: &Status) -> bool {
     let mut cause = status.source();
     let mut failed = false;
     while let Some(error) = cause {
@@ -142,7 +142,7 @@ mod tests {
 
     /// Whether the last words of a port that speaks TLS are read is chance.
     #[tokio::test]
-    async fn whoever_ends_the_connection_over_a_hello_may_speak_tls() {
+    async fn a_reset_after_hello_suggests_a_tls_mismatch() {
         let dir = tempfile::tempdir().unwrap();
         let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -150,16 +150,16 @@ mod tests {
             address: listener.local_addr().unwrap().to_string(),
             name: None,
         };
-        let asked = ask(&registry.core, peer.clone());
-        let ended = async {
+        let hello = send_hello(&registry.core, peer.clone());
+        let reset = async {
             let (stream, _) = listener.accept().await.unwrap();
             stream.set_zero_linger().unwrap();
         };
-        let (said, ()) = tokio::join!(asked, ended);
-        assert_eq!(said.unwrap_err(), NOT_UNDERSTOOD);
+        let (result, ()) = tokio::join!(hello, reset);
+        assert_eq!(result.unwrap_err(), PROTOCOL_MISMATCH);
         drop(listener);
-        let said = ask(&registry.core, peer).await.unwrap_err();
-        assert!(said.contains("refused"), "{said}");
+        let result = send_hello(&registry.core, peer).await.unwrap_err();
+        assert!(result.contains("refused"), "{result}");
         registry.shutdown().await;
     }
 }

@@ -30,41 +30,41 @@ pub(crate) enum SubmitError {
 }
 
 /// One attempt has failed; another may not.
-enum Attempt {
-    Again(String),
-    Never(SubmitError),
+enum RequestFailure {
+    Retryable(String),
+    Permanent(SubmitError),
 }
 
-impl From<Status> for Attempt {
+impl From<Status> for RequestFailure {
     fn from(status: Status) -> Self {
         match status.code() {
             Code::PermissionDenied | Code::InvalidArgument => {
-                Self::Never(SubmitError::Refused(status.message().to_owned()))
+                Self::Permanent(SubmitError::Refused(status.message().to_owned()))
             }
-            Code::NotFound => Self::Never(SubmitError::NotMember),
-            _ => Self::Again(status.message().to_owned()),
+            Code::NotFound => Self::Permanent(SubmitError::NotMember),
+            _ => Self::Retryable(status.message().to_owned()),
         }
     }
 }
 
 /// Longest wait for one attempt: a leader that has been cut off never answers.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between attempts.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Core {
-    /// Asks the leader: by `here` where that is this node; elsewhere by `there`, which is given a client and
+    /// Asks the leader: by `local` where that is this node; elsewhere by `remote`, which is given a client and
     /// the header that the leader expects, and has `limit` for it.
     ///
     /// # Errors
     ///
-    /// Those of `here` and `there`; `UNAVAILABLE` while no leader is known, `DEADLINE_EXCEEDED` when it does not
+    /// Those of `local` and `remote`; `UNAVAILABLE` while no leader is known, `DEADLINE_EXCEEDED` when it does not
     /// answer.
-    pub(crate) async fn ask_leader<T, E, F>(
+    pub(crate) async fn call_leader<T, E, F>(
         &self,
         limit: Duration,
-        here: impl Future<Output = Result<T, E>>,
-        there: impl FnOnce(MembershipClient<Channel>, pb::Header) -> F,
+        local: impl Future<Output = Result<T, E>>,
+        remote: impl FnOnce(MembershipClient<Channel>, pb::Header) -> F,
     ) -> Result<T, E>
     where
         E: From<Status>,
@@ -72,12 +72,12 @@ impl Core {
     {
         let (id, address) = match self.leader() {
             None => return Err(Status::unavailable("no leader is known").into()),
-            Some(Leader::Me) => return here.await,
+            Some(Leader::Me) => return local.await,
             Some(Leader::Other { id, address }) => (id, address),
         };
         let client = self.client_of(id, &address)?;
-        match timeout(limit, there(client, self.identity.header(id))).await {
-            Ok(answer) => Ok(answer?),
+        match timeout(limit, remote(client, self.identity.header(id))).await {
+            Ok(response) => Ok(response?),
             Err(_) => Err(Status::deadline_exceeded("the leader does not answer").into()),
         }
     }
@@ -87,35 +87,35 @@ impl Core {
     /// # Errors
     ///
     /// `NoQuorum` at the deadline, and as soon as nobody can expect an answer.
-    async fn insist<T, F>(
+    async fn retry_until<T, F>(
         &self,
         deadline: Instant,
         attempt: impl Fn(Duration) -> F,
     ) -> Result<T, SubmitError>
     where
-        F: Future<Output = Result<T, Attempt>>,
+        F: Future<Output = Result<T, RequestFailure>>,
     {
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if self.is_hopeless() || left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if self.should_fail_fast() || remaining.is_zero() {
                 return Err(SubmitError::NoQuorum);
             }
             // Outlives a quorum that was lost: a hint says that others have a leader.
             let hinted = self.hint.lock().as_ref().map(|hint| hint.id);
             let outcome = tokio::select! {
                 biased;
-                outcome = attempt(left.min(ATTEMPT)) => outcome,
+                outcome = attempt(remaining.min(ATTEMPT_TIMEOUT)) => outcome,
                 () = self.quorum.until_lost(), if hinted.is_none() => return Err(SubmitError::NoQuorum),
             };
             match outcome {
-                Ok(answer) => return Ok(answer),
-                Err(Attempt::Never(error)) => return Err(error),
-                Err(Attempt::Again(reason)) => {
+                Ok(response) => return Ok(response),
+                Err(RequestFailure::Permanent(error)) => return Err(error),
+                Err(RequestFailure::Retryable(reason)) => {
                     // Else it would be believed for as long as there is no quorum. A hint that has come since then
                     // stays.
                     self.hint.lock().take_if(|hint| Some(hint.id) == hinted);
                     tracing::debug!(reason, "The leader has not answered yet");
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -132,13 +132,13 @@ impl Core {
         batch: &Batch,
         deadline: Instant,
     ) -> Result<u64, SubmitError> {
-        let index = self.insist(deadline, |limit| self.propose(batch, limit));
+        let index = self.retry_until(deadline, |limit| self.propose(batch, limit));
         self.wait_applied(index.await?, deadline).await
     }
 
-    async fn propose(&self, batch: &Batch, limit: Duration) -> Result<u64, Attempt> {
-        let here = self.propose_here(batch, limit);
-        self.ask_leader(limit, here, |mut client, header| async move {
+    async fn propose(&self, batch: &Batch, limit: Duration) -> Result<u64, RequestFailure> {
+        let local = self.propose_local(batch, limit);
+        self.call_leader(limit, local, |mut client, header| async move {
             let request = pb::ProposeRequest {
                 header: Some(header),
                 batch: Some(batch.into()),
@@ -148,13 +148,13 @@ impl Core {
         .await
     }
 
-    async fn propose_here(&self, batch: &Batch, limit: Duration) -> Result<u64, Attempt> {
+    async fn propose_local(&self, batch: &Batch, limit: Duration) -> Result<u64, RequestFailure> {
         match timeout(limit, self.write(batch.clone())).await {
-            Err(_) => Err(Attempt::Again("commit timed out".to_owned())),
+            Err(_) => Err(RequestFailure::Retryable("commit timed out".to_owned())),
             Ok(Ok(index)) => Ok(index),
-            Ok(Err(AppendError::Raft(RaftError::Fatal(fatal)))) => {
-                Err(Attempt::Never(SubmitError::Stopped(fatal.to_string())))
-            }
+            Ok(Err(AppendError::Raft(RaftError::Fatal(fatal)))) => Err(RequestFailure::Permanent(
+                SubmitError::Stopped(fatal.to_string()),
+            )),
             Ok(Err(error)) => Err(tonic::Status::from(error).into()),
         }
     }
@@ -178,7 +178,7 @@ impl Core {
 
 impl Core {
     /// The log index that a linearizable read must have seen; proves that this node leads.
-    pub(crate) async fn read_index_here(&self, limit: Duration) -> Result<u64, Status> {
+    pub(crate) async fn read_index_local(&self, limit: Duration) -> Result<u64, Status> {
         match timeout(limit, self.raft.ensure_linearizable()).await {
             Err(_) => Err(Status::unavailable("no cluster quorum")),
             Ok(Ok(log_id)) => Ok(log_id.map_or(0, |log_id| log_id.index)),
@@ -189,26 +189,26 @@ impl Core {
         }
     }
 
-    /// Reads as [`Self::read_index_here`], from the leader wherever it is, and waits until this
+    /// Reads as [`Self::read_index_local`], from the leader wherever it is, and waits until this
     /// node has applied the log that far.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<u64, SubmitError> {
-        let index = self.insist(deadline, |limit| async move {
+        let index = self.retry_until(deadline, |limit| async move {
             let index = self.try_read_index(limit).await;
             index.map_err(|status| match status.code() {
                 // This node was removed, and the leader has said so.
                 Code::PermissionDenied => status.into(),
-                _ => Attempt::Again(status.message().to_owned()),
+                _ => RequestFailure::Retryable(status.message().to_owned()),
             })
         });
         self.wait_applied(index.await?, deadline).await
     }
 
     async fn try_read_index(&self, limit: Duration) -> Result<u64, Status> {
-        let here = self.read_index_here(limit);
-        self.ask_leader(limit, here, |mut client, header| async move {
+        let local = self.read_index_local(limit);
+        self.call_leader(limit, local, |mut client, header| async move {
             let header = Some(header);
-            let answer = client.read_index(pb::ReadIndexRequest { header }).await?;
-            Ok(answer.into_inner().index)
+            let response = client.read_index(pb::ReadIndexRequest { header }).await?;
+            Ok(response.into_inner().index)
         })
         .await
     }

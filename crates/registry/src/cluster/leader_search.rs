@@ -18,72 +18,72 @@ use crate::{ClusterId, NodeId};
 /// For a node that hears from no leader. One that does not know this node's new address cannot make
 /// itself known to it, and nobody tells a node that was removed.
 pub(crate) async fn find_leader(core: &Core) {
-    let believed = match core.leader() {
+    let unresponsive = match core.leader() {
         Some(Leader::Other { id, .. }) => Some(id),
         Some(Leader::Me) | None => None,
     };
-    let mut claims = Claims::new(believed);
-    ask_members(core, |answer| {
-        let claim = answer.leader.filter(|leader| leader.id != core.id().0);
+    let mut tally = LeaderTally::new(unresponsive);
+    poll_members(core, |response| {
+        let claim = response.leader.filter(|leader| leader.id != core.id().0);
         if let Some(leader) = claim {
-            core.hint_leader(claims.add(leader));
+            core.hint_leader(tally.add(leader));
         }
     })
     .await;
 }
 
 /// Asks everybody whose address is known who belongs to the cluster, and notes that
-/// ([`Core::heard`]).
+/// ([`Core::reported_membership`]).
 ///
 /// For a node that is told something by one that it does not know.
-pub(crate) async fn ask_who_belongs(core: &Core) {
-    ask_members(core, drop).await;
+pub(crate) async fn discover_membership(core: &Core) {
+    poll_members(core, drop).await;
 }
 
 /// Takes the answers of members, and no others' word for anything. Who belongs to the cluster is for voters
 /// to say: a learner is believed where no voter answers, since it may have become one meanwhile.
-async fn ask_members(core: &Core, mut take: impl FnMut(pb::HelloResponse)) {
+async fn poll_members(core: &Core, mut on_response: impl FnMut(pb::HelloResponse)) {
     let (mut has_voter, mut by_learners) = (false, Vec::new());
-    let asked = contacts(core).into_iter().map(|(address, name)| async {
+    let requests = contacts(core).into_iter().map(|(address, name)| async {
         let peer = PeerAddress {
             address: address.clone(),
             name,
         };
-        (address, hello::ask(core, peer).await)
+        (address, hello::send_hello(core, peer).await)
     });
-    let mut answers: FuturesUnordered<_> = asked.collect();
-    while let Some((address, answer)) = answers.next().await {
-        let Ok(mut answer) = answer else { continue };
-        let theirs = ClusterId(answer.cluster_id);
+    let mut responses: FuturesUnordered<_> = requests.collect();
+    while let Some((address, response)) = responses.next().await {
+        let Ok(mut response) = response else { continue };
+        let theirs = ClusterId(response.cluster_id);
         let is_same = core.cluster().is_none_or(|own| own == theirs);
-        if answer.cluster_id == 0 {
+        if response.cluster_id == 0 {
             continue;
         }
-        if !is_same || answer.cluster != core.config.cluster {
+        if !is_same || response.cluster != core.config.cluster {
             let identity = &core.identity;
-            identity.warn_of_other_cluster(&address, &answer.cluster, theirs);
+            identity.warn_of_other_cluster(&address, &response.cluster, theirs);
             continue;
         }
-        if !is_believed(core, &answer.name) {
+        if !is_trusted(core, &response.name) {
             tracing::debug!(
                 address,
-                node = answer.name,
+                node = response.name,
                 "Ignoring a response from a non-member"
             );
             continue;
         }
-        let is_learner = is_learner(core, &answer.name);
+        let is_learner = is_learner(core, &response.name);
         has_voter |= !is_learner;
-        match answer.membership.take() {
+        match response.membership.take() {
             Some(membership) if is_learner => by_learners.push(membership),
-            Some(membership) => core.hear(membership.into()),
+            Some(membership) => core.note_membership(membership.into()),
             None => {}
         }
-        take(answer);
+        on_response(response);
     }
     if !has_voter {
         for membership in by_learners {
-            core.hear(membership.into());
+            core.note_membership(membership.into());
         }
     }
 }
@@ -93,8 +93,8 @@ async fn ask_members(core: &Core, mut take: impl FnMut(pb::HelloResponse)) {
 fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
     let seeds = core.config.seeds.iter().flatten().cloned();
     let seeds = seeds.map(|address| (address, None));
-    let founders = core.config.founders().into_iter();
-    let founders = founders.map(|founder| (founder.address, Some(founder.name)));
+    let initial_members = core.config.founders().into_iter();
+    let initial_members = initial_members.map(|initial| (initial.address, Some(initial.name)));
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
     let members = metrics.membership_config.membership().nodes();
@@ -103,7 +103,7 @@ fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
         Some((address.to_string(), Some(member.name.clone())))
     });
     // Of several names for an address, the members' is the latest.
-    let mut contacts: BTreeMap<_, _> = seeds.chain(founders).chain(members).collect();
+    let mut contacts: BTreeMap<_, _> = seeds.chain(initial_members).chain(members).collect();
     contacts.remove(&core.config.advertise);
     contacts
 }
@@ -111,18 +111,18 @@ fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
 /// Whose word counts: that of the members that this node knows, by their names, since one that lost its
 /// data is a new identity; and that of founders, unless they were removed. One that is new knows nobody,
 /// and believes those that it is configured to ask.
-fn is_believed(core: &Core, name: &str) -> bool {
+fn is_trusted(core: &Core, name: &str) -> bool {
     let metrics = core.raft.metrics();
     let logged = Arc::clone(&metrics.borrow().membership_config);
     if logged.nodes().next().is_none() {
         return true;
     }
-    let founders = core.config.founders();
+    let initial_members = core.config.founders();
     core.replica.read(|state| {
         let table = &state.table;
         let mut members = logged.nodes().chain(state.membership.nodes());
         members.any(|(id, member)| member.name == name && !table.is_removed(NodeId(*id)))
-            || founders.iter().any(|founder| founder.name == name)
+            || initial_members.iter().any(|initial| initial.name == name)
                 && !table.removed().any(|(_, removed)| **removed == *name)
     })
 }
@@ -132,25 +132,25 @@ fn is_learner(core: &Core, name: &str) -> bool {
     let metrics = core.raft.metrics();
     let logged = Arc::clone(&metrics.borrow().membership_config);
     let has_vote = |id: u64| logged.voter_ids().any(|voter| voter == id);
-    let mut namesakes = logged.nodes().filter(|(_, member)| member.name == name);
-    namesakes.any(|(id, _)| !has_vote(*id))
+    let mut same_name = logged.nodes().filter(|(_, member)| member.name == name);
+    same_name.any(|(id, _)| !has_vote(*id))
 }
 
 /// Who leads by the word of how many. Some of them may be as cut off as the one who asks.
 ///
 /// Sans-IO.
 #[derive(Debug, Default)]
-struct Claims {
+struct LeaderTally {
     /// Whom the asker has believed in, in vain.
-    believed: Option<u64>,
+    unresponsive: Option<u64>,
     /// By the leader's id.
     claims: BTreeMap<u64, (usize, pb::Member)>,
 }
 
-impl Claims {
-    fn new(believed: Option<u64>) -> Self {
+impl LeaderTally {
+    fn new(unresponsive: Option<u64>) -> Self {
         Self {
-            believed,
+            unresponsive,
             ..Self::default()
         }
     }
@@ -163,7 +163,7 @@ impl Claims {
         claim.0 += 1;
         let rank = |id: &u64| {
             let votes = self.claims.get(id).map_or(0, |(votes, _)| *votes);
-            (Some(*id) != self.believed, votes)
+            (Some(*id) != self.unresponsive, votes)
         };
         let best = self.claims.keys().copied().max_by_key(rank).unwrap_or(id);
         &self.claims[&best].1
@@ -174,8 +174,8 @@ impl Claims {
 mod tests {
     use super::*;
 
-    fn best(believed: Option<u64>, claims: &[u64]) -> u64 {
-        let mut tally = Claims::new(believed);
+    fn best(unresponsive: Option<u64>, claims: &[u64]) -> u64 {
+        let mut tally = LeaderTally::new(unresponsive);
         let leader = |id: &u64| pb::Member {
             id: *id,
             ..pb::Member::default()
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_whom_most_name_is_asked_next_but_not_the_one_that_failed() {
+    fn the_most_reported_leader_wins_unless_it_was_unresponsive() {
         assert_eq!(best(None, &[1]), 1);
         assert_eq!(best(None, &[1, 2, 2]), 2);
         assert_eq!(best(None, &[2, 2, 1]), 2);

@@ -15,12 +15,12 @@ mod version;
 
 pub(crate) use self::core::{Core, Leader, not_the_leader, removed, write_status};
 pub use self::drain::Drain;
-pub(crate) use self::hello::{Answer, ask, ask_stranger};
+pub(crate) use self::hello::{HelloResult, probe_address, send_hello};
 pub(crate) use self::leader_requests::SubmitError;
-pub(crate) use self::leader_search::{ask_who_belongs, find_leader};
+pub(crate) use self::leader_search::{discover_membership, find_leader};
 pub(crate) use self::pre_vote::{stand_when_wanted, watch_leader};
 pub use self::read_coalescer::NoQuorum;
 pub(crate) use self::read_coalescer::{ReadGate, confirmation, proof_of_leadership};
 pub(crate) use self::round_trip::watch_round_trips;
+pub(crate) use self::status::MemberReport;
 pub use self::status::RaftStatus;
-pub(crate) use self::status::Report;

@@ -14,9 +14,11 @@ use super::core::Core;
 pub(crate) async fn stand_when_wanted(core: Core) {
     let timings = core.config.timings;
     loop {
-        let is_wanted = !core.hears_leader().await && core.is_leader_missed().await;
+        let needs_election = !core.hears_leader().await && core.majority_lacks_leader().await;
         let may_stand = core.may_stand.load(Ordering::Relaxed);
-        core.raft.runtime_config().elect(is_wanted && may_stand);
+        core.raft
+            .runtime_config()
+            .elect(needs_election && may_stand);
         core.tasks.next_tick(timings.election_min / 5).await;
     }
 }
@@ -24,7 +26,8 @@ pub(crate) async fn stand_when_wanted(core: Core) {
 /// Sees to it that the loss of the leader is noticed where nobody stands for election. Never ends.
 pub(crate) async fn watch_leader(core: Core) {
     loop {
-        core.quorum.note_silence(core.silence_of_leader().await);
+        core.quorum
+            .note_silence(core.time_since_leader_contact().await);
         core.tasks
             .next_tick(core.config.timings.election_min / 5)
             .await;
@@ -34,11 +37,11 @@ pub(crate) async fn watch_leader(core: Core) {
 impl Core {
     /// Whether this node votes for nobody, because there is a leader.
     pub(crate) async fn hears_leader(&self) -> bool {
-        self.silence_of_leader().await < self.config.timings.election_max
+        self.time_since_leader_contact().await < self.config.timings.election_max
     }
 
     /// How long ago this node has heard from its leader. If it leads itself and is heard, that is no time.
-    async fn silence_of_leader(&self) -> Duration {
+    async fn time_since_leader_contact(&self) -> Duration {
         let leads = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
@@ -51,15 +54,15 @@ impl Core {
             };
         }
         let heard = self.raft.with_raft_state(|state| {
-            let is_leaders = state.vote_ref().is_committed();
-            state.vote_last_modified().filter(|_| is_leaders)
+            let is_committed = state.vote_ref().is_committed();
+            state.vote_last_modified().filter(|_| is_committed)
         });
         let heard = heard.await.ok().flatten();
         heard.map_or(Duration::MAX, |heard| heard.elapsed())
     }
 
     /// Whether a majority of the voters, this node among them, hears no leader.
-    async fn is_leader_missed(&self) -> bool {
+    async fn majority_lacks_leader(&self) -> bool {
         let own = self.id().0;
         let membership = {
             let metrics = self.raft.metrics();
@@ -70,22 +73,22 @@ impl Core {
             return false;
         }
         let others = membership.voter_ids().filter(|id| *id != own);
-        let answers = others.map(|id| async move { (id, self.ask_member(id).await) });
-        let mut answers: FuturesUnordered<_> = answers.collect();
-        let mut deaf = BTreeSet::from([own]);
-        let is_majority = |deaf: &BTreeSet<u64>| {
+        let responses = others.map(|id| async move { (id, self.ask_member(id).await) });
+        let mut responses: FuturesUnordered<_> = responses.collect();
+        let mut leaderless = BTreeSet::from([own]);
+        let is_majority = |leaderless: &BTreeSet<u64>| {
             let mut sets = membership.get_joint_config().iter();
-            sets.all(|voters| voters.intersection(deaf).count() * 2 > voters.len())
+            sets.all(|voters| voters.intersection(leaderless).count() * 2 > voters.len())
         };
-        while !is_majority(&deaf) {
-            let Some((id, answer)) = answers.next().await else {
+        while !is_majority(&leaderless) {
+            let Some((id, response)) = responses.next().await else {
                 return false;
             };
             let name = self.name_of(id).unwrap_or_default();
-            match answer {
-                Ok(answer) => {
+            match response {
+                Ok(response) => {
                     self.peers.reached(id, &name);
-                    deaf.extend((!answer.hears_leader).then_some(id));
+                    leaderless.extend((!response.hears_leader).then_some(id));
                 }
                 // Asked again and again, it fails in more words than one.
                 Err(_) if self.peers.is_unreachable(id) => {}

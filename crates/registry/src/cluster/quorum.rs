@@ -16,20 +16,20 @@ use crate::tasks::Tasks;
 pub(crate) struct Quorum {
     raft: Raft,
     /// How long an election takes at most.
-    patience: Duration,
+    election_timeout: Duration,
     peers: Arc<Reachability>,
     lost: Arc<watch::Sender<bool>>,
     /// The leader has not been heard for so long that an election should be over by now.
     is_silent: Arc<AtomicBool>,
 }
 
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Quorum {
     pub(crate) fn new(raft: Raft, timings: Timings, peers: Arc<Reachability>) -> Self {
         Self {
             raft,
-            patience: timings.election_max,
+            election_timeout: timings.election_max,
             peers,
             lost: Arc::new(watch::Sender::new(false)),
             is_silent: Arc::default(),
@@ -62,18 +62,18 @@ impl Quorum {
 
     /// Notes how long ago this node has heard from its leader.
     pub(super) fn note_silence(&self, silence: Duration) {
-        let is_silent = silence >= self.patience * 2;
+        let is_silent = silence >= self.election_timeout * 2;
         self.is_silent.store(is_silent, Ordering::Relaxed);
     }
 
     /// How long it may take until there is a leader again.
-    fn longest_silence(&self) -> Duration {
+    fn max_leaderless_time(&self) -> Duration {
         if self.has_majority() {
-            self.patience * 3 / 2
+            self.election_timeout * 3 / 2
         } else {
             // What is known of a peer may be old. A candidate asks for votes at once, and a leader
             // all the time: by now it would be known better.
-            self.patience / 4
+            self.election_timeout / 4
         }
     }
 
@@ -102,7 +102,7 @@ impl Quorum {
         }
         metrics
             .millis_since_quorum_ack
-            .is_some_and(|millis| u128::from(millis) <= self.patience.as_millis())
+            .is_some_and(|millis| u128::from(millis) <= self.election_timeout.as_millis())
     }
 
     /// Keeps watch. Never ends.
@@ -112,12 +112,12 @@ impl Quorum {
         loop {
             without_leader = match self.is_fresh() {
                 true => Duration::ZERO,
-                false => without_leader + CHECK_EVERY,
+                false => without_leader + CHECK_INTERVAL,
             };
-            let lost = without_leader > self.longest_silence();
+            let lost = without_leader > self.max_leaderless_time();
             self.lost
                 .send_if_modified(|present| std::mem::replace(present, lost) != lost);
-            tasks.next_tick(CHECK_EVERY).await;
+            tasks.next_tick(CHECK_INTERVAL).await;
         }
     }
 }

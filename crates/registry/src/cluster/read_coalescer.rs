@@ -13,7 +13,7 @@ pub struct NoQuorum;
 
 /// Time from one confirmation of the table to the next at least: components that send to unknown
 /// domains all the time cost the cluster 200 rounds a second for each node, and no more.
-const TABLE_SPACING: Duration = Duration::from_millis(5);
+const MIN_CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Lets many ask a costly question at once and asks it once: who arrives while it is being asked
 /// waits for the next answer, since the one under way may not reflect what they know. However many
@@ -32,9 +32,9 @@ impl<T> Clone for ReadGate<T> {
 }
 
 impl<T: Clone + Send + 'static> ReadGate<T> {
-    /// Asks every `spacing` at most, as one of `tasks`; after a pause at once. `ask` must end in bounded
+    /// Asks every `min_interval` at most, as one of `tasks`; after a pause at once. `read` must end in bounded
     /// time: that bounds how many can wait.
-    pub(crate) fn new<A, F>(mut ask: A, spacing: Duration, tasks: &Tasks) -> Self
+    pub(crate) fn new<A, F>(mut read: A, min_interval: Duration, tasks: &Tasks) -> Self
     where
         A: FnMut() -> F + Send + 'static,
         F: Future<Output = T> + Send,
@@ -44,14 +44,14 @@ impl<T: Clone + Send + 'static> ReadGate<T> {
             let mut next = Instant::now();
             while let Some(first) = queue.recv().await {
                 sleep_until(next).await;
-                next = Instant::now() + spacing;
-                let mut asking = vec![first];
+                next = Instant::now() + min_interval;
+                let mut batch = vec![first];
                 while let Ok(next) = queue.try_recv() {
-                    asking.push(next);
+                    batch.push(next);
                 }
-                let answer = ask().await;
-                for waiter in asking {
-                    let _ = waiter.send(answer.clone());
+                let result = read().await;
+                for waiter in batch {
+                    let _ = waiter.send(result.clone());
                 }
             }
         });
@@ -59,25 +59,25 @@ impl<T: Clone + Send + 'static> ReadGate<T> {
     }
 
     /// The answer to a question asked from now on; none after the task has ended.
-    pub(crate) async fn ask(&self) -> Option<T> {
-        let (answer, answered) = oneshot::channel();
-        self.waiters.send(answer).ok()?;
-        answered.await.ok()
+    pub(crate) async fn read(&self) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.waiters.send(sender).ok()?;
+        receiver.await.ok()
     }
 }
 
 impl ReadGate<Result<u64, NoQuorum>> {
-    /// As [`Self::ask`]; after the end of the task there is no quorum.
+    /// As [`Self::read`]; after the end of the task there is no quorum.
     pub(crate) async fn confirm(&self) -> Result<u64, NoQuorum> {
-        self.ask().await.unwrap_or(Err(NoQuorum))
+        self.read().await.unwrap_or(Err(NoQuorum))
     }
 }
 
 /// Confirms that this node's table has everything that was committed before.
 pub(crate) fn confirmation(core: &Core) -> ReadGate<Result<u64, NoQuorum>> {
-    let asker = core.clone();
-    let ask = move || {
-        let core = asker.clone();
+    let shared = core.clone();
+    let read = move || {
+        let core = shared.clone();
         async move {
             let deadline = Instant::now() + core.config.timings.confirm;
             core.read_index(deadline)
@@ -85,17 +85,17 @@ pub(crate) fn confirmation(core: &Core) -> ReadGate<Result<u64, NoQuorum>> {
                 .map_err(|_: SubmitError| NoQuorum)
         }
     };
-    ReadGate::new(ask, TABLE_SPACING, &core.tasks)
+    ReadGate::new(read, MIN_CONFIRM_INTERVAL, &core.tasks)
 }
 
 /// Proves that this node leads.
 pub(crate) fn proof_of_leadership(core: &Core) -> ReadGate<Result<u64, Status>> {
-    let asker = core.clone();
-    let ask = move || {
-        let core = asker.clone();
-        async move { core.read_index_here(core.config.timings.confirm).await }
+    let shared = core.clone();
+    let read = move || {
+        let core = shared.clone();
+        async move { core.read_index_local(core.config.timings.confirm).await }
     };
-    ReadGate::new(ask, Duration::ZERO, &core.tasks)
+    ReadGate::new(read, Duration::ZERO, &core.tasks)
 }
 
 #[cfg(test)]
@@ -106,41 +106,47 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn contract_r7_a_flood_of_questions_costs_a_bounded_number_of_rounds() {
-        const ASKERS: u64 = 100;
+    async fn contract_r7_a_flood_of_reads_costs_a_bounded_number_of_rounds() {
+        const READERS: u64 = 100;
         const EACH: u64 = 50;
         let rounds = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&rounds);
-        let ask = move || {
+        let read = move || {
             let round = counted.fetch_add(1, Ordering::Relaxed);
             async move { round }
         };
         let start = Instant::now();
         let tasks = Tasks::default();
-        let gate = ReadGate::new(ask, TABLE_SPACING, &tasks);
-        gate.ask().await.unwrap();
+        let coalescer = ReadGate::new(read, MIN_CONFIRM_INTERVAL, &tasks);
+        coalescer.read().await.unwrap();
         assert_eq!(start.elapsed(), Duration::ZERO, "the first does not wait");
 
-        let askers = (0..ASKERS).map(|_| {
-            let gate = gate.clone();
+        let readers = (0..READERS).map(|_| {
+            let coalescer = coalescer.clone();
             tokio::spawn(async move {
                 for _ in 0..EACH {
-                    let begun = rounds_so_far(&gate).await;
-                    assert!(rounds_so_far(&gate).await > begun, "an answer of before");
+                    let begun = rounds_so_far(&coalescer).await;
+                    assert!(
+                        rounds_so_far(&coalescer).await > begun,
+                        "an answer of before"
+                    );
                 }
             })
         });
-        for asker in askers.collect::<Vec<_>>() {
-            asker.await.unwrap();
+        for reader in readers.collect::<Vec<_>>() {
+            reader.await.unwrap();
         }
-        let spacings = start.elapsed().as_millis() / TABLE_SPACING.as_millis();
+        let intervals = start.elapsed().as_millis() / MIN_CONFIRM_INTERVAL.as_millis();
         let rounds = rounds.load(Ordering::Relaxed);
-        assert!(u128::from(rounds) <= spacings + 2, "{rounds} in {spacings}");
+        assert!(
+            u128::from(rounds) <= intervals + 2,
+            "{rounds} in {intervals}"
+        );
         assert!(rounds <= 2 * EACH + 2, "{rounds} rounds were not shared");
         tasks.end().await;
     }
 
-    async fn rounds_so_far(gate: &ReadGate<u64>) -> u64 {
-        gate.ask().await.unwrap()
+    async fn rounds_so_far(coalescer: &ReadGate<u64>) -> u64 {
+        coalescer.read().await.unwrap()
     }
 }

@@ -52,19 +52,19 @@ impl Core {
 
 /// What came of asking a member.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Report {
-    Given(pb::ReportResponse),
+pub(crate) enum MemberReport {
+    Received(pb::ReportResponse),
     /// It is there, in a version that does not know the question.
-    TooOld,
+    Unsupported,
     /// Why there is no answer.
     Missing(String),
 }
 
 impl Core {
-    /// What this node says of itself to the member `asker`.
-    pub(crate) fn report(&self, asker: NodeId) -> pb::ReportResponse {
+    /// What this node says of itself to the member `requester`.
+    pub(crate) fn report(&self, requester: NodeId) -> pb::ReportResponse {
         let (applied, key) = self.replica.read(|state| {
-            let key = state.table.node(asker).map(|row| row.secret.clone());
+            let key = state.table.node(requester).map(|row| row.secret.clone());
             (state.revision(), key.unwrap_or_default())
         });
         let bare = pb::ReportResponse {
@@ -92,19 +92,19 @@ impl Core {
     }
 
     /// Asks all members at once, this node included. Needs no leader.
-    pub(crate) async fn ask_for_reports(&self, patience: Duration) -> BTreeMap<u64, Report> {
+    pub(crate) async fn collect_reports(&self, limit: Duration) -> BTreeMap<u64, MemberReport> {
         let members = Arc::clone(&self.raft.metrics().borrow().membership_config);
         let reports = members.nodes().map(|(id, member)| async move {
-            let report = timeout(patience, self.ask_for_report(*id, member)).await;
-            let late = |_| Report::Missing("request timed out".to_owned());
+            let report = timeout(limit, self.fetch_report(*id, member)).await;
+            let late = |_| MemberReport::Missing("request timed out".to_owned());
             (*id, report.unwrap_or_else(late))
         });
         join_all(reports).await.into_iter().collect()
     }
 
-    async fn ask_for_report(&self, id: u64, member: &Member) -> Report {
+    async fn fetch_report(&self, id: u64, member: &Member) -> MemberReport {
         if id == self.id().0 {
-            return Report::Given(self.report(self.id()));
+            return MemberReport::Received(self.report(self.id()));
         }
         let address = self.address(id, Some(member)).unwrap_or_default();
         let header = Some(self.identity.header(id));
@@ -113,9 +113,9 @@ impl Core {
             client.report(pb::ReportRequest { header }).await
         };
         match call.await {
-            Ok(report) => Report::Given(report.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => Report::TooOld,
-            Err(status) => Report::Missing(status.message().to_owned()),
+            Ok(report) => MemberReport::Received(report.into_inner()),
+            Err(status) if status.code() == Code::Unimplemented => MemberReport::Unsupported,
+            Err(status) => MemberReport::Missing(status.message().to_owned()),
         }
     }
 }

@@ -6,8 +6,10 @@ use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
 use super::join_error::JoinError;
-use super::step::{Step, check_answer, one_cluster, step_as_founder, step_from_seeds};
-use crate::cluster::{Answer, Core, Leader};
+use super::step::{
+    JoinStep, check_initial_member, check_single_cluster, step_as_initial_member, step_from_seeds,
+};
+use crate::cluster::{Core, HelloResult, Leader};
 use crate::config::Founder;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
@@ -16,8 +18,8 @@ use crate::raft::{Member, Membership, StoredMembership};
 use crate::{ClusterId, cluster};
 
 /// Pause between two attempts: it grows from the first to the second.
-const PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Makes this node a member of its cluster: forms it with the other founders, or asks a running
 /// one to take it in.
@@ -26,19 +28,21 @@ pub(crate) async fn become_member(core: &Core) -> Result<(), JoinError> {
         "waiting_for_membership",
         "Waiting to become a member of the cluster",
     );
-    let mut asking = Asking::new(core.config.timings.lease);
-    let mut pause = PAUSE;
+    let mut requester = JoinRequester::new(core.config.timings.lease);
+    let mut pause = MIN_RETRY_DELAY;
     while !is_member(core).await? {
         match decide(core).await? {
-            Step::Initialise(members) => initialise(core, members).await?,
-            Step::AskLeader(leader) => match asking.judge(ask_leader(core, leader).await)? {
-                None => tracing::info!(event = "admitted", "The cluster admitted this node"),
-                Some(reason) => progress.report(&reason),
-            },
-            Step::Wait(reason) => progress.report(&reason),
+            JoinStep::Initialise(members) => initialise(core, members).await?,
+            JoinStep::RequestJoin(leader) => {
+                match requester.classify(request_join(core, leader).await)? {
+                    None => tracing::info!(event = "admitted", "The cluster admitted this node"),
+                    Some(reason) => progress.report(&reason),
+                }
+            }
+            JoinStep::Wait(reason) => progress.report(&reason),
         }
         tokio::time::sleep(pause).await;
-        pause = LONGEST_PAUSE.min(pause * 5 / 4);
+        pause = MAX_RETRY_DELAY.min(pause * 5 / 4);
     }
     Ok(())
 }
@@ -51,53 +55,56 @@ pub(crate) async fn is_member(core: &Core) -> Result<bool, JoinError> {
     Ok(initialised && core.cluster().is_some())
 }
 
-async fn ask_founders(core: &Core) -> Vec<(Founder, Answer)> {
+async fn hello_initial_members(core: &Core) -> Vec<(Founder, HelloResult)> {
     let others = core.config.founders().into_iter();
-    let others = others.filter(|founder| founder.name != core.config.node);
-    join_all(others.map(|founder| async {
+    let others = others.filter(|initial| initial.name != core.config.node);
+    join_all(others.map(|initial| async {
         let peer = PeerAddress {
-            address: founder.address.clone(),
-            name: Some(founder.name.clone()),
+            address: initial.address.clone(),
+            name: Some(initial.name.clone()),
         };
-        let answer = cluster::ask(core, peer).await;
-        (founder, answer)
+        let response = cluster::send_hello(core, peer).await;
+        (initial, response)
     }))
     .await
 }
 
-async fn ask_all(
+async fn hello_seeds(
     core: &Core,
     addresses: impl IntoIterator<Item = String>,
-) -> Vec<(String, Answer)> {
+) -> Vec<(String, HelloResult)> {
     join_all(addresses.into_iter().map(|address| async {
         let peer = PeerAddress {
             address: address.clone(),
             name: None,
         };
-        let answer = cluster::ask(core, peer).await;
-        (address, answer)
+        let response = cluster::send_hello(core, peer).await;
+        (address, response)
     }))
     .await
 }
 
-async fn decide(core: &Core) -> Result<Step, JoinError> {
+async fn decide(core: &Core) -> Result<JoinStep, JoinError> {
     if let Some(configured) = &core.config.seeds {
-        let answers = ask_all(core, configured.iter().cloned()).await;
-        return step_from_seeds(&core.hello(), &answers);
+        let responses = hello_seeds(core, configured.iter().cloned()).await;
+        return step_from_seeds(&core.hello(), &responses);
     }
-    decide_as_founder(core, &ask_founders(core).await)
+    decide_as_initial_member(core, &hello_initial_members(core).await)
 }
 
-fn decide_as_founder(core: &Core, answers: &[(Founder, Answer)]) -> Result<Step, JoinError> {
+fn decide_as_initial_member(
+    core: &Core,
+    responses: &[(Founder, HelloResult)],
+) -> Result<JoinStep, JoinError> {
     let own = core.hello();
-    let reached = answers
+    let reached = responses
         .iter()
-        .filter_map(|(founder, answer)| Some((founder, answer.as_ref().ok()?)));
-    for (founder, answer) in reached.clone() {
-        check_answer(&own, founder, answer)?;
+        .filter_map(|(initial, response)| Some((initial, response.as_ref().ok()?)));
+    for (initial, response) in reached.clone() {
+        check_initial_member(&own, initial, response)?;
     }
-    let clusters = reached.map(|(founder, answer)| (&*founder.address, answer.cluster_id));
-    one_cluster(clusters)?;
+    let clusters = reached.map(|(initial, response)| (&*initial.address, response.cluster_id));
+    check_single_cluster(clusters)?;
     let is_first = core
         .config
         .founders()
@@ -107,7 +114,7 @@ fn decide_as_founder(core: &Core, answers: &[(Founder, Answer)]) -> Result<Step,
         name: own.name,
         address: core.config.advertise.clone(),
     };
-    Ok(step_as_founder((own.id, me), is_first, answers))
+    Ok(step_as_initial_member((own.id, me), is_first, responses))
 }
 
 async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), JoinError> {
@@ -138,22 +145,22 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Asks to be taken in, and tells a refusal that may pass from one that stays.
 #[derive(Debug)]
-pub(crate) struct Asking {
+pub(crate) struct JoinRequester {
     /// Longer than a former identity of this node may keep its name.
-    patience: Duration,
+    name_conflict_timeout: Duration,
     name_in_use_since: Option<Instant>,
 }
 
-impl Asking {
+impl JoinRequester {
     pub(crate) fn new(lease: Duration) -> Self {
         Self {
-            patience: lease * 3,
+            name_conflict_timeout: lease * 3,
             name_in_use_since: None,
         }
     }
 
     /// Asks whoever leads as far as this node knows. Ok: taken in, or why not yet.
-    pub(crate) async fn ask(&mut self, core: &Core) -> Result<Option<String>, JoinError> {
+    pub(crate) async fn request(&mut self, core: &Core) -> Result<Option<String>, JoinError> {
         let Some(Leader::Other { id, address }) = core.leader() else {
             return Ok(Some("no other leader is known".to_owned()));
         };
@@ -162,12 +169,12 @@ impl Asking {
             name: core.name_of(id).unwrap_or_default(),
             address: address.to_string(),
         };
-        self.judge(ask_leader(core, leader).await)
+        self.classify(request_join(core, leader).await)
     }
 
     /// Ok: taken in, or why not yet.
-    fn judge(&mut self, answer: Result<(), Status>) -> Result<Option<String>, JoinError> {
-        let Err(status) = answer else {
+    fn classify(&mut self, response: Result<(), Status>) -> Result<Option<String>, JoinError> {
+        let Err(status) = response else {
             return Ok(None);
         };
         let reason = status.message().to_owned();
@@ -176,7 +183,7 @@ impl Asking {
             // By this node's former identity, until its lease runs out; or by another node.
             Code::AlreadyExists => {
                 let since = *self.name_in_use_since.get_or_insert_with(Instant::now);
-                if since.elapsed() > self.patience {
+                if since.elapsed() > self.name_conflict_timeout {
                     return Err(JoinError::Refused(reason));
                 }
             }
@@ -186,8 +193,8 @@ impl Asking {
     }
 }
 
-async fn ask_leader(core: &Core, leader: pb::Member) -> Result<(), Status> {
-    core.hear(led_by(&leader));
+async fn request_join(core: &Core, leader: pb::Member) -> Result<(), Status> {
+    core.note_membership(membership_of_leader(&leader));
     let request = pb::JoinRequest {
         cluster: core.config.cluster.clone(),
         node: Some(pb::Member {
@@ -199,15 +206,15 @@ async fn ask_leader(core: &Core, leader: pb::Member) -> Result<(), Status> {
     };
     let name = Some(leader.name).filter(|name| !name.is_empty());
     let mut client = core.client_named(leader.id, name, &leader.address)?;
-    let answer = timeout(JOIN_TIMEOUT, client.join(request)).await;
-    let answer = answer.map_err(|_| Status::deadline_exceeded("request timed out"))??;
+    let response = timeout(JOIN_TIMEOUT, client.join(request)).await;
+    let response = response.map_err(|_| Status::deadline_exceeded("request timed out"))??;
     core.identity
-        .adopt(ClusterId(answer.into_inner().cluster_id))
+        .adopt(ClusterId(response.into_inner().cluster_id))
         .await
 }
 
 /// A membership of which nothing is known but who leads: it is heard when it takes this node in.
-fn led_by(leader: &pb::Member) -> StoredMembership {
+fn membership_of_leader(leader: &pb::Member) -> StoredMembership {
     let member = Member {
         name: leader.name.clone(),
         address: leader.address.clone(),

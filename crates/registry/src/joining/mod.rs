@@ -6,8 +6,8 @@ mod recovery;
 mod removal;
 mod step;
 
-pub(crate) use self::formation::{Asking, become_member, is_member};
+pub(crate) use self::formation::{JoinRequester, become_member, is_member};
 pub use self::join_error::JoinError;
 pub(crate) use self::recovery::end_if_superseded;
 pub use self::recovery::{Recovery, RecoveryError};
-pub(crate) use self::removal::until_dispensable;
+pub(crate) use self::removal::until_vote_unneeded;

@@ -12,7 +12,7 @@ use futures::future::{join_all, try_join_all};
 use futures::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Answer, Core};
+use crate::cluster::{Core, HelloResult};
 use crate::config::Config;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
@@ -28,7 +28,7 @@ pub struct Recovery {
     config: Config,
     survivor: Survivor,
     /// What came of asking each of the other members, by their names.
-    answers: BTreeMap<String, Answer>,
+    responses: BTreeMap<String, HelloResult>,
 }
 
 /// Why a node cannot be made the first of a new cluster, or should not.
@@ -64,9 +64,9 @@ pub enum RecoveryError {
 }
 
 /// Longest wait for the answer of another member.
-const ASK: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a node without a quorum asks whether its cluster was given up.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Recovery {
     /// Reads the data directory of a node that does not run, and asks the other members whether they are there.
@@ -85,7 +85,7 @@ impl Recovery {
         let mut recovery = Self {
             config,
             survivor,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
         };
         recovery.check_others().await?;
         Ok(recovery)
@@ -93,9 +93,9 @@ impl Recovery {
 
     /// The other members, which the new cluster will not have: the name of each, and what came of asking it.
     pub fn left_behind(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.answers.iter().map(|(name, answer)| {
-            let state = match answer {
-                Ok(answer) if answer.cluster_id == self.survivor.cluster => "running",
+        self.responses.iter().map(|(name, response)| {
+            let state = match response {
+                Ok(response) if response.cluster_id == self.survivor.cluster => "running",
                 Ok(_) => "running without this cluster's data",
                 Err(reason) => reason,
             };
@@ -135,29 +135,38 @@ impl Recovery {
                 .map(|(id, member)| self.check_tls(*id, member)),
         )
         .await?;
-        let answers = join_all(self.others().map(|(id, member)| self.ask(*id, member))).await;
+        let responses = join_all(
+            self.others()
+                .map(|(id, member)| self.send_hello(*id, member)),
+        )
+        .await;
         let names = self.others().map(|(_, member)| member.name.clone());
-        self.answers = names.zip(answers).collect();
-        let mut answers: Vec<_> = self.answers.values().flatten().collect();
-        if let Some(first) = answers.iter().find(|answer| answer.supersedes) {
+        self.responses = names.zip(responses).collect();
+        let mut responses: Vec<_> = self.responses.values().flatten().collect();
+        if let Some(first) = responses.iter().find(|response| response.supersedes) {
             return Err(RecoveryError::Superseded(first.name.clone()));
         }
-        answers.retain(|answer| answer.cluster_id == self.survivor.cluster);
-        let up = answers.iter().map(|answer| answer.id);
+        responses.retain(|response| response.cluster_id == self.survivor.cluster);
+        let up = responses.iter().map(|response| response.id);
         let up: BTreeSet<u64> = up.chain([self.survivor.id().0]).collect();
         let membership = self.survivor.state.membership.membership();
         let mut sets = membership.get_joint_config().iter();
         let has_majority = sets.all(|voters| voters.intersection(&up).count() * 2 > voters.len());
-        if answers.is_empty() || !has_majority {
+        if responses.is_empty() || !has_majority {
             return Ok(());
         }
-        let names: Vec<&str> = answers.iter().map(|answer| &*answer.name).collect();
+        let names: Vec<&str> = responses.iter().map(|response| &*response.name).collect();
         Err(RecoveryError::HasMajority(names.join(", ")))
     }
 
     /// Certificates that were made together expire together, and that looks like the loss of a majority.
     async fn check_tls(&self, id: u64, member: &Member) -> Result<(), RecoveryError> {
-        match timeout(ASK, self.config.dialer.dial(&self.peer(id, member))).await {
+        match timeout(
+            REQUEST_TIMEOUT,
+            self.config.dialer.dial(&self.peer(id, member)),
+        )
+        .await
+        {
             Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
                 Err(RecoveryError::NoTls(member.name.clone(), error.to_string()))
             }
@@ -173,7 +182,7 @@ impl Recovery {
         }
     }
 
-    async fn ask(&self, id: u64, member: &Member) -> Answer {
+    async fn send_hello(&self, id: u64, member: &Member) -> HelloResult {
         let peer = self.peer(id, member);
         let channels = Channels::new(Arc::clone(&self.config.dialer));
         let mut client =
@@ -185,8 +194,10 @@ impl Recovery {
             founders: Vec::new(),
             cluster_id: self.survivor.cluster,
         });
-        let answer = timeout(ASK, hello).await.map_err(|_| "request timed out")?;
-        Ok(answer
+        let response = timeout(REQUEST_TIMEOUT, hello)
+            .await
+            .map_err(|_| "request timed out")?;
+        Ok(response
             .map_err(|status| status.message().to_owned())?
             .into_inner())
     }
@@ -200,14 +211,14 @@ pub(crate) async fn end_if_superseded(core: Core) {
         let members = Arc::clone(&core.raft.metrics().borrow().membership_config);
         let others = members.nodes().map(|(id, _)| NodeId(*id));
         let others = others.filter(|id| *id != core.id() && !core.is_removed(*id));
-        let mut answers: FuturesUnordered<_> = others.map(|id| core.ask_member(id.0)).collect();
-        while let Some(answer) = answers.next().await {
-            if let Some(first) = answer.ok().filter(|answer| answer.supersedes) {
+        let mut responses: FuturesUnordered<_> = others.map(|id| core.ask_member(id.0)).collect();
+        while let Some(response) = responses.next().await {
+            if let Some(first) = response.ok().filter(|response| response.supersedes) {
                 core.was_removed.store(true, Ordering::Relaxed);
                 return core.fail(superseded_by(&first.name));
             }
         }
-        sleep(ASK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
         core.quorum.until_lost().await;
     }
 }

@@ -11,11 +11,11 @@ use crate::leader;
 use crate::pb::peer as pb;
 use crate::progress::Progress;
 
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a node that may go stays: whoever has asked it for its removal is told first.
-const FAREWELL: Duration = Duration::from_millis(500);
+const EXIT_DELAY: Duration = Duration::from_millis(500);
 /// Longest wait for one answer.
-const ASK: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits, in a node that was removed, until the cluster can do without its vote: a change of the
 /// voters takes a majority of the former ones too, so of two, one would wait for the other for ever.
@@ -23,7 +23,7 @@ const ASK: Duration = Duration::from_secs(1);
 ///
 /// It votes, and stands for election no more: whoever knows that it was removed refuses it, and the others
 /// would vote for it again and again, and for nobody who can win.
-pub(crate) async fn until_dispensable(core: &Core) {
+pub(crate) async fn until_vote_unneeded(core: &Core) {
     core.was_removed.store(true, Ordering::Relaxed);
     core.may_stand.store(false, Ordering::Relaxed);
     let mut progress = Progress::new(
@@ -31,16 +31,16 @@ pub(crate) async fn until_dispensable(core: &Core) {
         "Waiting until the cluster no longer needs this node's vote",
     );
     while may_be_needed(core) {
-        match ask_leader(core).await {
+        match query_removal(core).await {
             Ok(pb::RenewResponse {
                 still_votes: false, ..
-            }) => return sleep(FAREWELL).await,
+            }) => return sleep(EXIT_DELAY).await,
             Ok(_) => progress.report("the voter change is not finished"),
             Err(status) => progress.report(status.message()),
         }
         // Whoever leads no longer cannot tell, and says that it may be needed.
-        let _ = timeout(ASK, find_leader(core)).await;
-        sleep(PAUSE).await;
+        let _ = timeout(REQUEST_TIMEOUT, find_leader(core)).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -54,14 +54,14 @@ fn may_be_needed(core: &Core) -> bool {
     !is_committed || membership.voter_ids().any(|id| id == core.id().0)
 }
 
-async fn ask_leader(core: &Core) -> Result<pb::RenewResponse, Status> {
-    let here = async {
+async fn query_removal(core: &Core) -> Result<pb::RenewResponse, Status> {
+    let local = async {
         Ok(pb::RenewResponse {
             still_votes: true,
             ..pb::RenewResponse::default()
         })
     };
-    core.ask_leader(ASK, here, |mut client, header| async move {
+    core.call_leader(REQUEST_TIMEOUT, local, |mut client, header| async move {
         let request = pb::RenewRequest {
             header: Some(header),
             // Of no life.

@@ -6,104 +6,104 @@ use std::collections::BTreeMap;
 
 use super::join_error::JoinError;
 use crate::ClusterId;
-use crate::cluster::Answer;
+use crate::cluster::HelloResult;
 use crate::config::Founder;
 use crate::pb::peer as pb;
 use crate::raft::Member;
 
 /// What a node without a cluster does next.
 #[derive(Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum JoinStep {
     /// Form the cluster of these founders.
     Initialise(BTreeMap<u64, Member>),
     /// Ask this leader to be taken in.
-    AskLeader(pb::Member),
+    RequestJoin(pb::Member),
     /// Wait, for this reason.
     Wait(String),
 }
 
 /// Sees that a founder means the same cluster as this node.
-pub(super) fn check_answer(
+pub(super) fn check_initial_member(
     own: &pb::HelloRequest,
-    founder: &Founder,
-    answer: &pb::HelloResponse,
+    initial: &Founder,
+    response: &pb::HelloResponse,
 ) -> Result<(), JoinError> {
-    let address = founder.address.clone();
-    if answer.cluster != own.cluster {
+    let address = initial.address.clone();
+    if response.cluster != own.cluster {
         return Err(JoinError::OtherCluster {
             address,
-            theirs: answer.cluster.clone(),
+            theirs: response.cluster.clone(),
             ours: own.cluster.clone(),
         });
     }
-    if answer.name != founder.name {
+    if response.name != initial.name {
         return Err(JoinError::OtherNode {
             address,
-            found: answer.name.clone(),
-            expected: founder.name.clone(),
+            found: response.name.clone(),
+            expected: initial.name.clone(),
         });
     }
     // A node that joined later, and has a founder's name and place by now, knows no founders.
-    let joined_later = answer.founders.is_empty() && answer.cluster_id != 0;
-    if !joined_later && answer.founders != own.founders {
+    let joined_later = response.founders.is_empty() && response.cluster_id != 0;
+    if !joined_later && response.founders != own.founders {
         return Err(JoinError::FoundersDiffer {
             address,
-            theirs: list(&answer.founders),
+            theirs: list(&response.founders),
             ours: list(&own.founders),
         });
     }
     Ok(())
 }
 
-fn list(founders: &[pb::Founder]) -> String {
-    let items = founders
+fn list(initial_members: &[pb::Founder]) -> String {
+    let items = initial_members
         .iter()
-        .map(|founder| format!("{}={}", founder.name, founder.address));
+        .map(|initial| format!("{}={}", initial.name, initial.address));
     items.collect::<Vec<_>>().join(", ")
 }
 
 /// Only the first founder forms the cluster, and only when each of the others has said that it
 /// belongs to none: two halves of the founders can never form two clusters.
-pub(super) fn step_as_founder(
+pub(super) fn step_as_initial_member(
     me: (u64, Member),
     is_first: bool,
-    answers: &[(Founder, Answer)],
-) -> Step {
+    responses: &[(Founder, HelloResult)],
+) -> JoinStep {
     let reached = || {
-        answers
+        responses
             .iter()
-            .filter_map(|(_, answer)| answer.as_ref().ok())
+            .filter_map(|(_, response)| response.as_ref().ok())
     };
-    if reached().any(|answer| answer.cluster_id != 0) {
-        let leader = reached().find_map(|answer| answer.leader.clone());
+    if reached().any(|response| response.cluster_id != 0) {
+        let leader = reached().find_map(|response| response.leader.clone());
         return leader.map_or_else(
-            || Step::Wait("the cluster has no leader".to_owned()),
-            Step::AskLeader,
+            || JoinStep::Wait("the cluster has no leader".to_owned()),
+            JoinStep::RequestJoin,
         );
     }
-    let missing: Vec<String> = answers
+    let missing: Vec<String> = responses
         .iter()
-        .filter_map(|(founder, answer)| {
-            let reason = answer.as_ref().err()?;
-            Some(format!("{} at {}: {reason}", founder.name, founder.address))
+        .filter_map(|(initial, response)| {
+            let reason = response.as_ref().err()?;
+            Some(format!("{} at {}: {reason}", initial.name, initial.address))
         })
         .collect();
     if !missing.is_empty() {
-        return Step::Wait(missing.join("; "));
+        return JoinStep::Wait(missing.join("; "));
     }
     if !is_first {
-        return Step::Wait(
+        return JoinStep::Wait(
             "the first node in cluster.members has not formed the cluster yet".to_owned(),
         );
     }
-    let others = answers.iter().filter_map(|(founder, answer)| {
+    let others = responses.iter().filter_map(|(initial, response)| {
         let member = Member {
-            name: founder.name.clone(),
-            address: founder.address.clone(),
+            name: initial.name.clone(),
+            address: initial.address.clone(),
         };
-        Some((answer.as_ref().ok()?.id, member))
+        Some((response.as_ref().ok()?.id, member))
     });
-    Step::Initialise(others.chain([me]).collect())
+    JoinStep::Initialise(others.chain([me]).collect())
 }
 
 /// What a node without a cluster does after its seeds have answered: it never forms one.
@@ -113,26 +113,26 @@ pub(super) fn step_as_founder(
 /// When a seed belongs to another cluster, or two seeds to different ones.
 pub(super) fn step_from_seeds(
     own: &pb::HelloRequest,
-    answers: &[(String, Answer)],
-) -> Result<Step, JoinError> {
+    responses: &[(String, HelloResult)],
+) -> Result<JoinStep, JoinError> {
     let mut leader = None;
-    for (address, answer) in others(own, answers) {
-        if answer.cluster != own.cluster {
+    for (address, response) in others(own, responses) {
+        if response.cluster != own.cluster {
             return Err(JoinError::OtherCluster {
                 address: address.to_owned(),
-                theirs: answer.cluster.clone(),
+                theirs: response.cluster.clone(),
                 ours: own.cluster.clone(),
             });
         }
-        if answer.cluster_id != 0 {
-            leader = leader.or_else(|| answer.leader.clone());
+        if response.cluster_id != 0 {
+            leader = leader.or_else(|| response.leader.clone());
         }
     }
-    let clusters = others(own, answers).map(|(address, answer)| (address, answer.cluster_id));
-    Ok(match (leader, one_cluster(clusters)?) {
-        (Some(leader), _) => Step::AskLeader(leader),
-        (None, Some(seed)) => Step::Wait(format!("{seed} knows no leader of the cluster")),
-        (None, None) => Step::Wait(nobody(own, answers)),
+    let clusters = others(own, responses).map(|(address, response)| (address, response.cluster_id));
+    Ok(match (leader, check_single_cluster(clusters)?) {
+        (Some(leader), _) => JoinStep::RequestJoin(leader),
+        (None, Some(seed)) => JoinStep::Wait(format!("{seed} knows no leader of the cluster")),
+        (None, None) => JoinStep::Wait(wait_reason(own, responses)),
     })
 }
 
@@ -141,10 +141,10 @@ pub(super) fn step_from_seeds(
 /// # Errors
 ///
 /// When there are two: one may be that of a node that was removed, or of somebody with its certificate.
-pub(super) fn one_cluster<'a>(
-    answers: impl Iterator<Item = (&'a str, u64)>,
+pub(super) fn check_single_cluster<'a>(
+    responses: impl Iterator<Item = (&'a str, u64)>,
 ) -> Result<Option<&'a str>, JoinError> {
-    let mut members = answers.filter(|(_, cluster)| *cluster != 0);
+    let mut members = responses.filter(|(_, cluster)| *cluster != 0);
     let Some((first, first_id)) = members.next() else {
         return Ok(None);
     };
@@ -163,21 +163,21 @@ pub(super) fn one_cluster<'a>(
 /// itself.
 fn others<'a>(
     own: &pb::HelloRequest,
-    answers: &'a [(String, Answer)],
+    responses: &'a [(String, HelloResult)],
 ) -> impl Iterator<Item = (&'a str, &'a pb::HelloResponse)> {
     let own = own.id;
-    let reached = answers
+    let reached = responses
         .iter()
-        .filter_map(|(address, answer)| Some((address.as_str(), answer.as_ref().ok()?)));
-    reached.filter(move |(_, answer)| answer.id != own)
+        .filter_map(|(address, response)| Some((address.as_str(), response.as_ref().ok()?)));
+    reached.filter(move |(_, response)| response.id != own)
 }
 
 /// Why no seed is of use.
-fn nobody(own: &pb::HelloRequest, answers: &[(String, Answer)]) -> String {
-    let reasons: Vec<String> = answers
+fn wait_reason(own: &pb::HelloRequest, responses: &[(String, HelloResult)]) -> String {
+    let reasons: Vec<String> = responses
         .iter()
-        .filter_map(|(address, answer)| match answer {
-            Ok(answer) if answer.id == own.id => None,
+        .filter_map(|(address, response)| match response {
+            Ok(response) if response.id == own.id => None,
             Ok(_) => Some(format!("{address} belongs to no cluster yet")),
             Err(reason) => Some(format!("{address}: {reason}")),
         })
@@ -193,7 +193,7 @@ fn nobody(own: &pb::HelloRequest, answers: &[(String, Answer)]) -> String {
 mod tests {
     use super::*;
 
-    fn founder(number: u64) -> Founder {
+    fn initial(number: u64) -> Founder {
         Founder {
             name: format!("n{number}"),
             address: format!("host{number}:1"),
@@ -201,63 +201,69 @@ mod tests {
     }
 
     fn member(number: u64) -> Member {
-        let Founder { name, address } = founder(number);
+        let Founder { name, address } = initial(number);
         Member { name, address }
     }
 
     /// The answer of founder `number`, in the cluster `cluster_id` (0: none).
-    fn answer(number: u64, cluster_id: u64, leader: Option<u64>) -> (Founder, Answer) {
-        let answer = pb::HelloResponse {
+    fn hello_from(number: u64, cluster_id: u64, leader: Option<u64>) -> (Founder, HelloResult) {
+        let response = pb::HelloResponse {
             id: number,
-            name: founder(number).name,
+            name: initial(number).name,
             cluster_id,
             leader: leader.map(leader_of),
             ..pb::HelloResponse::default()
         };
-        (founder(number), Ok(answer))
+        (initial(number), Ok(response))
     }
 
     fn leader_of(id: u64) -> pb::Member {
         pb::Member {
             id,
             name: String::new(),
-            address: founder(id).address,
+            address: initial(id).address,
         }
     }
 
-    fn silent(number: u64) -> (Founder, Answer) {
-        (founder(number), Err("refused".to_owned()))
+    fn silent(number: u64) -> (Founder, HelloResult) {
+        (initial(number), Err("refused".to_owned()))
     }
 
     #[test]
-    fn only_the_first_founder_forms_a_cluster_and_only_of_all() {
+    fn only_the_first_initial_member_forms_a_cluster_and_only_with_all() {
         let me = || (1, member(1));
-        let all = [answer(2, 0, None), answer(3, 0, None)];
+        let all = [hello_from(2, 0, None), hello_from(3, 0, None)];
         let members = (1..4).map(|number| (number, member(number))).collect();
-        assert_eq!(step_as_founder(me(), true, &all), Step::Initialise(members));
-        let waits = |step| matches!(step, Step::Wait(_));
-        assert!(waits(step_as_founder(me(), false, &all)));
-        let missing = [answer(2, 0, None), silent(3)];
         assert_eq!(
-            step_as_founder(me(), true, &missing),
-            Step::Wait("n3 at host3:1: refused".to_owned())
+            step_as_initial_member(me(), true, &all),
+            JoinStep::Initialise(members)
+        );
+        let waits = |step| matches!(step, JoinStep::Wait(_));
+        assert!(waits(step_as_initial_member(me(), false, &all)));
+        let missing = [hello_from(2, 0, None), silent(3)];
+        assert_eq!(
+            step_as_initial_member(me(), true, &missing),
+            JoinStep::Wait("n3 at host3:1: refused".to_owned())
         );
         let alone = BTreeMap::from([me()]);
-        assert_eq!(step_as_founder(me(), true, &[]), Step::Initialise(alone));
+        assert_eq!(
+            step_as_initial_member(me(), true, &[]),
+            JoinStep::Initialise(alone)
+        );
     }
 
     #[test]
     fn a_node_without_data_never_forms_a_second_cluster() {
         let me = || (1, member(1));
-        let led = [answer(2, 9, Some(3)), answer(3, 9, Some(3))];
+        let led = [hello_from(2, 9, Some(3)), hello_from(3, 9, Some(3))];
         assert_eq!(
-            step_as_founder(me(), true, &led),
-            Step::AskLeader(leader_of(3))
+            step_as_initial_member(me(), true, &led),
+            JoinStep::RequestJoin(leader_of(3))
         );
         // One member is enough to tell, though the rest be silent or as new as this one.
-        for other in [silent(3), answer(3, 0, None)] {
-            let step = step_as_founder(me(), true, &[answer(2, 9, None), other]);
-            assert!(matches!(step, Step::Wait(_)), "{step:?}");
+        for other in [silent(3), hello_from(3, 0, None)] {
+            let step = step_as_initial_member(me(), true, &[hello_from(2, 9, None), other]);
+            assert!(matches!(step, JoinStep::Wait(_)), "{step:?}");
         }
     }
 
@@ -272,15 +278,15 @@ mod tests {
     }
 
     /// The answer of node `id`, in the cluster `cluster_id` (0: none).
-    fn seed(id: u64, cluster_id: u64, leader: Option<u64>) -> (String, Answer) {
-        let answer = pb::HelloResponse {
+    fn seed(id: u64, cluster_id: u64, leader: Option<u64>) -> (String, HelloResult) {
+        let response = pb::HelloResponse {
             cluster: "prod".to_owned(),
             id,
             cluster_id,
             leader: leader.map(leader_with_id),
             ..pb::HelloResponse::default()
         };
-        (format!("host{id}:1"), Ok(answer))
+        (format!("host{id}:1"), Ok(response))
     }
 
     fn leader_with_id(id: u64) -> pb::Member {
@@ -290,31 +296,31 @@ mod tests {
         }
     }
 
-    fn waits_for(answers: &[(String, Answer)]) -> String {
-        match step_from_seeds(&own(), answers) {
-            Ok(Step::Wait(reason)) => reason,
+    fn waits_for(responses: &[(String, HelloResult)]) -> String {
+        match step_from_seeds(&own(), responses) {
+            Ok(JoinStep::Wait(reason)) => reason,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn any_seed_that_knows_the_leader_will_do() {
+    fn any_seed_that_knows_the_leader_is_enough() {
         let silent = ("host2:1".to_owned(), Err("refused".to_owned()));
-        let answers = [silent, seed(3, 9, None), seed(4, 9, Some(5))];
-        let step = step_from_seeds(&own(), &answers).unwrap();
-        assert_eq!(step, Step::AskLeader(leader_with_id(5)));
+        let responses = [silent, seed(3, 9, None), seed(4, 9, Some(5))];
+        let step = step_from_seeds(&own(), &responses).unwrap();
+        assert_eq!(step, JoinStep::RequestJoin(leader_with_id(5)));
     }
 
     #[test]
-    fn a_node_with_seeds_waits_and_says_for_whom() {
+    fn a_node_with_seeds_reports_why_it_waits() {
         let silent = ("host2:1".to_owned(), Err("refused".to_owned()));
-        let answers = [silent, seed(3, 0, None), seed(ME, 0, None)];
+        let responses = [silent, seed(3, 0, None), seed(ME, 0, None)];
         let expected = "host2:1: refused; host3:1 belongs to no cluster yet";
-        assert_eq!(waits_for(&answers), expected);
+        assert_eq!(waits_for(&responses), expected);
         let expected = "host3:1 knows no leader of the cluster";
         assert_eq!(waits_for(&[seed(3, 9, None)]), expected);
-        for nobody in [&[][..], &[seed(ME, 0, None)]] {
-            assert!(waits_for(nobody).contains("cluster add"));
+        for none in [&[][..], &[seed(ME, 0, None)]] {
+            assert!(waits_for(none).contains("cluster add"));
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use openraft::ChangeMembers;
 use tonic::Status;
 
-use super::membership::{Membership, Turn};
+use super::membership::{ChangePermit, Membership};
 use crate::caller::{Caller, carries};
 use crate::cluster::Core;
 use crate::dialer::PeerAddress;
@@ -15,20 +15,20 @@ use crate::table::{Batch, Command};
 use crate::{NodeId, cluster};
 
 /// The name in each certificate that `switchyard cluster certs` makes.
-const EVERYBODY: &str = "localhost";
+const SHARED_NAME: &str = "localhost";
 
 /// Whether every node could speak as one called `name`: it is in the certificate of `own` too, with its other
 /// names.
-fn is_everybodys(name: &str, own: &str, names_of_own: &[String]) -> bool {
-    let is_shared = carries(names_of_own, name) && !name.eq_ignore_ascii_case(own);
-    is_shared || name.eq_ignore_ascii_case(EVERYBODY)
+fn is_shared_name(name: &str, own: &str, own_names: &[String]) -> bool {
+    let is_shared = carries(own_names, name) && !name.eq_ignore_ascii_case(own);
+    is_shared || name.eq_ignore_ascii_case(SHARED_NAME)
 }
 
 /// How a node's membership must change to have it in.
 #[derive(Debug, PartialEq, Eq, Default)]
-struct Plan {
+struct AdmissionPlan {
     /// It is no member yet, or at another address.
-    is_news: bool,
+    is_changed: bool,
     /// Former identities of the node, which lost its data.
     replaces: BTreeSet<u64>,
     /// The voters afterwards, if they change.
@@ -39,11 +39,15 @@ struct Plan {
 impl Membership {
     /// As [`Self::admit`], for a node that asks by itself. If `caller` has the certificate of a node that
     /// was removed, an operator has to add it: a removal would mean nothing otherwise.
-    pub(crate) async fn let_in(&self, caller: &Caller, node: pb::Member) -> Result<(), Status> {
-        let turn = self.turn().await?;
+    pub(crate) async fn admit_on_request(
+        &self,
+        caller: &Caller,
+        node: pb::Member,
+    ) -> Result<(), Status> {
+        let permit = self.acquire_permit().await?;
         // This node may have learned of a removal since it was asked.
         self.check_certificate(caller, &node.name)?;
-        self.admit(&turn, node).await
+        self.admit(&permit, node).await
     }
 
     /// Makes `node` a member. Again and again asked for, it does what is left to do.
@@ -51,7 +55,11 @@ impl Membership {
     /// A founder is a voter, unless there are enough without it; any other node begins as a
     /// learner. One that comes back without its data is a new identity and takes the place of the
     /// old, which is removed: an identity is never used again.
-    pub(super) async fn admit(&self, turn: &Turn<'_>, node: pb::Member) -> Result<(), Status> {
+    pub(super) async fn admit(
+        &self,
+        permit: &ChangePermit<'_>,
+        node: pb::Member,
+    ) -> Result<(), Status> {
         let (id, member) = (
             node.id,
             Member {
@@ -60,7 +68,7 @@ impl Membership {
             },
         );
         let plan = self.plan(id, &member)?;
-        if plan == Plan::default() {
+        if plan == AdmissionPlan::default() {
             return Ok(());
         }
         tracing::info!(
@@ -69,25 +77,29 @@ impl Membership {
             "Admitting a node"
         );
         let will_vote = plan.voters.is_some();
-        self.add_learner(turn, id, member, will_vote).await?;
+        self.add_learner(permit, id, member, will_vote).await?;
         if let Some(voters) = plan.voters {
             let change = ChangeMembers::ReplaceAllVoters(voters);
-            self.change(turn, change).await?;
+            self.change(permit, change).await?;
         }
-        self.remove_former(turn, plan.replaces).await
+        self.remove_replaced(permit, plan.replaces).await
     }
 
     /// Those that were voters have gone with the change of voters.
-    async fn remove_former(&self, turn: &Turn<'_>, mut left: BTreeSet<u64>) -> Result<(), Status> {
+    async fn remove_replaced(
+        &self,
+        permit: &ChangePermit<'_>,
+        mut left: BTreeSet<u64>,
+    ) -> Result<(), Status> {
         left.retain(|old| self.is_member(NodeId(*old)));
         if left.is_empty() {
             return Ok(());
         }
         let change = ChangeMembers::RemoveNodes(left);
-        self.change(turn, change).await
+        self.change(permit, change).await
     }
 
-    fn plan(&self, id: u64, member: &Member) -> Result<Plan, Status> {
+    fn plan(&self, id: u64, member: &Member) -> Result<AdmissionPlan, Status> {
         let name = &*member.name;
         let core = &self.core;
         let metrics = core.raft.metrics();
@@ -99,10 +111,10 @@ impl Membership {
             .collect();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         self.check_identity(id, name, &members)?;
-        let founders = core.config.founders();
-        let is_founder = founders.iter().any(|founder| founder.name == name);
-        let founder_votes = is_founder && voters.len() < core.config.voters;
-        let plan = plan((id, member), founder_votes, &members, &voters);
+        let initial_members = core.config.founders();
+        let is_initial = initial_members.iter().any(|initial| initial.name == name);
+        let votes_as_initial = is_initial && voters.len() < core.config.voters;
+        let plan = plan((id, member), votes_as_initial, &members, &voters);
         match plan
             .replaces
             .iter()
@@ -131,7 +143,7 @@ impl Membership {
         let config = &self.core.config;
         if config.dialer.proves_names()
             && !members.contains_key(&id)
-            && is_everybodys(name, &config.node, &config.dialer.own_names())
+            && is_shared_name(name, &config.node, &config.dialer.own_names())
         {
             return Err(Status::permission_denied(format!(
                 "{name} is in the certificates of other nodes too: give the node a node.name of its own"
@@ -193,11 +205,11 @@ impl Membership {
     /// Whether the node may still be there. The lease book of a new leader is empty at first: only
     /// the table tells that a node has left or expired.
     fn is_in_use(&self, id: NodeId) -> bool {
-        let in_a_life = self.core.replica.read(|state| {
+        let is_joined = self.core.replica.read(|state| {
             let row = state.table.node(id);
             row.is_some_and(|row| row.incarnation.is_some())
         });
-        self.liveness.is_alive(id) || in_a_life
+        self.liveness.is_alive(id) || is_joined
     }
 }
 
@@ -218,20 +230,20 @@ fn barred<'a>(
 
 fn plan(
     (id, member): (u64, &Member),
-    founder_votes: bool,
+    votes_as_initial: bool,
     members: &BTreeMap<u64, Member>,
     voters: &BTreeSet<u64>,
-) -> Plan {
-    let namesakes = members
+) -> AdmissionPlan {
+    let same_name = members
         .iter()
         .filter(|(other, former)| **other != id && former.name == member.name);
-    let replaces: BTreeSet<u64> = namesakes.map(|(other, _)| *other).collect();
+    let replaces: BTreeSet<u64> = same_name.map(|(other, _)| *other).collect();
     let mut wanted: BTreeSet<u64> = voters.difference(&replaces).copied().collect();
-    if founder_votes || replaces.iter().any(|old| voters.contains(old)) {
+    if votes_as_initial || replaces.iter().any(|old| voters.contains(old)) {
         wanted.insert(id);
     }
-    Plan {
-        is_news: members.get(&id) != Some(member),
+    AdmissionPlan {
+        is_changed: members.get(&id) != Some(member),
         replaces,
         voters: (wanted != *voters).then_some(wanted),
     }
@@ -302,11 +314,11 @@ impl AddressCheck {
             address: address.to_owned(),
             name: Some(name.to_owned()),
         };
-        let status = match cluster::ask_stranger(&self.core, peer).await {
-            Ok(answer) if answer.id == node.0 => return Ok(()),
-            Ok(answer) => Status::permission_denied(format!(
+        let status = match cluster::probe_address(&self.core, peer).await {
+            Ok(response) if response.id == node.0 => return Ok(()),
+            Ok(response) => Status::permission_denied(format!(
                 "cluster.advertise is {address}, where node {:?} of cluster {:?} answers",
-                answer.name, answer.cluster
+                response.name, response.cluster
             )),
             Err(reason) => Status::unavailable(format!(
                 "no response at its cluster.advertise, {address}: {reason}"
@@ -342,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_lost_its_data_takes_the_place_of_its_old_identity() {
+    fn a_wiped_initial_member_replaces_its_old_identity() {
         let members = members(&[(1, "a"), (2, "b"), (3, "c")]);
         let voters = BTreeSet::from([1, 2, 3]);
         let plan = plan((9, &member("b")), true, &members, &voters);
@@ -351,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_g1_the_certificate_of_a_removed_node_lets_nobody_in() {
+    fn contract_g1_the_certificate_of_a_removed_node_is_refused() {
         let barred = |names: &[&str], members: &[&str]| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             barred(&names, ["", "b", "c"].into_iter(), members).map(str::to_owned)
@@ -366,13 +378,13 @@ mod tests {
     }
 
     #[test]
-    fn contract_g1_no_node_is_called_by_a_name_that_others_can_prove() {
+    fn contract_g1_a_name_in_shared_certificates_is_refused() {
         let own = ["n1", "localhost", "cluster.test"].map(str::to_owned);
         for name in ["localhost", "LocalHost", "Cluster.test"] {
-            assert!(is_everybodys(name, "n1", &own), "{name}");
+            assert!(is_shared_name(name, "n1", &own), "{name}");
         }
-        assert!(!is_everybodys("N1", "n1", &own) && !is_everybodys("n2", "n1", &own));
-        assert!(is_everybodys("localhost", "n1", &[]));
+        assert!(!is_shared_name("N1", "n1", &own) && !is_shared_name("n2", "n1", &own));
+        assert!(is_shared_name("localhost", "n1", &[]));
     }
 
     #[test]
@@ -380,11 +392,11 @@ mod tests {
         let members = members(&[(1, "a"), (9, "b"), (3, "c")]);
         let voters = BTreeSet::from([1, 9, 3]);
         let plan = plan((9, &member("b")), true, &members, &voters);
-        assert_eq!(plan, Plan::default());
+        assert_eq!(plan, AdmissionPlan::default());
     }
 
     #[test]
-    fn a_node_that_is_no_founder_becomes_a_learner() {
+    fn a_node_that_is_not_an_initial_member_becomes_a_learner() {
         let members = members(&[(1, "a"), (2, "b"), (3, "c")]);
         let voters = BTreeSet::from([1, 2, 3]);
         let plan = plan((9, &member("d")), false, &members, &voters);

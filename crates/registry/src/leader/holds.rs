@@ -12,7 +12,7 @@ use crate::{ConnectionKey, Incarnation, NodeId};
 
 const TICK: Duration = Duration::from_millis(50);
 /// Lapses in one log entry at most.
-const BATCH: usize = 512;
+const MAX_EXPIRIES_PER_ENTRY: usize = 512;
 
 /// Ends each hold in time, whenever this node leads. Never returns.
 pub(crate) async fn end_holds(core: Core) {
@@ -88,7 +88,7 @@ impl HoldClock {
             let first = silence.map_or(now, |(began, _)| *began) + hold;
             let deadline = known.get(&key).copied().unwrap_or(first);
             self.deadlines.insert(key, deadline);
-            if deadline <= now && due.len() < BATCH {
+            if deadline <= now && due.len() < MAX_EXPIRIES_PER_ENTRY {
                 due.push(Lapse {
                     name: name.clone(),
                     key,
@@ -120,7 +120,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// The second in which the hold of 15 s ends, if node 0 falls silent at 5 s and `event` happens at 12 s.
-    fn lapses_at(event: fn(&mut World, ConnectionKey)) -> Option<u32> {
+    fn expires_at(event: fn(&mut World, ConnectionKey)) -> Option<u32> {
         let (mut world, start) = (World::new(Policy::Standby), Instant::now());
         let key = world.connect(0, plain(1, Succession::Any)).unwrap();
         let mut clock = HoldClock::new(SECOND, start);
@@ -142,9 +142,9 @@ mod tests {
 
     #[test]
     fn contract_c1_a_hold_counts_from_the_loss_of_the_connection() {
-        assert_eq!(lapses_at(|world, _| world.restart(0)), Some(20));
+        assert_eq!(expires_at(|world, _| world.restart(0)), Some(20));
         let vacate = |world: &mut World, key| world.leave(key, Some(Vacancy::new(15_000, true)));
-        assert_eq!(lapses_at(vacate), Some(27));
-        assert_eq!(lapses_at(|world, key| world.leave(key, None)), None);
+        assert_eq!(expires_at(vacate), Some(27));
+        assert_eq!(expires_at(|world, key| world.leave(key, None)), None);
     }
 }

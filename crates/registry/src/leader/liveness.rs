@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::lease::LeaseBook;
+use super::lease::LeaseTable;
 use crate::cluster::{Core, not_the_leader};
 use crate::pb::peer as pb;
 use crate::table::{Batch, Command};
@@ -18,14 +18,14 @@ use crate::{Incarnation, NodeId};
 #[derive(Clone)]
 pub(crate) struct Liveness {
     core: Core,
-    book: Arc<Mutex<LeaseBook>>,
+    leases: Arc<Mutex<LeaseTable>>,
     /// Nodes that take no components, as they say when they renew.
     drained: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 /// What becomes of a lease that a node wants renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Renewal {
+pub(crate) enum RenewalOutcome {
     Renewed,
     /// The incarnation has ended: the node must begin another.
     Ended,
@@ -34,27 +34,27 @@ pub(crate) enum Renewal {
 }
 
 /// Longest wait for proof that this node still leads before it lets anybody expire.
-const PROOF: Duration = Duration::from_secs(2);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Liveness {
     pub(crate) fn new(core: Core) -> Self {
         let timings = core.config.timings;
-        let book = LeaseBook::new(timings.lease);
+        let leases = LeaseTable::new(timings.lease);
         Self {
             core,
-            book: Arc::new(Mutex::new(book)),
+            leases: Arc::new(Mutex::new(leases)),
             drained: Arc::default(),
         }
     }
 
     /// True while the lease of `node` runs, as far as this node, as leader, knows.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        self.book.lock().is_alive(node, Instant::now())
+        self.leases.lock().is_alive(node, Instant::now())
     }
 
     /// True if `node` is not late with the renewal of its lease.
-    pub(crate) fn is_punctual(&self, node: NodeId) -> bool {
-        self.book.lock().is_punctual(node, Instant::now())
+    pub(crate) fn renews_on_time(&self, node: NodeId) -> bool {
+        self.leases.lock().renews_on_time(node, Instant::now())
     }
 
     /// True if `node` said, when it renewed its lease with this node, that it takes no components.
@@ -72,39 +72,39 @@ impl Liveness {
         node: NodeId,
         incarnation: Incarnation,
         is_drained: bool,
-    ) -> Result<Renewal, Status> {
+    ) -> Result<RenewalOutcome, Status> {
         if !self.core.is_leader() {
             return Err(not_the_leader());
         }
         // Proof from a majority, asked for after the renewal was sent: so a successor is elected
         // later than that, and the full lease that it grants covers this one. A leader that was
         // stopped and goes on believes for a moment that it still leads; so may one cut off.
-        let index = self.core.read_index_here(PROOF).await?;
+        let index = self.core.read_index_local(READ_INDEX_TIMEOUT).await?;
         // A leader that has just been elected may not have applied all of the log yet.
-        let deadline = Instant::now() + PROOF;
+        let deadline = Instant::now() + READ_INDEX_TIMEOUT;
         if self.core.wait_applied(index, deadline).await.is_err() {
             return Err(Status::unavailable("the log is not applied yet"));
         }
         if !self.is_current(node, incarnation) {
-            return Ok(Renewal::Ended);
+            return Ok(RenewalOutcome::Ended);
         }
         self.note_drained(node, is_drained);
         let now = Instant::now();
-        let mut book = self.book.lock();
-        book.prove(now);
-        if !book.renew(node, incarnation, now) {
+        let mut leases = self.leases.lock();
+        leases.prove(now);
+        if !leases.renew(node, incarnation, now) {
             return Err(Status::unavailable("the lease has expired"));
         }
-        Ok(Renewal::Renewed)
+        Ok(RenewalOutcome::Renewed)
     }
 
     fn note_drained(&self, node: NodeId, is_drained: bool) {
         let mut drained = self.drained.lock();
-        let is_news = match is_drained {
+        let is_changed = match is_drained {
             true => drained.insert(node),
             false => drained.remove(&node),
         };
-        if is_news && node != self.core.id() {
+        if is_changed && node != self.core.id() {
             let name = self.core.name_of(node.0);
             match is_drained {
                 true => tracing::info!(
@@ -140,7 +140,7 @@ impl Liveness {
 
     /// A leader that has just been elected grants everybody a lease, if it has not yet: its word
     /// on who is alive means nothing before.
-    pub(crate) fn attend(&self) {
+    pub(crate) fn ensure_leases(&self) {
         // Who has run out is found again by the task that expires.
         let _ = self.tick();
     }
@@ -150,7 +150,7 @@ impl Liveness {
         if !self.core.is_leader() {
             return None;
         }
-        self.attend();
+        self.ensure_leases();
         let metrics = self.core.raft.metrics().borrow().clone();
         let acknowledged = metrics.replication.unwrap_or_default();
         let members = metrics.membership_config.membership().nodes();
@@ -185,34 +185,34 @@ impl Liveness {
             let metrics = metrics.borrow();
             (metrics.state == ServerState::Leader).then_some(metrics.current_term)
         };
-        let mut book = self.book.lock();
+        let mut leases = self.leases.lock();
         let Some(term) = leads_in else {
-            book.stand_down();
+            leases.step_down();
             return Vec::new();
         };
-        book.lead(term);
+        leases.lead(term);
         let joined: Vec<_> = self.core.replica.read(|state| {
             let nodes = state.table.nodes();
             nodes
                 .filter_map(|(id, row)| Some((id, row.incarnation?)))
                 .collect()
         });
-        book.tick(&joined, self.period(), Instant::now())
+        leases.tick(&joined, self.period(), Instant::now())
     }
 
     /// Only a leader that has just proved its leadership may end lives: one that was cut off has
     /// heard from nobody for that very reason.
     async fn expire(&self, expired: Vec<(NodeId, Incarnation)>) {
-        if let Err(status) = self.core.read_index_here(PROOF).await {
+        if let Err(status) = self.core.read_index_local(READ_INDEX_TIMEOUT).await {
             tracing::debug!(%status, "Cannot confirm leadership, postponing lease expiry");
             return;
         }
         // Who renewed meanwhile lives on, and so does everybody who could not for want of a quorum.
         let now = Instant::now();
         let expired = {
-            let mut book = self.book.lock();
-            book.prove(now);
-            book.condemn(expired, now)
+            let mut leases = self.leases.lock();
+            leases.prove(now);
+            leases.mark_expiring(expired, now)
         };
         for (node, incarnation) in &expired {
             tracing::debug!(%node, %incarnation, "Lease expired, removing the node's registrations");
@@ -224,7 +224,11 @@ impl Liveness {
             .into_iter()
             .map(|(node, incarnation)| Command::NodeExpired { node, incarnation });
         let batch = Batch(commands.collect());
-        if let Err(error) = self.core.submit(&batch, Instant::now() + PROOF).await {
+        if let Err(error) = self
+            .core
+            .submit(&batch, Instant::now() + READ_INDEX_TIMEOUT)
+            .await
+        {
             tracing::debug!(%error, "Expiry not committed, trying again");
         }
     }
@@ -249,7 +253,7 @@ mod tests {
 
     /// The book is locked before the table, by whoever needs both.
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-    async fn who_reads_the_roster_never_waits_for_leases_with_the_table_in_hand() {
+    async fn roster_does_not_hold_the_table_lock_while_waiting_for_leases() {
         let dir = tempfile::tempdir().unwrap();
         let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
         registry.join().await.unwrap();
@@ -257,7 +261,7 @@ mod tests {
         let membership = Membership::new(registry.core.clone(), liveness.clone());
         let ((held, is_held), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
         let holder = thread::spawn(move || {
-            let _book = liveness.book.lock();
+            let _leases = liveness.leases.lock();
             held.send(()).unwrap();
             let _ = released.recv();
         });

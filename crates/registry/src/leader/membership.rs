@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::liveness::Liveness;
-use super::roster::{Entry, Roster, Upkeep};
+use super::roster::{MaintenanceAction, Roster, RosterEntry};
 use crate::NodeId;
 use crate::cluster::{Core, not_the_leader, write_status};
 use crate::raft::Member;
@@ -25,14 +25,14 @@ pub(crate) struct Membership {
 }
 
 /// The right to change the membership; its holder has proved that it leads and is a member.
-pub(crate) struct Turn<'a> {
+pub(crate) struct ChangePermit<'a> {
     _changing: MutexGuard<'a, ()>,
 }
 
 /// Longest wait for the change before.
-const TURN: Duration = Duration::from_secs(5);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a change to be committed, or for a new member to catch up with the log.
-const CHANGE: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Membership {
     pub(crate) fn new(core: Core, liveness: Liveness) -> Self {
@@ -61,7 +61,7 @@ impl Membership {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
         let members = members.nodes().map(|(id, _)| *id);
         members
-            .filter(|id| !self.liveness.is_punctual(NodeId(*id)))
+            .filter(|id| !self.liveness.renews_on_time(NodeId(*id)))
             .collect()
     }
 
@@ -76,21 +76,21 @@ impl Membership {
 
     /// Waits until no other change is under way and this node's table holds what earlier leaders
     /// have committed: every change depends on it.
-    pub(crate) async fn turn(&self) -> Result<Turn<'_>, Status> {
+    pub(crate) async fn acquire_permit(&self) -> Result<ChangePermit<'_>, Status> {
         if !self.core.is_leader() {
             return Err(not_the_leader());
         }
-        let changing = timeout(TURN, self.changing.lock()).await;
+        let changing = timeout(PERMIT_TIMEOUT, self.changing.lock()).await;
         let changing = changing
             .map_err(|_| Status::unavailable("another membership change is in progress"))?;
         let proof = Instant::now() + self.core.config.timings.confirm;
         let current = self.core.read_index(proof).await;
         current.map_err(|error| Status::unavailable(error.to_string()))?;
-        if !self.belongs().await? {
+        if !self.is_effective_member().await? {
             return Err(not_the_leader());
         }
-        self.liveness.attend();
-        Ok(Turn {
+        self.liveness.ensure_leases();
+        Ok(ChangePermit {
             _changing: changing,
         })
     }
@@ -98,23 +98,23 @@ impl Membership {
     /// False for a leader that has just removed itself: it leads until openraft's next tick, which
     /// takes a further change of the membership by it for a bug. Asks Raft, since the metrics may
     /// be those of a moment before.
-    async fn belongs(&self) -> Result<bool, Status> {
+    async fn is_effective_member(&self) -> Result<bool, Status> {
         let own = self.core.id().0;
-        let belongs = self.ask_raft(move |state| {
+        let is_effective_member = self.read_raft_state(move |state| {
             let effective = state.membership_state.effective();
             effective.get_node(&own).is_some()
         });
-        belongs.await
+        is_effective_member.await
     }
 
     /// Reads what Raft holds at this moment.
-    pub(super) async fn ask_raft<T: Send + 'static>(
+    pub(super) async fn read_raft_state<T: Send + 'static>(
         &self,
         read: impl FnOnce(&RaftState<u64, Member, Instant>) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let answer = timeout(TURN, self.core.raft.with_raft_state(read)).await;
-        let answer = answer.map_err(|_| Status::unavailable("timed out waiting for Raft"))?;
-        answer.map_err(|error| Status::unavailable(error.to_string()))
+        let response = timeout(PERMIT_TIMEOUT, self.core.raft.with_raft_state(read)).await;
+        let response = response.map_err(|_| Status::unavailable("timed out waiting for Raft"))?;
+        response.map_err(|error| Status::unavailable(error.to_string()))
     }
 
     /// The members as this node, as leader, knows them.
@@ -140,11 +140,11 @@ impl Membership {
             let entry = |(id, member): (&u64, &Member)| {
                 let node = NodeId(*id);
                 let row = state.table.node(node);
-                let in_a_life = row.is_some_and(|row| row.incarnation.is_some());
-                let entry = Entry {
+                let is_joined = row.is_some_and(|row| row.incarnation.is_some());
+                let entry = RosterEntry {
                     name: member.name.clone(),
                     is_voter: voters.contains(id),
-                    is_alive: in_a_life && alive.contains(&node),
+                    is_alive: is_joined && alive.contains(&node),
                     is_drained: drained.contains(&node),
                     is_removed: state.table.is_removed(node),
                     lag: lag(id),
@@ -177,13 +177,14 @@ impl Membership {
     /// Which members answer this node at this moment, itself among them.
     pub(crate) async fn reached(&self) -> BTreeSet<u64> {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
-        let asked = members.nodes();
-        let answers = join_all(asked.map(|(id, _)| async { (*id, self.answers(*id).await) }));
-        let answers = answers.await.into_iter().filter(|(_, answers)| *answers);
-        answers.map(|(id, _)| id).collect()
+        let nodes = members.nodes();
+        let responses =
+            join_all(nodes.map(|(id, _)| async { (*id, self.is_reachable(*id).await) }));
+        let responses = responses.await.into_iter().filter(|(_, is_up)| *is_up);
+        responses.map(|(id, _)| id).collect()
     }
 
-    async fn answers(&self, id: u64) -> bool {
+    async fn is_reachable(&self, id: u64) -> bool {
         id == self.core.id().0 || self.core.ask_member(id).await.is_ok()
     }
 }
@@ -195,12 +196,17 @@ impl Membership {
     /// more than a learner holds nobody up.
     pub(crate) async fn add_learner(
         &self,
-        _turn: &Turn<'_>,
+        _permit: &ChangePermit<'_>,
         id: u64,
         member: Member,
         will_vote: bool,
     ) -> Result<(), Status> {
-        match timeout(CHANGE, self.core.raft.add_learner(id, member, will_vote)).await {
+        match timeout(
+            CHANGE_TIMEOUT,
+            self.core.raft.add_learner(id, member, will_vote),
+        )
+        .await
+        {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(write_status(error)),
             Err(_) => Err(Status::unavailable(
@@ -210,14 +216,15 @@ impl Membership {
     }
 
     /// Makes a voter of a learner.
-    pub(crate) async fn promote(&self, turn: &Turn<'_>, id: u64) -> Result<(), Status> {
+    pub(crate) async fn promote(&self, permit: &ChangePermit<'_>, id: u64) -> Result<(), Status> {
         let voters = BTreeSet::from([id]);
-        self.change(turn, ChangeMembers::AddVoterIds(voters)).await
+        self.change(permit, ChangeMembers::AddVoterIds(voters))
+            .await
     }
 
     /// Removes a member for good: its registrations first, then its vote. What is left undone if
     /// this node stops to lead is done by the next leader.
-    pub(crate) async fn remove(&self, turn: &Turn<'_>, id: u64) -> Result<(), Status> {
+    pub(crate) async fn remove(&self, permit: &ChangePermit<'_>, id: u64) -> Result<(), Status> {
         let roster = self.probed_roster().await;
         let after = roster.without(id, self.core.config.voters);
         let after = after.map_err(|refusal| {
@@ -229,30 +236,35 @@ impl Membership {
             node: NodeId(id),
             name: name.unwrap_or_default(),
         });
-        let deadline = Instant::now() + CHANGE;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         let committed = self.core.submit(&removed, deadline).await;
         committed.map_err(|error| Status::unavailable(error.to_string()))?;
         let change = match after {
             Some(voters) => ChangeMembers::ReplaceAllVoters(voters),
             None => ChangeMembers::RemoveNodes(BTreeSet::from([id])),
         };
-        self.change(turn, change).await
+        self.change(permit, change).await
     }
 
     /// Finishes a change of voters that was begun.
-    pub(crate) async fn finish_change(&self, turn: &Turn<'_>) -> Result<(), Status> {
+    pub(crate) async fn finish_change(&self, permit: &ChangePermit<'_>) -> Result<(), Status> {
         // Adds nobody; openraft goes on to the voters that the change was for.
-        self.change(turn, ChangeMembers::AddVoterIds(BTreeSet::new()))
+        self.change(permit, ChangeMembers::AddVoterIds(BTreeSet::new()))
             .await
     }
 
     /// Changes the membership. Voters that vote no longer leave it.
     pub(crate) async fn change(
         &self,
-        _turn: &Turn<'_>,
+        _permit: &ChangePermit<'_>,
         change: ChangeMembers<u64, Member>,
     ) -> Result<(), Status> {
-        match timeout(CHANGE, self.core.raft.change_membership(change, false)).await {
+        match timeout(
+            CHANGE_TIMEOUT,
+            self.core.raft.change_membership(change, false),
+        )
+        .await
+        {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(write_status(error)),
             Err(_) => Err(Status::unavailable("the membership change timed out")),
@@ -273,8 +285,8 @@ pub(crate) async fn keep_membership(membership: Membership) {
             hour = Instant::now();
             count_hour(&membership).await;
         }
-        if let Some(upkeep) = next(&membership)
-            && let Err(status) = attend(&membership, upkeep).await
+        if let Some(action) = pending_action(&membership)
+            && let Err(status) = apply_action(&membership, action).await
         {
             tracing::debug!(%status, "Membership not changed");
         }
@@ -297,39 +309,41 @@ async fn count_hour(membership: &Membership) {
     }
 }
 
-fn next(membership: &Membership) -> Option<Upkeep> {
+fn pending_action(membership: &Membership) -> Option<MaintenanceAction> {
     if !membership.core.is_leader() {
         return None;
     }
-    membership.roster().upkeep(membership.core.config.voters)
+    membership
+        .roster()
+        .next_action(membership.core.config.voters)
 }
 
-async fn attend(membership: &Membership, seen: Upkeep) -> Result<(), Status> {
-    let turn = membership.turn().await?;
+async fn apply_action(membership: &Membership, seen: MaintenanceAction) -> Result<(), Status> {
+    let permit = membership.acquire_permit().await?;
     let roster = membership.roster();
     let name = |id: &u64| roster.members.get(id).map(|entry| entry.name.clone());
     // Another change may have come first.
-    let Some(upkeep) = roster.upkeep(membership.core.config.voters) else {
+    let Some(action) = roster.next_action(membership.core.config.voters) else {
         return Ok(());
     };
-    if upkeep != seen {
+    if action != seen {
         return Ok(());
     }
-    match upkeep {
-        Upkeep::FinishChange => {
+    match action {
+        MaintenanceAction::FinishChange => {
             tracing::info!(
                 event = "voter_change_resumed",
                 "Completing a voter change started by a previous leader"
             );
-            membership.finish_change(&turn).await
+            membership.finish_change(&permit).await
         }
-        Upkeep::Remove(id) => {
-            membership.remove(&turn, id).await?;
+        MaintenanceAction::Remove(id) => {
+            membership.remove(&permit, id).await?;
             tracing::debug!(node = name(&id), id, "Removed");
             Ok(())
         }
-        Upkeep::Promote(id) => {
-            membership.promote(&turn, id).await?;
+        MaintenanceAction::Promote(id) => {
+            membership.promote(&permit, id).await?;
             tracing::debug!(
                 node = name(&id),
                 id,

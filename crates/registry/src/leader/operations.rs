@@ -1,7 +1,7 @@
 use tonic::Status;
 
-use super::membership::{Membership, Turn};
-use super::roster::{CAUGHT_UP, Roster};
+use super::membership::{ChangePermit, Membership};
+use super::roster::{MAX_LAG, Roster};
 use crate::cluster;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
@@ -16,14 +16,14 @@ pub(crate) struct Operations {
 }
 
 /// How often a node that is to be taken in is asked who it is.
-const HELLOS: usize = 3;
+const HELLO_ATTEMPTS: usize = 3;
 
 impl Operations {
     pub(crate) fn new(membership: Membership) -> Self {
         Self { membership }
     }
 
-    /// Does what can be done now of what an operator has asked the member `asked` for.
+    /// Does what can be done now of what an operator has asked the member `requester` for.
     ///
     /// # Errors
     ///
@@ -31,29 +31,31 @@ impl Operations {
     /// done as things are, and why. `UNAVAILABLE`: it may be done later.
     pub(crate) async fn step(
         &self,
-        asked: NodeId,
+        requester: NodeId,
         change: Change,
     ) -> Result<pb::ChangeResponse, Status> {
         match change {
-            Change::Add(pb::AddNode { name, address }) => self.add(asked, &name, &address).await,
-            Change::Remove(pb::RemoveNode { node }) => self.remove(asked, &node).await,
-            Change::Promote(pb::PromoteNode { node }) => self.promote(asked, &node).await,
+            Change::Add(pb::AddNode { name, address }) => {
+                self.add(requester, &name, &address).await
+            }
+            Change::Remove(pb::RemoveNode { node }) => self.remove(requester, &node).await,
+            Change::Promote(pb::PromoteNode { node }) => self.promote(requester, &node).await,
         }
     }
 
     /// The right to change the membership next. Who was removed while it waited has none (contract G1).
-    async fn turn(&self, asked: NodeId) -> Result<Turn<'_>, Status> {
-        let turn = self.membership.turn().await?;
+    async fn acquire_permit(&self, requester: NodeId) -> Result<ChangePermit<'_>, Status> {
+        let permit = self.membership.acquire_permit().await?;
         let core = &self.membership.core;
-        match asked != core.id() && core.is_removed(asked) {
-            true => Err(core.removed(asked)),
-            false => Ok(turn),
+        match requester != core.id() && core.is_removed(requester) {
+            true => Err(core.removed(requester)),
+            false => Ok(permit),
         }
     }
 
     async fn add(
         &self,
-        asked: NodeId,
+        requester: NodeId,
         name: &str,
         address: &str,
     ) -> Result<pb::ChangeResponse, Status> {
@@ -62,33 +64,33 @@ impl Operations {
             address: address.to_owned(),
             name: Some(name.to_owned()),
         };
-        let mut answer = cluster::ask(core, peer.clone()).await;
+        let mut response = cluster::send_hello(core, peer.clone()).await;
         // One that has only just been started, on a busy machine, is slow.
-        for _ in 1..HELLOS {
-            if answer.is_err() {
-                answer = cluster::ask(core, peer.clone()).await;
+        for _ in 1..HELLO_ATTEMPTS {
+            if response.is_err() {
+                response = cluster::send_hello(core, peer.clone()).await;
             }
         }
-        let answer = answer.map_err(|reason| {
+        let response = response.map_err(|reason| {
             refused(format!(
                 "no node answers at {address}: {reason}; start the node with cluster.seeds first"
             ))
         })?;
-        if answer.name != name {
-            let found = answer.name;
+        if response.name != name {
+            let found = response.name;
             return Err(refused(format!(
                 "{address} is node {found:?}, not {name:?}"
             )));
         }
-        if answer.cluster != core.config.cluster {
-            let (theirs, ours) = (answer.cluster, &core.config.cluster);
+        if response.cluster != core.config.cluster {
+            let (theirs, ours) = (response.cluster, &core.config.cluster);
             return Err(refused(format!(
                 "{address} belongs to cluster {theirs:?}, not {ours:?}"
             )));
         }
         let ours = core.cluster().ok_or_else(cluster::not_the_leader)?;
-        let theirs = ClusterId(answer.cluster_id);
-        if theirs == ours && self.membership.is_member(NodeId(answer.id)) {
+        let theirs = ClusterId(response.cluster_id);
+        if theirs == ours && self.membership.is_member(NodeId(response.id)) {
             return Ok(done(format!("{name} is a member already")));
         }
         if theirs.0 != 0 && theirs != ours {
@@ -97,20 +99,20 @@ impl Operations {
             )));
         }
         // A founder that was removed has them, and cannot form a cluster while the others are in this one.
-        if theirs.0 == 0 && !answer.founders.is_empty() && !self.was_removed(name) {
+        if theirs.0 == 0 && !response.founders.is_empty() && !self.was_removed(name) {
             return Err(refused(format!(
                 "{address} is configured with cluster.members, which forms a new cluster: give it cluster.seeds \
                  instead"
             )));
         }
-        let id = answer.id;
-        let turn = self.turn(asked).await?;
+        let id = response.id;
+        let permit = self.acquire_permit(requester).await?;
         let node = pb::Member {
             id,
-            name: answer.name,
-            address: answer.address,
+            name: response.name,
+            address: response.address,
         };
-        let admitted = self.membership.admit(&turn, node);
+        let admitted = self.membership.admit(&permit, node);
         admitted.await.map_err(|status| match status.code() {
             tonic::Code::PermissionDenied | tonic::Code::AlreadyExists => {
                 refused(status.message().to_owned())
@@ -124,7 +126,7 @@ impl Operations {
         Ok(done(format!("{name} was added as a {role}")))
     }
 
-    async fn remove(&self, asked: NodeId, node: &str) -> Result<pb::ChangeResponse, Status> {
+    async fn remove(&self, requester: NodeId, node: &str) -> Result<pb::ChangeResponse, Status> {
         let own = self.membership.core.id().0;
         let voters = self.membership.core.config.voters;
         let roster = self.membership.roster();
@@ -135,7 +137,7 @@ impl Operations {
         {
             return Ok(wait("leadership moved to another node"));
         }
-        let turn = self.turn(asked).await?;
+        let permit = self.acquire_permit(requester).await?;
         let roster = self.membership.roster();
         let Some(id) = roster.find(node) else {
             return match self.was_removed(node) {
@@ -146,7 +148,7 @@ impl Operations {
         if roster.is_joint {
             return Ok(wait("a voter change is in progress"));
         }
-        self.membership.remove(&turn, id).await?;
+        self.membership.remove(&permit, id).await?;
         tracing::info!(
             event = "admin_remove",
             node,
@@ -163,8 +165,8 @@ impl Operations {
         })
     }
 
-    async fn promote(&self, asked: NodeId, node: &str) -> Result<pb::ChangeResponse, Status> {
-        let turn = self.turn(asked).await?;
+    async fn promote(&self, requester: NodeId, node: &str) -> Result<pb::ChangeResponse, Status> {
+        let permit = self.acquire_permit(requester).await?;
         let roster = self.membership.roster();
         let id = roster.find(node).ok_or_else(|| unknown(node, &roster))?;
         if roster.is_joint {
@@ -180,11 +182,11 @@ impl Operations {
             )));
         }
         match entry.lag {
-            Some(lag) if lag <= CAUGHT_UP => {}
+            Some(lag) if lag <= MAX_LAG => {}
             Some(lag) => return Ok(wait(format!("{node} is {lag} log entries behind"))),
             None => return Ok(wait(format!("{node} has not received any log entries yet"))),
         }
-        self.membership.promote(&turn, id).await?;
+        self.membership.promote(&permit, id).await?;
         tracing::info!(
             event = "admin_promote",
             node,

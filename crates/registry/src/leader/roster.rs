@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Sans-IO.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Roster {
-    pub(crate) members: BTreeMap<u64, Entry>,
+    pub(crate) members: BTreeMap<u64, RosterEntry>,
     /// A change of the voters was begun and is not finished: its leader has gone meanwhile.
     pub(crate) is_joint: bool,
 }
 
 /// One member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct RosterEntry {
     pub(crate) name: String,
     pub(crate) is_voter: bool,
     /// It is in a life and its lease runs.
@@ -27,7 +27,7 @@ pub(crate) struct Entry {
 
 /// What a leader does by itself, one thing at a time.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Upkeep {
+pub(crate) enum MaintenanceAction {
     /// Finish a change of voters that another leader has begun.
     FinishChange,
     /// Take a node out that was removed, or that is another member by now.
@@ -38,15 +38,15 @@ pub(crate) enum Upkeep {
 
 /// Who is to lead next, while this node still leads.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Succession {
+pub(crate) struct TransferPlan {
     pub(crate) successor: u64,
     /// Those whose votes it needs beside its own and that of this node.
-    pub(crate) silent: BTreeSet<u64>,
+    pub(crate) paused: BTreeSet<u64>,
 }
 
 /// A member must not go.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum RemovalRefusal {
     #[error("it is the only voter, so the cluster would have no leader")]
     LastVoter,
     #[error(
@@ -61,12 +61,12 @@ pub(crate) enum Refusal {
 }
 
 /// Entries by which a member may lag and count as caught up: it has them in a moment.
-pub(crate) const CAUGHT_UP: u64 = 100;
+pub(crate) const MAX_LAG: u64 = 100;
 
-impl Entry {
+impl RosterEntry {
     /// It would make a good voter.
-    pub(crate) fn is_fit(&self) -> bool {
-        self.is_alive && !self.is_removed && self.lag.is_some_and(|lag| lag <= CAUGHT_UP)
+    pub(crate) fn is_eligible(&self) -> bool {
+        self.is_alive && !self.is_removed && self.lag.is_some_and(|lag| lag <= MAX_LAG)
     }
 }
 
@@ -90,22 +90,22 @@ impl Roster {
     }
 
     /// What is to be done to have `target` voters and nobody who was removed.
-    pub(crate) fn upkeep(&self, target: usize) -> Option<Upkeep> {
+    pub(crate) fn next_action(&self, target: usize) -> Option<MaintenanceAction> {
         if self.is_joint {
-            return Some(Upkeep::FinishChange);
+            return Some(MaintenanceAction::FinishChange);
         }
         let mut members = self.members.iter();
-        let gone = members.find(|(_, entry)| entry.is_removed || self.is_former(entry));
+        let gone = members.find(|(_, entry)| entry.is_removed || self.is_replaced(entry));
         if let Some((id, _)) = gone {
-            return Some(Upkeep::Remove(*id));
+            return Some(MaintenanceAction::Remove(*id));
         }
         self.next_voter(self.voters().len(), target)
-            .map(Upkeep::Promote)
+            .map(MaintenanceAction::Promote)
     }
 
     /// The node lost its data and is there again, as another member. Whoever took it in leads no longer, or this one
     /// would have gone then.
-    fn is_former(&self, entry: &Entry) -> bool {
+    fn is_replaced(&self, entry: &RosterEntry) -> bool {
         let mut others = self.members.values();
         !entry.is_alive && others.any(|other| other.is_alive && other.name == entry.name)
     }
@@ -118,40 +118,46 @@ impl Roster {
         }
         let mut learners = self.members.iter().filter(|(_, entry)| !entry.is_voter);
         learners
-            .find(|(_, entry)| entry.is_fit() && !entry.is_drained)
+            .find(|(_, entry)| entry.is_eligible() && !entry.is_drained)
             .map(|(id, _)| *id)
     }
 
     /// The voters that can lead in the place of `own`.
-    pub(crate) fn fit_to_lead(&self, own: u64) -> impl Iterator<Item = (u64, &Entry)> {
-        let fit = self.members.iter().filter(move |(id, entry)| {
+    pub(crate) fn eligible_successors(
+        &self,
+        own: u64,
+    ) -> impl Iterator<Item = (u64, &RosterEntry)> {
+        let eligible = self.members.iter().filter(move |(id, entry)| {
             let is_other = **id != own;
-            is_other && entry.is_voter && entry.is_fit()
+            is_other && entry.is_voter && entry.is_eligible()
         });
-        fit.map(|(id, entry)| (*id, entry))
+        eligible.map(|(id, entry)| (*id, entry))
     }
 
     /// Who leads after `own`: `chosen`, or the voter that lags least, one that takes components if there is one.
     /// None: nobody can, or its election would leave the log without a majority meanwhile.
-    pub(crate) fn succession(&self, own: u64, chosen: Option<u64>) -> Option<Succession> {
-        let fit: Vec<(u64, &Entry)> = self.fit_to_lead(own).collect();
-        let candidates = fit
+    pub(crate) fn transfer_plan(&self, own: u64, chosen: Option<u64>) -> Option<TransferPlan> {
+        let eligible: Vec<(u64, &RosterEntry)> = self.eligible_successors(own).collect();
+        let candidates = eligible
             .iter()
             .filter(|(id, _)| chosen.is_none_or(|chosen| chosen == *id));
         let (successor, _) = *candidates.min_by_key(|(_, entry)| (entry.is_drained, entry.lag))?;
         let majority = self.voters().len() / 2 + 1;
         // It has two votes at once: its own, and that of `own`, which hears from no leader. The others that it
         // needs have to stop hearing from one.
-        let others = fit.iter().map(|(id, _)| *id).filter(|id| *id != successor);
-        let silent: BTreeSet<u64> = others.take(majority.saturating_sub(2)).collect();
-        let has_votes = silent.len() + 2 >= majority;
-        let has_majority = fit.len() + 1 - silent.len() >= majority;
-        (has_votes && has_majority).then_some(Succession { successor, silent })
+        let others = eligible
+            .iter()
+            .map(|(id, _)| *id)
+            .filter(|id| *id != successor);
+        let paused: BTreeSet<u64> = others.take(majority.saturating_sub(2)).collect();
+        let has_votes = paused.len() + 2 >= majority;
+        let has_majority = eligible.len() + 1 - paused.len() >= majority;
+        (has_votes && has_majority).then_some(TransferPlan { successor, paused })
     }
 
     /// Who should lead in the place of `own`: one that all hear who hear `own`, and one of those who are `late` as
     /// well. `reach` has whom each member reaches that could be asked; two hear each other if each reaches the other.
-    pub(crate) fn better_placed(
+    pub(crate) fn better_connected(
         &self,
         own: u64,
         late: &BTreeSet<u64>,
@@ -161,8 +167,10 @@ impl Roster {
             let reaches = reach.get(&one).is_some_and(|it| it.contains(&other));
             reaches && reach.get(&other).is_none_or(|it| it.contains(&one))
         };
-        let mut fit = self.fit_to_lead(own).filter(|(_, entry)| !entry.is_drained);
-        let better = fit.find(|(id, _)| {
+        let mut eligible = self
+            .eligible_successors(own)
+            .filter(|(_, entry)| !entry.is_drained);
+        let better = eligible.find(|(id, _)| {
             let mut members = self.members.keys();
             let loses_nobody = members.all(|it| !hears(own, *it) || hears(*id, *it));
             loses_nobody && late.iter().any(|it| !hears(own, *it) && hears(*id, *it))
@@ -176,14 +184,18 @@ impl Roster {
     /// # Errors
     ///
     /// When no majority of them is alive.
-    pub(crate) fn without(&self, id: u64, target: usize) -> Result<Option<BTreeSet<u64>>, Refusal> {
+    pub(crate) fn without(
+        &self,
+        id: u64,
+        target: usize,
+    ) -> Result<Option<BTreeSet<u64>>, RemovalRefusal> {
         let mut voters = self.voters();
         if !voters.remove(&id) {
             return Ok(None);
         }
         voters.extend(self.next_voter(voters.len(), target));
         if voters.is_empty() {
-            return Err(Refusal::LastVoter);
+            return Err(RemovalRefusal::LastVoter);
         }
         let dead: Vec<&str> = voters
             .iter()
@@ -193,7 +205,7 @@ impl Roster {
             .collect();
         let alive = voters.len() - dead.len();
         if alive <= voters.len() / 2 {
-            return Err(Refusal::NoMajority {
+            return Err(RemovalRefusal::NoMajority {
                 voters: voters.len(),
                 alive,
                 dead: dead.join(", "),
@@ -209,17 +221,17 @@ mod tests {
 
     /// Voters (`V`, dead: `v`) and learners (`L`, dead: `l`) with ids from 1.
     fn roster(members: &str) -> Roster {
-        let entry = |kind: char| Entry {
+        let entry = |kind: char| RosterEntry {
             name: String::new(),
             is_voter: kind.eq_ignore_ascii_case(&'v'),
             is_alive: kind.is_uppercase(),
             lag: Some(0),
-            ..Entry::default()
+            ..RosterEntry::default()
         };
         let members = (1..).zip(members.chars().map(entry));
         let named = members.map(|(id, entry)| {
             let name = format!("n{id}");
-            (id, Entry { name, ..entry })
+            (id, RosterEntry { name, ..entry })
         });
         Roster {
             members: named.collect(),
@@ -229,50 +241,56 @@ mod tests {
 
     #[test]
     fn learners_are_promoted_in_order_while_voters_are_few() {
-        assert_eq!(roster("VLL").upkeep(3), Some(Upkeep::Promote(2)));
-        assert_eq!(roster("VVlL").upkeep(3), Some(Upkeep::Promote(4)));
-        assert_eq!(roster("VVVLL").upkeep(3), None);
-        assert_eq!(roster("VVVVVL").upkeep(3), None, "nobody is demoted");
-        assert_eq!(roster("VVl").upkeep(3), None);
+        assert_eq!(
+            roster("VLL").next_action(3),
+            Some(MaintenanceAction::Promote(2))
+        );
+        assert_eq!(
+            roster("VVlL").next_action(3),
+            Some(MaintenanceAction::Promote(4))
+        );
+        assert_eq!(roster("VVVLL").next_action(3), None);
+        assert_eq!(roster("VVVVVL").next_action(3), None, "nobody is demoted");
+        assert_eq!(roster("VVl").next_action(3), None);
     }
 
     #[test]
-    fn only_who_has_caught_up_and_stays_is_promoted() {
-        type Change = fn(&mut Entry);
-        let unfit: [Change; 4] = [
+    fn only_live_undrained_caught_up_learners_are_promoted() {
+        type Change = fn(&mut RosterEntry);
+        let ineligible: [Change; 4] = [
             |entry| entry.lag = None,
-            |entry| entry.lag = Some(CAUGHT_UP + 1),
+            |entry| entry.lag = Some(MAX_LAG + 1),
             |entry| entry.is_drained = true,
             |entry| entry.is_alive = false,
         ];
-        for change in unfit {
+        for change in ineligible {
             let mut roster = roster("VL");
             change(roster.members.get_mut(&2).unwrap());
-            assert_eq!(roster.upkeep(3), None, "{roster:?}");
+            assert_eq!(roster.next_action(3), None, "{roster:?}");
         }
     }
 
     #[test]
-    fn what_a_former_leader_left_unfinished_comes_first() {
+    fn an_unfinished_voter_change_comes_first() {
         let mut roster = roster("VVL");
         roster.members.get_mut(&2).unwrap().is_removed = true;
-        assert_eq!(roster.upkeep(3), Some(Upkeep::Remove(2)));
+        assert_eq!(roster.next_action(3), Some(MaintenanceAction::Remove(2)));
         roster.is_joint = true;
-        assert_eq!(roster.upkeep(3), Some(Upkeep::FinishChange));
+        assert_eq!(roster.next_action(3), Some(MaintenanceAction::FinishChange));
     }
 
     #[test]
-    fn what_a_node_was_before_it_lost_its_data_goes_when_it_is_back() {
+    fn the_old_identity_is_removed_when_a_wiped_node_rejoins() {
         let mut roster = roster("VVvl");
         roster.members.get_mut(&4).unwrap().name = "n3".to_owned();
-        assert_eq!(roster.upkeep(3), None, "it has not begun a life yet");
+        assert_eq!(roster.next_action(3), None, "it has not begun a life yet");
         roster.members.get_mut(&4).unwrap().is_alive = true;
-        assert_eq!(roster.upkeep(3), Some(Upkeep::Remove(3)));
+        assert_eq!(roster.next_action(3), Some(MaintenanceAction::Remove(3)));
         assert_eq!(roster.without(3, 3), Ok(Some(BTreeSet::from([1, 2, 4]))));
     }
 
     #[test]
-    fn a_learner_takes_the_place_of_a_voter_that_goes() {
+    fn a_learner_replaces_a_removed_voter() {
         let after = |members, id| roster(members).without(id, 3);
         assert_eq!(after("VVV", 3), Ok(Some(BTreeSet::from([1, 2]))));
         assert_eq!(after("VVVL", 3), Ok(Some(BTreeSet::from([1, 2, 4]))));
@@ -283,10 +301,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_removed_whom_a_majority_needs() {
+    fn a_removal_that_loses_the_majority_is_refused() {
         let refused = |members, id| roster(members).without(id, 3).unwrap_err();
-        assert_eq!(refused("V", 1), Refusal::LastVoter);
-        let expected = Refusal::NoMajority {
+        assert_eq!(refused("V", 1), RemovalRefusal::LastVoter);
+        let expected = RemovalRefusal::NoMajority {
             voters: 2,
             alive: 1,
             dead: "n3".to_owned(),
@@ -300,8 +318,8 @@ mod tests {
     #[test]
     fn the_successor_gets_a_majority_of_votes_and_leaves_one_to_the_log() {
         let after = |members| {
-            let succession = roster(members).succession(1, None)?;
-            Some((succession.successor, succession.silent.len()))
+            let plan = roster(members).transfer_plan(1, None)?;
+            Some((plan.successor, plan.paused.len()))
         };
         assert_eq!(after("V"), None);
         assert_eq!(after("VL"), None, "a learner does not lead");
@@ -313,17 +331,17 @@ mod tests {
         assert_eq!(after("VVVVVVV"), Some((2, 2)));
         let mut roster = roster("VVV");
         roster.members.get_mut(&2).unwrap().is_drained = true;
-        assert_eq!(roster.succession(1, None).unwrap().successor, 3);
-        assert_eq!(roster.succession(1, Some(2)).unwrap().successor, 2);
-        assert_eq!(roster.succession(1, Some(4)), None);
+        assert_eq!(roster.transfer_plan(1, None).unwrap().successor, 3);
+        assert_eq!(roster.transfer_plan(1, Some(2)).unwrap().successor, 2);
+        assert_eq!(roster.transfer_plan(1, Some(4)), None);
     }
 
     #[test]
-    fn who_hears_more_than_the_leader_and_nobody_less_is_better_placed() {
+    fn a_better_connected_voter_reaches_strictly_more_members() {
         let better = |members, reach: &[&[u64]]| {
             let reach = (1..).zip(reach.iter().map(|ids| ids.iter().copied().collect()));
-            let asked = reach.filter(|(_, ids): &(u64, BTreeSet<u64>)| !ids.is_empty());
-            roster(members).better_placed(1, &BTreeSet::from([2]), &asked.collect())
+            let probed = reach.filter(|(_, ids): &(u64, BTreeSet<u64>)| !ids.is_empty());
+            roster(members).better_connected(1, &BTreeSet::from([2]), &probed.collect())
         };
         // The leader and node 2 do not reach each other, or only the one the other.
         assert_eq!(better("VvV", &[&[1, 3], &[], &[1, 2, 3]]), Some(3));

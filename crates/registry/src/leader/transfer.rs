@@ -7,18 +7,18 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::membership::Membership;
-use super::roster::Succession;
+use super::roster::TransferPlan;
 use crate::NodeId;
 use crate::cluster::not_the_leader;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 
 /// Longest that all of it may take: the node may have to stop.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest that nothing can be written to the log meanwhile.
-const STANDSTILL: Duration = Duration::from_secs(2);
+const MAX_WRITE_PAUSE: Duration = Duration::from_secs(2);
 /// Longest wait for a voter that is asked whom it reaches: it asks them itself.
-const REACH: Duration = Duration::from_secs(2);
+const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sees to it, whenever this node leads, that the leader is one whom all members hear, if there is one: a member
 /// that does not hear its leader is given up and learns of no change, however well the others hear it (contract
@@ -38,7 +38,7 @@ pub(crate) async fn keep_all_heard(membership: Membership) {
             true => (pause * 2).min(membership.core.config.timings.lease * 3),
             false => shortest,
         };
-        membership.make_way(&late).await;
+        membership.transfer_if_better_connected(&late).await;
     }
 }
 
@@ -51,11 +51,14 @@ impl Membership {
         if !self.core.is_leader() || !others {
             return false;
         }
-        let transferred = timeout(PATIENCE, async {
+        let transferred = timeout(TRANSFER_TIMEOUT, async {
             let reached = self.reached().await;
             self.transfer(None, &reached).await
         });
-        match transferred.await.unwrap_or_else(|_| Err(too_slow())) {
+        match transferred
+            .await
+            .unwrap_or_else(|_| Err(transfer_timed_out()))
+        {
             Ok(successor) => {
                 let name = self.core.name_of(successor.0);
                 tracing::info!(
@@ -79,20 +82,20 @@ impl Membership {
 
     /// Has another voter lead that reaches one of those who are `late`, whom this node does not reach, and all others
     /// as well.
-    async fn make_way(&self, late: &BTreeSet<u64>) {
+    async fn transfer_if_better_connected(&self, late: &BTreeSet<u64>) {
         let own = self.core.id().0;
         let roster = self.roster();
         let reached = self.reached().await;
         let others = reached.iter().copied().filter(|id| *id != own);
-        let asked = others.map(|id| async move { Some((id, self.reach_of(id).await.ok()?)) });
-        let asked = join_all(asked).await.into_iter().flatten();
-        let mut reach: BTreeMap<u64, BTreeSet<u64>> = asked.collect();
+        let probes = others.map(|id| async move { Some((id, self.reach_of(id).await.ok()?)) });
+        let probes = join_all(probes).await.into_iter().flatten();
+        let mut reach: BTreeMap<u64, BTreeSet<u64>> = probes.collect();
         reach.insert(own, reached.clone());
-        let Some(successor) = roster.better_placed(own, late, &reach) else {
+        let Some(successor) = roster.better_connected(own, late, &reach) else {
             return;
         };
-        let transferred = timeout(PATIENCE, self.transfer(Some(successor), &reached)).await;
-        match transferred.unwrap_or_else(|_| Err(too_slow())) {
+        let transferred = timeout(TRANSFER_TIMEOUT, self.transfer(Some(successor), &reached)).await;
+        match transferred.unwrap_or_else(|_| Err(transfer_timed_out())) {
             Ok(successor) => tracing::info!(
                 event = "leadership_rebalanced",
                 to = self.core.name_of(successor.0),
@@ -108,9 +111,9 @@ impl Membership {
     async fn reach_of(&self, id: u64) -> Result<BTreeSet<u64>, Status> {
         let mut client = self.client(id)?;
         let header = Some(self.core.identity.header(id));
-        let answer = timeout(REACH, client.reach(pb::ReachRequest { header })).await;
-        let answer = answer.map_err(|_| Status::deadline_exceeded("request timed out"))??;
-        Ok(answer.into_inner().members.into_iter().collect())
+        let response = timeout(REACH_TIMEOUT, client.reach(pb::ReachRequest { header })).await;
+        let response = response.map_err(|_| Status::deadline_exceeded("request timed out"))??;
+        Ok(response.into_inner().members.into_iter().collect())
     }
 
     fn client(&self, id: u64) -> Result<MembershipClient<Channel>, Status> {
@@ -126,28 +129,31 @@ impl Membership {
         chosen: Option<u64>,
         reached: &BTreeSet<u64>,
     ) -> Result<NodeId, Status> {
-        let _turn = self.turn().await?;
+        let _permit = self.acquire_permit().await?;
         let own = self.core.id().0;
-        let succession = self.roster_of(reached).succession(own, chosen);
-        let Succession { successor, silent } =
-            succession.ok_or_else(|| Status::unavailable("no other voter is eligible to lead"))?;
+        let plan = self.roster_of(reached).transfer_plan(own, chosen);
+        let TransferPlan { successor, paused } =
+            plan.ok_or_else(|| Status::unavailable("no other voter is eligible to lead"))?;
         // A voter votes for nobody else until it has not heard from its leader for a lease. This node itself
         // last heard from one when it was elected; those that are hushed have just done so.
-        let last_heard = match silent.is_empty() {
-            true => self.ask_raft(|state| state.vote_last_modified()).await?,
+        let last_heard = match paused.is_empty() {
+            true => {
+                self.read_raft_state(|state| state.vote_last_modified())
+                    .await?
+            }
             false => Some(Instant::now()),
         };
-        let _hush = self.core.peers.hush(silent);
+        let _paused = self.core.peers.hush(paused);
         if let Some(last_heard) = last_heard {
             let timings = &self.core.config.timings;
             sleep_until(last_heard + timings.election_max + timings.heartbeat / 5).await;
         }
-        let transferred = timeout(STANDSTILL, self.make_lead(successor)).await;
-        transferred.unwrap_or_else(|_| Err(too_slow()))?;
+        let transferred = timeout(MAX_WRITE_PAUSE, self.hand_over(successor)).await;
+        transferred.unwrap_or_else(|_| Err(transfer_timed_out()))?;
         Ok(NodeId(successor))
     }
 
-    async fn make_lead(&self, successor: u64) -> Result<(), Status> {
+    async fn hand_over(&self, successor: u64) -> Result<(), Status> {
         // Who lacks an entry that this node has gets no vote from it.
         let _no_writes = self.core.writes.write().await;
         let mut metrics = self.core.raft.metrics();
@@ -168,6 +174,6 @@ impl Membership {
     }
 }
 
-fn too_slow() -> Status {
+fn transfer_timed_out() -> Status {
     Status::deadline_exceeded("the leadership transfer timed out")
 }

@@ -10,8 +10,8 @@ use tonic::{Code, Status};
 use super::lifecycle::Life;
 use crate::Incarnation;
 use crate::cluster::{Core, find_leader};
-use crate::joining::until_dispensable;
-use crate::leader::{Liveness, Renewal, lease_ms};
+use crate::joining::until_vote_unneeded;
+use crate::leader::{Liveness, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::progress::Progress;
 
@@ -49,7 +49,7 @@ impl OwnLease {
 
     /// True while it runs.
     pub(crate) fn runs(&self) -> bool {
-        self.runs_at(Instant::now())
+        self.is_valid_at(Instant::now())
     }
 
     /// When it ends or has ended. `None` if this incarnation has had none.
@@ -58,7 +58,7 @@ impl OwnLease {
         (until > 0).then(|| self.epoch + Duration::from_nanos(until))
     }
 
-    fn runs_at(&self, now: Instant) -> bool {
+    fn is_valid_at(&self, now: Instant) -> bool {
         let until = self.until.load(Ordering::Acquire);
         now.duration_since(self.epoch).as_nanos() < u128::from(until)
     }
@@ -86,22 +86,23 @@ impl LeaseKeeper {
     /// for a new life in `stale` when the leader says that this one has ended. Never ends.
     pub(crate) async fn keep_lease(
         self,
-        mut life: watch::Receiver<Life>,
+        mut state: watch::Receiver<Life>,
         alive: watch::Sender<Option<Incarnation>>,
         stale: mpsc::Sender<Incarnation>,
     ) {
-        while let Some(incarnation) = next_life(&mut life).await {
-            self.keep(incarnation, &mut life, &alive, &stale).await;
+        while let Some(incarnation) = next_incarnation(&mut state).await {
+            self.renew_until_ended(incarnation, &mut state, &alive, &stale)
+                .await;
             self.own.end();
-            publish(&alive, &life, None);
+            publish(&alive, &state, None);
         }
     }
 
     /// Renews the lease of one life until it ends.
-    async fn keep(
+    async fn renew_until_ended(
         &self,
         incarnation: Incarnation,
-        life: &mut watch::Receiver<Life>,
+        state: &mut watch::Receiver<Life>,
         alive: &watch::Sender<Option<Incarnation>>,
         stale: &mpsc::Sender<Incarnation>,
     ) {
@@ -110,15 +111,15 @@ impl LeaseKeeper {
             "lease_renewal_refused",
             "The leader refused to renew this node's lease",
         );
-        let publish_lease = |life: &watch::Receiver<Life>| {
-            publish(alive, life, self.own.runs().then_some(incarnation));
+        let publish_lease = |state: &watch::Receiver<Life>| {
+            publish(alive, state, self.own.runs().then_some(incarnation));
         };
         let mut is_lost = false;
         let mut drains = self.core.drain.changes();
-        while life.borrow_and_update().incarnation == Some(incarnation) {
-            publish_lease(life);
+        while state.borrow_and_update().incarnation == Some(incarnation) {
+            publish_lease(state);
             if self.core.is_removed(self.core.id()) {
-                self.end_as_removed(life, alive).await;
+                self.end_as_removed(state, alive).await;
             }
             if is_lost || self.core.leader().is_none() {
                 // One that was removed while it was cut off hears from nobody.
@@ -127,12 +128,12 @@ impl LeaseKeeper {
             let sent_at = Instant::now();
             let mut renewed = false;
             match timeout(lease / 6, self.renew_with_leader(incarnation)).await {
-                Ok(Ok(Renewal::Renewed)) => {
+                Ok(Ok(RenewalOutcome::Renewed)) => {
                     renewed = true;
                     self.own.extend(sent_at, lease);
                 }
-                Ok(Ok(Renewal::Removed)) => self.end_as_removed(life, alive).await,
-                Ok(Ok(Renewal::Ended)) => {
+                Ok(Ok(RenewalOutcome::Removed)) => self.end_as_removed(state, alive).await,
+                Ok(Ok(RenewalOutcome::Ended)) => {
                     self.own.end();
                     let _ = stale.try_send(incarnation);
                 }
@@ -142,12 +143,12 @@ impl LeaseKeeper {
                 Ok(Err(status)) => tracing::debug!(%status, "Lease not renewed"),
                 Err(_) => tracing::debug!("Lease not renewed in time"),
             }
-            publish_lease(life);
+            publish_lease(state);
             is_lost = !self.own.runs();
             let pause = if renewed { lease / 3 } else { lease / 20 };
             tokio::select! {
                 biased;
-                _ = life.changed() => {}
+                _ = state.changed() => {}
                 // The leader learns of it with the renewal.
                 _ = drains.next() => {}
                 () = sleep(pause) => {}
@@ -157,22 +158,22 @@ impl LeaseKeeper {
 
     async fn end_as_removed(
         &self,
-        life: &watch::Receiver<Life>,
+        state: &watch::Receiver<Life>,
         alive: &watch::Sender<Option<Incarnation>>,
     ) {
         self.own.end();
-        publish(alive, life, None);
-        until_dispensable(&self.core).await;
+        publish(alive, state, None);
+        until_vote_unneeded(&self.core).await;
         self.core.fail(self.core.removed(self.core.id()).message());
     }
 
-    async fn renew_with_leader(&self, incarnation: Incarnation) -> Result<Renewal, Status> {
+    async fn renew_with_leader(&self, incarnation: Incarnation) -> Result<RenewalOutcome, Status> {
         let lease = self.core.config.timings.lease;
         let drained = self.core.drain.is_drained();
-        let here = self.liveness.renew(self.core.id(), incarnation, drained);
-        let asking = self
+        let local = self.liveness.renew(self.core.id(), incarnation, drained);
+        let renewal = self
             .core
-            .ask_leader(lease, here, |mut client, header| async move {
+            .call_leader(lease, local, |mut client, header| async move {
                 let request = pb::RenewRequest {
                     header: Some(header),
                     incarnation: incarnation.0,
@@ -180,32 +181,32 @@ impl LeaseKeeper {
                     drained,
                 };
                 Ok(match client.renew(request).await?.into_inner() {
-                    pb::RenewResponse { renewed: true, .. } => Renewal::Renewed,
-                    pb::RenewResponse { removed: true, .. } => Renewal::Removed,
-                    _ => Renewal::Ended,
+                    pb::RenewResponse { renewed: true, .. } => RenewalOutcome::Renewed,
+                    pb::RenewResponse { removed: true, .. } => RenewalOutcome::Removed,
+                    _ => RenewalOutcome::Ended,
                 })
             });
-        asking.await
+        renewal.await
     }
 }
 
 /// Waits until the node is in a life. None after the end.
-async fn next_life(life: &mut watch::Receiver<Life>) -> Option<Incarnation> {
-    let joined = life.wait_for(|life| life.incarnation.is_some()).await;
+async fn next_incarnation(state: &mut watch::Receiver<Life>) -> Option<Incarnation> {
+    let joined = state.wait_for(|state| state.incarnation.is_some()).await;
     joined.ok()?.incarnation
 }
 
 /// Says whether the lease runs, unless this life is not settled or has ended meanwhile.
 fn publish(
     alive: &watch::Sender<Option<Incarnation>>,
-    life: &watch::Receiver<Life>,
+    state: &watch::Receiver<Life>,
     incarnation: Option<Incarnation>,
 ) {
-    let life = *life.borrow();
-    let state = incarnation.filter(|_| life.settled && life.incarnation == incarnation);
-    alive.send_if_modified(|present| {
-        let changed = *present != state;
-        *present = state;
+    let state = *state.borrow();
+    let published = incarnation.filter(|_| state.settled && state.incarnation == incarnation);
+    alive.send_if_modified(|current| {
+        let changed = *current != published;
+        *current = published;
         changed
     });
 }
@@ -222,9 +223,9 @@ mod tests {
         let sent_at = Instant::now() + LEASE;
         own.extend(sent_at, LEASE);
         let end = sent_at + LEASE;
-        assert!(own.runs_at(end - Duration::from_nanos(1)));
-        assert!(!own.runs_at(end));
+        assert!(own.is_valid_at(end - Duration::from_nanos(1)));
+        assert!(!own.is_valid_at(end));
         own.end();
-        assert!(!own.runs_at(sent_at));
+        assert!(!own.is_valid_at(sent_at));
     }
 }

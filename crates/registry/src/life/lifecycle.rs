@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{Core, SubmitError, find_leader};
-use crate::joining::{Asking, JoinError, until_dispensable};
+use crate::joining::{JoinError, JoinRequester, until_vote_unneeded};
 use crate::progress::Progress;
 use crate::raft::State;
 use crate::table::{Batch, Command, NodeRow};
@@ -32,7 +32,7 @@ pub(crate) struct Life {
 #[derive(Clone)]
 pub(crate) struct Lifecycle {
     core: Core,
-    life: watch::Sender<Life>,
+    state: watch::Sender<Life>,
     /// Cancelled when the node leaves: no life begins any more.
     leaving: CancellationToken,
     /// A life has been put into the log, perhaps, and this node has not heard what became of it.
@@ -40,30 +40,30 @@ pub(crate) struct Lifecycle {
 }
 
 /// How long one attempt to begin a life takes before its progress is reported.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Refusals that are not believed yet.
-const REFUSALS: u32 = 10;
+const MAX_REFUSALS: u32 = 10;
 /// Pause before the next attempt.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// What the table has of a life that was put into the log.
 #[derive(Debug, PartialEq, Eq)]
-enum Announced {
+enum AnnouncementOutcome {
     /// It has begun.
     Begun(Incarnation),
     /// It has begun, and the cluster has ended it since.
-    Over,
+    Ended,
     /// A later life of this identity has begun, in another process; or the identity is gone.
     Superseded,
 }
 
 // === impl Announced ===
 
-impl Announced {
+impl AnnouncementOutcome {
     /// Of the life with this number, where `row` is what the table has of the node.
     fn read(row: Option<&NodeRow>, boot: u64) -> Self {
         match row {
-            Some(row) if row.boot == boot => row.incarnation.map_or(Self::Over, Self::Begun),
+            Some(row) if row.boot == boot => row.incarnation.map_or(Self::Ended, Self::Begun),
             _ => Self::Superseded,
         }
     }
@@ -72,10 +72,10 @@ impl Announced {
 // === impl Lifecycle ===
 
 impl Lifecycle {
-    pub(crate) fn new(core: Core, life: watch::Sender<Life>) -> Self {
+    pub(crate) fn new(core: Core, state: watch::Sender<Life>) -> Self {
         Self {
             core,
-            life,
+            state,
             leaving: CancellationToken::new(),
             may_have_begun: Arc::default(),
         }
@@ -85,9 +85,9 @@ impl Lifecycle {
     /// connected now are made anew.
     pub(crate) async fn begin(&self) -> Result<Incarnation, JoinError> {
         let begun = self.leaving.run_until_cancelled(async {
-            self.life.send_replace(Life::default());
+            self.state.send_replace(Life::default());
             let incarnation = self.announce().await?;
-            self.life.send_replace(Life {
+            self.state.send_replace(Life {
                 incarnation: Some(incarnation),
                 settled: false,
             });
@@ -99,8 +99,9 @@ impl Lifecycle {
     /// Returns when the components that were connected when the life `incarnation` began are in the table, or
     /// the life has ended.
     pub(crate) async fn settled(&self, incarnation: Incarnation) {
-        let mut life = self.life.subscribe();
-        let settled = life.wait_for(|life| life.settled || life.incarnation != Some(incarnation));
+        let mut state = self.state.subscribe();
+        let settled =
+            state.wait_for(|state| state.settled || state.incarnation != Some(incarnation));
         // `None` when the node leaves. The sender is held here.
         let _ = self.leaving.run_until_cancelled(settled).await;
     }
@@ -108,7 +109,7 @@ impl Lifecycle {
     /// Begins another life whenever `stale` names the present one. Never ends by itself.
     pub(crate) async fn renew(self, mut stale: mpsc::Receiver<Incarnation>) {
         while let Some(ended) = stale.recv().await {
-            if self.life.borrow().incarnation != Some(ended) {
+            if self.state.borrow().incarnation != Some(ended) {
                 continue;
             }
             tracing::warn!(
@@ -131,7 +132,7 @@ impl Lifecycle {
     /// Keeps this node's record complete while members are upgraded. Never returns.
     pub(crate) async fn keep_announced(self) {
         let own_boot = || {
-            let incarnation = self.life.borrow().incarnation?;
+            let incarnation = self.state.borrow().incarnation?;
             self.core.replica.read(|state| {
                 let row = state.table.node(self.core.id())?;
                 (row.incarnation == Some(incarnation)).then_some(row.boot)
@@ -143,16 +144,16 @@ impl Lifecycle {
     /// Ends the present life: the node's registrations go at once.
     pub(crate) async fn end(&self) {
         self.leaving.cancel();
-        let present = self.life.send_replace(Life::default()).incarnation;
+        let current = self.state.send_replace(Life::default()).incarnation;
         let node = self.core.id();
         // A removed node cannot commit `NodeLeft`, and neither can one whose log has failed.
         if self.core.is_removed(node) || self.core.fatal.borrow().is_some() {
             return;
         }
         let deadline = Instant::now() + self.core.config.timings.leave;
-        let incarnation = match present {
+        let incarnation = match current {
             Some(incarnation) => incarnation,
-            None => match self.unheard_of(deadline).await {
+            None => match self.unconfirmed_incarnation(deadline).await {
                 Some(incarnation) => incarnation,
                 None => return,
             },
@@ -173,7 +174,7 @@ impl Lifecycle {
     }
 
     /// The life that has begun while the node was about to leave.
-    async fn unheard_of(&self, deadline: Instant) -> Option<Incarnation> {
+    async fn unconfirmed_incarnation(&self, deadline: Instant) -> Option<Incarnation> {
         if !self.may_have_begun.load(Ordering::Relaxed) {
             return None;
         }
@@ -193,24 +194,24 @@ impl Lifecycle {
             let node = self.core.id();
             let batch = announcement(&self.core, boot);
             self.may_have_begun.store(true, Ordering::Relaxed);
-            self.submit_patiently(&batch).await?;
+            self.submit_with_retries(&batch).await?;
             let replica = &self.core.replica;
-            match replica.read(|state| Announced::read(state.table.node(node), boot)) {
-                Announced::Begun(incarnation) => return Ok(incarnation),
+            match replica.read(|state| AnnouncementOutcome::read(state.table.node(node), boot)) {
+                AnnouncementOutcome::Begun(incarnation) => return Ok(incarnation),
                 // It took longer than a lease to learn that it had begun: this node was starved, or
                 // far behind.
-                Announced::Over => {
+                AnnouncementOutcome::Ended => {
                     tracing::warn!(
                         event = "join_lease_expired",
                         "Lease expired before the join completed, rejoining"
                     )
                 }
-                Announced::Superseded => {
+                AnnouncementOutcome::Superseded => {
                     self.refuse_if_removed().await?;
                     return Err(JoinError::Superseded);
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -219,42 +220,46 @@ impl Lifecycle {
         if !self.core.is_removed(node) {
             return Ok(());
         }
-        until_dispensable(&self.core).await;
+        until_vote_unneeded(&self.core).await;
         let refusal = self.core.removed(node);
         Err(JoinError::Refused(refusal.message().to_owned()))
     }
 
     /// Puts `batch` into the log, however long that takes.
-    async fn submit_patiently(&self, batch: &Batch) -> Result<(), JoinError> {
+    async fn submit_with_retries(&self, batch: &Batch) -> Result<(), JoinError> {
         let mut progress = Progress::new("waiting_for_cluster", "Waiting for the cluster");
-        let mut asking = Asking::new(self.core.config.timings.lease);
+        let mut requester = JoinRequester::new(self.core.config.timings.lease);
         let mut refusals = 0;
         let mut is_lost = false;
         loop {
             if is_lost || self.core.leader().is_none() {
                 find_leader(&self.core).await;
             }
-            match self.core.submit(batch, Instant::now() + ATTEMPT).await {
+            match self
+                .core
+                .submit(batch, Instant::now() + ATTEMPT_TIMEOUT)
+                .await
+            {
                 Ok(_) => return Ok(()),
                 Err(SubmitError::NoQuorum) => {
                     is_lost = true;
                     progress.report(&self.core.why_no_quorum());
                 }
                 // A leader that has just been elected may know less than the one before it.
-                Err(SubmitError::Refused(_)) if refusals < REFUSALS => refusals += 1,
+                Err(SubmitError::Refused(_)) if refusals < MAX_REFUSALS => refusals += 1,
                 Err(SubmitError::Refused(reason)) => {
-                    until_dispensable(&self.core).await;
+                    until_vote_unneeded(&self.core).await;
                     return Err(JoinError::Refused(reason));
                 }
                 // What had made it one was lost with the leader that had taken it in.
                 Err(SubmitError::NotMember) => {
-                    if let Some(reason) = asking.ask(&self.core).await? {
+                    if let Some(reason) = requester.request(&self.core).await? {
                         progress.report(&reason);
                     }
                 }
                 Err(SubmitError::Stopped(reason)) => return Err(JoinError::Storage(reason)),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -310,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contract_r5_a_life_that_ended_unnoticed_is_followed_by_another() {
+    fn contract_r5_an_incarnation_that_ended_unnoticed_is_followed_by_another() {
         let row = |boot, incarnation| NodeRow {
             name: "n1".into(),
             address: "host:1".into(),
@@ -321,15 +326,22 @@ mod tests {
             secret: Default::default(),
             version: crate::ClusterVersion::CURRENT,
         };
-        let life = Incarnation(7);
+        let current = Incarnation(7);
         for (row, expected) in [
-            (Some(row(3, Some(life))), Announced::Begun(life)),
-            (Some(row(3, None)), Announced::Over),
-            (Some(row(4, Some(life))), Announced::Superseded),
-            (Some(row(4, None)), Announced::Superseded),
-            (None, Announced::Superseded),
+            (
+                Some(row(3, Some(current))),
+                AnnouncementOutcome::Begun(current),
+            ),
+            (Some(row(3, None)), AnnouncementOutcome::Ended),
+            (Some(row(4, Some(current))), AnnouncementOutcome::Superseded),
+            (Some(row(4, None)), AnnouncementOutcome::Superseded),
+            (None, AnnouncementOutcome::Superseded),
         ] {
-            assert_eq!(Announced::read(row.as_ref(), 3), expected, "{row:?}");
+            assert_eq!(
+                AnnouncementOutcome::read(row.as_ref(), 3),
+                expected,
+                "{row:?}"
+            );
         }
     }
 }

@@ -19,47 +19,50 @@ use crate::registrations::Reconciler;
 #[derive(Clone)]
 pub(crate) struct ClusterService {
     observer: Observer,
-    changing: Changing,
+    runner: Changing,
 }
 
 /// Answers under way to one change: few, and each is taken before the next is made.
-const PROGRESS: usize = 4;
+const PROGRESS_CAPACITY: usize = 4;
 
-type Progress = ReceiverStream<Result<pb::ChangeProgress, Status>>;
+type ProgressStream = ReceiverStream<Result<pb::ChangeProgress, Status>>;
 
 impl ClusterService {
-    pub(crate) fn new(observer: Observer, changing: Changing) -> Self {
-        Self { observer, changing }
+    pub(crate) fn new(observer: Observer, runner: Changing) -> Self {
+        Self { observer, runner }
     }
 
-    fn change(&self, change: Change) -> Response<Progress> {
-        self.follow(|changing, watcher| async move { changing.change(change, &watcher).await })
+    fn change(&self, change: Change) -> Response<ProgressStream> {
+        self.spawn_change(|runner, sender| async move { runner.change(change, &sender).await })
     }
 
     /// Makes a change, and says meanwhile how it goes. It ends with the stream; the step that is
     /// under way then is finished.
-    fn follow<F>(&self, change: impl FnOnce(Changing, ProgressSender) -> F) -> Response<Progress>
+    fn spawn_change<F>(
+        &self,
+        change: impl FnOnce(Changing, ProgressSender) -> F,
+    ) -> Response<ProgressStream>
     where
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
-        let (progress, answers) = mpsc::channel(PROGRESS);
-        let change = change(self.changing.clone(), progress.clone());
-        self.changing.core.tasks.spawn(async move {
+        let (progress, receiver) = mpsc::channel(PROGRESS_CAPACITY);
+        let change = change(self.runner.clone(), progress.clone());
+        self.runner.core.tasks.spawn(async move {
             if let Err(status) = change.await {
                 let _ = progress.send(Err(status)).await;
             }
         });
-        Response::new(ReceiverStream::new(answers))
+        Response::new(ReceiverStream::new(receiver))
     }
 }
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for ClusterService {
-    type AddStream = Progress;
-    type RemoveStream = Progress;
-    type PromoteStream = Progress;
-    type DrainStream = Progress;
-    type UndrainStream = Progress;
+    type AddStream = ProgressStream;
+    type RemoveStream = ProgressStream;
+    type PromoteStream = ProgressStream;
+    type DrainStream = ProgressStream;
+    type UndrainStream = ProgressStream;
 
     async fn status(
         &self,
@@ -68,7 +71,10 @@ impl cluster_server::Cluster for ClusterService {
         Ok(Response::new(self.observer.describe().await))
     }
 
-    async fn add(&self, request: Request<pb::AddRequest>) -> Result<Response<Progress>, Status> {
+    async fn add(
+        &self,
+        request: Request<pb::AddRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
         let pb::AddRequest { node, address } = request.into_inner();
         let name = node;
         Ok(self.change(Change::Add(peer::AddNode { name, address })))
@@ -77,7 +83,7 @@ impl cluster_server::Cluster for ClusterService {
     async fn remove(
         &self,
         request: Request<pb::RemoveRequest>,
-    ) -> Result<Response<Progress>, Status> {
+    ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
         Ok(self.change(Change::Remove(peer::RemoveNode { node })))
     }
@@ -85,7 +91,7 @@ impl cluster_server::Cluster for ClusterService {
     async fn promote(
         &self,
         request: Request<pb::PromoteRequest>,
-    ) -> Result<Response<Progress>, Status> {
+    ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
         Ok(self.change(Change::Promote(peer::PromoteNode { node })))
     }
@@ -93,17 +99,17 @@ impl cluster_server::Cluster for ClusterService {
     async fn drain(
         &self,
         request: Request<pb::DrainRequest>,
-    ) -> Result<Response<Progress>, Status> {
+    ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
-        Ok(self.follow(|changing, watcher| async move { changing.drain(&node, &watcher).await }))
+        Ok(self.spawn_change(|runner, sender| async move { runner.drain(&node, &sender).await }))
     }
 
     async fn undrain(
         &self,
         request: Request<pb::UndrainRequest>,
-    ) -> Result<Response<Progress>, Status> {
+    ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
-        Ok(self.follow(|changing, watcher| async move { changing.undrain(&node, &watcher).await }))
+        Ok(self.spawn_change(|runner, sender| async move { runner.undrain(&node, &sender).await }))
     }
 }
 
@@ -111,13 +117,13 @@ impl cluster_server::Cluster for ClusterService {
 pub(crate) type ProgressSender = mpsc::Sender<Result<ChangeProgress, Status>>;
 
 /// Longest time for a change other than a drain, which takes as long as its components take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for one step.
-const STEP: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(250);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Follows the report of a removal (contract G1).
-const ROTATE: &str =
+const ROTATE_SECRET_HINT: &str =
     "; it still knows the cluster secret and could join under another name: rotate the secret";
 
 /// Carries operators' changes out.
@@ -141,43 +147,43 @@ impl Changing {
     pub(crate) async fn change(
         &self,
         change: Change,
-        watcher: &ProgressSender,
+        sender: &ProgressSender,
     ) -> Result<(), Status> {
         self.check_membership()?;
-        let deadline = Instant::now() + PATIENCE;
-        let mut said = String::new();
-        while !watcher.is_closed() {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let mut reported = String::new();
+        while !sender.is_closed() {
             let reason = match step(&self.core, &self.operations, change.clone()).await {
-                Ok(mut answer) if answer.done => {
+                Ok(mut response) if response.done => {
                     if matches!(change, Change::Remove(_))
                         && self.core.config.dialer.uses_cluster_secret()
                     {
-                        answer.message += ROTATE;
+                        response.message += ROTATE_SECRET_HINT;
                     }
-                    return say(watcher, answer.message, true, 0).await;
+                    return send_progress(sender, response.message, true, 0).await;
                 }
-                Ok(answer) => answer.message,
+                Ok(response) => response.message,
                 Err(status) if is_final(status.code()) => return Err(status),
                 Err(status) => status.message().to_owned(),
             };
             if Instant::now() >= deadline {
                 return Err(Status::unavailable(reason));
             }
-            if reason != said {
-                say(watcher, reason.clone(), false, 0).await?;
-                said = reason;
+            if reason != reported {
+                send_progress(sender, reason.clone(), false, 0).await?;
+                reported = reason;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
-        Err(nobody_waits())
+        Err(cancelled())
     }
 
     /// Drains a node given by its name or its id, and waits until its components have gone.
-    async fn drain(&self, node: &str, watcher: &ProgressSender) -> Result<(), Status> {
+    async fn drain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
-        let mut said = None;
+        let mut reported = None;
         let mut before = None;
-        while !watcher.is_closed() {
+        while !sender.is_closed() {
             let peer::DrainResponse {
                 remaining,
                 was_drained,
@@ -188,29 +194,29 @@ impl Changing {
             if remaining == 0 && (was_drained || !is_first) {
                 let message =
                     format!("{node} is {already}drained: no component is connected to it");
-                return say(watcher, message, true, 0).await;
+                return send_progress(sender, message, true, 0).await;
             }
-            if remaining > 0 && said != Some(remaining) {
+            if remaining > 0 && reported != Some(remaining) {
                 let message = format!("{node}: components still connected: {remaining}");
-                say(watcher, message, false, remaining).await?;
-                said = Some(remaining);
+                send_progress(sender, message, false, remaining).await?;
+                reported = Some(remaining);
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
-        Err(nobody_waits())
+        Err(cancelled())
     }
 
     /// Puts a node back into service that is given by its name or its id.
-    async fn undrain(&self, node: &str, watcher: &ProgressSender) -> Result<(), Status> {
+    async fn undrain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
         let (id, address) = self.locate(node)?;
-        let answer = self.undrain_step(id, &address).await;
-        let answer = answer.map_err(|status| not_undrained(node, &status))?;
-        let message = match answer.was_drained {
+        let response = self.undrain_step(id, &address).await;
+        let response = response.map_err(|status| not_undrained(node, &status))?;
+        let message = match response.was_drained {
             true => format!("{node} is in service again: its ports are open"),
             false => format!("{node} is already in service: it is not drained"),
         };
-        say(watcher, message, true, 0).await
+        send_progress(sender, message, true, 0).await
     }
 
     async fn undrain_step(&self, id: u64, address: &str) -> Result<peer::UndrainResponse, Status> {
@@ -219,9 +225,13 @@ impl Changing {
         }
         let header = Some(self.core.identity.header(id));
         let mut client = self.core.client_of(id, address)?;
-        let call = timeout(STEP, client.undrain(peer::UndrainRequest { header })).await;
-        let answer = call.map_err(|_| Status::deadline_exceeded("request timed out"))?;
-        Ok(answer?.into_inner())
+        let call = timeout(
+            STEP_TIMEOUT,
+            client.undrain(peer::UndrainRequest { header }),
+        )
+        .await;
+        let response = call.map_err(|_| Status::deadline_exceeded("request timed out"))?;
+        Ok(response?.into_inner())
     }
 
     /// A node that waits to be taken in can do nothing for an operator.
@@ -245,15 +255,15 @@ impl Changing {
         }
         let header = Some(self.core.identity.header(id));
         let mut client = self.core.client_of(id, &address)?;
-        let call = timeout(STEP, client.drain(peer::DrainRequest { header })).await;
-        let answer = call.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
-        let answer = answer.map_err(|status| {
+        let call = timeout(STEP_TIMEOUT, client.drain(peer::DrainRequest { header })).await;
+        let response = call.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
+        let response = response.map_err(|status| {
             Status::unavailable(format!(
                 "{node} does not answer: {}; if it is stopped, there is nothing to drain",
                 status.message()
             ))
         })?;
-        Ok(answer.into_inner())
+        Ok(response.into_inner())
     }
 
     /// The id and the address of a member.
@@ -287,8 +297,8 @@ async fn step(
             core.why_no_quorum()
         )));
     }
-    let here = operations.step(core.id(), change.clone());
-    core.ask_leader(STEP, here, |mut client, header| async move {
+    let local = operations.step(core.id(), change.clone());
+    core.call_leader(STEP_TIMEOUT, local, |mut client, header| async move {
         let request = peer::ChangeRequest {
             header: Some(header),
             change: Some(change),
@@ -320,8 +330,8 @@ fn is_final(code: Code) -> bool {
 }
 
 /// An error if nobody waits any more.
-async fn say(
-    watcher: &ProgressSender,
+async fn send_progress(
+    sender: &ProgressSender,
     message: String,
     done: bool,
     remaining: u64,
@@ -331,10 +341,10 @@ async fn say(
         done,
         remaining,
     };
-    let said = watcher.send(Ok(progress)).await;
-    said.map_err(|_| nobody_waits())
+    let reported = sender.send(Ok(progress)).await;
+    reported.map_err(|_| cancelled())
 }
 
-fn nobody_waits() -> Status {
+fn cancelled() -> Status {
     Status::cancelled("the client cancelled the request")
 }

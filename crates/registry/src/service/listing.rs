@@ -12,44 +12,44 @@ use crate::{DomainKey, PrepareDomain};
 
 /// A page of the component table: which rows, and from where on.
 #[derive(Debug)]
-pub(super) struct Listing {
+pub(super) struct ListQuery {
     /// Not that of a row alone: who is reached there (see [`Table::find`]).
     domain: Option<DomainKey>,
     prefix: Option<String>,
     node: Option<String>,
     hidden: Option<bool>,
     is_subdomain: Option<bool>,
-    after: Option<Cursor>,
+    after: Option<PageCursor>,
     page_size: usize,
 }
 
 /// The last row of the page before.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Cursor {
+struct PageCursor {
     name: Name,
     node: String,
     /// Set if the page ended between two instances on that node.
     id: Option<u64>,
 }
 
-const DEFAULT_PAGE: u32 = 1000;
-const LARGEST_PAGE: u32 = 10_000;
+const DEFAULT_PAGE_SIZE: u32 = 1000;
+const MAX_PAGE_SIZE: u32 = 10_000;
 /// A page that has so many bytes is full, whatever was asked for.
-const PAGE_BYTES: usize = 512 * 1024;
+const MAX_PAGE_BYTES: usize = 512 * 1024;
 
 // === impl Listing ===
 
-impl Listing {
+impl ListQuery {
     /// What `request` asks for, with its domain as `prepare` reads it.
     pub(super) fn new(request: pb::ListRequest, prepare: PrepareDomain) -> Result<Self, Status> {
         let page_size = match request.page_size {
-            0 => DEFAULT_PAGE,
-            size => size.min(LARGEST_PAGE),
+            0 => DEFAULT_PAGE_SIZE,
+            size => size.min(MAX_PAGE_SIZE),
         };
         let after = match request.page_token.as_str() {
             "" => None,
             token => Some(
-                Cursor::parse(token)
+                PageCursor::parse(token)
                     .ok_or_else(|| Status::invalid_argument("page_token is invalid"))?,
             ),
         };
@@ -71,7 +71,7 @@ impl Listing {
 
     /// The page, as of `state`.
     pub(super) fn page(&self, state: &State) -> pb::ListResponse {
-        let mut page = Page {
+        let mut page = ListPage {
             components: Vec::new(),
             awaited: Vec::new(),
             bytes: 0,
@@ -88,7 +88,7 @@ impl Listing {
         }
     }
 
-    fn visit(&self, table: &Table, page: &mut Page) -> ControlFlow<()> {
+    fn visit(&self, table: &Table, page: &mut ListPage) -> ControlFlow<()> {
         if let Some(domain) = &self.domain {
             let prefix = Name::of_prefix(domain.clone());
             let of_prefix = table.vacancies.awaited(&prefix).iter();
@@ -114,7 +114,7 @@ impl Listing {
         table: &Table,
         connected: impl Iterator<Item = (&'a Name, &'a [Row])>,
         awaited: impl Iterator<Item = (Name, &'a Awaited)>,
-        page: &mut Page,
+        page: &mut ListPage,
     ) -> ControlFlow<()> {
         let mut by_name = BTreeMap::<Name, Vec<&Awaited>>::new();
         awaited.for_each(|(name, it)| by_name.entry(name).or_default().push(it));
@@ -136,7 +136,7 @@ impl Listing {
         name: &Name,
         rows: &[Row],
         awaited: &[&Awaited],
-        page: &mut Page,
+        page: &mut ListPage,
     ) -> ControlFlow<()> {
         if !self.matches_name(name) {
             return ControlFlow::Continue(());
@@ -145,8 +145,8 @@ impl Listing {
             if self.is_seen(name, node, row) || !self.matches_row(node, row) {
                 continue;
             }
-            if page.components.len() == self.page_size || page.bytes >= PAGE_BYTES {
-                page.next = page.last.take().map(|last| Cursor {
+            if page.components.len() == self.page_size || page.bytes >= MAX_PAGE_BYTES {
+                page.next = page.last.take().map(|last| PageCursor {
                     id: last.id.filter(|_| last.name == *name && last.node == node),
                     ..last
                 });
@@ -159,7 +159,7 @@ impl Listing {
             let component = convert::component(&full);
             page.bytes += component.encoded_len();
             list.push(component);
-            page.last = Some(Cursor {
+            page.last = Some(PageCursor {
                 name: name.clone(),
                 node: node.to_owned(),
                 id: Some(row.id.0),
@@ -212,18 +212,18 @@ impl Listing {
     }
 }
 
-struct Page {
+struct ListPage {
     components: Vec<pb::Component>,
     awaited: Vec<pb::Component>,
     /// Of all of them.
     bytes: usize,
-    last: Option<Cursor>,
-    next: Option<Cursor>,
+    last: Option<PageCursor>,
+    next: Option<PageCursor>,
 }
 
 // === impl Cursor ===
 
-impl Cursor {
+impl PageCursor {
     fn token(&self) -> String {
         let kind = if self.name.is_subdomain { 's' } else { 'd' };
         let id = self.id.map(|id| id.to_string()).unwrap_or_default();
@@ -318,8 +318,8 @@ mod tests {
         }
     }
 
-    fn listing(request: pb::ListRequest) -> Result<Listing, Status> {
-        Listing::new(request, |domain| {
+    fn query(request: pb::ListRequest) -> Result<ListQuery, Status> {
+        ListQuery::new(request, |domain| {
             Ok(DomainKey::prepared(domain.to_lowercase()))
         })
     }
@@ -362,7 +362,7 @@ mod tests {
                     Vec::new(),
                 );
                 loop {
-                    let page = listing(request.clone()).unwrap().page(&state);
+                    let page = query(request.clone()).unwrap().page(&state);
                     found.extend(page.awaited.iter().map(|it| it.connection));
                     request.page_token = page.next_page_token;
                     if request.page_token.is_empty() {
@@ -388,7 +388,7 @@ mod tests {
                 page_token: token,
                 ..request.clone()
             };
-            let page = listing(request).unwrap().page(state);
+            let page = query(request).unwrap().page(state);
             assert!(page.components.len() <= size as usize);
             all.extend(page.components.iter().map(|row| {
                 let kind = if row.is_subdomain { "*" } else { "" };
@@ -450,21 +450,21 @@ mod tests {
         };
         assert_eq!(list(under_prefix("d3.host")), ["d3*@a", "d3*@b"]);
         assert_eq!(list(under_prefix("d3.elsewhere")), [""; 0]);
-        let of_nobody = pb::ListRequest {
+        let of_unknown_node = pb::ListRequest {
             node: Some("n9".to_owned()),
             ..pb::ListRequest::default()
         };
-        assert_eq!(list(of_nobody), [""; 0]);
+        assert_eq!(list(of_unknown_node), [""; 0]);
     }
 
     #[test]
-    fn a_token_of_somebody_else_is_refused() {
+    fn a_malformed_token_is_refused() {
         for token in ["x", "d", "d a", "z a b", "d  b"] {
             let request = pb::ListRequest {
                 page_token: token.to_owned(),
                 ..pb::ListRequest::default()
             };
-            assert!(listing(request).is_err(), "{token:?}");
+            assert!(query(request).is_err(), "{token:?}");
         }
     }
 }

@@ -3,9 +3,9 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::listing::Listing;
-use super::response_queue::LongAnswers;
-use super::watch::{self, Pulse, Snapshots};
+use super::listing::ListQuery;
+use super::response_queue::ResponseQueue;
+use super::watch::{self, Pulse, SnapshotCache};
 use crate::cluster::{NoQuorum, ReadGate};
 use crate::pb::registry as pb;
 use crate::pb::registry::registry_server;
@@ -34,9 +34,9 @@ pub trait Balancer: Send + Sync {
 pub(crate) struct RegistryService {
     replica: Arc<Replica>,
     confirmation: ReadGate<Result<u64, NoQuorum>>,
-    pulse: Pulse,
-    snapshots: Arc<Snapshots>,
-    long_answers: LongAnswers,
+    freshness_check: Pulse,
+    snapshots: Arc<SnapshotCache>,
+    responses: ResponseQueue,
     prepare: PrepareDomain,
     pub(super) balancer: Option<Arc<dyn Balancer>>,
 }
@@ -45,15 +45,15 @@ impl RegistryService {
     pub(crate) fn new(
         replica: Arc<Replica>,
         confirmation: ReadGate<Result<u64, NoQuorum>>,
-        pulse: Pulse,
+        freshness_check: Pulse,
         prepare: PrepareDomain,
     ) -> Self {
         Self {
             replica,
             confirmation,
-            pulse,
+            freshness_check,
             snapshots: Arc::default(),
-            long_answers: LongAnswers::default(),
+            responses: ResponseQueue::default(),
             prepare,
             balancer: None,
         }
@@ -106,9 +106,9 @@ impl registry_server::Registry for RegistryService {
             page_size: u32::MAX,
             ..pb::ListRequest::default()
         };
-        let listing = Listing::new(of_domain, self.prepare)?;
+        let query = ListQuery::new(of_domain, self.prepare)?;
         self.confirm(request.linearizable).await?;
-        let found = self.replica.read(|state| listing.page(state));
+        let found = self.replica.read(|state| query.page(state));
         let chosen = balancer
             .map_or(Ok(None), |it| it.choose(&request.from, &request.to))
             .map_err(Status::invalid_argument)?;
@@ -129,11 +129,11 @@ impl registry_server::Registry for RegistryService {
     ) -> Result<Response<pb::ListResponse>, Status> {
         let request = request.into_inner();
         let linearizable = request.linearizable;
-        let listing = Listing::new(request, self.prepare)?;
+        let query = ListQuery::new(request, self.prepare)?;
         self.confirm(linearizable).await?;
         let replica = Arc::clone(&self.replica);
-        let page = move || replica.read(|state| listing.page(state));
-        Ok(Response::new(self.long_answers.make(page).await?))
+        let page = move || replica.read(|state| query.page(state));
+        Ok(Response::new(self.responses.build(page).await?))
     }
 
     type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
@@ -143,12 +143,12 @@ impl registry_server::Registry for RegistryService {
         request: Request<pb::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let from = request.into_inner().from_revision;
-        watch::catch_up(&self.replica, &self.pulse, from).await?;
+        watch::catch_up(&self.replica, &self.freshness_check, from).await?;
         let stream = watch::watch(
             &self.replica,
             &self.snapshots,
-            &self.long_answers,
-            &self.pulse,
+            &self.responses,
+            &self.freshness_check,
             from,
         )?;
         Ok(Response::new(stream))
@@ -170,8 +170,9 @@ mod tests {
         let replica = Arc::new(Replica::new());
         let confirmation = ReadGate::new(async || Ok(0), Duration::ZERO, &Tasks::default());
         let prepare = |domain: &str| Ok(DomainKey::prepared(domain));
-        let pulse = Pulse::new(confirmation.clone(), || 1, &Tasks::default());
-        let service = RegistryService::new(Arc::clone(&replica), confirmation, pulse, prepare);
+        let freshness_check = Pulse::new(confirmation.clone(), || 1, &Tasks::default());
+        let service =
+            RegistryService::new(Arc::clone(&replica), confirmation, freshness_check, prepare);
         let behind = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             replica.apply(LogId::new(CommittedLeaderId::new(1, 1), 7), None, None);

@@ -8,39 +8,38 @@ use tonic::Status;
 /// waits for the thread go in between: however many read lists, a short question is answered at once
 /// (contract G3).
 #[derive(Debug, Clone)]
-pub(super) struct LongAnswers {
-    turn: Arc<Semaphore>,
+pub(super) struct ResponseQueue {
+    permit: Arc<Semaphore>,
 }
 
-impl Default for LongAnswers {
+impl Default for ResponseQueue {
     fn default() -> Self {
         Self {
-            turn: Arc::new(Semaphore::new(1)),
+            permit: Arc::new(Semaphore::new(1)),
         }
     }
 }
 
-impl LongAnswers {
-    /// What `make` gives, when it is its turn.
+impl ResponseQueue {
+    /// What `build` gives, when it is its turn.
     ///
     /// ### To ensure correctness
     ///
     /// It has a task of its own, which goes on when nobody polls for the answer: HTTP/2 does not while the
     /// caller reads nothing, and everybody behind it would wait.
-    pub(super) async fn make<T: Send + 'static>(
+    pub(super) async fn build<T: Send + 'static>(
         &self,
-        make: impl FnOnce() -> T + Send + 'static,
+        build: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let turn = Arc::clone(&self.turn);
-        let making = AbortOnDropHandle::new(tokio::spawn(async move {
-            let turn = turn.acquire_owned().await;
-            let made = make();
+        let permit = Arc::clone(&self.permit);
+        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+            let permit = permit.acquire_owned().await;
+            let built = build();
             // Another task, which comes behind all that are ready now.
-            tokio::spawn(async move { drop(turn) });
-            made
+            tokio::spawn(async move { drop(permit) });
+            built
         }));
-        making
-            .await
+        task.await
             .map_err(|error| Status::internal(error.to_string()))
     }
 }
@@ -55,26 +54,26 @@ mod tests {
 
     /// Answers that nobody waits for any more, or reads, hold nobody up; short ones come in between.
     #[tokio::test]
-    async fn contract_g3_long_answers_take_turns_with_all_else() {
+    async fn contract_g3_large_responses_do_not_starve_other_tasks() {
         const LONG: usize = 100;
-        let answers = LongAnswers::default();
-        let made = Arc::new(AtomicUsize::new(0));
+        let queue = ResponseQueue::default();
+        let built = Arc::new(AtomicUsize::new(0));
         let mut long: Vec<_> = (0..LONG)
             .map(|_| {
-                let made = Arc::clone(&made);
-                Box::pin(answers.make(move || made.fetch_add(1, Ordering::Relaxed)))
+                let built = Arc::clone(&built);
+                Box::pin(queue.build(move || built.fetch_add(1, Ordering::Relaxed)))
             })
             .collect();
-        for answer in &mut long {
-            assert!(answer.now_or_never().is_none());
+        for response in &mut long {
+            assert!(response.now_or_never().is_none());
         }
-        let seen = Arc::clone(&made);
+        let seen = Arc::clone(&built);
         let short = tokio::spawn(async move { seen.load(Ordering::Relaxed) });
         assert!(short.await.unwrap() <= 1);
         // Half of them are never polled again, the others given up.
         let unread = long.split_off(LONG / 2);
         drop(long);
-        assert_eq!(answers.make(|| "last").await.unwrap(), "last");
-        assert!(made.load(Ordering::Relaxed) >= unread.len());
+        assert_eq!(queue.build(|| "last").await.unwrap(), "last");
+        assert!(built.load(Ordering::Relaxed) >= unread.len());
     }
 }

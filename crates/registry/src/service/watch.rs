@@ -9,19 +9,19 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 
 use super::convert;
-use super::response_queue::LongAnswers;
+use super::response_queue::ResponseQueue;
 use crate::cluster::{NoQuorum, ReadGate};
 use crate::pb::registry as pb;
 use crate::raft::{OutOfRange, Replica, State};
 use crate::table::{Delta, FullRow};
 use crate::tasks::Tasks;
 
-type Message = Result<pb::WatchResponse, Status>;
+type WatchItem = Result<pb::WatchResponse, Status>;
 
 /// Rows in one message of a snapshot. Each watcher that does not read has a message waiting for it.
 const SNAPSHOT_ROWS: usize = 200;
 /// Longest wait for entries of the log that another node has applied already.
-const CATCH_UP: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What happens to the table after `revision`; 0: the table itself first.
 ///
@@ -29,26 +29,30 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 /// snapshots and the history.
 pub(super) fn watch(
     replica: &Arc<Replica>,
-    snapshots: &Snapshots,
-    long_answers: &LongAnswers,
-    pulse: &Pulse,
+    snapshots: &SnapshotCache,
+    responses: &ResponseQueue,
+    freshness_check: &Pulse,
     revision: u64,
-) -> Result<BoxStream<'static, Message>, Status> {
+) -> Result<BoxStream<'static, WatchItem>, Status> {
     let (snapshot, after) = if revision == 0 {
         let snapshot = snapshots.take(replica);
         let after = snapshot.revision;
-        (Some(messages(snapshot, long_answers.clone())), after)
+        (Some(messages(snapshot, responses.clone())), after)
     } else {
         (None, revision)
     };
-    let watcher = Watcher::new(replica, after, pulse.subscribe()).map_err(out_of_range)?;
+    let watcher =
+        WatchCursor::new(replica, after, freshness_check.subscribe()).map_err(out_of_range)?;
     let changes = stream::try_unfold(
-        (watcher, long_answers.clone()),
-        |(mut watcher, answers)| async {
-            Ok(Some((watcher.next(&answers).await?, (watcher, answers))))
+        (watcher, responses.clone()),
+        |(mut watcher, responses)| async {
+            Ok(Some((
+                watcher.next(&responses).await?,
+                (watcher, responses),
+            )))
         },
     );
-    let cluster_id = pulse.cluster_id();
+    let cluster_id = freshness_check.cluster_id();
     let all = stream::iter(snapshot).flatten().chain(changes);
     Ok(all
         .map_ok(move |message| pb::WatchResponse {
@@ -62,14 +66,18 @@ pub(super) fn watch(
 /// than this one has applied yet (contract A1). Only a quorum can tell that there is no such revision.
 pub(super) async fn catch_up(
     replica: &Replica,
-    pulse: &Pulse,
+    freshness_check: &Pulse,
     revision: u64,
 ) -> Result<(), Status> {
     // Before its first entry a node has no table, not an empty one.
     let wanted = revision.max(1);
     let mut applied = replica.applied();
-    let _ = timeout(CATCH_UP, applied.wait_for(|applied| *applied >= wanted)).await;
-    let is_current = pulse.confirm().await;
+    let _ = timeout(
+        CATCH_UP_TIMEOUT,
+        applied.wait_for(|applied| *applied >= wanted),
+    )
+    .await;
+    let is_current = freshness_check.confirm().await;
     match replica.read(State::revision) {
         own if is_current || own >= wanted => Ok(()),
         own => Err(Status::unavailable(format!(
@@ -80,16 +88,16 @@ pub(super) async fn catch_up(
 
 /// The messages of a snapshot, each made when it is its turn. At least one.
 fn messages(
-    snapshot: Arc<Snapshot>,
-    long_answers: LongAnswers,
-) -> impl Stream<Item = Message> + Send + 'static {
+    snapshot: Arc<TableSnapshot>,
+    responses: ResponseQueue,
+) -> impl Stream<Item = WatchItem> + Send + 'static {
     stream::unfold(Some(0), move |next| {
-        let (snapshot, long_answers) = (Arc::clone(&snapshot), long_answers.clone());
+        let (snapshot, responses) = (Arc::clone(&snapshot), responses.clone());
         async move {
             let start = next?;
             let (revision, length) = (snapshot.revision, snapshot.length);
             let rows = move || snapshot.rows(start, SNAPSHOT_ROWS);
-            let rows = match long_answers.make(rows).await {
+            let rows = match responses.build(rows).await {
                 Ok(Some(rows)) => rows,
                 Ok(None) => return Some((Err(too_slow()), None)),
                 Err(status) => return Some((Err(status), None)),
@@ -117,10 +125,10 @@ fn out_of_range(reason: OutOfRange) -> Status {
 }
 
 /// Time from one heartbeat to the next.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Where one watch stands: it gets what it has missed from the history, then deltas as they come, and heartbeats.
-struct Watcher {
+struct WatchCursor {
     replica: Arc<Replica>,
     /// Everything up to this revision has been sent.
     sent: u64,
@@ -134,7 +142,7 @@ struct Watcher {
     next_heartbeat: Option<Instant>,
 }
 
-impl Watcher {
+impl WatchCursor {
     /// One that has seen everything up to the revision `sent`.
     fn new(
         replica: &Arc<Replica>,
@@ -154,10 +162,10 @@ impl Watcher {
     }
 
     /// The next message. None follows an error.
-    async fn next(&mut self, long_answers: &LongAnswers) -> Result<pb::WatchResponse, Status> {
+    async fn next(&mut self, responses: &ResponseQueue) -> Result<pb::WatchResponse, Status> {
         let due = *self
             .next_heartbeat
-            .get_or_insert_with(|| Instant::now() + HEARTBEAT);
+            .get_or_insert_with(|| Instant::now() + HEARTBEAT_INTERVAL);
         while Instant::now() < due {
             let Ok(delta) = timeout_at(due, self.next_delta()).await else {
                 break;
@@ -166,7 +174,7 @@ impl Watcher {
             self.advance(delta.revision)?;
             // All components of a node that has died are one message.
             let response = move || convert::watch_response(&delta);
-            if let Some(response) = long_answers.make(response).await? {
+            if let Some(response) = responses.build(response).await? {
                 return Ok(response);
             }
         }
@@ -227,18 +235,18 @@ fn too_slow() -> Status {
 }
 
 /// Copies of the table that there may be at once, however many watchers read them.
-const MOST: usize = 4;
+const MAX_SNAPSHOTS: usize = 4;
 
 /// The copies of the table that watchers are being shown (contract G3).
 #[derive(Debug, Default)]
-pub(super) struct Snapshots {
+pub(super) struct SnapshotCache {
     /// The latest last.
-    shown: Mutex<Vec<Weak<Snapshot>>>,
+    in_use: Mutex<Vec<Weak<TableSnapshot>>>,
 }
 
 /// The table at one revision.
 #[derive(Debug)]
-struct Snapshot {
+struct TableSnapshot {
     revision: u64,
     /// Rows in all.
     length: usize,
@@ -247,42 +255,42 @@ struct Snapshot {
     rows: RwLock<Option<Vec<FullRow>>>,
 }
 
-impl Snapshots {
+impl SnapshotCache {
     /// The table as it is; or, where that would be one copy too many, as it was when the last copy was
     /// made, from where the history goes on.
-    fn take(&self, replica: &Replica) -> Arc<Snapshot> {
-        let mut shown = self.shown.lock();
-        let mut alive = Vec::with_capacity(MOST);
-        for snapshot in shown.iter().filter_map(Weak::upgrade) {
+    fn take(&self, replica: &Replica) -> Arc<TableSnapshot> {
+        let mut in_use = self.in_use.lock();
+        let mut alive = Vec::with_capacity(MAX_SNAPSHOTS);
+        for snapshot in in_use.iter().filter_map(Weak::upgrade) {
             match replica.history(snapshot.revision, 0) {
                 Some(_) => alive.push(snapshot),
                 None => *snapshot.rows.write() = None,
             }
         }
-        let is_latest = |last: &&Arc<Snapshot>| last.revision == replica.read(State::revision);
+        let is_latest = |last: &&Arc<TableSnapshot>| last.revision == replica.read(State::revision);
         if let Some(last) = alive
             .last()
-            .filter(|last| alive.len() == MOST || is_latest(last))
+            .filter(|last| alive.len() == MAX_SNAPSHOTS || is_latest(last))
         {
             return Arc::clone(last);
         }
-        let taken = Arc::new(replica.read(Snapshot::new));
+        let taken = Arc::new(replica.read(TableSnapshot::new));
         alive.push(Arc::clone(&taken));
-        *shown = alive.iter().map(Arc::downgrade).collect();
+        *in_use = alive.iter().map(Arc::downgrade).collect();
         taken
     }
 }
 
 #[cfg(test)]
-impl Snapshots {
+impl SnapshotCache {
     /// Copies that somebody reads.
     fn alive(&self) -> usize {
-        let shown = self.shown.lock();
-        shown.iter().filter_map(Weak::upgrade).count()
+        let in_use = self.in_use.lock();
+        in_use.iter().filter_map(Weak::upgrade).count()
     }
 }
 
-impl Snapshot {
+impl TableSnapshot {
     fn new(state: &State) -> Self {
         let table = &state.table;
         let rows = table
@@ -296,16 +304,16 @@ impl Snapshot {
         }
     }
 
-    /// At most `most` rows from the one with the number `start` on. `None` when it has been given up.
-    fn rows(&self, start: usize, most: usize) -> Option<Vec<pb::Change>> {
+    /// At most `limit` rows from the one with the number `start` on. `None` when it has been given up.
+    fn rows(&self, start: usize, limit: usize) -> Option<Vec<pb::Change>> {
         let rows = self.rows.read();
-        let rows = rows.as_ref()?.iter().skip(start).take(most);
+        let rows = rows.as_ref()?.iter().skip(start).take(limit);
         Some(rows.map(convert::component).map(convert::added).collect())
     }
 }
 
 /// The pause between two questions to the leader.
-const EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Finds out for all watchers together how fresh this node's table is. It asks nothing while nobody watches.
 #[derive(Clone)]
@@ -331,24 +339,24 @@ impl Pulse {
         cluster_id: impl Fn() -> u64 + Send + Sync + 'static,
         tasks: &Tasks,
     ) -> Self {
-        let pulse = Self {
+        let freshness_check = Self {
             confirmation,
             freshness: watch::Sender::default(),
             cluster_id: Arc::new(cluster_id),
         };
-        tasks.spawn(pulse.clone().beat());
-        pulse
+        tasks.spawn(freshness_check.clone().run());
+        freshness_check
     }
 
     /// Brings the table up to date. False if there is no quorum for that.
     async fn confirm(&self) -> bool {
-        let asked = Instant::now();
+        let started = Instant::now();
         let revision = self.confirmation.confirm().await.ok();
         self.freshness.send_modify(|freshness| {
             freshness.has_quorum = revision.is_some();
             freshness.confirmed = freshness
                 .confirmed
-                .max(revision.map(|revision| (revision, asked)));
+                .max(revision.map(|revision| (revision, started)));
         });
         revision.is_some()
     }
@@ -363,9 +371,9 @@ impl Pulse {
         (self.cluster_id)()
     }
 
-    async fn beat(self) {
+    async fn run(self) {
         loop {
-            sleep(EVERY).await;
+            sleep(CHECK_INTERVAL).await;
             if !self.freshness.is_closed() {
                 self.confirm().await;
             }
@@ -410,25 +418,28 @@ mod tests {
         replica
     }
 
-    fn watch(replica: &Arc<Replica>, revision: u64) -> Result<BoxStream<'static, Message>, Status> {
-        let snapshots = Snapshots::default();
+    fn watch(
+        replica: &Arc<Replica>,
+        revision: u64,
+    ) -> Result<BoxStream<'static, WatchItem>, Status> {
+        let snapshots = SnapshotCache::default();
         super::watch(
             replica,
             &snapshots,
-            &LongAnswers::default(),
+            &ResponseQueue::default(),
             &cut_off(),
             revision,
         )
     }
 
-    fn pulse(leader: impl Fn() -> Result<u64, NoQuorum> + Send + 'static) -> Pulse {
+    fn freshness_check(leader: impl Fn() -> Result<u64, NoQuorum> + Send + 'static) -> Pulse {
         let tasks = Tasks::default();
         let ask = move || std::future::ready(leader());
         Pulse::new(ReadGate::new(ask, Duration::ZERO, &tasks), || 7, &tasks)
     }
 
     fn cut_off() -> Pulse {
-        pulse(|| Err(NoQuorum))
+        freshness_check(|| Err(NoQuorum))
     }
 
     /// Registers `d<index>.example` at log index `index`.
@@ -457,7 +468,9 @@ mod tests {
         apply(replica, index, Command::Changes(changes));
     }
 
-    async fn next(stream: &mut (impl Stream<Item = Message> + Unpin)) -> (u64, Vec<String>, bool) {
+    async fn next(
+        stream: &mut (impl Stream<Item = WatchItem> + Unpin),
+    ) -> (u64, Vec<String>, bool) {
         let message = stream.next().await.unwrap().unwrap();
         let domains = message
             .changes
@@ -510,18 +523,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn contract_a1_a_watch_moves_to_a_node_that_is_a_little_behind() {
         let replica = replica();
-        let (seen_elsewhere, behind) = (3, Arc::clone(&replica));
+        let (seen_remotely, behind) = (3, Arc::clone(&replica));
         let catching_up = tokio::spawn(async move {
             for index in [2, 3, 4] {
-                tokio::time::sleep(CATCH_UP / 5).await;
+                tokio::time::sleep(CATCH_UP_TIMEOUT / 5).await;
                 register(&behind, index);
                 behind.announce_applied();
             }
         });
-        catch_up(&replica, &cut_off(), seen_elsewhere)
-            .await
-            .unwrap();
-        let mut stream = watch(&replica, seen_elsewhere).ok().unwrap();
+        catch_up(&replica, &cut_off(), seen_remotely).await.unwrap();
+        let mut stream = watch(&replica, seen_remotely).ok().unwrap();
         catching_up.await.unwrap();
         assert_eq!(next(&mut stream).await.0, 4);
         // A node that is cut off sends nobody back to 0, and one without a table shows no empty one.
@@ -530,20 +541,22 @@ mod tests {
             assert_eq!(refused.code(), Code::Unavailable);
         }
         // One that is current knows that no node has seen it.
-        catch_up(&replica, &pulse(|| Ok(4)), 100).await.unwrap();
+        catch_up(&replica, &freshness_check(|| Ok(4)), 100)
+            .await
+            .unwrap();
         assert_eq!(watch(&replica, 100).err().unwrap().code(), Code::OutOfRange);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn contract_a1_a_silent_watch_says_that_it_lives_and_how_fresh_it_is() {
+    async fn contract_a1_an_idle_watch_sends_heartbeats_with_its_staleness() {
         let (replica, start) = (replica(), tokio::time::Instant::now());
-        let pulse = pulse(move || {
+        let freshness_check = freshness_check(move || {
             (start.elapsed().as_millis() < 1500)
                 .then_some(2)
                 .ok_or(NoQuorum)
         });
-        let (snapshots, answers) = (Snapshots::default(), LongAnswers::default());
-        let mut stream = super::watch(&replica, &snapshots, &answers, &pulse, JOINED)
+        let (snapshots, responses) = (SnapshotCache::default(), ResponseQueue::default());
+        let mut stream = super::watch(&replica, &snapshots, &responses, &freshness_check, JOINED)
             .ok()
             .unwrap();
         // This entry changes nothing.
@@ -589,7 +602,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_kept_for_watchers_is_bounded_in_changes_too() {
+    async fn the_history_is_also_bounded_in_changes() {
         let replica = replica();
         let domains = |index| (0..1000).map(move |number| format!("d{number}.r{index}.example"));
         let last = JOINED + HISTORY_CHANGES as u64 / 1000 + 2;
@@ -616,7 +629,7 @@ mod tests {
             register(&replica, index);
         }
         drop(replica);
-        let messages: Vec<Message> = stream.collect().await;
+        let messages: Vec<WatchItem> = stream.collect().await;
         assert_eq!(messages.len(), 1);
         let code = messages[0].as_ref().unwrap_err().code();
         assert_eq!(code, Code::ResourceExhausted);
@@ -628,8 +641,8 @@ mod tests {
             let replica = replica();
             let domains = (0..rows).map(|number| format!("d{number}.example"));
             register_some(&replica, JOINED + 1, domains);
-            let snapshot = Snapshots::default().take(&replica);
-            let messages = messages(snapshot, LongAnswers::default()).map(Result::unwrap);
+            let snapshot = SnapshotCache::default().take(&replica);
+            let messages = messages(snapshot, ResponseQueue::default()).map(Result::unwrap);
             let messages: Vec<_> = messages.collect().await;
             let (last, others) = messages.split_last().unwrap();
             assert!(last.snapshot_end && others.iter().all(|message| !message.snapshot_end));
@@ -644,19 +657,19 @@ mod tests {
     #[tokio::test]
     async fn contract_g3_watchers_share_a_few_copies_of_the_table() {
         let replica = replica();
-        let (snapshots, answers) = (Snapshots::default(), LongAnswers::default());
+        let (snapshots, responses) = (SnapshotCache::default(), ResponseQueue::default());
         let domains = (0..=SNAPSHOT_ROWS).map(|number| format!("d{number}.example"));
         register_some(&replica, JOINED + 1, domains);
         let mut watchers = Vec::new();
         for index in JOINED + 2..JOINED + 12 {
-            let mut watcher = super::watch(&replica, &snapshots, &answers, &cut_off(), 0)
+            let mut watcher = super::watch(&replica, &snapshots, &responses, &cut_off(), 0)
                 .ok()
                 .unwrap();
             assert!(!next(&mut watcher).await.2);
             watchers.push(watcher);
             register_some(&replica, index, [format!("late{index}.example")]);
         }
-        assert_eq!(snapshots.alive(), MOST);
+        assert_eq!(snapshots.alive(), MAX_SNAPSHOTS);
         for watcher in &mut watchers {
             let mut seen = SNAPSHOT_ROWS;
             while seen < SNAPSHOT_ROWS + 11 {
@@ -673,17 +686,17 @@ mod tests {
     #[tokio::test]
     async fn contract_g3_a_snapshot_ends_with_the_history_behind_it() {
         let replica = replica();
-        let (snapshots, answers) = (Snapshots::default(), LongAnswers::default());
+        let (snapshots, responses) = (SnapshotCache::default(), ResponseQueue::default());
         let domains = (0..=SNAPSHOT_ROWS).map(|number| format!("d{number}.example"));
         register_some(&replica, JOINED + 1, domains);
-        let mut slow = super::watch(&replica, &snapshots, &answers, &cut_off(), 0)
+        let mut slow = super::watch(&replica, &snapshots, &responses, &cut_off(), 0)
             .ok()
             .unwrap();
         next(&mut slow).await;
         for index in JOINED + 2..JOINED + 3 + HISTORY as u64 {
             register(&replica, index);
         }
-        let _later = super::watch(&replica, &snapshots, &answers, &cut_off(), 0)
+        let _later = super::watch(&replica, &snapshots, &responses, &cut_off(), 0)
             .ok()
             .unwrap();
         let ended = slow.next().await.unwrap().unwrap_err();

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::contenders;
 use super::history::Call;
-use super::linearizability::Cell as Action;
+use super::linearizability::Action;
 use super::node::{Node, TICK, name};
-use super::rng::Chance;
+use super::rng::SeededRng;
 use crate::{Claim, DomainKey, Name, NewRegistration, NodeId, RegistrationId, Registry};
 
 /// Domains that components of all nodes may hold at the same time.
@@ -28,29 +28,32 @@ pub(super) fn host() -> DomainKey {
 }
 
 /// Starts the components of a node, and its reader.
-pub(super) fn start(node: &Rc<Node>, registry: &Registry, chance: &Chance) {
+pub(super) fn start(node: &Rc<Node>, registry: &Registry, rng: &SeededRng) {
     node.record.borrow_mut().settle(node.index);
     let connections = Rc::new(Cell::new(0));
     for domain in 0..DOMAINS {
         let component = Component {
             node: Rc::clone(node),
             registry: registry.clone(),
-            chance: chance.fork(2 + domain as u64),
+            rng: rng.fork(2 + domain as u64),
             domain,
             connections: Rc::clone(&connections),
         };
         spawn_local(component.run());
     }
-    contenders::start(node, registry, chance.fork(100), connections);
-    spawn_local(read(Rc::clone(node), registry.clone(), chance.fork(1)));
+    contenders::start(node, registry, rng.fork(100), connections);
+    spawn_local(read(Rc::clone(node), registry.clone(), rng.fork(1)));
     spawn_local(follow_lease(Rc::clone(node), registry.clone()));
-    spawn_local(tire_of_leading(registry.clone(), chance.fork(101)));
+    spawn_local(transfer_leadership_periodically(
+        registry.clone(),
+        rng.fork(101),
+    ));
 }
 
 /// Now and then the node hands leadership over, if it leads.
-async fn tire_of_leading(registry: Registry, mut chance: Chance) {
+async fn transfer_leadership_periodically(registry: Registry, mut rng: SeededRng) {
     loop {
-        sleep(Duration::from_millis(chance.between(1000, 15_000))).await;
+        sleep(Duration::from_millis(rng.between(1000, 15_000))).await;
         registry.transfer_leadership().await;
     }
 }
@@ -59,7 +62,7 @@ async fn tire_of_leading(registry: Registry, mut chance: Chance) {
 struct Component {
     node: Rc<Node>,
     registry: Registry,
-    chance: Chance,
+    rng: SeededRng,
     domain: usize,
     /// Last id given out.
     connections: Rc<Cell<u64>>,
@@ -68,14 +71,14 @@ struct Component {
 impl Component {
     async fn run(mut self) {
         loop {
-            sleep(Duration::from_millis(self.chance.between(50, 1000))).await;
+            sleep(Duration::from_millis(self.rng.between(50, 1000))).await;
             if !self.node.is_busy.get() {
                 continue;
             }
             let held = self.held();
-            match (held, self.chance.below(5)) {
+            match (held, self.rng.below(5)) {
                 (Some(held), 0 | 1) => self.unregister(held),
-                (Some(held), 2) => self.try_in_vain(held).await,
+                (Some(held), 2) => self.abort_takeover(held).await,
                 (Some(held), 3) => {
                     self.register().await;
                     // The end of the connection that was replaced is noticed late.
@@ -89,11 +92,11 @@ impl Component {
 
     fn held(&self) -> Option<RegistrationId> {
         let record = self.node.record.borrow();
-        record.connected.get(&self.place()).copied()
+        record.connected.get(&self.key()).copied()
     }
 
     /// Which registration this is: of which domain, on which node.
-    fn place(&self) -> (usize, usize) {
+    fn key(&self) -> (usize, usize) {
         (self.domain, self.node.index)
     }
 
@@ -116,13 +119,13 @@ impl Component {
 
     /// A newcomer takes the name over and goes before, or just after, it has it: who held the name still
     /// does.
-    async fn try_in_vain(&mut self, held: RegistrationId) {
+    async fn abort_takeover(&mut self, held: RegistrationId) {
         let newcomer = self.next_connection();
         self.call(newcomer);
         self.fail(newcomer, Some(held));
-        let patience = Duration::from_millis(self.chance.between(0, 30));
+        let limit = Duration::from_millis(self.rng.between(0, 30));
         let registering = self.registry.register(self.registration(newcomer));
-        let _ = timeout(patience, registering).await;
+        let _ = timeout(limit, registering).await;
         let name = self.registration(newcomer).name;
         self.registry.unregister(&name, newcomer);
     }
@@ -140,7 +143,7 @@ impl Component {
         match outcome {
             Ok(()) => {
                 record.history.complete(call);
-                record.connected.insert(self.place(), connection);
+                record.connected.insert(self.key(), connection);
             }
             Err(_) => {
                 drop(record);
@@ -152,10 +155,10 @@ impl Component {
     /// Somebody asks for the name.
     fn call(&self, connection: RegistrationId) -> Call {
         let mut record = self.node.record.borrow_mut();
-        let (at, node) = self.place();
-        if self.node.lost_lease_lately() {
+        let (at, node) = self.key();
+        if self.node.lost_lease_recently() {
             // The life may end as soon as this is registered, and the next begins with it.
-            record.history.call(at, node, Action::EndLife);
+            record.history.call(at, node, Action::EndIncarnation);
             record.history.call(at, node, Action::Restore(connection));
         }
         record.history.call(at, node, Action::Register(connection))
@@ -164,7 +167,7 @@ impl Component {
     /// Who asked does not get the name: undone, if it was ever done. Who held it has it again.
     fn fail(&self, connection: RegistrationId, held: Option<RegistrationId>) {
         let mut record = self.node.record.borrow_mut();
-        let (at, node) = self.place();
+        let (at, node) = self.key();
         record
             .history
             .call(at, node, Action::Unregister(connection));
@@ -176,10 +179,10 @@ impl Component {
     fn unregister(&self, connection: RegistrationId) {
         let mut record = self.node.record.borrow_mut();
         let action = Action::Unregister(connection);
-        let (at, node) = self.place();
+        let (at, node) = self.key();
         record.history.call(at, node, action);
-        if record.connected.get(&self.place()) == Some(&connection) {
-            record.connected.remove(&self.place());
+        if record.connected.get(&self.key()) == Some(&connection) {
+            record.connected.remove(&self.key());
         }
         record.event(format_args!(
             "{} unregister {} {connection}",
@@ -193,10 +196,10 @@ impl Component {
 }
 
 /// Looks domains up, linearizably.
-async fn read(node: Rc<Node>, registry: Registry, mut chance: Chance) {
+async fn read(node: Rc<Node>, registry: Registry, mut rng: SeededRng) {
     loop {
-        sleep(Duration::from_millis(chance.between(50, 500))).await;
-        let at = chance.index(DOMAINS);
+        sleep(Duration::from_millis(rng.between(50, 500))).await;
+        let at = rng.index(DOMAINS);
         let called = node.record.borrow_mut().history.tick();
         if registry.confirm().await.is_err() {
             continue;
@@ -208,7 +211,7 @@ async fn read(node: Rc<Node>, registry: Registry, mut chance: Chance) {
         for (index, id) in identities {
             let holder = holders.iter().find(|(node, _)| *node == id);
             let holder = holder.map(|(_, connection)| *connection);
-            record.history.saw(at, index, called, holder);
+            record.history.record_read(at, index, called, holder);
         }
     }
 }
@@ -233,10 +236,10 @@ async fn follow_lease(node: Rc<Node>, registry: Registry) {
             node.without_lease_at.set(Some(Instant::now()));
         }
         ran = runs;
-        if was_late && !node.lost_lease_lately() {
+        if was_late && !node.lost_lease_recently() {
             node.record.borrow_mut().settle(node.index);
         }
-        was_late = node.lost_lease_lately();
+        was_late = node.lost_lease_recently();
         sleep(TICK).await;
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::components::{DOMAINS, domain};
 use super::node;
 use super::node::Node;
-use super::rng::Chance;
+use super::rng::SeededRng;
 use crate::{Claim, Name, NewRegistration, RegistrationId, Registry};
 
 /// The number of the name, beside those of [`super::components`].
@@ -21,7 +21,7 @@ pub(super) const CONTESTED: usize = DOMAINS;
 pub(super) fn start(
     node: &Rc<Node>,
     registry: &Registry,
-    chance: Chance,
+    rng: SeededRng,
     connections: Rc<Cell<u64>>,
 ) {
     let contender = Contender {
@@ -29,7 +29,7 @@ pub(super) fn start(
         registry: registry.clone(),
         connections,
     };
-    spawn_local(contender.run(chance));
+    spawn_local(contender.run(rng));
     spawn_local(follow_losses(Rc::clone(node), registry.clone()));
 }
 
@@ -41,18 +41,18 @@ struct Contender {
 }
 
 impl Contender {
-    async fn run(self, mut chance: Chance) {
+    async fn run(self, mut rng: SeededRng) {
         loop {
-            sleep(Duration::from_millis(chance.between(100, 2000))).await;
+            sleep(Duration::from_millis(rng.between(100, 2000))).await;
             if !self.node.is_busy.get() {
                 continue;
             }
-            let place = (CONTESTED, self.node.index);
-            let held = self.node.record.borrow().connected.get(&place).copied();
+            let key = (CONTESTED, self.node.index);
+            let held = self.node.record.borrow().connected.get(&key).copied();
             match held {
-                Some(held) if chance.percent(50) => self.unregister(held),
+                Some(held) if rng.percent(50) => self.unregister(held),
                 Some(_) => {}
-                None if chance.percent(50) => self.register(Claim::TakeOver).await,
+                None if rng.percent(50) => self.register(Claim::TakeOver).await,
                 None => self.register(Claim::Exclusive).await,
             }
         }
@@ -112,9 +112,9 @@ async fn follow_losses(node: Rc<Node>, registry: Registry) {
             continue;
         }
         let mut record = node.record.borrow_mut();
-        let place = (CONTESTED, node.index);
-        if record.connected.get(&place) == Some(&loss.registration) {
-            record.connected.remove(&place);
+        let key = (CONTESTED, node.index);
+        if record.connected.get(&key) == Some(&loss.registration) {
+            record.connected.remove(&key);
         }
         record.event(format_args!(
             "{} loses {}",

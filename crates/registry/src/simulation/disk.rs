@@ -4,7 +4,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use super::rng::Chance;
+use super::rng::SeededRng;
 
 /// The file of one node's log, on a disk that loses what was not synced when the power goes.
 ///
@@ -12,7 +12,7 @@ use super::rng::Chance;
 /// of something after [`Self::cut_power_after`]; from then on nothing reaches the disk. What was
 /// written since the last sync is kept, lost or torn, each write for itself.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Platter(Arc<Mutex<File>>);
+pub(super) struct SimulatedDisk(Arc<Mutex<File>>);
 
 #[derive(Debug, Default)]
 struct File {
@@ -22,7 +22,7 @@ struct File {
     current: Vec<u8>,
     unsynced: Vec<Write>,
     /// Writes that are left before the power goes.
-    fuse: Option<u32>,
+    writes_until_cut: Option<u32>,
     /// Counts the times that the power came back: who opened the file before has lost it.
     boot: u32,
     is_off: bool,
@@ -36,8 +36,8 @@ enum Write {
 
 /// The file, as one process has opened it.
 #[derive(Debug)]
-pub(super) struct OpenPlatter {
-    platter: Platter,
+pub(super) struct DiskHandle {
+    disk: SimulatedDisk,
     boot: u32,
 }
 
@@ -46,11 +46,11 @@ const SECTOR: usize = 512;
 
 // === impl Platter ===
 
-impl Platter {
+impl SimulatedDisk {
     /// Opens the file.
-    pub(super) fn open(&self) -> OpenPlatter {
-        OpenPlatter {
-            platter: self.clone(),
+    pub(super) fn open(&self) -> DiskHandle {
+        DiskHandle {
+            disk: self.clone(),
             boot: self.0.lock().boot,
         }
     }
@@ -87,12 +87,12 @@ impl Platter {
     /// The power goes at the write that comes after `writes` more, in the middle of a transaction
     /// most of the time.
     pub(super) fn cut_power_after(&self, writes: u32) {
-        self.0.lock().fuse = Some(writes);
+        self.0.lock().writes_until_cut = Some(writes);
     }
 
     /// The power does not go after all, if it has not yet.
     pub(super) fn keep_power(&self) {
-        self.0.lock().fuse = None;
+        self.0.lock().writes_until_cut = None;
     }
 
     /// True once the power has gone.
@@ -100,18 +100,18 @@ impl Platter {
         self.0.lock().is_off
     }
 
-    /// The power is back. `chance` says what became of each write that was not synced.
-    pub(super) fn restore_power(&self, chance: &mut Chance) {
+    /// The power is back. `rng` says what became of each write that was not synced.
+    pub(super) fn restore_power(&self, rng: &mut SeededRng) {
         let mut file = self.0.lock();
         for write in std::mem::take(&mut file.unsynced) {
-            match chance.below(4) {
+            match rng.below(4) {
                 0 => {}
-                1 => write.torn(chance).apply(&mut file.durable),
+                1 => write.torn(rng).apply(&mut file.durable),
                 _ => write.apply(&mut file.durable),
             }
         }
         file.current = file.durable.clone();
-        file.fuse = None;
+        file.writes_until_cut = None;
         file.is_off = false;
         file.boot += 1;
     }
@@ -135,11 +135,11 @@ impl Write {
     }
 
     /// The first sectors of it.
-    fn torn(self, chance: &mut Chance) -> Self {
+    fn torn(self, rng: &mut SeededRng) -> Self {
         match self {
             Self::Data { at, mut bytes } => {
                 let sectors = bytes.len().div_ceil(SECTOR) as u64;
-                let kept = usize::try_from(chance.below(sectors)).unwrap() * SECTOR;
+                let kept = usize::try_from(rng.below(sectors)).unwrap() * SECTOR;
                 bytes.truncate(kept);
                 Self::Data { at, bytes }
             }
@@ -152,13 +152,13 @@ impl Write {
 
 impl File {
     fn write(&mut self, write: Write) -> io::Result<()> {
-        match &mut self.fuse {
+        match &mut self.writes_until_cut {
             Some(0) => self.is_off = true,
             Some(left) => *left -= 1,
             None => {}
         }
         // What was under way when the power went may have got to the disk.
-        if !self.is_off || self.fuse.take().is_some() {
+        if !self.is_off || self.writes_until_cut.take().is_some() {
             write.apply(&mut self.current);
             self.unsynced.push(write);
         }
@@ -175,9 +175,9 @@ impl File {
 
 // === impl OpenPlatter ===
 
-impl OpenPlatter {
+impl DiskHandle {
     fn with<T>(&self, work: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<T> {
-        let mut file = self.platter.0.lock();
+        let mut file = self.disk.0.lock();
         if file.boot != self.boot {
             return Err(io::Error::other("opened before the power went"));
         }
@@ -185,7 +185,7 @@ impl OpenPlatter {
     }
 }
 
-impl StorageBackend for OpenPlatter {
+impl StorageBackend for DiskHandle {
     fn len(&self) -> Result<u64, BackendError> {
         Ok(self.with(|file| Ok(file.current.len() as u64))?)
     }
@@ -232,44 +232,47 @@ mod tests {
     /// Whatever was said to be written is there after a power cut at any write: the count of lives
     /// stands for all the records, which go the same way.
     #[test]
-    fn what_the_log_has_acknowledged_survives_a_power_cut_at_any_write() {
+    fn acknowledged_writes_survive_a_power_cut_at_any_write() {
         for seed in 0..60 {
-            let mut chance = Chance::new(seed);
-            let platter = Platter::default();
-            let mut lives = 0;
-            drop(LogDb::open_on(platter.open(), NODE).unwrap());
+            let mut rng = SeededRng::new(seed);
+            let disk = SimulatedDisk::default();
+            let mut last_boot = 0;
+            drop(LogDb::open_on(disk.open(), NODE).unwrap());
             for _ in 0..4 {
-                let mut db = LogDb::open_on(platter.open(), NODE).unwrap();
-                platter.cut_power_after(u32::try_from(chance.below(40)).unwrap());
-                while let Ok(life) = db.next_boot() {
-                    assert!(life > lives, "seed {seed}: life {life} after {lives}");
-                    lives = life;
+                let mut db = LogDb::open_on(disk.open(), NODE).unwrap();
+                disk.cut_power_after(u32::try_from(rng.below(40)).unwrap());
+                while let Ok(boot) = db.next_boot() {
+                    assert!(
+                        boot > last_boot,
+                        "seed {seed}: life {boot} after {last_boot}"
+                    );
+                    last_boot = boot;
                 }
-                assert!(platter.is_off());
+                assert!(disk.is_off());
                 drop(db);
-                platter.restore_power(&mut chance);
+                disk.restore_power(&mut rng);
             }
-            let mut db = LogDb::open_on(platter.open(), NODE).unwrap();
-            assert!(db.next_boot().unwrap() > lives, "seed {seed}");
+            let mut db = LogDb::open_on(disk.open(), NODE).unwrap();
+            assert!(db.next_boot().unwrap() > last_boot, "seed {seed}");
         }
     }
 
     #[test]
-    fn what_was_not_synced_can_be_lost_and_what_was_synced_cannot() {
+    fn only_unsynced_writes_can_be_lost() {
         let mut lost = 0;
         for seed in 0..20 {
-            let platter = Platter::default();
-            let open = platter.open();
+            let disk = SimulatedDisk::default();
+            let open = disk.open();
             open.set_len(2).unwrap();
             open.write(0, b"a").unwrap();
             open.sync_data().unwrap();
             open.write(1, b"b").unwrap();
-            platter.cut_power();
+            disk.cut_power();
             assert!(open.sync_data().is_err());
-            platter.restore_power(&mut Chance::new(seed));
+            disk.restore_power(&mut SeededRng::new(seed));
             assert!(open.len().is_err(), "the old process is gone");
             let mut found = [0; 2];
-            platter.open().read(0, &mut found).unwrap();
+            disk.open().read(0, &mut found).unwrap();
             assert_eq!(found[0], b'a');
             lost += u32::from(found[1] != b'b');
         }

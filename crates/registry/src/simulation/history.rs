@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use super::linearizability::{Cell, Operation};
+use super::linearizability::{Action, Operation};
 use crate::RegistrationId;
 
 /// What the components of the cluster did and saw: one history for each pair of a domain and a
@@ -30,7 +30,7 @@ impl History {
 
     /// An operation on what `node` holds of `domain` begins. Nobody knows whether it takes effect
     /// until [`Self::complete`].
-    pub(super) fn call(&mut self, domain: usize, node: usize, action: Cell) -> Call {
+    pub(super) fn call(&mut self, domain: usize, node: usize, action: Action) -> Call {
         let called = self.tick();
         let operations = self.cells.entry((domain, node)).or_default();
         operations.push(Operation {
@@ -58,9 +58,9 @@ impl History {
         let Operation { called, action, .. } = operations[call.at];
         for before in &mut operations[..call.at] {
             let is_over = match (before.action, action) {
-                (Cell::Register(_) | Cell::Unregister(_), _) => true,
+                (Action::Register(_) | Action::Unregister(_), _) => true,
                 // Who held the name until then does not come back any more.
-                (Cell::Restore(former) | Cell::FallBack(former), Cell::Register(new)) => {
+                (Action::Restore(former) | Action::FallBack(former), Action::Register(new)) => {
                     former < new
                 }
                 _ => false,
@@ -76,14 +76,17 @@ impl History {
         let now = self.tick();
         let cells = self.cells.iter_mut().filter(|((_, of), _)| *of == node);
         for operation in cells.flat_map(|(_, operations)| operations) {
-            if matches!(operation.action, Cell::EndLife | Cell::Restore(_)) {
+            if matches!(
+                operation.action,
+                Action::EndIncarnation | Action::Restore(_)
+            ) {
                 operation.closed.get_or_insert(now);
             }
         }
     }
 
     /// Somebody who asked at `called` has just seen what `node` holds of `domain`.
-    pub(super) fn saw(
+    pub(super) fn record_read(
         &mut self,
         domain: usize,
         node: usize,
@@ -96,7 +99,7 @@ impl History {
             returned,
             closed: None,
             precedes: None,
-            action: Cell::Read(holder),
+            action: Action::Read(holder),
         };
         self.cells
             .entry((domain, node))
@@ -111,7 +114,7 @@ impl History {
             .iter()
             .rev()
             .find_map(|operation| match operation.action {
-                Cell::Register(connection) => Some(connection),
+                Action::Register(connection) => Some(connection),
                 _ => None,
             })
     }

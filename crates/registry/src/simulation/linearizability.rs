@@ -11,13 +11,13 @@ use crate::RegistrationId;
 
 /// What one node holds of one domain, and what can be done to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cell {
+pub(super) enum Action {
     /// A connection gets the name, unless a newer one has it.
     Register(RegistrationId),
     /// A connection gives the name up, if it has it.
     Unregister(RegistrationId),
     /// The node's life ends, and its registrations with it.
-    EndLife,
+    EndIncarnation,
     /// The node has a new life, and what is connected is registered anew.
     Restore(RegistrationId),
     /// A newer connection has given up, and the one before it has the name again.
@@ -37,7 +37,7 @@ pub(super) struct Operation {
     /// The registration that was called then comes after the effect of the operation, if it had
     /// any, and so do later ones.
     pub(super) precedes: Option<u64>,
-    pub(super) action: Cell,
+    pub(super) action: Action,
 }
 
 /// Why a history was not found to be linearizable.
@@ -54,12 +54,15 @@ pub(super) enum Verdict {
 type State = Option<RegistrationId>;
 
 /// Steps of the search before it is given up.
-const LIMIT: usize = 100_000;
+const MAX_STEPS: usize = 100_000;
 
-impl Cell {
+impl Action {
     /// True for what can happen again while it can happen at all.
     fn may_repeat(self) -> bool {
-        matches!(self, Self::EndLife | Self::Restore(_) | Self::FallBack(_))
+        matches!(
+            self,
+            Self::EndIncarnation | Self::Restore(_) | Self::FallBack(_)
+        )
     }
 
     /// The state afterwards; none if it cannot be done or changes nothing that anybody waits for.
@@ -68,7 +71,7 @@ impl Cell {
             Self::Register(new) if state > Some(new) => None,
             Self::Register(new) => Some(Some(new)),
             Self::Unregister(old) => (state == Some(old)).then_some(None),
-            Self::EndLife => state.map(|_| None),
+            Self::EndIncarnation => state.map(|_| None),
             Self::Restore(held) | Self::FallBack(held) => state.is_none().then_some(Some(held)),
             Self::Read(seen) => (seen == state).then_some(state),
         }
@@ -119,7 +122,7 @@ impl Search {
         let mut steps: Vec<Step> = Vec::new();
         let mut from = 0;
         loop {
-            if self.count > LIMIT {
+            if self.count > MAX_STEPS {
                 return Verdict::Undecided;
             }
             let Some(first_return) = self.first_return() else {
@@ -232,7 +235,7 @@ impl Search {
 }
 
 fn is_registration(operation: &Operation) -> bool {
-    matches!(operation.action, Cell::Register(_))
+    matches!(operation.action, Action::Register(_))
 }
 
 fn is_subset(part: &[bool], whole: &[bool]) -> bool {
@@ -246,7 +249,7 @@ mod tests {
     const A: RegistrationId = RegistrationId(1);
     const B: RegistrationId = RegistrationId(2);
 
-    fn done(called: u64, returned: u64, action: Cell) -> Operation {
+    fn done(called: u64, returned: u64, action: Action) -> Operation {
         Operation {
             called,
             returned: Some(returned),
@@ -256,7 +259,7 @@ mod tests {
         }
     }
 
-    fn pending(called: u64, action: Cell) -> Operation {
+    fn pending(called: u64, action: Action) -> Operation {
         Operation {
             called,
             returned: None,
@@ -273,43 +276,43 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_may_have_happened_in_either_order() {
-        let write = done(1, 6, Cell::Register(A));
+    fn overlapping_operations_may_happen_in_either_order() {
+        let write = done(1, 6, Action::Register(A));
         for seen in [None, Some(A)] {
-            let history = [write, done(2, 3, Cell::Read(seen))];
+            let history = [write, done(2, 3, Action::Read(seen))];
             assert_eq!(check(&history), Verdict::Linearizable);
         }
         let flicker = [
             write,
-            done(2, 3, Cell::Read(Some(A))),
-            done(4, 5, Cell::Read(None)),
+            done(2, 3, Action::Read(Some(A))),
+            done(4, 5, Action::Read(None)),
         ];
         violates(&flicker);
     }
 
     #[test]
     fn a_read_must_see_what_was_acknowledged_before_it() {
-        let stale = done(3, 4, Cell::Read(None));
-        violates(&[done(1, 2, Cell::Register(A)), stale]);
+        let stale = done(3, 4, Action::Read(None));
+        violates(&[done(1, 2, Action::Register(A)), stale]);
         assert_eq!(
             check(&[
-                done(1, 2, Cell::Register(A)),
+                done(1, 2, Action::Register(A)),
                 stale,
-                done(5, 6, Cell::Register(B))
+                done(5, 6, Action::Register(B))
             ]),
             Verdict::Violation(stale)
         );
     }
 
     #[test]
-    fn what_nobody_got_an_answer_to_happens_once_at_most() {
-        let lost = pending(1, Cell::Register(A));
-        let read = |called, seen| done(called, called + 1, Cell::Read(seen));
+    fn a_pending_operation_happens_at_most_once() {
+        let lost = pending(1, Action::Register(A));
+        let read = |called, seen| done(called, called + 1, Action::Read(seen));
         let late = [lost, read(2, None), read(4, Some(A))];
         assert_eq!(check(&late), Verdict::Linearizable);
         assert_eq!(check(&[lost, read(2, None)]), Verdict::Linearizable);
         violates(&[lost, read(2, Some(A)), read(4, None)]);
-        let undone = pending(3, Cell::Unregister(A));
+        let undone = pending(3, Action::Unregister(A));
         let reads = [read(4, Some(A)), read(6, None)];
         assert_eq!(
             check(&[lost, undone, reads[0], reads[1]]),
@@ -319,10 +322,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_takes_no_effect_any_more() {
-        let mut ended = pending(3, Cell::EndLife);
-        let held = done(1, 2, Cell::Register(A));
-        let read = |called, seen| done(called, called + 1, Cell::Read(seen));
+    fn a_closed_operation_takes_no_effect() {
+        let mut ended = pending(3, Action::EndIncarnation);
+        let held = done(1, 2, Action::Register(A));
+        let read = |called, seen| done(called, called + 1, Action::Read(seen));
         let history = |ended| [held, ended, read(5, Some(A)), read(8, None)];
         assert_eq!(check(&history(ended)), Verdict::Linearizable);
         ended.closed = Some(4);
@@ -331,14 +334,14 @@ mod tests {
 
     #[test]
     fn a_nodes_changes_take_effect_in_order() {
-        let mut given_up = pending(3, Cell::Unregister(A));
-        given_up.precedes = Some(5);
-        let read = |called, seen| done(called, called + 1, Cell::Read(seen));
+        let mut unregistered = pending(3, Action::Unregister(A));
+        unregistered.precedes = Some(5);
+        let read = |called, seen| done(called, called + 1, Action::Read(seen));
         let history = |last| {
             [
-                done(1, 2, Cell::Register(A)),
-                given_up,
-                done(5, 20, Cell::Register(B)),
+                done(1, 2, Action::Register(A)),
+                unregistered,
+                done(5, 20, Action::Register(B)),
                 read(6, Some(A)),
                 read(8, None),
                 read(10, Some(B)),
@@ -356,28 +359,28 @@ mod tests {
     #[test]
     fn a_late_unregistration_does_not_remove_the_successor() {
         let history = [
-            done(1, 2, Cell::Register(A)),
-            done(3, 4, Cell::Register(B)),
-            pending(5, Cell::Unregister(A)),
-            done(6, 7, Cell::Read(None)),
+            done(1, 2, Action::Register(A)),
+            done(3, 4, Action::Register(B)),
+            pending(5, Action::Unregister(A)),
+            done(6, 7, Action::Read(None)),
         ];
         violates(&history);
     }
 
     #[test]
     fn a_registration_goes_only_with_a_reason() {
-        let held = done(1, 2, Cell::Register(A));
-        let gone = done(4, 5, Cell::Read(None));
+        let held = done(1, 2, Action::Register(A));
+        let gone = done(4, 5, Action::Read(None));
         violates(&[held, gone]);
-        violates(&[held, gone, pending(6, Cell::EndLife)]);
-        let ended = pending(3, Cell::EndLife);
+        violates(&[held, gone, pending(6, Action::EndIncarnation)]);
+        let ended = pending(3, Action::EndIncarnation);
         assert_eq!(check(&[held, ended, gone]), Verdict::Linearizable);
         let restored = [
             held,
             ended,
-            pending(3, Cell::Restore(A)),
+            pending(3, Action::Restore(A)),
             gone,
-            done(6, 7, Cell::Read(Some(A))),
+            done(6, 7, Action::Read(Some(A))),
         ];
         assert_eq!(check(&restored), Verdict::Linearizable);
     }

@@ -30,7 +30,7 @@ use self::plan::Plan;
 use self::run::Outcome;
 
 /// The time with faults, unless the environment says otherwise.
-const FAULTY: Duration = Duration::from_secs(15);
+const FAULT_DURATION: Duration = Duration::from_secs(15);
 
 /// A number from the environment.
 fn setting(name: &str) -> Option<u64> {
@@ -39,7 +39,7 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 fn plan(seed: u64) -> Plan {
-    let faulty = setting("SIMULATE_SECONDS").map_or(FAULTY, Duration::from_secs);
+    let faulty = setting("SIMULATE_SECONDS").map_or(FAULT_DURATION, Duration::from_secs);
     Plan::new(seed, faulty)
 }
 
@@ -55,19 +55,19 @@ fn run(seed: u64) -> Outcome {
 
 /// Runs one seed in a process of its own, so that it is the run that [`replay`] shows: two at a time in
 /// one process are not always the same again. Returns the outcome, which has a fingerprint of the run.
-fn replay_apart(seed: u64) -> Result<String, String> {
+fn replay_in_subprocess(seed: u64) -> Result<String, String> {
     let program = std::env::current_exe().expect("this program has a path");
     let replay = Command::new(program)
         .args(["simulation::replay", "--exact", "--ignored", "--nocapture"])
         .env("SEED", seed.to_string())
         .output()
         .expect("this program runs once more");
-    let said = String::from_utf8_lossy(&replay.stderr);
-    let outcome = said.lines().find(|line| line.starts_with("Outcome"));
+    let stderr = String::from_utf8_lossy(&replay.stderr);
+    let outcome = stderr.lines().find(|line| line.starts_with("Outcome"));
     match outcome {
         Some(outcome) if replay.status.success() => Ok(outcome.to_owned()),
         Some(outcome) => Err(outcome.to_owned()),
-        None => Err(format!("{}: {:.2000}", replay.status, said)),
+        None => Err(format!("{}: {:.2000}", replay.status, stderr)),
     }
 }
 
@@ -84,7 +84,7 @@ fn run_all(seeds: Range<u64>) -> Vec<u64> {
                     if seed >= seeds.end {
                         return;
                     }
-                    if let Err(failure) = replay_apart(seed) {
+                    if let Err(failure) = replay_in_subprocess(seed) {
                         eprintln!(
                             "seed {seed}: {failure}\n\
                              REPRODUCE WITH: SEED={seed} cargo simulate replay -- --ignored --nocapture"
@@ -130,5 +130,8 @@ fn replay() {
 #[cfg_attr(not(tokio_unstable), ignore = "needs tokio_unstable: cargo simulate")]
 fn a_seed_fixes_its_run() {
     let seed = setting("SEED").unwrap_or(1);
-    assert_eq!(replay_apart(seed).unwrap(), replay_apart(seed).unwrap());
+    assert_eq!(
+        replay_in_subprocess(seed).unwrap(),
+        replay_in_subprocess(seed).unwrap()
+    );
 }

@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep};
 use tonic::service::RoutesBuilder;
 use tonic::transport::Server;
 
-use super::disk::Platter;
+use super::disk::SimulatedDisk;
 use super::network::{PORT, SimulatedDialer};
-use super::plan::{Order, Plan};
+use super::plan::{AdminRequest, Plan};
 use super::record::{Record, Sample};
-use super::rng::Chance;
+use super::rng::SeededRng;
 use super::{components, network, operators};
 use crate::raft::State;
 use crate::raft::disk::{Environment, LogDb, LogDbError};
@@ -29,7 +29,7 @@ pub(super) struct Node {
     pub(super) index: usize,
     pub(super) plan: Rc<Plan>,
     pub(super) data_dir: PathBuf,
-    pub(super) platter: Platter,
+    pub(super) disk: SimulatedDisk,
     pub(super) record: Rc<RefCell<Record>>,
     /// Counts its starts.
     pub(super) boot: Cell<u32>,
@@ -38,16 +38,16 @@ pub(super) struct Node {
     /// True while the components come and go.
     pub(super) is_busy: Rc<Cell<bool>>,
     /// What operators have asked it for, and it has not begun with.
-    pub(super) orders: RefCell<VecDeque<Order>>,
+    pub(super) requests: RefCell<VecDeque<AdminRequest>>,
     /// It has lost its data once.
     pub(super) was_wiped: Cell<bool>,
     /// Set when the process has ended by itself.
-    pub(super) end: Cell<Option<End>>,
+    pub(super) end: Cell<Option<ExitReason>>,
 }
 
 /// Why a process may end by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum ExitReason {
     /// The node was removed, as was wanted.
     Removed,
     /// Its name was in use for too long, by what it was before it lost its data.
@@ -66,14 +66,14 @@ pub(super) fn name(index: usize) -> String {
 }
 
 /// Within this time of a gap between leases, the end of the life before it has shown itself.
-const LATELY: Duration = Duration::from_secs(5);
+const LEASE_LOSS_WINDOW: Duration = Duration::from_secs(5);
 
 impl Node {
     /// True if the node's life may be ending without its knowledge.
-    pub(super) fn lost_lease_lately(&self) -> bool {
+    pub(super) fn lost_lease_recently(&self) -> bool {
         self.without_lease_at
             .get()
-            .is_some_and(|at| at.elapsed() < LATELY)
+            .is_some_and(|at| at.elapsed() < LEASE_LOSS_WINDOW)
     }
 
     /// What runs on the node's host, from its start until its crash.
@@ -82,11 +82,11 @@ impl Node {
         self.boot.set(boot);
         // Of another run's clock.
         self.without_lease_at.set(None);
-        self.orders.take();
+        self.requests.take();
         let start = self.plan.starts[self.index];
         sleep(start.saturating_sub(turmoil::sim_elapsed().unwrap_or_default())).await;
-        let chance = Chance::new(self.plan.seed).fork(1000 * u64::from(boot) + self.index as u64);
-        if let Err(reason) = self.serve(chance).await {
+        let rng = SeededRng::new(self.plan.seed).fork(1000 * u64::from(boot) + self.index as u64);
+        if let Err(reason) = self.serve(rng).await {
             self.ended(reason);
         }
         // What it has started goes on until the crash, which the driver sees to.
@@ -94,24 +94,24 @@ impl Node {
     }
 
     fn ended(&self, reason: String) {
-        let is_doomed = self.record.borrow().doomed.contains(&self.index);
-        if self.platter.is_off() {
+        let is_being_removed = self.record.borrow().removal_requested.contains(&self.index);
+        if self.disk.is_off() {
             // A disk without power is no news.
-        } else if is_doomed && reason.contains("was removed from the cluster") {
-            self.end.set(Some(End::Removed));
+        } else if is_being_removed && reason.contains("was removed from the cluster") {
+            self.end.set(Some(ExitReason::Removed));
         } else if self.was_wiped.get() && reason.contains("is in use by node") {
-            self.end.set(Some(End::NameInUse));
+            self.end.set(Some(ExitReason::NameInUse));
         } else {
             self.record.borrow_mut().fail(reason);
         }
     }
 
-    async fn serve(self: &Rc<Self>, mut chance: Chance) -> Result<(), String> {
+    async fn serve(self: &Rc<Self>, mut rng: SeededRng) -> Result<(), String> {
         let environment = SimulatedMachine {
-            chance: Mutex::new(chance.fork(1)),
-            platter: self.platter.clone(),
+            rng: Mutex::new(rng.fork(1)),
+            disk: self.disk.clone(),
         };
-        let config = self.config(&mut chance);
+        let config = self.config(&mut rng);
         let opened = Registry::open_in(config, Arc::new(environment)).await;
         let (registry, services) =
             opened.map_err(|error| format!("{} cannot start: {error}", name(self.index)))?;
@@ -129,30 +129,30 @@ impl Node {
             joined = registry.join() => joined.map_err(|error| error.to_string()),
         };
         joined.map_err(|reason| format!("{} cannot join: {reason}", name(self.index)))?;
-        components::start(self, &registry, &chance);
+        components::start(self, &registry, &rng);
         spawn_local(operators::serve(Rc::clone(self), registry.clone()));
         let reason = registry.failed().await;
         Err(format!("{} has failed: {reason}", name(self.index)))
     }
 
-    fn config(&self, chance: &mut Chance) -> Config {
+    fn config(&self, rng: &mut SeededRng) -> Config {
         let address = |index| format!("{}:{PORT}", name(index));
-        let founders = (0..self.plan.founders).map(|index| Founder {
+        let initial_members = (0..self.plan.initial_members).map(|index| Founder {
             name: name(index),
             address: address(index),
         });
-        let is_founder = self.index < self.plan.founders;
+        let is_initial = self.index < self.plan.initial_members;
         // openraft draws its patience from between these two, by a source that no seed reaches:
         // so the draw is made here.
-        let election = Duration::from_millis(chance.between(400, 800));
+        let election = Duration::from_millis(rng.between(400, 800));
         Config {
             cluster: "simulated".to_owned(),
             node: name(self.index),
             advertise: address(self.index),
             hosts: [components::host()].into(),
             secret: Default::default(),
-            members: founders.filter(|_| is_founder).collect(),
-            seeds: (!is_founder).then(|| (0..self.plan.founders).map(address).collect()),
+            members: initial_members.filter(|_| is_initial).collect(),
+            seeds: (!is_initial).then(|| (0..self.plan.initial_members).map(address).collect()),
             voters: self.plan.voters,
             data_dir: self.data_dir.clone(),
             timings: Timings {
@@ -213,23 +213,23 @@ impl Node {
 /// The machine of a simulated node.
 #[derive(Debug)]
 struct SimulatedMachine {
-    chance: Mutex<Chance>,
-    platter: Platter,
+    rng: Mutex<SeededRng>,
+    disk: SimulatedDisk,
 }
 
 impl Environment for SimulatedMachine {
     fn random(&self) -> io::Result<u64> {
-        Ok(self.chance.lock().next())
+        Ok(self.rng.lock().next())
     }
 
     fn open_log(&self, _path: &Path, node: u64) -> Result<LogDb, LogDbError> {
         // A log is made under another name first.
-        if self.platter.is_empty() {
-            let unfinished = Platter::default();
+        if self.disk.is_empty() {
+            let unfinished = SimulatedDisk::default();
             drop(LogDb::open_on(unfinished.open(), node)?);
-            self.platter.rename_from(&unfinished);
+            self.disk.rename_from(&unfinished);
         }
-        LogDb::open_on(self.platter.open(), node)
+        LogDb::open_on(self.disk.open(), node)
     }
 
     fn has_threads(&self) -> bool {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::components::DOMAINS;
 use super::history::History;
-use super::linearizability::Cell;
+use super::linearizability::Action;
 use crate::raft::{LogId, Vote};
 use crate::table::Table;
 use crate::{Incarnation, NodeId, RegistrationId};
@@ -24,14 +24,14 @@ pub(super) struct Record {
     pub(super) identities: BTreeMap<usize, NodeId>,
     /// Nodes that somebody has asked to remove, by their names: their lives may end at any time, for
     /// an operator who gets no answer asks again.
-    pub(super) doomed: BTreeSet<usize>,
+    pub(super) removal_requested: BTreeSet<usize>,
     /// Why the run cannot go on.
     pub(super) broken: Option<String>,
     /// Everything in order, to tell whether two runs were the same.
     trace: DefaultHasher,
     events: u64,
     /// Says what happens on standard error.
-    pub(super) is_loud: bool,
+    pub(super) is_verbose: bool,
 }
 
 /// One look at one node.
@@ -60,7 +60,7 @@ impl Record {
     /// Notes an event of the run.
     pub(super) fn event(&mut self, event: fmt::Arguments<'_>) {
         let event = event.to_string();
-        if self.is_loud {
+        if self.is_verbose {
             eprintln!("{event}");
         }
         event.hash(&mut self.trace);
@@ -77,28 +77,28 @@ impl Record {
     pub(super) fn lease_ended(&mut self, node: usize) {
         self.event(format_args!("{} has no lease", super::node::name(node)));
         for domain in 0..DOMAINS {
-            self.history.call(domain, node, Cell::EndLife);
+            self.history.call(domain, node, Action::EndIncarnation);
             let held = self.connected.get(&(domain, node)).copied();
-            let asked = self.history.last_connection(domain, node);
-            for restored in [held, asked].into_iter().flatten() {
-                self.history.call(domain, node, Cell::Restore(restored));
+            let requested = self.history.last_connection(domain, node);
+            for restored in [held, requested].into_iter().flatten() {
+                self.history.call(domain, node, Action::Restore(restored));
             }
         }
     }
 
     /// Somebody wants a node to be removed: all that it holds may go.
-    pub(super) fn doom(&mut self, node: usize) {
-        self.doomed.insert(node);
+    pub(super) fn request_removal(&mut self, node: usize) {
+        self.removal_requested.insert(node);
         for domain in 0..DOMAINS {
-            self.history.call(domain, node, Cell::EndLife);
+            self.history.call(domain, node, Action::EndIncarnation);
         }
     }
 
     /// The life of a node that was ending has ended, and the next has begun.
     pub(super) fn settle(&mut self, node: usize) {
         self.history.settle(node);
-        if self.doomed.contains(&node) {
-            self.doom(node);
+        if self.removal_requested.contains(&node) {
+            self.request_removal(node);
         }
     }
 
@@ -106,7 +106,7 @@ impl Record {
     pub(super) fn crashed(&mut self, node: usize) {
         self.event(format_args!("{} crashes", super::node::name(node)));
         for domain in 0..DOMAINS {
-            self.history.call(domain, node, Cell::EndLife);
+            self.history.call(domain, node, Action::EndIncarnation);
         }
         self.connected.retain(|(_, of), _| *of != node);
     }

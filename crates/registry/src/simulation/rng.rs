@@ -1,8 +1,8 @@
 /// Random numbers that a seed fixes: splitmix64, which is small, fast and known well enough.
 #[derive(Debug, Clone)]
-pub(super) struct Chance(u64);
+pub(super) struct SeededRng(u64);
 
-impl Chance {
+impl SeededRng {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed)
     }

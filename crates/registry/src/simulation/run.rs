@@ -8,10 +8,10 @@ use turmoil::Sim;
 
 use super::checks::Check;
 use super::linearizability::Verdict;
-use super::node::{End, Node, TICK, name};
-use super::plan::{Fault, Order, Plan};
+use super::node::{ExitReason, Node, TICK, name};
+use super::plan::{AdminRequest, Fault, Plan};
 use super::record::{Record, Sample};
-use super::rng::Chance;
+use super::rng::SeededRng;
 use super::{checks, linearizability};
 
 /// One run of the simulated cluster: a time with faults, in which nothing may go wrong, then a time
@@ -25,7 +25,7 @@ pub(super) struct Run {
     checks: Vec<Box<dyn Check>>,
     /// How each node was seen last, while it runs.
     last: BTreeMap<usize, Sample>,
-    chance: Chance,
+    rng: SeededRng,
     _dir: TempDir,
 }
 
@@ -42,15 +42,15 @@ pub(super) struct Outcome {
 
 /// Longest time for everything to come right. Connections on which something was lost are given
 /// up after 7 s, for one.
-const RECOVERY: Duration = Duration::from_secs(40);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Time from one look at who waits to be taken in to the next.
-const ADD_EVERY: Duration = Duration::from_secs(3);
+const ADD_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Runs a plan to its end.
-pub(super) fn run(plan: Plan, is_loud: bool) -> Outcome {
-    let mut run = Run::new(plan, is_loud);
-    let failure = run.go().err();
+pub(super) fn run(plan: Plan, is_verbose: bool) -> Outcome {
+    let mut run = Run::new(plan, is_verbose);
+    let failure = run.execute().err();
     let recovery = run.sim.elapsed().saturating_sub(run.plan.heal_at);
     let record = run.record.borrow();
     Outcome {
@@ -61,7 +61,7 @@ pub(super) fn run(plan: Plan, is_loud: bool) -> Outcome {
 }
 
 impl Run {
-    fn new(plan: Plan, is_loud: bool) -> Self {
+    fn new(plan: Plan, is_verbose: bool) -> Self {
         let mut sim = turmoil::Builder::new()
             .rng_seed(plan.seed)
             .epoch(UNIX_EPOCH)
@@ -73,7 +73,7 @@ impl Run {
             .build();
         let dir = tempfile::tempdir().unwrap();
         let record: Rc<RefCell<Record>> = Rc::default();
-        record.borrow_mut().is_loud = is_loud;
+        record.borrow_mut().is_verbose = is_verbose;
         let plan = Rc::new(plan);
         let is_busy = Rc::new(Cell::new(true));
         let nodes: Vec<_> = (0..plan.nodes)
@@ -82,12 +82,12 @@ impl Run {
                     index,
                     plan: Rc::clone(&plan),
                     data_dir: dir.path().join(name(index)),
-                    platter: Default::default(),
+                    disk: Default::default(),
                     record: Rc::clone(&record),
                     boot: Cell::new(0),
                     without_lease_at: Cell::new(None),
                     is_busy: Rc::clone(&is_busy),
-                    orders: RefCell::default(),
+                    requests: RefCell::default(),
                     was_wiped: Cell::new(false),
                     end: Cell::new(None),
                 })
@@ -104,13 +104,13 @@ impl Run {
             is_busy,
             checks: checks::all(),
             last: BTreeMap::new(),
-            chance: Chance::new(plan.seed).fork(2),
+            rng: SeededRng::new(plan.seed).fork(2),
             plan,
             _dir: dir,
         }
     }
 
-    fn go(&mut self) -> Result<(), String> {
+    fn execute(&mut self) -> Result<(), String> {
         for (at, fault) in self.plan.faults.clone() {
             while self.sim.elapsed() < at {
                 self.step()?;
@@ -129,11 +129,11 @@ impl Run {
     fn step(&mut self) -> Result<(), String> {
         self.sim.step().map_err(|error| error.to_string())?;
         for node in self.nodes.clone() {
-            if node.platter.is_off() || node.end.get().is_some() {
+            if node.disk.is_off() || node.end.get().is_some() {
                 self.crash(&node);
             }
             // As whoever watches over a process does.
-            if node.end.get() == Some(End::NameInUse) {
+            if node.end.get() == Some(ExitReason::NameInUse) {
                 node.end.set(None);
                 self.restart(&node);
             }
@@ -141,7 +141,7 @@ impl Run {
         let samples = std::mem::take(&mut self.record.borrow_mut().samples);
         for sample in samples {
             for check in &mut self.checks {
-                check.see(&sample)?;
+                check.observe(&sample)?;
             }
             self.note(&sample);
             self.last.insert(sample.node, sample);
@@ -180,9 +180,9 @@ impl Run {
         self.record.borrow_mut().event(format_args!("{at:?} heal"));
         for a in 0..self.nodes.len() {
             for b in 0..a {
-                self.inject(&Fault::Mend(a, b));
+                self.inject(&Fault::Repair(a, b));
             }
-            if self.nodes[a].end.get() != Some(End::Removed) {
+            if self.nodes[a].end.get() != Some(ExitReason::Removed) {
                 self.inject(&Fault::Restart(a));
             }
         }
@@ -191,15 +191,15 @@ impl Run {
     /// Waits until everything has come right, with the components coming and going for a while
     /// and at rest then.
     fn recover(&mut self) -> Result<(), String> {
-        let end = self.plan.heal_at + RECOVERY;
-        let rest_at = self.plan.heal_at + RECOVERY / 10;
+        let end = self.plan.heal_at + RECOVERY_TIMEOUT;
+        let rest_at = self.plan.heal_at + RECOVERY_TIMEOUT / 10;
         let mut add_at = rest_at;
         loop {
             self.step()?;
             let now = self.sim.elapsed();
             if self.plan.has_certificates && now >= add_at {
-                self.add_who_waits();
-                add_at = now + ADD_EVERY;
+                self.add_waiting_nodes();
+                add_at = now + ADD_INTERVAL;
             }
             if now < rest_at {
                 continue;
@@ -219,17 +219,17 @@ impl Run {
     }
 
     /// Operators have nodes taken in that the cluster does not take in by itself, since they were removed.
-    fn add_who_waits(&mut self) {
+    fn add_waiting_nodes(&mut self) {
         let is_joined = |node: &Rc<Node>| {
             let last = self.last.get(&node.index);
             last.is_some_and(|last| last.alive.is_some())
         };
         let (joined, waiting): (Vec<_>, Vec<_>) = self.nodes.iter().cloned().partition(is_joined);
         let waiting = waiting.iter().filter(|node| node.end.get().is_none());
-        let orders: Vec<_> = waiting.map(|node| Order::Add(node.index)).collect();
-        for order in orders {
-            if let Some(asked) = joined.first() {
-                self.inject(&Fault::Ask(asked.index, order));
+        let requests: Vec<_> = waiting.map(|node| AdminRequest::Add(node.index)).collect();
+        for request in requests {
+            if let Some(via) = joined.first() {
+                self.inject(&Fault::Admin(via.index, request));
             }
         }
     }
@@ -275,7 +275,7 @@ impl Run {
                 self.sim
                     .set_link_max_message_latency(name(a), name(b), latency);
             }
-            Fault::Mend(a, b) => {
+            Fault::Repair(a, b) => {
                 let latency = self.plan.latency;
                 self.sim
                     .set_link_max_message_latency(name(a), name(b), latency);
@@ -286,25 +286,25 @@ impl Run {
                 let node = Rc::clone(&self.nodes[node]);
                 self.crash(&node);
             }
-            Fault::CrashAtWrite(node, writes) => self.nodes[node].platter.cut_power_after(writes),
+            Fault::CrashAtWrite(node, writes) => self.nodes[node].disk.cut_power_after(writes),
             Fault::Wipe(node) => {
                 let node = Rc::clone(&self.nodes[node]);
                 self.crash(&node);
                 self.wipe(&node);
             }
-            Fault::Ask(asked, order) => {
-                if let Order::Remove(of) = order {
-                    self.record.borrow_mut().doom(of);
+            Fault::Admin(via, request) => {
+                if let AdminRequest::Remove(of) = request {
+                    self.record.borrow_mut().request_removal(of);
                 }
-                self.nodes[asked].orders.borrow_mut().push_back(order);
+                self.nodes[via].requests.borrow_mut().push_back(request);
             }
             Fault::Restart(node) => {
                 let node = Rc::clone(&self.nodes[node]);
-                if node.end.get() == Some(End::Removed) {
+                if node.end.get() == Some(ExitReason::Removed) {
                     self.wipe(&node);
                 }
                 // It may have written too little to have crashed.
-                node.platter.keep_power();
+                node.disk.keep_power();
                 if !self.sim.is_host_running(name(node.index)) {
                     self.restart(&node);
                 }
@@ -316,7 +316,7 @@ impl Run {
         if !self.sim.is_host_running(name(node.index)) {
             return;
         }
-        node.platter.cut_power();
+        node.disk.cut_power();
         self.sim.crash(name(node.index));
         self.last.remove(&node.index);
         self.record.borrow_mut().crashed(node.index);
@@ -324,7 +324,7 @@ impl Run {
 
     /// The node, which has no power, becomes a new one of the same name.
     fn wipe(&self, node: &Node) {
-        node.platter.replace();
+        node.disk.replace();
         // There is none yet if it was never started.
         let _missing = std::fs::remove_dir_all(&node.data_dir);
         node.was_wiped.set(true);
@@ -334,12 +334,12 @@ impl Run {
     /// The nodes that were removed and have not come back.
     fn removed(&self) -> BTreeSet<usize> {
         let nodes = self.nodes.iter();
-        let removed = nodes.filter(|node| node.end.get() == Some(End::Removed));
+        let removed = nodes.filter(|node| node.end.get() == Some(ExitReason::Removed));
         removed.map(|node| node.index).collect()
     }
 
     fn restart(&mut self, node: &Node) {
-        node.platter.restore_power(&mut self.chance);
+        node.disk.restore_power(&mut self.rng);
         self.sim.bounce(name(node.index));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::Status;
 
 use crate::caller::Caller;
-use crate::cluster::{Core, ReadGate, ask_who_belongs};
+use crate::cluster::{Core, ReadGate, discover_membership};
 use crate::log_limit::LogLimit;
 use crate::pb::peer as pb;
 use crate::raft::{State, StoredMembership};
@@ -20,13 +20,13 @@ use crate::{NodeId, cluster};
 pub struct PeerGate {
     core: Core,
     /// Asks the members that this node knows who else is one.
-    asking: ReadGate<()>,
+    discovery: ReadGate<()>,
     log: Arc<LogLimit>,
 }
 
 /// What a node is to the cluster, by the log as far as it has been applied.
 #[derive(Debug, PartialEq, Eq)]
-enum Standing {
+enum MemberStatus {
     /// A member of this name.
     Member(String),
     /// Its identity never comes back.
@@ -35,11 +35,11 @@ enum Standing {
 }
 
 /// Time from one question about strangers to the next at least, however many strangers come.
-const SPACING: Duration = Duration::from_millis(250);
+const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
 
 // === impl Standing ===
 
-impl Standing {
+impl MemberStatus {
     fn of(id: NodeId, state: &State) -> Self {
         let mut removed = state.table.removed();
         if let Some((_, name)) = removed.find(|(removed, _)| *removed == id) {
@@ -54,14 +54,14 @@ impl Standing {
 
 impl PeerGate {
     pub(crate) fn new(core: &Core) -> Self {
-        let asker = core.clone();
-        let ask = move || {
-            let core = asker.clone();
-            async move { ask_who_belongs(&core).await }
+        let shared = core.clone();
+        let discover = move || {
+            let core = shared.clone();
+            async move { discover_membership(&core).await }
         };
         Self {
             core: core.clone(),
-            asking: ReadGate::new(ask, SPACING, &core.tasks),
+            discovery: ReadGate::new(discover, MIN_DISCOVERY_INTERVAL, &core.tasks),
             log: Arc::default(),
         }
     }
@@ -90,10 +90,10 @@ impl PeerGate {
     /// `NOT_FOUND`, by the leader: there is no such member. `UNAVAILABLE`, by others: there is none as
     /// far as this node knows, which may be behind.
     pub fn check_member(&self, caller: &Caller, id: NodeId) -> Result<String, Status> {
-        match self.standing(id) {
-            Standing::Member(name) => self.check_name(caller, &name).map(|()| name),
-            Standing::Removed(name) => Err(cluster::removed(&name, id)),
-            Standing::Unknown => Err(self.refuse_stranger(caller, id)),
+        match self.status(id) {
+            MemberStatus::Member(name) => self.check_name(caller, &name).map(|()| name),
+            MemberStatus::Removed(name) => Err(cluster::removed(&name, id)),
+            MemberStatus::Unknown => Err(self.refuse_non_member(caller, id)),
         }
     }
 
@@ -114,12 +114,12 @@ impl PeerGate {
         header: Option<pb::Header>,
     ) -> Result<Option<NodeId>, Status> {
         let from = self.core.identity.check(header)?;
-        match self.standing(from) {
-            Standing::Removed(name) if !name.is_empty() => {
+        match self.status(from) {
+            MemberStatus::Removed(name) if !name.is_empty() => {
                 self.check_name(caller, &name).map(|()| Some(from))
             }
-            Standing::Removed(_) => Ok(Some(from)),
-            Standing::Member(_) | Standing::Unknown => Ok(None),
+            MemberStatus::Removed(_) => Ok(Some(from)),
+            MemberStatus::Member(_) | MemberStatus::Unknown => Ok(None),
         }
     }
 
@@ -133,17 +133,17 @@ impl PeerGate {
     pub(crate) async fn check_voter(&self, caller: &Caller, id: NodeId) -> Result<(), Status> {
         if let Some(name) = self.voter(id) {
             self.check_name(caller, &name)?;
-            self.forget_hearsay(id);
+            self.discard_reported(id);
             return Ok(());
         }
         // A leader that has removed itself goes on for a moment.
-        if let Standing::Removed(name) = self.standing(id) {
+        if let MemberStatus::Removed(name) = self.status(id) {
             return Err(cluster::removed(&name, id));
         }
-        if self.takes_anybody() {
+        if self.accepts_any_leader() {
             return Ok(());
         }
-        let Some(name) = self.until_heard(|| self.voter(id)).await else {
+        let Some(name) = self.until_reported(|| self.voter(id)).await else {
             self.warn(caller, &id.to_string(), "it is not a voter of this cluster");
             return Err(Status::unavailable(format!(
                 "node {id} is not a known voter"
@@ -157,13 +157,13 @@ impl PeerGate {
     #[must_use]
     pub fn knows(&self, caller: &Caller) -> bool {
         caller.names.is_none()
-            || self.takes_anybody()
-            || self.electorate(|electorate| electorate.has_member(|name| caller.may_be(name)))
+            || self.accepts_any_leader()
+            || self.view(|view| view.has_member(|name| caller.may_be(name)))
     }
 
     /// As [`Self::knows`], after the members that this node knows have been asked who else is one.
     pub async fn comes_to_know(&self, caller: &Caller) -> bool {
-        self.until_heard(|| self.knows(caller).then_some(()))
+        self.until_reported(|| self.knows(caller).then_some(()))
             .await
             .is_some()
     }
@@ -171,75 +171,75 @@ impl PeerGate {
     /// Ready when the node `id` is no member any longer: what it has begun before must end.
     pub async fn until_removed(&self, id: NodeId) {
         let mut changes = self.core.replica.membership_changes();
-        while matches!(self.standing(id), Standing::Member(_)) {
+        while matches!(self.status(id), MemberStatus::Member(_)) {
             if changes.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    fn standing(&self, id: NodeId) -> Standing {
-        self.core.replica.read(|state| Standing::of(id, state))
+    fn status(&self, id: NodeId) -> MemberStatus {
+        self.core.replica.read(|state| MemberStatus::of(id, state))
     }
 
     fn voter(&self, id: NodeId) -> Option<String> {
-        self.electorate(|electorate| electorate.voter(id).map(str::to_owned))
+        self.view(|view| view.voter(id).map(str::to_owned))
     }
 
-    fn electorate<T>(&self, read: impl FnOnce(&Electorate<'_>) -> T) -> T {
+    fn view<T>(&self, read: impl FnOnce(&MembershipView<'_>) -> T) -> T {
         // Nobody knows better than a leader who belongs to the cluster.
         match self.core.is_leader() {
-            true => self.electorate_by(&StoredMembership::default(), read),
-            false => self.electorate_by(&self.core.heard.borrow(), read),
+            true => self.view_with(&StoredMembership::default(), read),
+            false => self.view_with(&self.core.reported_membership.borrow(), read),
         }
     }
 
-    fn electorate_by<T>(
+    fn view_with<T>(
         &self,
-        heard: &StoredMembership,
-        read: impl FnOnce(&Electorate<'_>) -> T,
+        reported: &StoredMembership,
+        read: impl FnOnce(&MembershipView<'_>) -> T,
     ) -> T {
         let metrics = self.core.raft.metrics();
         let logged = Arc::clone(&metrics.borrow().membership_config);
         self.core.replica.read(|applied| {
-            read(&Electorate {
+            read(&MembershipView {
                 logged: &logged,
                 applied,
-                heard,
+                reported,
             })
         })
     }
 
-    /// What a member has told of the others is not needed any longer once `speaker`, a voter by this node's own log,
+    /// What a member has told of the others is not needed any longer once `sender`, a voter by this node's own log,
     /// speaks to it. Who has lied must not be believed for as long as the log is short of what he made up.
-    fn forget_hearsay(&self, speaker: NodeId) {
-        let nothing = StoredMembership::default();
-        if *self.core.heard.borrow() == nothing {
+    fn discard_reported(&self, sender: NodeId) {
+        let empty = StoredMembership::default();
+        if *self.core.reported_membership.borrow() == empty {
             return;
         }
-        let is_voter = |electorate: &Electorate<'_>| electorate.voter(speaker).is_some();
-        if self.electorate_by(&nothing, is_voter) {
-            self.core.heard.send_replace(nothing);
+        let is_voter = |view: &MembershipView<'_>| view.voter(sender).is_some();
+        if self.view_with(&empty, is_voter) {
+            self.core.reported_membership.send_replace(empty);
         }
     }
 
     /// A new node without seeds waits for an operator to have it added, by a leader of which it knows
     /// nothing: there is nobody whom it could ask.
-    fn takes_anybody(&self) -> bool {
+    fn accepts_any_leader(&self) -> bool {
         let seeds = self.core.config.seeds.as_ref();
-        seeds.is_some_and(Vec::is_empty) && self.electorate(|electorate| electorate.is_new())
+        seeds.is_some_and(Vec::is_empty) && self.view(|view| view.is_new())
     }
 
     /// What `find` finds, as soon as a member has told of it.
-    async fn until_heard<T>(&self, find: impl Fn() -> Option<T>) -> Option<T> {
-        let mut heard = self.core.heard.subscribe();
-        let mut asked = pin!(self.asking.ask());
+    async fn until_reported<T>(&self, find: impl Fn() -> Option<T>) -> Option<T> {
+        let mut reported = self.core.reported_membership.subscribe();
+        let mut discovered = pin!(self.discovery.read());
         loop {
             tokio::select! {
                 biased;
-                _ = &mut asked => return find(),
+                _ = &mut discovered => return find(),
                 // Cannot fail: the sender is held here.
-                _ = heard.changed() => {}
+                _ = reported.changed() => {}
             }
             if let Some(found) = find() {
                 return Some(found);
@@ -247,7 +247,7 @@ impl PeerGate {
         }
     }
 
-    fn refuse_stranger(&self, caller: &Caller, id: NodeId) -> Status {
+    fn refuse_non_member(&self, caller: &Caller, id: NodeId) -> Status {
         let metrics = self.core.raft.metrics();
         let logged = Arc::clone(&metrics.borrow().membership_config);
         if logged.membership().get_node(&id.0).is_some() || !self.core.is_leader() {
@@ -286,34 +286,34 @@ impl fmt::Debug for PeerGate {
 /// Raft itself asks nobody who he is: openraft takes entries from, and votes for, whoever comes with a
 /// higher term. Sans-IO.
 #[derive(Debug)]
-struct Electorate<'a> {
+struct MembershipView<'a> {
     /// The last membership in this node's log, committed or not.
     logged: &'a StoredMembership,
     /// What this node has applied. A leader that takes itself out leads until that is committed, and is
     /// in this membership alone by then.
     applied: &'a State,
     /// What a member has told of the membership: this node may have been down while it changed.
-    heard: &'a StoredMembership,
+    reported: &'a StoredMembership,
 }
 
-impl Electorate<'_> {
+impl MembershipView<'_> {
     /// The name of the voter `id`; none: it has no vote.
     fn voter(&self, id: NodeId) -> Option<&str> {
         let known = [self.logged, &self.applied.membership];
         let known = known.into_iter().find_map(|known| voter_in(known, id));
         known.or_else(|| {
             let is_gone = self.applied.table.is_removed(id);
-            voter_in(self.heard, id).filter(|_| self.heard_counts() && !is_gone)
+            voter_in(self.reported, id).filter(|_| self.reported_is_current() && !is_gone)
         })
     }
 
-    /// Whether a member has a name for which `is_sought` holds.
-    fn has_member(&self, is_sought: impl Fn(&str) -> bool) -> bool {
-        let heard = Some(self.heard).filter(|_| self.heard_counts());
+    /// Whether a member has a name for which `is_match` holds.
+    fn has_member(&self, is_match: impl Fn(&str) -> bool) -> bool {
+        let reported = Some(self.reported).filter(|_| self.reported_is_current());
         let known = [self.logged, &self.applied.membership];
-        let known = known.into_iter().chain(heard);
+        let known = known.into_iter().chain(reported);
         let mut members = known.flat_map(|known| known.nodes());
-        members.any(|(_, member)| is_sought(&member.name))
+        members.any(|(_, member)| is_match(&member.name))
     }
 
     /// True for a node that has no membership in its log: it was never a member, or has no entry yet.
@@ -323,8 +323,8 @@ impl Electorate<'_> {
 
     /// Until this node has applied the log as far: from there on it knows better by itself. What is in no
     /// log is the leader that a new node asks to be taken in.
-    fn heard_counts(&self) -> bool {
-        match self.heard.log_id() {
+    fn reported_is_current(&self) -> bool {
+        match self.reported.log_id() {
             Some(log_id) => self
                 .applied
                 .applied
@@ -369,54 +369,54 @@ mod tests {
     fn voters(
         logged: &StoredMembership,
         applied: (u64, &StoredMembership),
-        heard: &StoredMembership,
+        reported: &StoredMembership,
     ) -> Vec<u64> {
         let applied = State {
             applied: Some(log_id(applied.0)),
             membership: applied.1.clone(),
             ..State::default()
         };
-        let electorate = Electorate {
+        let view = MembershipView {
             logged,
             applied: &applied,
-            heard,
+            reported,
         };
-        let all = (1..10).filter(|id| electorate.voter(NodeId(*id)).is_some());
+        let all = (1..10).filter(|id| view.voter(NodeId(*id)).is_some());
         all.collect()
     }
 
     #[test]
-    fn contract_g1_learners_and_strangers_have_no_vote() {
+    fn contract_g1_learners_and_non_members_have_no_vote() {
         let own = membership(Some(5), &[1, 2, 3], &[4]);
-        let nothing = StoredMembership::default();
-        assert_eq!(voters(&own, (5, &own), &nothing), [1, 2, 3]);
-        assert!(voters(&nothing, (0, &nothing), &nothing).is_empty());
+        let empty = StoredMembership::default();
+        assert_eq!(voters(&own, (5, &own), &empty), [1, 2, 3]);
+        assert!(voters(&empty, (0, &empty), &empty).is_empty());
     }
 
     #[test]
-    fn a_leader_that_takes_itself_out_is_heard_until_that_is_committed() {
+    fn a_leader_that_removes_itself_is_accepted_until_the_commit() {
         let (before, after) = (
             membership(Some(5), &[1, 2, 3], &[]),
             membership(Some(8), &[2, 3], &[]),
         );
-        let nothing = StoredMembership::default();
-        assert_eq!(voters(&after, (7, &before), &nothing), [1, 2, 3]);
-        assert_eq!(voters(&after, (8, &after), &nothing), [2, 3]);
+        let empty = StoredMembership::default();
+        assert_eq!(voters(&after, (7, &before), &empty), [1, 2, 3]);
+        assert_eq!(voters(&after, (8, &after), &empty), [2, 3]);
     }
 
     #[test]
-    fn what_members_say_counts_until_the_own_log_has_got_there() {
+    fn a_reported_membership_counts_until_the_local_log_reaches_it() {
         let own = membership(Some(5), &[1, 2, 3], &[4]);
-        let heard = membership(Some(40), &[3, 4, 5], &[]);
-        assert_eq!(voters(&own, (39, &own), &heard), [1, 2, 3, 4, 5]);
-        assert_eq!(voters(&own, (40, &own), &heard), [1, 2, 3]);
+        let reported = membership(Some(40), &[3, 4, 5], &[]);
+        assert_eq!(voters(&own, (39, &own), &reported), [1, 2, 3, 4, 5]);
+        assert_eq!(voters(&own, (40, &own), &reported), [1, 2, 3]);
     }
 
     #[test]
-    fn a_new_node_hears_the_leader_that_it_asks_and_one_with_a_log_does_not() {
-        let (own, asked) = (membership(Some(5), &[1], &[2]), membership(None, &[7], &[]));
-        let nothing = StoredMembership::default();
-        assert_eq!(voters(&nothing, (0, &nothing), &asked), [7]);
-        assert_eq!(voters(&own, (5, &own), &asked), [1]);
+    fn only_a_new_node_accepts_the_leader_it_asked_to_join() {
+        let (own, discovered) = (membership(Some(5), &[1], &[2]), membership(None, &[7], &[]));
+        let empty = StoredMembership::default();
+        assert_eq!(voters(&empty, (0, &empty), &discovered), [7]);
+        assert_eq!(voters(&own, (5, &own), &discovered), [1]);
     }
 }

@@ -9,7 +9,7 @@ use super::gate::PeerGate;
 use crate::caller::Caller;
 use crate::cluster::{Core, Leader, ReadGate, not_the_leader, proof_of_leadership};
 use crate::joining::is_member;
-use crate::leader::{AddressCheck, Membership, Operations, Renewal, lease_ms};
+use crate::leader::{AddressCheck, Membership, Operations, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server;
 use crate::raft::Invalid;
@@ -26,21 +26,21 @@ pub(crate) struct MembershipService {
     names: Reconciler,
     gate: PeerGate,
     addresses: AddressCheck,
-    joining: Arc<Mutex<BTreeSet<String>>>,
+    admitting: Arc<Mutex<BTreeSet<String>>>,
     /// Proofs of leadership, shared by all who need one at a time.
     leadership: ReadGate<Result<u64, Status>>,
 }
 
 /// The name of a node that is being taken in: once at a time, however often it asks, since each time
 /// somebody is dialled, and a change of the membership waits.
-struct Joining {
+struct AdmissionGuard {
     name: String,
     all: Arc<Mutex<BTreeSet<String>>>,
 }
 
 // === impl Joining ===
 
-impl Joining {
+impl AdmissionGuard {
     fn begin(all: &Arc<Mutex<BTreeSet<String>>>, name: &str) -> Result<Self, Status> {
         // Names in certificates are the same in any case.
         let name = name.to_ascii_lowercase();
@@ -56,7 +56,7 @@ impl Joining {
     }
 }
 
-impl Drop for Joining {
+impl Drop for AdmissionGuard {
     fn drop(&mut self) {
         self.all.lock().remove(&self.name);
     }
@@ -79,7 +79,7 @@ impl MembershipService {
             names: names.clone(),
             gate: gate.clone(),
             addresses: AddressCheck::new(core.clone()),
-            joining: Arc::default(),
+            admitting: Arc::default(),
             leadership: proof_of_leadership(core),
         }
     }
@@ -105,11 +105,11 @@ impl MembershipService {
     }
 
     /// Who belongs to the cluster, if the one who asks does. Its certificate carries its name.
-    fn membership_for(&self, asker: &pb::HelloRequest) -> Option<pb::StoredMembership> {
+    fn membership_for(&self, hello: &pb::HelloRequest) -> Option<pb::StoredMembership> {
         let metrics = self.core.raft.metrics();
         let logged = Arc::clone(&metrics.borrow().membership_config);
-        let member = logged.membership().get_node(&asker.id)?;
-        (member.name == asker.name).then(|| (&*logged).into())
+        let member = logged.membership().get_node(&hello.id)?;
+        (member.name == hello.name).then(|| (&*logged).into())
     }
 
     fn leader_member(&self) -> Option<pb::Member> {
@@ -127,7 +127,7 @@ impl MembershipService {
 
 /// A node speaks for itself alone, and under the name by which it became a member: under another's it
 /// would take its place. Whom it expects takes nothing from anybody. Only the leader, which does not ask over the network, ends the lives of others.
-fn speaks_for_itself(from: NodeId, name: Option<&str>, batch: &Batch) -> bool {
+fn is_authorised(from: NodeId, name: Option<&str>, batch: &Batch) -> bool {
     batch.0.iter().all(|command| match command {
         Command::NodeJoined {
             node, name: given, ..
@@ -140,7 +140,7 @@ fn speaks_for_itself(from: NodeId, name: Option<&str>, batch: &Batch) -> bool {
 }
 
 /// What came of something that would have gone on without its asker.
-fn finished<T>(outcome: Result<Option<Result<T, Status>>, JoinError>) -> Result<T, Status> {
+fn task_result<T>(outcome: Result<Option<Result<T, Status>>, JoinError>) -> Result<T, Status> {
     let outcome = outcome.map_err(|error| Status::internal(error.to_string()))?;
     outcome.unwrap_or_else(|| Err(Status::unavailable("this node is about to stop")))
 }
@@ -153,14 +153,14 @@ impl membership_server::Membership for MembershipService {
     ) -> Result<Response<pb::HelloResponse>, Status> {
         let own = self.core.hello();
         let caller = Caller::of(request.extensions());
-        let asker = request.into_inner();
-        self.gate.check_name(&caller, &asker.name)?;
+        let hello = request.into_inner();
+        self.gate.check_name(&caller, &hello.name)?;
         let is_other =
-            own.cluster_id != 0 && asker.cluster_id != 0 && asker.cluster_id != own.cluster_id;
-        if is_other || asker.cluster != own.cluster {
-            let theirs = ClusterId(asker.cluster_id);
+            own.cluster_id != 0 && hello.cluster_id != 0 && hello.cluster_id != own.cluster_id;
+        if is_other || hello.cluster != own.cluster {
+            let theirs = ClusterId(hello.cluster_id);
             let identity = &self.core.identity;
-            identity.warn_of_other_cluster(&asker.name, &asker.cluster, theirs);
+            identity.warn_of_other_cluster(&hello.name, &hello.cluster, theirs);
         }
         let is_member = is_member(&self.core).await;
         let is_member = is_member.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -173,9 +173,9 @@ impl membership_server::Membership for MembershipService {
             cluster_id: cluster.map_or(0, |cluster| cluster.0),
             leader: self.leader_member(),
             address: self.core.config.advertise.clone(),
-            membership: self.membership_for(&asker),
+            membership: self.membership_for(&hello),
             hears_leader: self.core.hears_leader().await,
-            supersedes: self.core.former_clusters.contains(&asker.cluster_id),
+            supersedes: self.core.former_clusters.contains(&hello.cluster_id),
         }))
     }
 
@@ -207,15 +207,15 @@ impl membership_server::Membership for MembershipService {
         if !self.core.is_leader() {
             return Err(not_the_leader());
         }
-        let joining = Joining::begin(&self.joining, &node.name)?;
+        let admitting = AdmissionGuard::begin(&self.admitting, &node.name)?;
         self.addresses.check_new(&node).await?;
         // The change of membership goes on if the asker gives up.
         let membership = self.membership.clone();
         let admitted = self.core.tasks.spawn(async move {
-            let _joining = joining;
-            membership.let_in(&caller, node).await
+            let _admitting = admitting;
+            membership.admit_on_request(&caller, node).await
         });
-        finished(admitted.await)?;
+        task_result(admitted.await)?;
         let cluster = self.core.cluster().ok_or_else(not_the_leader)?;
         Ok(Response::new(pb::JoinResponse {
             cluster_id: cluster.0,
@@ -235,7 +235,7 @@ impl membership_server::Membership for MembershipService {
             .try_into()
             .map_err(|error: Invalid| Status::invalid_argument(error.to_string()))?;
         let name = self.core.name_of(from.0);
-        if !speaks_for_itself(from, name.as_deref(), &batch) {
+        if !is_authorised(from, name.as_deref(), &batch) {
             return Err(Status::permission_denied(
                 "a node may change only its own registrations",
             ));
@@ -251,7 +251,7 @@ impl membership_server::Membership for MembershipService {
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         let caller = Caller::of(request.extensions());
         self.follower(&caller, request.into_inner().header)?;
-        let index = self.leadership.ask().await.ok_or_else(not_the_leader)??;
+        let index = self.leadership.read().await.ok_or_else(not_the_leader)??;
         Ok(Response::new(pb::ReadIndexResponse { index }))
     }
 
@@ -274,7 +274,7 @@ impl membership_server::Membership for MembershipService {
         let liveness = &self.membership.liveness;
         let renewal = liveness.renew(from, incarnation, request.drained);
         Ok(Response::new(pb::RenewResponse {
-            renewed: renewal.await? == Renewal::Renewed,
+            renewed: renewal.await? == RenewalOutcome::Renewed,
             removed: false,
             still_votes: false,
         }))
@@ -294,7 +294,7 @@ impl membership_server::Membership for MembershipService {
         let operations = self.operations.clone();
         let step = async move { operations.step(from, change).await };
         let step = self.core.tasks.spawn(step).await;
-        Ok(Response::new(finished(step)?))
+        Ok(Response::new(task_result(step)?))
     }
 
     async fn timeout_now(

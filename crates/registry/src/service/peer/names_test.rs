@@ -22,7 +22,7 @@ fn from<T>(name: &str, message: T) -> Request<T> {
 
 /// Node n1 of the cluster is known; requests come with its certificate and with that of n2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_a2_nobody_speaks_as_a_node_with_the_certificate_of_another() {
+async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
         cluster: "test".to_owned(),
@@ -103,12 +103,12 @@ async fn contract_a2_nobody_speaks_as_a_node_with_the_certificate_of_another() {
     services.raft.vote(from("n1", vote(id))).await.unwrap();
 
     // Identities that are nobody's open nothing, whoever uses them.
-    let strange = pb::Header { from: 77, ..header };
-    let header = Some(strange);
+    let unknown = pb::Header { from: 77, ..header };
+    let header = Some(unknown);
     for name in ["n1", "n9"] {
         let vote = pb::VoteRequest {
             header,
-            ..vote(strange.from)
+            ..vote(unknown.from)
         };
         let refused = services.raft.vote(from(name, vote)).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unavailable);

@@ -24,7 +24,7 @@ pub(crate) struct RaftService {
 
 /// What a voter speaks as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum SenderRole {
     /// A majority has voted for it.
     Leader,
     Candidate,
@@ -33,7 +33,7 @@ enum Role {
 /// Octets of the largest snapshot that is taken in.
 const MAX_SNAPSHOT: u64 = 1 << 30;
 /// Longest wait for the next part of one. Who sends it has it at hand.
-const SILENCE: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RaftService {
     /// The node must end; to openraft, here and at the leader, this call never arrived.
@@ -50,11 +50,11 @@ impl RaftService {
         caller: &Caller,
         header: Option<pb::Header>,
         vote: Option<pb::Vote>,
-        role: Role,
+        role: SenderRole,
     ) -> Result<NodeId, Status> {
         let from = self.core.identity.check_before_adopting(header)?;
         let vote = vote.ok_or_else(|| invalid("the request has no vote"))?;
-        if vote.candidate != from.0 || vote.committed != (role == Role::Leader) {
+        if vote.candidate != from.0 || vote.committed != (role == SenderRole::Leader) {
             return Err(invalid("the vote is not that of the sender"));
         }
         self.gate.check_voter(caller, from).await?;
@@ -83,14 +83,14 @@ impl RaftService {
         &self,
         size: u64,
         mut chunks: Streaming<pb::SnapshotChunk>,
-        may_go_on: impl Fn() -> Result<(), Status>,
+        check_sender: impl Fn() -> Result<(), Status>,
     ) -> Result<Snapshot, Status> {
         if size > MAX_SNAPSHOT {
             return Err(Status::resource_exhausted("the snapshot is too large"));
         }
         let mut bytes = BytesMut::new();
         while let Some(chunk) = next(&mut chunks).await? {
-            may_go_on()?;
+            check_sender()?;
             if (bytes.len() + chunk.data.len()) as u64 > size {
                 return Err(invalid("the snapshot is longer than announced"));
             }
@@ -122,7 +122,7 @@ impl raft_server::Raft for RaftService {
         use pb::append_entries_response::{Conflict, Outcome, PartialSuccess, Success};
         let caller = Caller::of(request.extensions());
         let request = request.into_inner();
-        self.check(&caller, request.header, request.vote, Role::Leader)
+        self.check(&caller, request.header, request.vote, SenderRole::Leader)
             .await?;
         let entries = request.entries.into_iter().map(Entry::try_from);
         let rpc = AppendEntriesRequest {
@@ -137,10 +137,10 @@ impl raft_server::Raft for RaftService {
         let applied = self.core.replica.read(|state| state.applied);
         check_request(&rpc, applied).map_err(|found| self.refuse(found))?;
         let previous = rpc.prev_log_id;
-        let answer = self.core.raft.append_entries(rpc).await.map_err(stopped)?;
-        check_answer(&answer, previous, request.acknowledged)
+        let response = self.core.raft.append_entries(rpc).await.map_err(stopped)?;
+        check_answer(&response, previous, request.acknowledged)
             .map_err(|found| self.refuse(found))?;
-        let outcome = match answer {
+        let outcome = match response {
             AppendEntriesResponse::Success => Outcome::Success(Success {}),
             AppendEntriesResponse::PartialSuccess(matching) => Outcome::Partial(PartialSuccess {
                 matching: matching.map(Into::into),
@@ -159,17 +159,17 @@ impl raft_server::Raft for RaftService {
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = Caller::of(request.extensions());
         let request = request.into_inner();
-        self.check(&caller, request.header, request.vote, Role::Candidate)
+        self.check(&caller, request.header, request.vote, SenderRole::Candidate)
             .await?;
         let rpc = VoteRequest {
             vote: vote(request.vote)?,
             last_log_id: request.last_log_id.map(Into::into),
         };
-        let answer = self.core.raft.vote(rpc).await.map_err(stopped)?;
+        let response = self.core.raft.vote(rpc).await.map_err(stopped)?;
         Ok(Response::new(pb::VoteResponse {
-            vote: Some(answer.vote.into()),
-            granted: answer.vote_granted,
-            last_log_id: answer.last_log_id.map(Into::into),
+            vote: Some(response.vote.into()),
+            granted: response.vote_granted,
+            last_log_id: response.last_log_id.map(Into::into),
         }))
     }
 
@@ -183,16 +183,16 @@ impl raft_server::Raft for RaftService {
         let head = first
             .and_then(|chunk| chunk.head)
             .ok_or_else(|| invalid("the first chunk has no head"))?;
-        let check = || self.check(&caller, head.header, head.vote, Role::Leader);
+        let check = || self.check(&caller, head.header, head.vote, SenderRole::Leader);
         let from = check().await?;
         let sent = vote(head.vote)?;
-        let may_go_on = || self.check_removed(from, sent.into());
-        let snapshot = self.receive(head.size, chunks, may_go_on).await?;
+        let check_sender = || self.check_removed(from, sent.into());
+        let snapshot = self.receive(head.size, chunks, check_sender).await?;
         // Who may lead can have changed meanwhile.
         check().await?;
-        let answer = self.core.raft.install_full_snapshot(sent, snapshot).await;
+        let response = self.core.raft.install_full_snapshot(sent, snapshot).await;
         Ok(Response::new(pb::InstallSnapshotResponse {
-            vote: Some(answer.map_err(stopped)?.vote.into()),
+            vote: Some(response.map_err(stopped)?.vote.into()),
         }))
     }
 }
@@ -200,8 +200,10 @@ impl raft_server::Raft for RaftService {
 async fn next(
     chunks: &mut Streaming<pb::SnapshotChunk>,
 ) -> Result<Option<pb::SnapshotChunk>, Status> {
-    let silent = |_| Status::deadline_exceeded("timed out waiting for the rest of the snapshot");
-    timeout(SILENCE, chunks.message()).await.map_err(silent)?
+    let timed_out = |_| Status::deadline_exceeded("timed out waiting for the rest of the snapshot");
+    timeout(CHUNK_TIMEOUT, chunks.message())
+        .await
+        .map_err(timed_out)?
 }
 
 fn vote(vote: Option<pb::Vote>) -> Result<Vote, Status> {

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::differences::compare;
-use crate::cluster::Report;
+use crate::cluster::MemberReport;
 use crate::pb::cluster::node::Role;
 use crate::pb::cluster::{Node, StatusResponse};
 use crate::pb::peer as pb;
@@ -11,15 +11,15 @@ use crate::{ClusterVersion, Findings};
 pub(super) struct Diagnosis<'a> {
     pub(super) status: &'a StatusResponse,
     /// By the ids of the nodes.
-    pub(super) reports: &'a BTreeMap<u64, Report>,
+    pub(super) reports: &'a BTreeMap<u64, MemberReport>,
     /// The configuration asks for no more than one voter.
-    pub(super) is_meant_alone: bool,
+    pub(super) is_single_voter: bool,
 }
 
 impl Diagnosis<'_> {
     /// Where the configurations of the nodes differ.
     pub(super) fn differences(&self) -> Findings {
-        compare(&self.given().collect::<Vec<_>>())
+        compare(&self.received().collect::<Vec<_>>())
     }
 
     /// All there is to say, the gravest first.
@@ -31,12 +31,12 @@ impl Diagnosis<'_> {
         problems.extend(leaderless);
         problems.extend(nodes().filter_map(|node| self.absent(node, has_leader)));
         problems.extend(differences.problems);
-        for (name, report) in self.given() {
+        for (name, report) in self.received() {
             let named = |finding| format!("{name}: {finding}");
             problems.extend(report.problems.iter().map(named));
             warnings.extend(report.warnings.iter().map(named));
         }
-        let up = || nodes().filter(|node| self.answers(node));
+        let up = || nodes().filter(|node| self.is_reachable(node));
         let drained = up().filter(|node| node.drained).map(|Node { node, .. }| {
             format!("{node} is drained and refuses components: run \"switchyard cluster undrain {node}\" to return it \
              to service")
@@ -49,16 +49,16 @@ impl Diagnosis<'_> {
         Findings { problems, warnings }
     }
 
-    fn given(&self) -> impl Iterator<Item = (&str, &pb::ReportResponse)> {
+    fn received(&self) -> impl Iterator<Item = (&str, &pb::ReportResponse)> {
         let nodes = self.status.nodes.iter();
         nodes.filter_map(|node| match self.reports.get(&node.id)? {
-            Report::Given(report) => Some((&*node.node, report)),
-            Report::TooOld | Report::Missing(_) => None,
+            MemberReport::Received(report) => Some((&*node.node, report)),
+            MemberReport::Unsupported | MemberReport::Missing(_) => None,
         })
     }
 
-    fn answers(&self, node: &Node) -> bool {
-        !matches!(self.reports.get(&node.id), Some(Report::Missing(_)))
+    fn is_reachable(&self, node: &Node) -> bool {
+        !matches!(self.reports.get(&node.id), Some(MemberReport::Missing(_)))
     }
 
     fn voters(&self) -> impl Iterator<Item = &Node> {
@@ -81,7 +81,8 @@ impl Diagnosis<'_> {
                  reason"
             ));
         }
-        let (up, silent): (Vec<_>, Vec<_>) = self.voters().partition(|node| self.answers(node));
+        let (up, silent): (Vec<_>, Vec<_>) =
+            self.voters().partition(|node| self.is_reachable(node));
         let is_led = leader != answered_by && up.iter().any(|node| node.node == *leader);
         if up.len() > silent.len() || is_led {
             return leader.is_empty().then(|| {
@@ -111,7 +112,7 @@ impl Diagnosis<'_> {
             ..
         } = node;
         let down = format!("{name} is down or cut off ({address}: {problem})");
-        match (self.answers(node), has_leader) {
+        match (self.is_reachable(node), has_leader) {
             (false, false) => Some(down),
             (false, true) => Some(format!(
                 "{down}: start it or fix the connection; if it is permanently lost, run \"switchyard cluster \
@@ -131,9 +132,11 @@ impl Diagnosis<'_> {
         let mut versions = BTreeMap::<&str, Vec<&str>>::new();
         for node in &self.status.nodes {
             let version = match self.reports.get(&node.id) {
-                Some(Report::Given(report)) => &report.version,
-                Some(Report::TooOld) => "an earlier version that does not report its configuration",
-                Some(Report::Missing(_)) | None => continue,
+                Some(MemberReport::Received(report)) => &report.version,
+                Some(MemberReport::Unsupported) => {
+                    "an earlier version that does not report its configuration"
+                }
+                Some(MemberReport::Missing(_)) | None => continue,
             };
             versions.entry(version).or_default().push(&node.node);
         }
@@ -166,7 +169,7 @@ self.status.cluster_version, older.join(", ")))
 
     fn too_few_voters(&self) -> Option<String> {
         let voters = match self.voters().count() {
-            1 if !self.is_meant_alone => "one voter",
+            1 if !self.is_single_voter => "one voter",
             2 => "two voters",
             _ => return None,
         };

@@ -10,25 +10,25 @@ use crate::pb::peer::setting::Value;
 type Reports<'a> = [(&'a str, &'a pb::ReportResponse)];
 
 /// The values that one key has, and on which nodes.
-type Values<'a> = Vec<(&'a Value, Vec<&'a str>)>;
+type ValueGroups<'a> = Vec<(&'a Value, Vec<&'a str>)>;
 
 /// Of longer lists only those items are shown that not all nodes have.
-const SHORT: usize = 60;
+const MAX_FULL_LIST_LEN: usize = 60;
 /// No more characters of a value are shown.
-const LONGEST: usize = 200;
+const MAX_VALUE_LEN: usize = 200;
 
 /// A problem for each key that differs, and a warning for each listener that not all nodes have: that may be meant.
 pub(super) fn compare(reports: &Reports<'_>) -> Findings {
-    let key_check = commonest_key_check(reports);
+    let key_check = most_common_key_check(reports);
     let mut by_port = BTreeMap::new();
-    let mut keys = BTreeMap::<String, Values<'_>>::new();
+    let mut keys = BTreeMap::<String, ValueGroups<'_>>::new();
     let mut listeners = BTreeMap::<String, BTreeSet<&str>>::new();
     for (node, report) in reports {
         for setting in &report.settings {
             let mut key = setting.key.clone();
             if let Some(section) = section(setting) {
                 let by_port = by_port.entry(section);
-                let which = match by_port.or_insert_with(|| go_by_port(reports, section)) {
+                let which = match by_port.or_insert_with(|| matches_by_port(reports, section)) {
                     true => format!("(port {})", setting.port),
                     false => format!("(listener {} in the file)", setting.position),
                 };
@@ -58,7 +58,7 @@ pub(super) fn compare(reports: &Reports<'_>) -> Findings {
 }
 
 /// A node whose table is behind makes its digests with an earlier key.
-fn commonest_key_check<'a>(reports: &Reports<'a>) -> Option<&'a [u8]> {
+fn most_common_key_check<'a>(reports: &Reports<'a>) -> Option<&'a [u8]> {
     let checks = || reports.iter().map(|(_, report)| &*report.key_check);
     checks().max_by_key(|check| checks().filter(|other| other == check).count())
 }
@@ -71,7 +71,7 @@ fn section(setting: &pb::Setting) -> Option<&str> {
 
 /// Whether ports tell which listeners belong together. Nodes that share a machine have none in common, and their
 /// listeners go by their order.
-fn go_by_port(reports: &Reports<'_>, wanted: &str) -> bool {
+fn matches_by_port(reports: &Reports<'_>, wanted: &str) -> bool {
     let mut common: Option<BTreeSet<u32>> = None;
     for (_, report) in reports {
         let settings = report.settings.iter();
@@ -88,7 +88,7 @@ fn go_by_port(reports: &Reports<'_>, wanted: &str) -> bool {
     common.is_some_and(|common| !common.is_empty())
 }
 
-fn add<'a>(values: &mut Values<'a>, value: &'a Value, node: &'a str) {
+fn add<'a>(values: &mut ValueGroups<'a>, value: &'a Value, node: &'a str) {
     match values.iter_mut().find(|(known, _)| *known == value) {
         Some((_, nodes)) => nodes.push(node),
         None => values.push((value, vec![node])),
@@ -96,7 +96,7 @@ fn add<'a>(values: &mut Values<'a>, value: &'a Value, node: &'a str) {
 }
 
 /// Those that are fewest come first: the mistake is most likely theirs.
-fn describe(key: &str, mut values: Values<'_>) -> String {
+fn describe(key: &str, mut values: ValueGroups<'_>) -> String {
     values.sort_by_key(|(_, nodes)| nodes.len());
     let texts = values.iter().map(|(value, _)| match value {
         Value::Text(text) => Some(&**text),
@@ -122,16 +122,16 @@ fn shorten(text: &str, all: &[&str]) -> String {
     let lists: Vec<_> = all.iter().copied().map(items).collect();
     let is_common = |item: &str| lists.iter().all(|list| list.contains(item));
     let every = || lists.iter().flatten();
-    let is_worth_it = all.iter().any(|text| text.len() > SHORT)
+    let should_shorten = all.iter().any(|text| text.len() > MAX_FULL_LIST_LEN)
         && every().any(|item| is_common(item))
         && !every().all(|item| is_common(item));
     let own = text.split(", ").filter(|item| !is_common(item));
     let text = match own.collect::<Vec<_>>().join(", ") {
-        _ if !is_worth_it => text.to_owned(),
+        _ if !should_shorten => text.to_owned(),
         own if own.is_empty() => "fewer".to_owned(),
         own => format!("{own} as well"),
     };
-    match text.char_indices().nth(LONGEST) {
+    match text.char_indices().nth(MAX_VALUE_LEN) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
     }
@@ -174,15 +174,15 @@ mod tests {
     }
 
     #[test]
-    fn contract_l4_a_digest_is_of_no_use_without_a_secret_of_the_cluster() {
-        let told = |key| report(key, &[(1, "a")]).settings;
-        assert_ne!(told(b"one"), told(b"two"));
-        assert_eq!(told(b""), []);
+    fn contract_l4_digests_are_keyed_by_a_cluster_secret() {
+        let settings = |key| report(key, &[(1, "a")]).settings;
+        assert_ne!(settings(b"one"), settings(b"two"));
+        assert_eq!(settings(b""), []);
     }
 
     #[test]
-    fn of_long_lists_what_differs_is_shown() {
-        let long = "x".repeat(SHORT);
+    fn long_lists_show_only_their_differences() {
+        let long = "x".repeat(MAX_FULL_LIST_LEN);
         let (more, turned) = (format!("{long}, y"), format!("y, {long}"));
         assert_eq!(shorten(&more, &[&more, &long]), "y as well");
         assert_eq!(shorten(&long, &[&more, &long]), "fewer");

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use self::diagnosis::Diagnosis;
 use crate::NodeId;
-use crate::cluster::{Core, Leader, ReadGate, Report, not_the_leader};
+use crate::cluster::{Core, Leader, MemberReport, ReadGate, not_the_leader};
 use crate::leader::Liveness;
 use crate::life::OwnLease;
 use crate::pb::cluster::node::Role;
@@ -24,13 +24,13 @@ use crate::pb::peer as pb;
 /// Describes the cluster to all who ask: the other nodes are asked once for those who come together.
 #[derive(Clone)]
 pub(crate) struct Observer {
-    view: View,
-    asking: ReadGate<StatusResponse>,
+    builder: StatusBuilder,
+    coalescer: ReadGate<StatusResponse>,
 }
 
 /// The cluster as this node sees it.
 #[derive(Clone)]
-struct View {
+struct StatusBuilder {
     core: Core,
     /// For when this node leads.
     liveness: Liveness,
@@ -40,73 +40,74 @@ struct View {
 }
 
 /// Longest wait for the answers of other nodes.
-const ASK: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often configurations are compared while nobody asks.
-const COMPARE: Duration = Duration::from_secs(5);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// Time from one description to the next at least, however many ask (contract G3).
-const SPACING: Duration = Duration::from_millis(20);
+const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(20);
 
 // === impl Observer ===
 
 impl Observer {
     pub(crate) fn new(core: Core, liveness: Liveness, lease: OwnLease) -> Self {
-        let view = View {
+        let builder = StatusBuilder {
             core,
             liveness,
             lease,
             differences: Arc::default(),
         };
-        let looking = view.clone();
-        let look = move || {
-            let view = looking.clone();
-            async move { view.describe().await }
+        let shared = builder.clone();
+        let build = move || {
+            let builder = shared.clone();
+            async move { builder.describe().await }
         };
-        let asking = ReadGate::new(look, SPACING, &view.core.tasks);
-        Self { view, asking }
+        let coalescer = ReadGate::new(build, MIN_STATUS_INTERVAL, &builder.core.tasks);
+        Self { builder, coalescer }
     }
 
     /// In how many keys the configurations of the nodes differ.
     pub(crate) fn differences(&self) -> usize {
-        self.view.differences.lock().len()
+        self.builder.differences.lock().len()
     }
 
     /// Compares the configurations for the log and the metrics, from when this node has one. Never ends.
     pub(crate) async fn keep_comparing(self) {
-        let mut profile = self.view.core.profile.subscribe();
+        let mut profile = self.builder.core.profile.subscribe();
         // Cannot fail: the sender is held here.
         let _ = profile.wait_for(Option::is_some).await;
         loop {
-            let _ = timeout(COMPARE, profile.changed()).await;
+            let _ = timeout(COMPARE_INTERVAL, profile.changed()).await;
             self.describe().await;
         }
     }
 
     /// Describes the cluster.
     pub(crate) async fn describe(&self) -> StatusResponse {
-        match self.asking.ask().await {
+        match self.coalescer.read().await {
             Some(status) => status,
             // The node stops.
-            None => self.view.describe().await,
+            None => self.builder.describe().await,
         }
     }
 }
 
 // === impl View ===
 
-impl View {
+impl StatusBuilder {
     async fn describe(&self) -> StatusResponse {
         let core = &self.core;
-        let asking = ask_leader(core, &self.liveness);
-        let (progress, reports) = tokio::join!(biased; asking, core.ask_for_reports(ASK));
-        let mut status = self.by_leader(progress.unwrap_or_default());
+        let progress = fetch_progress(core, &self.liveness);
+        let (progress, reports) =
+            tokio::join!(biased; progress, core.collect_reports(REQUEST_TIMEOUT));
+        let mut status = self.base_status(progress.unwrap_or_default());
         for node in &mut status.nodes {
             match reports.get(&node.id) {
-                Some(Report::Given(report)) => {
+                Some(MemberReport::Received(report)) => {
                     node.version.clone_from(&report.version);
                     node.drained = report.drained;
                     node.applied = node.applied.max(report.applied);
                 }
-                Some(Report::Missing(reason)) if node.problem.is_empty() => {
+                Some(MemberReport::Missing(reason)) if node.problem.is_empty() => {
                     node.problem.clone_from(reason);
                 }
                 _ => {}
@@ -115,17 +116,17 @@ impl View {
         let diagnosis = Diagnosis {
             status: &status,
             reports: &reports,
-            is_meant_alone: core.config.voters == 1 || core.config.founders().len() == 1,
+            is_single_voter: core.config.voters == 1 || core.config.founders().len() == 1,
         };
         let differences = diagnosis.differences();
-        self.note(&differences.problems);
+        self.log_differences(&differences.problems);
         let findings = diagnosis.findings(differences);
         (status.problems, status.warnings) = (findings.problems, findings.warnings);
         status
     }
 
     /// Tells the log what is news.
-    fn note(&self, differences: &[String]) {
+    fn log_differences(&self, differences: &[String]) {
         let before = std::mem::replace(&mut *self.differences.lock(), differences.to_vec());
         for difference in differences.iter().filter(|it| !before.contains(it)) {
             tracing::warn!(
@@ -143,7 +144,7 @@ impl View {
     }
 
     /// The nodes by this node's table, and by what the leader knows of them.
-    fn by_leader(&self, progress: Vec<pb::NodeProgress>) -> StatusResponse {
+    fn base_status(&self, progress: Vec<pb::NodeProgress>) -> StatusResponse {
         let Self { core, lease, .. } = self;
         let mut progress: BTreeMap<u64, pb::NodeProgress> =
             progress.into_iter().map(|node| (node.id, node)).collect();
@@ -221,12 +222,12 @@ fn known_leader(core: &Core) -> Option<u64> {
     }
 }
 
-async fn ask_leader(core: &Core, liveness: &Liveness) -> Result<Vec<pb::NodeProgress>, Status> {
-    let here = async { liveness.progress().ok_or_else(not_the_leader) };
-    core.ask_leader(ASK, here, |mut client, header| async move {
+async fn fetch_progress(core: &Core, liveness: &Liveness) -> Result<Vec<pb::NodeProgress>, Status> {
+    let local = async { liveness.progress().ok_or_else(not_the_leader) };
+    core.call_leader(REQUEST_TIMEOUT, local, |mut client, header| async move {
         let header = Some(header);
-        let answer = client.progress(pb::ProgressRequest { header }).await?;
-        Ok(answer.into_inner().nodes)
+        let response = client.progress(pb::ProgressRequest { header }).await?;
+        Ok(response.into_inner().nodes)
     })
     .await
 }

@@ -16,7 +16,7 @@ pub(super) struct Agreement {
 }
 
 impl Check for Agreement {
-    fn see(&mut self, sample: &Sample) -> Result<(), String> {
+    fn observe(&mut self, sample: &Sample) -> Result<(), String> {
         let Some(applied) = sample.applied else {
             return Ok(());
         };
@@ -52,20 +52,20 @@ mod tests {
         let mut check = Agreement::default();
         let mut first = sample(0, 1);
         first.table = joined(&[(1, 5)]);
-        check.see(&first).unwrap();
+        check.observe(&first).unwrap();
         let mut second = sample(1, 1);
         second.table = joined(&[(1, 5)]);
-        check.see(&second).unwrap();
+        check.observe(&second).unwrap();
         second.table = joined(&[(1, 6)]);
-        check.see(&second).unwrap_err();
+        check.observe(&second).unwrap_err();
     }
 
     #[test]
     fn two_entries_at_one_index_are_found() {
         let mut check = Agreement::default();
-        check.see(&sample(0, 1)).unwrap();
+        check.observe(&sample(0, 1)).unwrap();
         let mut second = sample(1, 1);
         second.applied = Some(log_id(2, 1));
-        check.see(&second).unwrap_err();
+        check.observe(&second).unwrap_err();
     }
 }

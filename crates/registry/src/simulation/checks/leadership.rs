@@ -10,7 +10,7 @@ use crate::simulation::record::Sample;
 pub(super) struct Leadership;
 
 impl Check for Leadership {
-    fn see(&mut self, sample: &Sample) -> Result<(), String> {
+    fn observe(&mut self, sample: &Sample) -> Result<(), String> {
         let vote = sample.vote;
         let is_own = vote.is_committed() && vote.leader_id.voted_for() == Some(sample.id.0);
         if sample.leads && !is_own {
@@ -27,14 +27,14 @@ mod tests {
     use crate::raft::Vote;
 
     #[test]
-    fn a_leader_whom_nobody_has_elected_is_found() {
+    fn an_unelected_leader_is_found() {
         let mut leader = sample(0, 1);
         leader.leads = true;
         leader.vote = Vote::new_committed(3, leader.id.0);
-        Leadership.see(&leader).unwrap();
+        Leadership.observe(&leader).unwrap();
         leader.vote = Vote::new(3, leader.id.0);
-        Leadership.see(&leader).unwrap_err();
+        Leadership.observe(&leader).unwrap_err();
         leader.vote = Vote::new_committed(3, leader.id.0 + 1);
-        Leadership.see(&leader).unwrap_err();
+        Leadership.observe(&leader).unwrap_err();
     }
 }

@@ -16,7 +16,7 @@ use super::record::Sample;
 
 /// An invariant. Each says in words what broke it.
 pub(super) trait Check {
-    fn see(&mut self, sample: &Sample) -> Result<(), String>;
+    fn observe(&mut self, sample: &Sample) -> Result<(), String>;
 }
 
 /// All of them.
@@ -25,7 +25,7 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
         Box::<agreement::Agreement>::default(),
         Box::<fencing::Fencing>::default(),
         Box::<leadership::Leadership>::default(),
-        Box::<monotonicity::Memory>::default(),
+        Box::<monotonicity::Monotonicity>::default(),
         Box::<ownership::Ownership>::default(),
         Box::<removal::Removal>::default(),
     ]

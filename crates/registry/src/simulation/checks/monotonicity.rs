@@ -8,14 +8,14 @@ use crate::{Incarnation, NodeId};
 /// A node never goes back: not in its votes and its lives, though it be restarted, and not in its
 /// table while it runs.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct Monotonicity {
     votes: BTreeMap<NodeId, Vote>,
-    lives: BTreeMap<NodeId, Incarnation>,
+    incarnations: BTreeMap<NodeId, Incarnation>,
     applied: BTreeMap<(NodeId, u32), u64>,
 }
 
-impl Check for Memory {
-    fn see(&mut self, sample: &Sample) -> Result<(), String> {
+impl Check for Monotonicity {
+    fn observe(&mut self, sample: &Sample) -> Result<(), String> {
         let node = sample.node;
         let vote = self.votes.entry(sample.id).or_insert(sample.vote);
         // A vote for another in the same term is as bad as one in a term before.
@@ -24,11 +24,13 @@ impl Check for Memory {
         }
         *vote = sample.vote;
         if let Some(alive) = sample.alive {
-            let life = self.lives.entry(sample.id).or_insert(alive);
-            if *life > alive {
-                return Err(format!("node {node} lived in {life}, then in {alive}"));
+            let incarnation = self.incarnations.entry(sample.id).or_insert(alive);
+            if *incarnation > alive {
+                return Err(format!(
+                    "node {node} lived in {incarnation}, then in {alive}"
+                ));
             }
-            *life = alive;
+            *incarnation = alive;
         }
         let revision = sample.applied.map_or(0, |applied| applied.index);
         let run = (sample.id, sample.boot);
@@ -50,35 +52,35 @@ mod tests {
 
     #[test]
     fn a_vote_that_is_forgotten_is_found() {
-        let mut check = Memory::default();
+        let mut check = Monotonicity::default();
         let mut node = sample(0, 1);
         node.vote = Vote::new(3, 1);
-        check.see(&node).unwrap();
+        check.observe(&node).unwrap();
         node.vote = Vote::new_committed(3, 1);
-        check.see(&node).unwrap();
+        check.observe(&node).unwrap();
         node.boot += 1;
         node.vote = Vote::new(2, 1);
-        check.see(&node).unwrap_err();
+        check.observe(&node).unwrap_err();
     }
 
     #[test]
     fn a_table_goes_back_at_a_restart_only() {
-        let mut check = Memory::default();
-        check.see(&sample(0, 7)).unwrap();
-        check.see(&sample(0, 6)).unwrap_err();
+        let mut check = Monotonicity::default();
+        check.observe(&sample(0, 7)).unwrap();
+        check.observe(&sample(0, 6)).unwrap_err();
         let mut restarted = sample(0, 6);
         restarted.boot += 1;
-        check.see(&restarted).unwrap();
+        check.observe(&restarted).unwrap();
     }
 
     #[test]
-    fn an_earlier_life_does_not_come_back() {
-        let mut check = Memory::default();
+    fn an_earlier_incarnation_does_not_return() {
+        let mut check = Monotonicity::default();
         let mut node = sample(0, 7);
         node.alive = Some(Incarnation(7));
-        check.see(&node).unwrap();
+        check.observe(&node).unwrap();
         node.boot += 1;
         node.alive = Some(Incarnation(3));
-        check.see(&node).unwrap_err();
+        check.observe(&node).unwrap_err();
     }
 }

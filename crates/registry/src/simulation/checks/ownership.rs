@@ -11,8 +11,8 @@ use crate::{DomainKey, NodeId};
 pub(super) struct Ownership;
 
 impl Check for Ownership {
-    fn see(&mut self, sample: &Sample) -> Result<(), String> {
-        let lives = |node| {
+    fn observe(&mut self, sample: &Sample) -> Result<(), String> {
+        let is_joined = |node| {
             let row = sample.table.node(node);
             row.is_some_and(|row| row.incarnation.is_some())
         };
@@ -26,7 +26,8 @@ impl Check for Ownership {
         }
         for (domain, rows) in &mut domains {
             rows.sort_by_key(|row| row.node);
-            well_formed(domain, rows, lives).map_err(|e| format!("node {}: {e}", sample.node))?;
+            well_formed(domain, rows, is_joined)
+                .map_err(|e| format!("node {}: {e}", sample.node))?;
         }
         Ok(())
     }
@@ -35,9 +36,9 @@ impl Check for Ownership {
 fn well_formed(
     domain: &DomainKey,
     rows: &[Row],
-    lives: impl Fn(NodeId) -> bool,
+    is_joined: impl Fn(NodeId) -> bool,
 ) -> Result<(), String> {
-    if let Some(dead) = rows.iter().find(|row| !lives(row.node)) {
+    if let Some(dead) = rows.iter().find(|row| !is_joined(row.node)) {
         return Err(format!("{domain} is held by {}, which is gone", dead.node));
     }
     // Sorted, so that two of one node stand side by side.
@@ -56,7 +57,7 @@ mod tests {
     use crate::RegistrationId;
 
     #[test]
-    fn rows_of_the_dead_and_rows_in_excess_are_found() {
+    fn rows_of_dead_nodes_and_duplicate_rows_are_found() {
         let row = |node, id| Row {
             node: NodeId(node),
             id: RegistrationId(id),

@@ -12,7 +12,7 @@ pub(super) struct Removal {
 }
 
 impl Check for Removal {
-    fn see(&mut self, sample: &Sample) -> Result<(), String> {
+    fn observe(&mut self, sample: &Sample) -> Result<(), String> {
         let revision = sample.applied.map_or(0, |applied| applied.index);
         for (id, _) in sample.table.removed() {
             let since = self.since.entry(id).or_insert(revision);
@@ -21,8 +21,8 @@ impl Check for Removal {
         let known = self.since.iter().filter(|(_, since)| **since <= revision);
         for (id, since) in known {
             let row = sample.table.node(*id);
-            let lives = row.is_some_and(|row| row.incarnation.is_some());
-            if lives || !sample.table.is_removed(*id) {
+            let is_joined = row.is_some_and(|row| row.incarnation.is_some());
+            if is_joined || !sample.table.is_removed(*id) {
                 return Err(format!(
                     "{id} was removed at {since} and is back at {revision}"
                 ));
@@ -39,11 +39,11 @@ mod tests {
     use crate::table::{Command, Delta};
 
     #[test]
-    fn a_node_that_was_removed_and_lives_again_is_found() {
+    fn a_removed_node_that_rejoins_is_found() {
         let mut check = Removal::default();
         let mut before = sample(0, 5);
         before.table = joined(&[(2, 5)]);
-        check.see(&before).unwrap();
+        check.observe(&before).unwrap();
         let mut table = (*before.table).clone();
         let removed = Command::NodeRemoved {
             node: NodeId(2),
@@ -52,11 +52,11 @@ mod tests {
         table.apply(6, &removed, &mut Delta::new(6));
         let mut after = sample(1, 6);
         after.table = table.into();
-        check.see(&after).unwrap();
+        check.observe(&after).unwrap();
         // One that lags behind brings nobody back.
-        check.see(&before).unwrap();
+        check.observe(&before).unwrap();
         let mut back = sample(0, 7);
         back.table = joined(&[(2, 7)]);
-        check.see(&back).unwrap_err();
+        check.observe(&back).unwrap_err();
     }
 }

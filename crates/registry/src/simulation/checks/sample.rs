@@ -37,22 +37,22 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
 pub(super) fn joined(nodes: &[(u64, u64)]) -> Rc<Table> {
     let mut table = Table::default();
     for (id, incarnation) in nodes {
-        let life = (*incarnation).max(1);
+        let index = (*incarnation).max(1);
         let node = NodeId(*id);
         let joined = Command::NodeJoined {
             node,
             name: format!("n{id}"),
             address: String::new(),
-            boot: life,
+            boot: index,
             hosts: BTreeSet::new(),
             secret: Default::default(),
             version: crate::ClusterVersion::CURRENT,
         };
-        table.apply(life, &joined, &mut Delta::new(life));
+        table.apply(index, &joined, &mut Delta::new(index));
         if *incarnation == 0 {
-            let incarnation = Incarnation(life);
+            let incarnation = Incarnation(index);
             let left = Command::NodeLeft { node, incarnation };
-            table.apply(life + 1, &left, &mut Delta::new(life + 1));
+            table.apply(index + 1, &left, &mut Delta::new(index + 1));
         }
     }
     table.into()
