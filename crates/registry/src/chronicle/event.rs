@@ -1,3 +1,5 @@
+//! The cluster events, and the log line of each.
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -5,57 +7,57 @@ use std::time::Duration;
 use crate::table::Ending;
 use crate::{Incarnation, NodeId};
 
-/// What has happened in the cluster, as an operator reads it in the log of any node.
+/// A cluster event, which every node logs for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClusterEvent {
-    /// A node has begun a life.
+    /// A node has begun an incarnation.
     Joined {
         node: NamedNode,
         incarnation: Incarnation,
         address: Arc<str>,
     },
-    /// The life of a node has ended.
+    /// A node's incarnation has ended.
     Gone {
         node: NamedNode,
         incarnation: Incarnation,
         ending: Ending,
-        /// Registrations that went with it.
+        /// The number of registrations that were removed with it.
         registrations: usize,
-        /// Voters that are left in a life.
+        /// The voters that are still joined.
         voters: VoterCount,
     },
     /// A node has become a member.
     MemberAdded { node: NamedNode, is_voter: bool },
-    /// A learner votes.
+    /// A learner has become a voter.
     Promoted { node: NamedNode, voters: usize },
     /// A voter has become a learner.
     Demoted { node: NamedNode, voters: usize },
-    /// A node is no member any longer.
+    /// A node has left the membership.
     MemberRemoved { node: NamedNode, was_voter: bool },
-    /// Another node leads, or the same one again after an election.
+    /// A leader was elected, possibly the same one in a new term.
     LeaderElected { node: NamedNode, term: u64 },
-    /// No leader is known, or so many voters do not answer that there can be none.
+    /// No leader is known, or too many voters are unreachable to elect one.
     QuorumLost {
-        /// All of them, by name.
+        /// The names of all voters.
         voters: String,
-        /// Those that do not answer, if this node has asked any of them.
+        /// The names of the voters known to be unreachable, if any.
         silent: Option<String>,
     },
-    /// There is a leader with a majority again.
+    /// A leader has a majority again.
     QuorumRestored {
-        /// How long there was none.
+        /// How long the quorum was lost.
         after: Duration,
     },
 }
 
-/// A node by its name and its identity.
+/// A node's id and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NamedNode {
     pub(crate) id: NodeId,
     pub(crate) name: Arc<str>,
 }
 
-/// How many voters are in a life, of how many.
+/// How many of the voters are joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VoterCount {
     pub(crate) up: usize,
@@ -68,10 +70,10 @@ impl fmt::Display for VoterCount {
     }
 }
 
-// === impl News ===
+// === impl ClusterEvent ===
 
 impl ClusterEvent {
-    /// Writes one line.
+    /// Writes the event as one log line.
     pub(super) fn log(&self) {
         match self {
             Self::Joined {

@@ -1,3 +1,5 @@
+//! Derives cluster events from table deltas and Raft metrics, and logs them.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,8 +16,8 @@ use crate::{Incarnation, NodeId};
 
 type RaftNodeMetrics = RaftMetrics<u64, Member>;
 
-/// Writes the chronicle from this node's first life on: what it catches up with before that is no
-/// news. Ends with the table.
+/// Logs cluster events from this node's first incarnation on, which skips the entries that it
+/// replays to catch up. Returns when the table is closed.
 pub(crate) async fn follow(core: Core, mut alive: watch::Receiver<Option<Incarnation>>) {
     let Ok(Some(incarnation)) = alive.wait_for(Option::is_some).await.map(|alive| *alive) else {
         return;
@@ -50,8 +52,8 @@ pub(crate) async fn follow(core: Core, mut alive: watch::Receiver<Option<Incarna
     }
 }
 
-/// What the next entry tells; none if there will be no more. What was missed is no news any more, but what came of
-/// it counts.
+/// The events of the next delta, or `None` if the channel is closed. After a lag, the missed events
+/// are skipped and the joined nodes are read again.
 pub(super) fn handle_delta(
     logger: &mut EventLogger,
     replica: &Replica,
@@ -70,7 +72,7 @@ pub(super) fn handle_delta(
     }
 }
 
-/// The nodes that are in a life.
+/// The nodes that have a current incarnation.
 fn joined_nodes(state: &State) -> BTreeSet<NodeId> {
     let nodes = state.table.nodes();
     let joined = nodes.filter(|(_, row)| row.incarnation.is_some());
@@ -88,7 +90,7 @@ async fn either_changed(
     changed.map_err(|_| RecvError::Closed)
 }
 
-/// What there is to tell changes with this alone; metrics change with every entry of the log.
+/// The parts of the metrics that can cause an event. Avoids building a view for every log entry.
 #[derive(PartialEq, Eq)]
 struct ViewKey {
     leader: Option<u64>,
@@ -146,14 +148,14 @@ fn log_overview(
     );
 }
 
-/// Tells what happens in the cluster. It knows what of that is in the log already.
+/// Turns changes into events, by comparing them with the last state seen. No I/O.
 ///
-/// Sans-IO. It does not tell of this node's own lives: whoever begins and ends them does.
+/// Skips this node's own incarnations, which `Lifecycle` logs.
 #[derive(Debug)]
 pub(crate) struct EventLogger {
     own: NodeId,
     seen: ClusterView,
-    /// The nodes that are in a life.
+    /// The nodes that have a current incarnation.
     joined: BTreeSet<NodeId>,
     quorum_lost_at: Option<Instant>,
 }
@@ -161,21 +163,20 @@ pub(crate) struct EventLogger {
 /// The members and their leader at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClusterView {
-    /// Of all members.
+    /// The names of all members.
     pub(crate) names: BTreeMap<NodeId, Arc<str>>,
     pub(crate) voters: BTreeSet<NodeId>,
-    /// Who leads, and in which term.
+    /// The leader and its term.
     pub(crate) leader: Option<(NodeId, u64)>,
-    /// Voters that do not answer, as far as this node has asked them.
+    /// The voters known to be unreachable.
     pub(crate) silent: BTreeSet<NodeId>,
     pub(crate) is_quorum_lost: bool,
 }
 
-// === impl Chronicler ===
+// === impl EventLogger ===
 
 impl EventLogger {
-    /// Of the node `own`, from a moment on at which `view` held and the nodes `joined` were in a
-    /// life.
+    /// A logger for the node `own`, starting from `view` and the `joined` nodes.
     pub(crate) fn new(own: NodeId, view: ClusterView, joined: BTreeSet<NodeId>) -> Self {
         Self {
             own,
@@ -185,12 +186,12 @@ impl EventLogger {
         }
     }
 
-    /// Goes on from a later moment, at which the nodes `joined` were in a life.
+    /// Replaces the joined nodes after missed deltas.
     fn catch_up(&mut self, joined: BTreeSet<NodeId>) {
         self.joined = joined;
     }
 
-    /// What an entry of the log tells.
+    /// The events caused by one log entry.
     pub(crate) fn on_delta(&mut self, delta: &Delta) -> Vec<ClusterEvent> {
         let changes = delta.changes.iter();
         changes
@@ -239,9 +240,9 @@ impl EventLogger {
         }
     }
 
-    /// What has changed in the cluster since it was last seen.
+    /// The events that lead from the previous view to `new`.
     pub(crate) fn on_view(&mut self, mut new: ClusterView, now: Instant) -> Vec<ClusterEvent> {
-        // An election that ends as it began is no news, but for the term.
+        // Keep the last leader during an election, so that only a new leader or term is logged.
         new.leader = new.leader.or(self.seen.leader);
         let mut events = self.membership_events(&new);
         events.extend(self.leader_event(&new));
@@ -282,7 +283,7 @@ impl EventLogger {
 
     fn quorum_event(&mut self, new: &ClusterView, now: Instant) -> Option<ClusterEvent> {
         if !new.names.contains_key(&self.own) {
-            // Whoever is no member any longer hears from nobody.
+            // No peer contacts a removed node, so it cannot judge the quorum.
             return None;
         }
         if new.is_quorum_lost {
@@ -292,7 +293,7 @@ impl EventLogger {
             self.quorum_lost_at = Some(now);
             return Some(ClusterEvent::QuorumLost {
                 voters: new.names_of(new.voters.iter()),
-                // Whoever does not answer is not known at once.
+                // Empty until a request to a voter has failed.
                 silent: Some(new.names_of(new.silent.iter())).filter(|names| !names.is_empty()),
             });
         }

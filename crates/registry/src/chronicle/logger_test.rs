@@ -1,3 +1,5 @@
+//! Tests of the events that table deltas and membership changes produce.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +70,7 @@ fn register(node: u64, incarnation: u64, domain: &str) -> Command {
     })
 }
 
-/// What the chronicle tells of a log, entry by entry from index 1.
+/// The events of `log`, applied from index 1.
 fn events_of(logger: &mut EventLogger, log: &[Command]) -> Vec<ClusterEvent> {
     let mut table = Table::default();
     let mut events = Vec::new();
@@ -175,7 +177,7 @@ fn leader_and_quorum_changes_are_logged() {
     };
     let same = view("VVV", Some((1, 5)));
     assert_eq!(logger.on_view(same, start), []);
-    // An election begins and is won, first by another, then by the same again.
+    // An election is won by another node, and then by the same node again.
     assert_eq!(logger.on_view(view("VVV", None), start), []);
     let other = view("VVV", Some((2, 6)));
     assert_eq!(logger.on_view(other, start), [leads(2, 6)]);
@@ -198,7 +200,7 @@ fn leader_and_quorum_changes_are_logged() {
     let found = ClusterEvent::QuorumRestored { after };
     assert_eq!(logger.on_view(again, start + after), [found]);
 
-    // Nobody has been asked yet.
+    // No voter has been probed yet.
     let lost = ClusterView {
         is_quorum_lost: true,
         ..view("VVV", Some((2, 7)))
@@ -209,7 +211,7 @@ fn leader_and_quorum_changes_are_logged() {
         "{events:?}"
     );
 
-    // Once it is removed, this node has nothing to say on that.
+    // A removed node does not report on the quorum.
     let mut removed = ClusterView {
         is_quorum_lost: true,
         ..view("VVV", None)
@@ -222,7 +224,7 @@ fn leader_and_quorum_changes_are_logged() {
     );
 }
 
-/// More happens than the chronicle is kept: who is up is right again behind that.
+/// More deltas arrive than the channel holds. The count of live voters must still be right.
 #[test]
 fn live_voters_are_recounted_after_a_lag() {
     let replica = Replica::new();

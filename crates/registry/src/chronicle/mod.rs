@@ -1,5 +1,8 @@
-//! Tells in the log what happens in the cluster: who comes and goes, who leads, whether there is a
-//! quorum. Every node tells it, since an operator may have no more than one log at hand.
+//! Logs cluster events: nodes joining and leaving, elections and quorum changes. Every node logs
+//! them, because an operator may have only one node's log.
+//!
+//! Owns only the last state that it logged. Reads from `cluster`, `raft` and `table`. Start at
+//! [`follow`] in `logger.rs`.
 
 mod event;
 mod logger;

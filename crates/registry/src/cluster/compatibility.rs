@@ -22,7 +22,8 @@ pub(crate) struct Downgrade {
 
 /// The members that keep the features of `needed` off.
 ///
-/// From version 3 on, a member that has never joined is not among them: [`check_join`] keeps it out if it is too old.
+/// From version 3 on, a member that has never joined is not among them: [`check_join`] keeps it out
+/// if it is too old.
 pub(super) fn older_members(state: &State, needed: ClusterVersion) -> impl Iterator<Item = &str> {
     let is_older = move |version: Option<_>| {
         version.map_or(needed == ClusterVersion::V2, |version| version < needed)
@@ -51,9 +52,10 @@ pub(super) fn is_older_join(command: &Command) -> bool {
     matches!(command, Command::NodeJoined { version, .. } if *version < ClusterVersion::CURRENT)
 }
 
-/// Refuses the join of a node that is below the version which the table needs.
+/// Refuses the join of a node whose version is below the one that the table needs.
 ///
-/// The version in the command is exact, because it comes straight from the node. That in the table may be too low.
+/// The version in the command is exact, because it comes straight from the node. The one in the
+/// table may be too low.
 pub(super) fn check_join(table: &Table, command: &Command) -> Result<(), Downgrade> {
     let Command::NodeJoined {
         node,

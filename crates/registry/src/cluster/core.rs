@@ -1,3 +1,5 @@
+//! The state that all parts of a node's registry share, and how it is opened.
+
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -25,41 +27,42 @@ use crate::table::Batch;
 use crate::tasks::Tasks;
 use crate::{ClusterId, NodeId, Profile, UpgradeRequired};
 
-/// What every part of a node's registry works with.
+/// Shared handles to Raft, the replica, storage and peer connections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
     pub(crate) environment: Arc<dyn Environment>,
     pub(crate) identity: Arc<Identity>,
-    /// The clusters that an operator has given up for the one that this node has begun.
+    /// Ids of the clusters that this one replaced through `cluster recover`.
     pub(crate) former_clusters: Arc<[u64]>,
     /// The number of this node's last incarnation before this process, or 0.
     pub(crate) last_boot: u64,
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
-    /// Held by each write to the log, and exclusively while leadership is handed over or an older node joins.
+    /// Held shared by each write to the log, and exclusively during a leadership transfer or the
+    /// join of an older node.
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) store: LogStore,
     pub(crate) quorum: Quorum,
     pub(crate) tasks: Tasks,
-    /// Who leads, as others say, while Raft does not know or knows an old one.
+    /// The leader according to peers, used while Raft knows none or an outdated one.
     pub(crate) hint: Arc<Mutex<Option<LeaderHint>>>,
-    /// The latest membership that members have told of: this node's own log may not have got there.
+    /// The latest membership that members have reported. The local log may lag behind it.
     pub(crate) reported_membership: Arc<watch::Sender<StoredMembership>>,
-    /// Whether this node takes part in elections other than as a voter.
+    /// Whether this node may become a candidate. It votes either way.
     pub(crate) may_stand: Arc<AtomicBool>,
-    /// Which peers do not answer, and why.
+    /// Which peers are unreachable, and why.
     pub(crate) peers: Arc<Reachability>,
     /// Set while a peer is too far away for `cluster.heartbeat`.
     pub(crate) latency_warning: Arc<Mutex<Option<String>>>,
-    /// Whether an operator wants the node to take no components.
+    /// Whether an operator has drained this node.
     pub(crate) drain: Drain,
-    /// What the program says of this node, once it does.
+    /// The application's description of this node. `None` until it is set.
     pub(crate) profile: watch::Sender<Option<Arc<dyn Profile>>>,
-    /// The node finds itself removed in its table, or the leader refuses it for good.
+    /// Set when the local table shows this node as removed, or the leader refuses it permanently.
     pub(crate) was_removed: Arc<AtomicBool>,
-    /// Why the node must end, other than a failure of Raft.
+    /// Why the node must stop, other than a Raft failure.
     pub(crate) fatal: Arc<watch::Sender<Option<String>>>,
 }
 
@@ -70,17 +73,17 @@ pub(crate) enum Leader {
     Other { id: u64, address: Arc<str> },
 }
 
-/// A leader that this node has been told of.
+/// A leader that a peer has reported.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderHint {
     pub(super) id: u64,
     name: String,
     address: Arc<str>,
-    /// What this node knew by itself at that time.
+    /// This node's vote when the hint arrived. A different vote invalidates the hint.
     vote: Vote,
 }
 
-// === impl Hint ===
+// === impl LeaderHint ===
 
 impl LeaderHint {
     fn leader(&self) -> Leader {
@@ -91,7 +94,7 @@ impl LeaderHint {
     }
 }
 
-// === the leader ===
+// === impl Core ===
 
 impl Core {
     pub(crate) fn id(&self) -> NodeId {
@@ -108,14 +111,14 @@ impl Core {
             return hinted(&hint);
         };
         if id == self.id().0 {
-            // One that was killed believes on its return that it leads, until it hears better.
-            // One that was removed meanwhile hears from nobody, unless it asks.
+            // A restarted leader considers itself leader until it sees a higher term. If it was
+            // removed meanwhile, no peer contacts it, so it depends on the hint.
             return match self.quorum.is_fresh_in(&metrics) {
                 true => Some(Leader::Me),
                 false => hinted(&hint),
             };
         }
-        // A learner believes for ever in the last leader that it has heard from.
+        // A learner never times out its leader, so the hint wins until the vote changes.
         hint.take_if(|hint| hint.vote != metrics.vote || hint.id == id);
         if hint.is_some() {
             return hinted(&hint);
@@ -126,7 +129,7 @@ impl Core {
         Some(Leader::Other { id, address })
     }
 
-    /// Where to reach a node: what it last said, or else under which address it became a member.
+    /// A node's address: the one that it last announced, or else the one in the membership.
     pub(crate) fn address(&self, id: u64, member: Option<&Member>) -> Option<Arc<str>> {
         self.replica
             .read(|state| Some(Arc::clone(&state.table.node(NodeId(id))?.address)))
@@ -137,7 +140,7 @@ impl Core {
         self.leader() == Some(Leader::Me)
     }
 
-    /// Why nobody can lead, for people: which voters do not answer, as far as this node has asked.
+    /// A message for operators that lists the voters known to be unreachable.
     pub(crate) fn why_no_quorum(&self) -> String {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -157,7 +160,7 @@ impl Core {
         }
     }
 
-    /// Notes who leads, for as long as Raft does not know better.
+    /// Records a reported leader, to be used until Raft has newer information.
     pub(crate) fn hint_leader(&self, leader: &pb::Member) {
         let vote = self.raft.metrics().borrow().vote;
         *self.hint.lock() = Some(LeaderHint {
@@ -168,7 +171,7 @@ impl Core {
         });
     }
 
-    /// Notes who belongs to the cluster by the word of one who does, unless a later word is known.
+    /// Records a membership that a member reported, unless a later one is known.
     pub(crate) fn note_membership(&self, membership: StoredMembership) {
         self.reported_membership.send_if_modified(|latest| {
             let is_newer = membership.log_id() >= latest.log_id() && membership != *latest;
@@ -179,12 +182,12 @@ impl Core {
         });
     }
 
-    /// True when waiting for the cluster is in vain.
+    /// True if the quorum is lost and no peer has reported a leader.
     pub(super) fn should_fail_fast(&self) -> bool {
         self.quorum.is_lost() && self.hint.lock().is_none()
     }
 
-    /// A client for the calls of `Membership` to the node `id` at `address`.
+    /// A `Membership` client for the node `id` at `address`.
     pub(crate) fn client_of(
         &self,
         id: u64,
@@ -193,7 +196,7 @@ impl Core {
         self.client_named(id, self.name_of(id), address)
     }
 
-    /// As [`Self::client_of`], for a node whose name somebody has said.
+    /// Like [`Self::client_of`], with the node's name supplied by the caller.
     pub(crate) fn client_named(
         &self,
         id: u64,
@@ -201,7 +204,7 @@ impl Core {
         address: &str,
     ) -> Result<MembershipClient<Channel>, Status> {
         if name.is_none() && self.config.dialer.proves_names() {
-            // Whoever answers would do.
+            // Without a name to verify, any certificate would be accepted.
             let reason = format!("the name of node {id} is not known yet");
             return Err(Status::unavailable(reason));
         }
@@ -211,7 +214,7 @@ impl Core {
         })
     }
 
-    /// What a node is called, once this one knows.
+    /// A node's name, from the replica or the leader hint.
     pub(crate) fn name_of(&self, id: u64) -> Option<String> {
         let hinted = || {
             let hint = self.hint.lock();
@@ -221,24 +224,24 @@ impl Core {
         self.replica.name_of(NodeId(id)).or_else(hinted)
     }
 
-    /// A client for the calls of `Membership`.
+    /// A `Membership` client on the control lane.
     pub(crate) fn client(&self, peer: PeerAddress) -> Result<MembershipClient<Channel>, Status> {
         let client = MembershipClient::new(self.channel(peer, Lane::Control)?);
         Ok(client.max_encoding_message_size(usize::MAX))
     }
 
-    /// The connection for questions to a peer.
+    /// The pooled connection to `peer` on `lane`.
     pub(crate) fn channel(&self, peer: PeerAddress, lane: Lane) -> Result<Channel, Status> {
         let channel = self.channels.get(peer, lane);
         channel.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// True if the identity never comes back.
+    /// True if `id` was removed. Removal is permanent.
     pub(crate) fn is_removed(&self, id: NodeId) -> bool {
         self.replica.read(|state| state.table.is_removed(id))
     }
 
-    /// What a node is told whose identity never comes back.
+    /// The error to return to the removed node `id`.
     pub(crate) fn removed(&self, id: NodeId) -> Status {
         if id == self.id() {
             return removed(&self.config.node, id);
@@ -250,7 +253,7 @@ impl Core {
         removed(&name.unwrap_or_default(), id)
     }
 
-    /// What to tell the operator when what this node must remember cannot be written or read.
+    /// The message for operators when the data directory cannot be read or written.
     pub(crate) fn storage_failure(&self, error: impl Display) -> String {
         let dir = self.config.data_dir.display();
         format!(
@@ -259,16 +262,17 @@ impl Core {
         )
     }
 
-    /// The node must end, for this reason.
+    /// Reports a fatal error, which stops the node.
     pub(crate) fn fail(&self, reason: impl Into<String>) {
         self.fatal.send_replace(Some(reason.into()));
     }
 
-    /// Puts `batch` into the log as its leader. Returns its log index once it is committed.
+    /// Appends `batch` to the log as leader. Returns its log index once it is committed.
     pub(crate) async fn write(&self, batch: Batch) -> Result<u64, AppendError> {
         let (_shared, _exclusive);
         if batch.0.iter().any(is_older_join) {
-            // No entry that needs a newer version may be under way, or pass its check before this one is applied.
+            // No entry that needs a newer version may be in flight, or pass its check before this
+            // one is applied.
             _exclusive = self.writes.write().await;
             let is_applied = self.raft.ensure_linearizable().await.is_ok();
             is_applied.then_some(()).ok_or(AppendError::NotLeading)?;
@@ -292,12 +296,12 @@ impl Core {
     }
 }
 
-/// The answer to what only a leader can do.
+/// The error for a request that only the leader can serve.
 pub(crate) fn not_the_leader() -> Status {
     Status::unavailable("this node does not lead the cluster")
 }
 
-/// Why the log did not take something.
+/// openraft's error for a failed write.
 pub(crate) type RaftWriteError = RaftError<u64, ClientWriteError<u64, Member>>;
 
 /// Why the leader did not append a batch to the log.
@@ -324,7 +328,7 @@ impl From<AppendError> for Status {
     }
 }
 
-/// Maps what openraft says to a proposal.
+/// Converts a failed write to a gRPC status.
 pub(crate) fn write_status(error: RaftWriteError) -> Status {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => not_the_leader(),
@@ -332,7 +336,7 @@ pub(crate) fn write_status(error: RaftWriteError) -> Status {
     }
 }
 
-/// What a node that was removed is told.
+/// The error to return to a removed node.
 pub(crate) fn removed(name: &str, id: NodeId) -> Status {
     Status::permission_denied(format!(
         "{name} (node {id}) was removed from the cluster or replaced: to rejoin as a new node, stop it and \
@@ -351,7 +355,7 @@ impl Core {
             path: path.clone(),
             error,
         };
-        // The registry does nothing else yet, so there is nobody whom blocking would hold up.
+        // Blocking I/O is harmless here: the registry runs no other task yet.
         let dir = DataDir::open(&path, &config.cluster, &config.node, &*environment)?;
         let saved = dir.log.cluster();
         let saved = saved.map_err(|error| corrupted(&path, error.to_string()))?;
@@ -395,7 +399,8 @@ impl Core {
             path: path.clone(),
             detail: error.to_string(),
         })?;
-        // From here on its metrics are those of the log: before, a node with data looks like a new one.
+        // Wait until the metrics reflect the log. Before that, a node with data looks like a new
+        // one.
         let read = raft.is_initialized().await;
         read.map_err(|error| OpenError::Start {
             path: path.clone(),

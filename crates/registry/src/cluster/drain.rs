@@ -1,3 +1,5 @@
+//! The drain state of this node, which operators change.
+
 use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +12,8 @@ use tonic::Status;
 
 use crate::pb::peer as pb;
 
-/// Whether an operator has taken this node out of service. The registry hears what he wants; the program closes and
-/// opens the ports.
+/// Whether an operator has taken this node out of service. The registry receives the request, and
+/// the application closes and opens the ports.
 #[derive(Debug, Clone, Default)]
 pub struct Drain(Arc<watch::Sender<Phase>>);
 
@@ -20,33 +22,33 @@ enum Phase {
     #[default]
     InService,
     Drained,
-    /// It is wanted back, and its ports are not open yet.
+    /// An undrain was requested, and the ports are not open yet.
     Undraining,
-    /// It was wanted back, and stays drained for this reason.
+    /// An undrain failed for this reason, so the node stays drained.
     Failed(String),
 }
 
-/// Longest wait for the ports. The connections of before have to end first.
+/// Maximum wait for the ports to open. The previous connections have to close first.
 const UNDRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Drain {
-    /// True while the node takes no components.
+    /// True while the node refuses components.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         *self.0.borrow() != Phase::InService
     }
 
-    /// An item each time that [`Self::is_drained`] may have changed.
+    /// Yields whenever [`Self::is_drained`] may have changed.
     pub fn changes(&self) -> impl Stream<Item = ()> + Unpin + use<> {
         WatchStream::from_changes(self.0.subscribe()).map(drop)
     }
 
-    /// Ready when [`Self::is_drained`].
+    /// Waits until [`Self::is_drained`].
     pub async fn until_drained(&self) {
         self.until(|phase| *phase != Phase::InService).await;
     }
 
-    /// Waits until an operator wants the node back, and has `open` see to that. If it fails, the operator is told why,
+    /// Waits for an undrain request, then calls `open`. If that fails, the operator gets the error
     /// and the node stays drained.
     pub async fn serve_undrain(&self, open: impl FnOnce() -> Result<(), String>) {
         self.until(|phase| *phase == Phase::Undraining).await;
@@ -61,14 +63,14 @@ impl Drain {
             Err(reason) => Phase::Failed(reason),
         };
         self.0.send_modify(|phase| {
-            // A drain that came meanwhile holds.
+            // A drain that arrived meanwhile takes precedence.
             if *phase == Phase::Undraining {
                 *phase = next;
             }
         });
     }
 
-    /// Takes the node out of service, to which `remaining` components are connected.
+    /// Takes the node out of service. `remaining` is the number of connected components.
     pub(crate) fn drain(&self, remaining: usize) -> pb::DrainResponse {
         let mut before = Phase::Drained;
         self.0.send_if_modified(|phase| {
@@ -89,7 +91,7 @@ impl Drain {
         }
     }
 
-    /// Puts the node back into service, and waits until it is.
+    /// Puts the node back into service, and waits for the outcome.
     pub(crate) async fn undrain(&self) -> Result<pb::UndrainResponse, Status> {
         let was_drained = self.0.send_if_modified(|phase| {
             let is_drained = *phase != Phase::InService;
@@ -114,7 +116,7 @@ impl Drain {
     }
 
     async fn until(&self, is_reached: impl FnMut(&Phase) -> bool) {
-        // Cannot fail: the sender is held here.
+        // Cannot fail: `self` holds the sender.
         let _ = self.0.subscribe().wait_for(is_reached).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The first that nodes say to each other: who they are.
+//! The `Hello` call, with which nodes identify each other.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -14,13 +14,13 @@ use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 
-/// What a node says of itself; an error if it does not answer.
+/// A peer's response to `Hello`, or why there was none.
 pub(crate) type HelloResult = Result<pb::HelloResponse, String>;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Core {
-    /// What this node says of itself.
+    /// This node's `Hello` request.
     pub(crate) fn hello(&self) -> pb::HelloRequest {
         pb::HelloRequest {
             cluster: self.config.cluster.clone(),
@@ -31,7 +31,7 @@ impl Core {
         }
     }
 
-    /// What a member says of itself.
+    /// Sends `Hello` to the member `id`, and checks that the response comes from it.
     pub(crate) async fn ask_member(&self, id: u64) -> HelloResult {
         let address = {
             let metrics = self.raft.metrics();
@@ -61,8 +61,8 @@ fn sorted_initial_members(members: &[Founder]) -> Vec<pb::Founder> {
     members.collect()
 }
 
-/// Asks `peer` who it is. Where connections prove names, one whose name was not known is asked
-/// again by the name that it has given, and no node's answer counts as another's (contract G1).
+/// Sends `Hello` to `peer`. If connections authenticate names, a peer of unknown name is dialled
+/// again under the name that it gave, so that no node can respond as another (contract G1).
 pub(crate) async fn send_hello(core: &Core, peer: PeerAddress) -> HelloResult {
     if !core.config.dialer.proves_names() {
         return hello_once(core, peer).await;
@@ -90,7 +90,7 @@ async fn hello_once(core: &Core, peer: PeerAddress) -> HelloResult {
     call_hello(core, core.client(peer)).await
 }
 
-/// Asks who is at an address that a stranger has named.
+/// Sends `Hello` over an unpooled connection, for an address that is not verified yet.
 pub(crate) async fn probe_address(core: &Core, peer: PeerAddress) -> HelloResult {
     let channel = core.channels.once(peer);
     let channel = channel.map_err(|error| Status::unavailable(error.to_string()));
@@ -114,13 +114,14 @@ async fn call_hello(core: &Core, client: Result<MembershipClient<Channel>, Statu
 
 const PROTOCOL_MISMATCH: &str = "protocol mismatch with the peer: if it speaks TLS, the cluster secret or [cluster.tls] is missing here";
 
-/// Whether a call failed over what came back, and not for want of a connection or by what a node has to say.
+/// Whether a call failed in the transport after connecting, as opposed to a failed connect or an
+/// error status from the peer.
 fn is_protocol_mismatch(status: &Status) -> bool {
     let mut cause = status.source();
     let mut failed = false;
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<io::Error>() {
-            // It took the connection, and ended it over what it was told.
+            // The peer accepted the connection, and closed it on reading the request.
             return matches!(
                 error.kind(),
                 ErrorKind::BrokenPipe | ErrorKind::ConnectionReset
@@ -140,7 +141,7 @@ mod tests {
     use crate::Registry;
     use crate::registry_test::config;
 
-    /// Whether the last words of a port that speaks TLS are read is chance.
+    /// Whether a TLS port's alert is read before its reset depends on timing.
     #[tokio::test]
     async fn a_reset_after_hello_suggests_a_tls_mismatch() {
         let dir = tempfile::tempdir().unwrap();

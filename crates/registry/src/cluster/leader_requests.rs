@@ -1,8 +1,4 @@
-//! The one way to ask the leader, and to go on asking until one has answered.
-//!
-//! How a node puts something into the log, wherever the leader is.
-//!
-//! How a node learns what it must have applied before it answers for the whole cluster.
+//! Requests to the leader, local or remote, with retries: log writes and read indexes.
 
 use std::time::Duration;
 
@@ -16,7 +12,7 @@ use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 use crate::table::Batch;
 
-/// Why a batch was not put into the log, as far as that is known.
+/// Why a request to the leader failed. A submitted batch may still be committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubmitError {
     #[error("no cluster quorum")]
@@ -29,7 +25,7 @@ pub(crate) enum SubmitError {
     Stopped(String),
 }
 
-/// One attempt has failed; another may not.
+/// Why one attempt failed, classified by whether a retry can help.
 enum RequestFailure {
     Retryable(String),
     Permanent(SubmitError),
@@ -47,19 +43,18 @@ impl From<Status> for RequestFailure {
     }
 }
 
-/// Longest wait for one attempt: a leader that has been cut off never answers.
+/// Limit for one attempt, because a partitioned leader never responds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Core {
-    /// Asks the leader: by `local` where that is this node; elsewhere by `remote`, which is given a client and
-    /// the header that the leader expects, and has `limit` for it.
+    /// Runs `local` if this node leads. Otherwise calls `remote` with a client for the leader and
+    /// the request header, and waits at most `limit`.
     ///
     /// # Errors
     ///
-    /// Those of `local` and `remote`; `UNAVAILABLE` while no leader is known, `DEADLINE_EXCEEDED` when it does not
-    /// answer.
+    /// Those of `local` and `remote`; `UNAVAILABLE` while no leader is known; `DEADLINE_EXCEEDED`
+    /// if the leader does not respond.
     pub(crate) async fn call_leader<T, E, F>(
         &self,
         limit: Duration,
@@ -82,11 +77,11 @@ impl Core {
         }
     }
 
-    /// Repeats `attempt`, which is told how long it may take, until it succeeds or has failed for good.
+    /// Repeats `attempt`, passing it a time limit, until it succeeds or fails permanently.
     ///
     /// # Errors
     ///
-    /// `NoQuorum` at the deadline, and as soon as nobody can expect an answer.
+    /// `NoQuorum` at the deadline, or as soon as the quorum is lost and no leader is hinted.
     async fn retry_until<T, F>(
         &self,
         deadline: Instant,
@@ -100,7 +95,7 @@ impl Core {
             if self.should_fail_fast() || remaining.is_zero() {
                 return Err(SubmitError::NoQuorum);
             }
-            // Outlives a quorum that was lost: a hint says that others have a leader.
+            // An attempt with a hint survives a lost quorum, because peers report a leader.
             let hinted = self.hint.lock().as_ref().map(|hint| hint.id);
             let outcome = tokio::select! {
                 biased;
@@ -111,8 +106,8 @@ impl Core {
                 Ok(response) => return Ok(response),
                 Err(RequestFailure::Permanent(error)) => return Err(error),
                 Err(RequestFailure::Retryable(reason)) => {
-                    // Else it would be believed for as long as there is no quorum. A hint that has come since then
-                    // stays.
+                    // Drop the failed hint, or it would be used for as long as there is no quorum.
+                    // A newer hint stays.
                     self.hint.lock().take_if(|hint| Some(hint.id) == hinted);
                     tracing::debug!(reason, "The leader has not answered yet");
                     sleep(RETRY_DELAY).await;
@@ -123,10 +118,10 @@ impl Core {
 }
 
 impl Core {
-    /// Puts `batch` into the log, wherever the leader is, and waits until this node has applied
-    /// it. Returns its log index.
+    /// Appends `batch` to the log through the leader, and waits until this node has applied it.
+    /// Returns its log index.
     ///
-    /// Repeats until `deadline`: the batch must have no effect when it is applied again.
+    /// Retries until `deadline`, so the batch must be idempotent.
     pub(crate) async fn submit(
         &self,
         batch: &Batch,
@@ -177,7 +172,8 @@ impl Core {
 }
 
 impl Core {
-    /// The log index that a linearizable read must have seen; proves that this node leads.
+    /// Confirms with a quorum that this node leads. Returns the log index that a linearizable read
+    /// must reflect.
     pub(crate) async fn read_index_local(&self, limit: Duration) -> Result<u64, Status> {
         match timeout(limit, self.raft.ensure_linearizable()).await {
             Err(_) => Err(Status::unavailable("no cluster quorum")),
@@ -189,13 +185,13 @@ impl Core {
         }
     }
 
-    /// Reads as [`Self::read_index_local`], from the leader wherever it is, and waits until this
-    /// node has applied the log that far.
+    /// Gets the leader's [`Self::read_index_local`], and waits until this node has applied the log
+    /// up to it.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<u64, SubmitError> {
         let index = self.retry_until(deadline, |limit| async move {
             let index = self.try_read_index(limit).await;
             index.map_err(|status| match status.code() {
-                // This node was removed, and the leader has said so.
+                // The leader reports that this node was removed.
                 Code::PermissionDenied => status.into(),
                 _ => RequestFailure::Retryable(status.message().to_owned()),
             })

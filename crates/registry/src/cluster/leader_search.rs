@@ -1,4 +1,4 @@
-//! Who leads and who belongs to the cluster, as others say.
+//! Discovers the leader and the membership by polling peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
 use crate::{ClusterId, NodeId};
 
-/// Asks everybody whose address is known who leads, and notes what they say as it comes in: some
-/// may never answer.
+/// Asks all known peers for the leader, and updates the hint with each response, because some peers
+/// may never respond.
 ///
-/// For a node that hears from no leader. One that does not know this node's new address cannot make
-/// itself known to it, and nobody tells a node that was removed.
+/// For a node that has no contact with a leader: the leader may not know its new address, and does
+/// not contact a removed node.
 pub(crate) async fn find_leader(core: &Core) {
     let unresponsive = match core.leader() {
         Some(Leader::Other { id, .. }) => Some(id),
@@ -32,16 +32,16 @@ pub(crate) async fn find_leader(core: &Core) {
     .await;
 }
 
-/// Asks everybody whose address is known who belongs to the cluster, and notes that
-/// ([`Core::reported_membership`]).
+/// Asks all known peers for the membership, and records it in [`Core::reported_membership`].
 ///
-/// For a node that is told something by one that it does not know.
+/// For a node that gets a request from an unknown node.
 pub(crate) async fn discover_membership(core: &Core) {
     poll_members(core, drop).await;
 }
 
-/// Takes the answers of members, and no others' word for anything. Who belongs to the cluster is for voters
-/// to say: a learner is believed where no voter answers, since it may have become one meanwhile.
+/// Sends `Hello` to all contacts, and passes on the responses of trusted members only. A learner's
+/// view of the membership counts only if no voter responds, because the learner may have been
+/// promoted.
 async fn poll_members(core: &Core, mut on_response: impl FnMut(pb::HelloResponse)) {
     let (mut has_voter, mut by_learners) = (false, Vec::new());
     let requests = contacts(core).into_iter().map(|(address, name)| async {
@@ -88,8 +88,8 @@ async fn poll_members(core: &Core, mut on_response: impl FnMut(pb::HelloResponse
     }
 }
 
-/// Where other nodes of the cluster may be, and what they are called: founders, seeds and, once it is
-/// one, fellow members.
+/// The addresses of other nodes, with their names if known: seeds, initial members and current
+/// members.
 fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
     let seeds = core.config.seeds.iter().flatten().cloned();
     let seeds = seeds.map(|address| (address, None));
@@ -102,15 +102,15 @@ fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
         let address = core.address(*id, Some(member))?;
         Some((address.to_string(), Some(member.name.clone())))
     });
-    // Of several names for an address, the members' is the latest.
+    // If an address appears twice, the membership has the latest name.
     let mut contacts: BTreeMap<_, _> = seeds.chain(initial_members).chain(members).collect();
     contacts.remove(&core.config.advertise);
     contacts
 }
 
-/// Whose word counts: that of the members that this node knows, by their names, since one that lost its
-/// data is a new identity; and that of founders, unless they were removed. One that is new knows nobody,
-/// and believes those that it is configured to ask.
+/// Whether responses from `name` are trusted: it is a known member or an initial member, and was
+/// not removed. Members match by name, because a node that lost its data has a new id. A new node
+/// has no membership yet, and trusts its configured contacts.
 fn is_trusted(core: &Core, name: &str) -> bool {
     let metrics = core.raft.metrics();
     let logged = Arc::clone(&metrics.borrow().membership_config);
@@ -127,7 +127,7 @@ fn is_trusted(core: &Core, name: &str) -> bool {
     })
 }
 
-/// Whether a member called `name` had no vote when this node heard last of it.
+/// Whether `name` is a learner in the latest membership of the local log.
 fn is_learner(core: &Core, name: &str) -> bool {
     let metrics = core.raft.metrics();
     let logged = Arc::clone(&metrics.borrow().membership_config);
@@ -136,14 +136,12 @@ fn is_learner(core: &Core, name: &str) -> bool {
     same_name.any(|(id, _)| !has_vote(*id))
 }
 
-/// Who leads by the word of how many. Some of them may be as cut off as the one who asks.
-///
-/// Sans-IO.
+/// Counts which leader each peer reports. Some peers may be as partitioned as this node. No I/O.
 #[derive(Debug, Default)]
 struct LeaderTally {
-    /// Whom the asker has believed in, in vain.
+    /// The leader that this node has already tried without success.
     unresponsive: Option<u64>,
-    /// By the leader's id.
+    /// The number of reports, by leader id.
     claims: BTreeMap<u64, (usize, pb::Member)>,
 }
 
@@ -155,8 +153,8 @@ impl LeaderTally {
         }
     }
 
-    /// Adds a claim. Returns the best so far: anybody else than whom the asker has believed in, and
-    /// the one that most name.
+    /// Adds a report and returns the best candidate so far: any leader other than the unresponsive
+    /// one, then the most reported.
     fn add(&mut self, leader: pb::Member) -> &pb::Member {
         let id = leader.id;
         let claim = self.claims.entry(id).or_insert((0, leader));

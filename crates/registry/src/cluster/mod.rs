@@ -1,4 +1,8 @@
-//! How a node reaches the rest of the cluster: who leads, who is there, what to ask of them.
+//! A node's access to the cluster: finding the leader, writing to the log and reading from it.
+//!
+//! Owns the running Raft instance, quorum detection, pre-vote, the cluster version checks and the
+//! drain state. Calls `raft`, `table` and `dialer`. Start at [`Core`] in `core.rs`, then read
+//! `leader_requests.rs`.
 
 mod compatibility;
 mod core;

@@ -1,3 +1,5 @@
+//! Pre-vote, built on `Hello`, and detection of a silent leader.
+
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,9 +10,8 @@ use openraft::ServerState;
 
 use super::core::Core;
 
-/// Has this node stand for election while a majority of the voters hears no leader, and at no other time (Raft
-/// dissertation §9.6). One that alone does not hear the leader would win nothing, and its ever higher terms would
-/// depose whoever leads. Never ends.
+/// Enables elections only while a majority of the voters hears no leader (Raft dissertation §9.6).
+/// An isolated node cannot win, and its rising terms would depose the leader. Never returns.
 pub(crate) async fn stand_when_wanted(core: Core) {
     let timings = core.config.timings;
     loop {
@@ -23,7 +24,8 @@ pub(crate) async fn stand_when_wanted(core: Core) {
     }
 }
 
-/// Sees to it that the loss of the leader is noticed where nobody stands for election. Never ends.
+/// Reports the leader's silence to the quorum monitor, so that its loss is noticed even if no
+/// election starts. Never returns.
 pub(crate) async fn watch_leader(core: Core) {
     loop {
         core.quorum
@@ -35,12 +37,13 @@ pub(crate) async fn watch_leader(core: Core) {
 }
 
 impl Core {
-    /// Whether this node votes for nobody, because there is a leader.
+    /// Whether this node has a live leader, and would therefore refuse to vote.
     pub(crate) async fn hears_leader(&self) -> bool {
         self.time_since_leader_contact().await < self.config.timings.election_max
     }
 
-    /// How long ago this node has heard from its leader. If it leads itself and is heard, that is no time.
+    /// The time since this node last heard from its leader. Zero for a leader that a quorum has
+    /// acknowledged recently.
     async fn time_since_leader_contact(&self) -> Duration {
         let leads = {
             let metrics = self.raft.metrics();
@@ -61,7 +64,7 @@ impl Core {
         heard.map_or(Duration::MAX, |heard| heard.elapsed())
     }
 
-    /// Whether a majority of the voters, this node among them, hears no leader.
+    /// Whether a majority of the voters, including this node, hears no leader.
     async fn majority_lacks_leader(&self) -> bool {
         let own = self.id().0;
         let membership = {
@@ -90,7 +93,7 @@ impl Core {
                     self.peers.reached(id, &name);
                     leaderless.extend((!response.hears_leader).then_some(id));
                 }
-                // Asked again and again, it fails in more words than one.
+                // Repeated attempts fail with varying messages, so keep the first.
                 Err(_) if self.peers.is_unreachable(id) => {}
                 Err(reason) => self.peers.failed(id, &name, &reason),
             }

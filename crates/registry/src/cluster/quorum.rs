@@ -1,3 +1,5 @@
+//! Detects the loss of the quorum, so that requests fail fast.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,16 +12,16 @@ use crate::raft::wire::Reachability;
 use crate::raft::{Member, Raft};
 use crate::tasks::Tasks;
 
-/// Whether it is worth waiting for the cluster: lost once no leader has been known for half as long
-/// again as an election takes, or for a moment if a majority of the voters is known not to answer.
+/// Tracks whether the cluster has a quorum. It is lost after 1.5 election timeouts without a
+/// leader, or sooner if a majority of the voters is known to be unreachable.
 #[derive(Clone)]
 pub(crate) struct Quorum {
     raft: Raft,
-    /// How long an election takes at most.
+    /// The maximum election timeout.
     election_timeout: Duration,
     peers: Arc<Reachability>,
     lost: Arc<watch::Sender<bool>>,
-    /// The leader has not been heard for so long that an election should be over by now.
+    /// The leader has been silent for so long that an election should have finished.
     is_silent: Arc<AtomicBool>,
 }
 
@@ -41,43 +43,43 @@ impl Quorum {
         *self.lost.borrow()
     }
 
-    /// Follows [`Self::is_lost`].
+    /// Watches [`Self::is_lost`].
     pub(crate) fn subscribe(&self) -> watch::Receiver<bool> {
         self.lost.subscribe()
     }
 
-    /// Ready when [`Self::is_lost`].
+    /// Waits until the quorum is lost.
     pub(crate) async fn until_lost(&self) {
         let mut lost = self.lost.subscribe();
-        // Cannot fail: the sender is held here.
+        // Cannot fail: `self` holds the sender.
         let _ = lost.wait_for(|lost| *lost).await;
     }
 
-    /// Ready when not [`Self::is_lost`].
+    /// Waits until there is a quorum.
     pub(crate) async fn until_found(&self) {
         let mut lost = self.lost.subscribe();
-        // Cannot fail: the sender is held here.
+        // Cannot fail: `self` holds the sender.
         let _ = lost.wait_for(|lost| !*lost).await;
     }
 
-    /// Notes how long ago this node has heard from its leader.
+    /// Records the time since this node last heard from its leader.
     pub(super) fn note_silence(&self, silence: Duration) {
         let is_silent = silence >= self.election_timeout * 2;
         self.is_silent.store(is_silent, Ordering::Relaxed);
     }
 
-    /// How long it may take until there is a leader again.
+    /// How long there may be no leader before the quorum counts as lost.
     fn max_leaderless_time(&self) -> Duration {
         if self.has_majority() {
             self.election_timeout * 3 / 2
         } else {
-            // What is known of a peer may be old. A candidate asks for votes at once, and a leader
-            // all the time: by now it would be known better.
+            // Reachability may be stale. A candidate requests votes at once and a leader sends
+            // heartbeats, so this is long enough to refresh it.
             self.election_timeout / 4
         }
     }
 
-    /// False if so many voters do not answer that the others are no majority.
+    /// Whether the voters that are not known to be unreachable form a majority.
     fn has_majority(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -88,12 +90,13 @@ impl Quorum {
         voters == 0 || (voters - silent) * 2 > voters
     }
 
-    /// True if a leader is known; if it is this node, its followers must have answered lately.
+    /// True if a live leader is known. If it is this node, a quorum must have acknowledged it
+    /// recently.
     fn is_fresh(&self) -> bool {
         self.is_fresh_in(&self.raft.metrics().borrow())
     }
 
-    /// As [`Self::is_fresh`], for metrics at hand.
+    /// Like [`Self::is_fresh`], for metrics that the caller has borrowed.
     pub(crate) fn is_fresh_in(&self, metrics: &RaftMetrics<u64, Member>) -> bool {
         if metrics.state != ServerState::Leader {
             let leader = metrics.current_leader;
@@ -105,9 +108,9 @@ impl Quorum {
             .is_some_and(|millis| u128::from(millis) <= self.election_timeout.as_millis())
     }
 
-    /// Keeps watch. Never ends.
+    /// Keeps [`Self::is_lost`] up to date. Never returns.
     pub(crate) async fn follow(self, tasks: Tasks) {
-        // In steps: the time for which this process was stopped says nothing about the others.
+        // Count ticks, not elapsed time: a suspension of this process says nothing about the peers.
         let mut without_leader = Duration::ZERO;
         loop {
             without_leader = match self.is_fresh() {

@@ -1,3 +1,5 @@
+//! Coalesces concurrent quorum reads into one request.
+
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep_until};
 use tonic::Status;
@@ -11,13 +13,13 @@ use crate::tasks::Tasks;
 #[error("no cluster quorum")]
 pub struct NoQuorum;
 
-/// Time from one confirmation of the table to the next at least: components that send to unknown
-/// domains all the time cost the cluster 200 rounds a second for each node, and no more.
+/// Minimum time between two quorum reads. Components that keep sending to unknown domains cost at
+/// most 200 reads per second and node.
 const MIN_CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Lets many ask a costly question at once and asks it once: who arrives while it is being asked
-/// waits for the next answer, since the one under way may not reflect what they know. However many
-/// ask, the question is asked so often and no more.
+/// Shares one expensive read among concurrent callers, at a bounded rate. A caller that arrives
+/// during a read waits for the next one, because the running read may predate what the caller has
+/// seen.
 #[derive(Debug)]
 pub(crate) struct ReadGate<T> {
     waiters: mpsc::UnboundedSender<oneshot::Sender<T>>,
@@ -32,8 +34,8 @@ impl<T> Clone for ReadGate<T> {
 }
 
 impl<T: Clone + Send + 'static> ReadGate<T> {
-    /// Asks every `min_interval` at most, as one of `tasks`; after a pause at once. `read` must end in bounded
-    /// time: that bounds how many can wait.
+    /// Spawns a task that calls `read` on demand, at most once per `min_interval`. `read` must
+    /// finish in bounded time, which bounds the number of waiters.
     pub(crate) fn new<A, F>(mut read: A, min_interval: Duration, tasks: &Tasks) -> Self
     where
         A: FnMut() -> F + Send + 'static,
@@ -58,7 +60,7 @@ impl<T: Clone + Send + 'static> ReadGate<T> {
         Self { waiters }
     }
 
-    /// The answer to a question asked from now on; none after the task has ended.
+    /// The result of a read that starts after this call. `None` once the task has ended.
     pub(crate) async fn read(&self) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
         self.waiters.send(sender).ok()?;
@@ -67,13 +69,13 @@ impl<T: Clone + Send + 'static> ReadGate<T> {
 }
 
 impl ReadGate<Result<u64, NoQuorum>> {
-    /// As [`Self::read`]; after the end of the task there is no quorum.
+    /// Like [`Self::read`], but returns `NoQuorum` once the task has ended.
     pub(crate) async fn confirm(&self) -> Result<u64, NoQuorum> {
         self.read().await.unwrap_or(Err(NoQuorum))
     }
 }
 
-/// Confirms that this node's table has everything that was committed before.
+/// Quorum reads: each waits until the local table reflects all earlier commits.
 pub(crate) fn confirmation(core: &Core) -> ReadGate<Result<u64, NoQuorum>> {
     let shared = core.clone();
     let read = move || {
@@ -88,7 +90,7 @@ pub(crate) fn confirmation(core: &Core) -> ReadGate<Result<u64, NoQuorum>> {
     ReadGate::new(read, MIN_CONFIRM_INTERVAL, &core.tasks)
 }
 
-/// Proves that this node leads.
+/// Read indexes of this node as leader: each confirms its leadership.
 pub(crate) fn proof_of_leadership(core: &Core) -> ReadGate<Result<u64, Status>> {
     let shared = core.clone();
     let read = move || {

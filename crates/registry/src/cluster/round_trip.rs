@@ -1,4 +1,5 @@
-//! Detects peers that are too far away for `cluster.heartbeat`, which openraft also uses as the replication deadline.
+//! Detects peers that are too far away for `cluster.heartbeat`, which openraft also uses as the
+//! replication deadline.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,11 +12,12 @@ use crate::Timings;
 use crate::log_limit::LogLimit;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The fastest of these probes counts, so that connection setup or a short stall is not reported as distance.
+/// The fastest of these probes counts, so that connection setup or a short stall is not reported as
+/// distance.
 const PROBES: usize = 4;
 
-/// Measures the round trip to the members that `suspects` returns, and reports slow ones in the log and in the cluster
-/// status. Never returns.
+/// Measures the round trip to the members that `suspects` returns, and reports slow ones in the log
+/// and in the cluster status. Never returns.
 pub(crate) async fn watch_round_trips(core: Core, suspects: impl Fn() -> BTreeSet<u64>) {
     let log = LogLimit::default();
     let core = &core;
@@ -52,7 +54,8 @@ pub(crate) async fn watch_round_trips(core: Core, suspects: impl Fn() -> BTreeSe
     }
 }
 
-/// The round trip to a member, if it responds and leaves less than a tenth of the deadline for writing the log.
+/// The round trip to a member, if it responds and leaves less than a tenth of the deadline for
+/// writing the log.
 async fn slow_round_trip(core: &Core, id: u64) -> Option<Duration> {
     let mut fastest = Duration::MAX;
     for _ in 0..PROBES {

@@ -1,4 +1,4 @@
-//! What nodes say of themselves when the status of the cluster is asked for.
+//! The local Raft status, and the reports that members contribute to the cluster status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,25 +14,24 @@ use crate::pb::peer as pb;
 use crate::profile::keyed_digest;
 use crate::raft::Member;
 
-/// Where Raft stands on one node. Nobody is asked for it, so it is there without a quorum too.
+/// The Raft state of one node. It is read locally, so it is available without a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// A leader is known that has been heard lately.
+    /// A leader is known and was heard from recently.
     pub has_leader: bool,
     /// This node is that leader.
     pub is_leader: bool,
-    /// The present term.
+    /// The current term.
     pub term: u64,
     /// The last index of the log that is known to be committed.
     pub committed: u64,
     /// The last index that the table reflects.
     pub applied: u64,
-    /// Members that have a vote.
+    /// The number of voters.
     pub voters: u64,
 }
 
 impl Core {
-    /// As of now.
     pub(crate) fn raft_status(&self) -> RaftStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -42,7 +41,7 @@ impl Core {
             has_leader,
             is_leader: has_leader && metrics.state.is_leader(),
             term: metrics.current_term,
-            // What was applied at the start, or came in a snapshot, is committed as well.
+            // Entries that were applied at startup or came in a snapshot are committed too.
             committed: self.store.committed().max(applied),
             applied,
             voters: metrics.membership_config.voter_ids().count() as u64,
@@ -50,18 +49,18 @@ impl Core {
     }
 }
 
-/// What came of asking a member.
+/// The outcome of requesting a member's report.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum MemberReport {
     Received(pb::ReportResponse),
-    /// It is there, in a version that does not know the question.
+    /// The member runs a version without the `Report` call.
     Unsupported,
-    /// Why there is no answer.
+    /// The request failed for this reason.
     Missing(String),
 }
 
 impl Core {
-    /// What this node says of itself to the member `requester`.
+    /// This node's report. Hidden settings are digests, keyed with the secret of `requester`.
     pub(crate) fn report(&self, requester: NodeId) -> pb::ReportResponse {
         let (applied, key) = self.replica.read(|state| {
             let key = state.table.node(requester).map(|row| row.secret.clone());
@@ -91,7 +90,7 @@ impl Core {
         }
     }
 
-    /// Asks all members at once, this node included. Needs no leader.
+    /// Requests the reports of all members concurrently, including this node. Needs no leader.
     pub(crate) async fn collect_reports(&self, limit: Duration) -> BTreeMap<u64, MemberReport> {
         let members = Arc::clone(&self.raft.metrics().borrow().membership_config);
         let reports = members.nodes().map(|(id, member)| async move {

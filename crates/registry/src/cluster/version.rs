@@ -21,7 +21,7 @@ impl Core {
                     .read(|state| older_members(state, needed).next().is_none())
     }
 
-    /// The same with an error that names `feature` and the members to upgrade.
+    /// Like [`Self::supports`], with an error that names `feature` and the members to upgrade.
     pub(crate) fn check_version(
         &self,
         needed: ClusterVersion,
@@ -31,7 +31,8 @@ impl Core {
             .read(|state| check_version(state, needed, feature))
     }
 
-    /// Whether a member has joined with a version below `needed`. Members that never joined do not count.
+    /// Whether a member has joined with a version below `needed`. Members that never joined do not
+    /// count.
     pub(crate) fn has_joined_member_below(&self, needed: ClusterVersion) -> bool {
         self.replica.read(|state| {
             let mut versions = state.member_versions().filter_map(|(_, version)| version);
@@ -39,7 +40,8 @@ impl Core {
         })
     }
 
-    /// Like [`Self::check_version`], but counts members that have never joined, and waits briefly for them.
+    /// Like [`Self::check_version`], but counts members that have never joined, and waits briefly
+    /// for them.
     pub(crate) async fn require_version(
         &self,
         needed: ClusterVersion,

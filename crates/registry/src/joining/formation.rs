@@ -1,3 +1,5 @@
+//! Forms a new cluster or requests admission to a running one: the I/O around `step.rs`.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -17,12 +19,12 @@ use crate::progress::Progress;
 use crate::raft::{Member, Membership, StoredMembership};
 use crate::{ClusterId, cluster};
 
-/// Pause between two attempts: it grows from the first to the second.
+/// The delay between attempts grows from this to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Makes this node a member of its cluster: forms it with the other founders, or asks a running
-/// one to take it in.
+/// Makes this node a member: forms the cluster with the other initial members, or joins a running
+/// one.
 pub(crate) async fn become_member(core: &Core) -> Result<(), JoinError> {
     let mut progress = Progress::new(
         "waiting_for_membership",
@@ -47,7 +49,7 @@ pub(crate) async fn become_member(core: &Core) -> Result<(), JoinError> {
     Ok(())
 }
 
-/// True once Raft has a log or a vote: the node takes part in a cluster.
+/// True once Raft has a log or a vote, and the cluster id is known.
 pub(crate) async fn is_member(core: &Core) -> Result<bool, JoinError> {
     let initialised = core.raft.is_initialized().await;
     let initialised =
@@ -119,7 +121,7 @@ fn decide_as_initial_member(
 
 async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), JoinError> {
     let cluster = match core.cluster() {
-        // A former attempt ended between its two writes.
+        // An earlier attempt stored the id but did not initialise Raft.
         Some(cluster) => cluster,
         None => {
             let random = core.environment.random();
@@ -134,7 +136,7 @@ async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), J
         %cluster, founders = members.len(),
         "Forming the cluster"
     );
-    // Refused if a leader was faster, which then knows this node.
+    // Fails if a leader has contacted this node first, in which case it is a member already.
     if let Err(error) = core.raft.initialize(members).await {
         tracing::debug!(%error, "Cluster not formed");
     }
@@ -143,10 +145,10 @@ async fn initialise(core: &Core, members: BTreeMap<u64, Member>) -> Result<(), J
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Asks to be taken in, and tells a refusal that may pass from one that stays.
+/// Requests admission, and tells temporary refusals from permanent ones.
 #[derive(Debug)]
 pub(crate) struct JoinRequester {
-    /// Longer than a former identity of this node may keep its name.
+    /// Longer than a previous identity of this node can hold its name.
     name_conflict_timeout: Duration,
     name_in_use_since: Option<Instant>,
 }
@@ -159,7 +161,7 @@ impl JoinRequester {
         }
     }
 
-    /// Asks whoever leads as far as this node knows. Ok: taken in, or why not yet.
+    /// Requests admission from the known leader. Returns `None` if admitted, or else why not yet.
     pub(crate) async fn request(&mut self, core: &Core) -> Result<Option<String>, JoinError> {
         let Some(Leader::Other { id, address }) = core.leader() else {
             return Ok(Some("no other leader is known".to_owned()));
@@ -172,7 +174,8 @@ impl JoinRequester {
         self.classify(request_join(core, leader).await)
     }
 
-    /// Ok: taken in, or why not yet.
+    /// Returns `None` if admitted, the reason for a temporary refusal, or an error for a permanent
+    /// one.
     fn classify(&mut self, response: Result<(), Status>) -> Result<Option<String>, JoinError> {
         let Err(status) = response else {
             return Ok(None);
@@ -180,7 +183,8 @@ impl JoinRequester {
         let reason = status.message().to_owned();
         match status.code() {
             Code::PermissionDenied => return Err(JoinError::Refused(reason)),
-            // By this node's former identity, until its lease runs out; or by another node.
+            // The name is held by this node's previous identity until its lease expires, or by
+            // another node.
             Code::AlreadyExists => {
                 let since = *self.name_in_use_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > self.name_conflict_timeout {
@@ -213,7 +217,8 @@ async fn request_join(core: &Core, leader: pb::Member) -> Result<(), Status> {
         .await
 }
 
-/// A membership of which nothing is known but who leads: it is heard when it takes this node in.
+/// A placeholder membership with only `leader`, so that the peer gate accepts its Raft calls during
+/// admission.
 fn membership_of_leader(leader: &pb::Member) -> StoredMembership {
     let member = Member {
         name: leader.name.clone(),

@@ -1,39 +1,39 @@
 use crate::ClusterId;
 
-/// Why a node cannot become part of its cluster, ever, as things are configured.
+/// Why a node cannot join its cluster. Retrying with the same configuration does not help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// A founder was configured with another list of founders.
+    /// Another initial member has a different `cluster.members`.
     #[error("{address} has another list of cluster.members: {theirs}; here: {ours}")]
     FoundersDiffer {
-        /// The founder that was asked.
+        /// The address of that member.
         address: String,
         /// Its list.
         theirs: String,
         /// This node's list.
         ours: String,
     },
-    /// A founder's or a seed's address leads to a node of another cluster.
+    /// The address of an initial member or a seed leads to a node of another cluster.
     #[error("{address} belongs to cluster {theirs:?}, not {ours:?}")]
     OtherCluster {
-        /// The node that was asked.
+        /// The address that was dialled.
         address: String,
         /// The name of its cluster.
         theirs: String,
         /// The name of this node's cluster.
         ours: String,
     },
-    /// A founder's address leads to a node of another name.
+    /// The address of an initial member leads to a node of another name.
     #[error("{address} is node {found:?}, not {expected:?}: cluster.members is wrong")]
     OtherNode {
-        /// The founder that was asked.
+        /// The address that was dialled.
         address: String,
         /// The name of the node there.
         found: String,
         /// The name it has in `cluster.members`.
         expected: String,
     },
-    /// The seeds lead to different clusters of one name.
+    /// The seeds lead to different clusters of the same name.
     #[error(
         "cluster.seeds lead to two clusters of the same name: {first_id} at {first}, \
          {second_id} at {second}"
@@ -48,7 +48,7 @@ pub enum JoinError {
         /// The id of its cluster.
         second_id: ClusterId,
     },
-    /// The cluster does not take this node in.
+    /// The cluster refuses to admit this node.
     #[error("the cluster refuses this node: {0}")]
     Refused(String),
     /// Another process with this node's identity has joined later.

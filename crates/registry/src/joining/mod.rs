@@ -1,4 +1,8 @@
-//! How a node becomes a member of its cluster, and how one that was removed ends.
+//! How a node becomes a member of its cluster, and how it stops after removal or recovery.
+//!
+//! Owns cluster formation, the joining node's side of admission, and `cluster recover`. Calls
+//! `cluster` and `raft`, and `leader` for the encoding of a lease. Start at [`become_member`] in
+//! `formation.rs`; its decisions are in `step.rs`.
 
 mod formation;
 mod join_error;

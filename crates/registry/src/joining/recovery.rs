@@ -1,4 +1,5 @@
-//! A new cluster from one node of a cluster whose majority is lost for good, and the end of the other nodes.
+//! Starts a new cluster from one node after the permanent loss of the majority, and stops the
+//! remaining nodes of the old cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -22,16 +23,17 @@ use crate::raft::disk::{OpenError, Survivor};
 use crate::raft::wire::Channels;
 use crate::{ClusterId, NodeId};
 
-/// A node that can be made the first of a new cluster. Its data directory is locked, and nothing has changed yet.
+/// A prepared recovery, which makes one node the first of a new cluster. The data directory is
+/// locked, and nothing has changed yet.
 #[derive(Debug)]
 pub struct Recovery {
     config: Config,
     survivor: Survivor,
-    /// What came of asking each of the other members, by their names.
+    /// The response of each other member, by name.
     responses: BTreeMap<String, HelloResult>,
 }
 
-/// Why a node cannot be made the first of a new cluster, or should not.
+/// Why a recovery is impossible or unsafe.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The data directory is locked.
@@ -45,35 +47,35 @@ pub enum RecoveryError {
         "{0} holds no cluster data: recover a node that was a member and still has its data_dir"
     )]
     NoData(PathBuf),
-    /// The node is no member any longer.
+    /// The node was removed from its cluster.
     #[error("{0} was removed from its cluster: recover a node that is a member")]
     Removed(String),
-    /// Enough voters answer.
+    /// A majority of the voters is reachable.
     #[error(
         "the majority is not lost: with {0} enough voters are up; start this node again, and see \"switchyard cluster status\""
     )]
     HasMajority(String),
-    /// Something runs at the address of a member, and fails at TLS.
+    /// A member's address accepts connections, but the TLS handshake fails.
     #[error(
         "{0} may not be lost: it is running, but the TLS handshake fails ({1}); fix TLS or stop that node"
     )]
     NoTls(String, String),
-    /// Another node was faster.
+    /// Another node has already been recovered.
     #[error("{}", superseded_by(.0))]
     Superseded(String),
 }
 
-/// Longest wait for the answer of another member.
+/// Maximum wait for another member's response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a node without a quorum asks whether its cluster was given up.
+/// How often a node without a quorum checks whether its cluster was replaced.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Recovery {
-    /// Reads the data directory of a node that does not run, and asks the other members whether they are there.
+    /// Reads the data directory of a stopped node, and probes the other members.
     ///
     /// # Errors
     ///
-    /// When the node runs, is no member, or its cluster needs no recovery.
+    /// If the node is running or is not a member, or its cluster needs no recovery.
     pub async fn prepare(config: Config) -> Result<Self, RecoveryError> {
         let survivor = match Survivor::open(&config.data_dir, &config.cluster, &config.node) {
             Err(OpenError::Locked(_)) => return Err(RecoveryError::Running(config.node)),
@@ -91,7 +93,7 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// The other members, which the new cluster will not have: the name of each, and what came of asking it.
+    /// The name and the state of each other member. The new cluster will not include them.
     pub fn left_behind(&self) -> impl Iterator<Item = (&str, &str)> {
         self.responses.iter().map(|(name, response)| {
             let state = match response {
@@ -103,7 +105,7 @@ impl Recovery {
         })
     }
 
-    /// Where the files of the data directory will be kept as they are now.
+    /// Where the backup of the data directory's files will be kept.
     #[must_use]
     pub fn copy(&self) -> PathBuf {
         self.survivor.copy()
@@ -113,9 +115,9 @@ impl Recovery {
     ///
     /// # Errors
     ///
-    /// When the disk fails, or the others have come back meanwhile. It may be tried again.
+    /// If the disk fails, or the other members have returned. The recovery can be retried.
     pub async fn carry_out(mut self) -> Result<ClusterId, RecoveryError> {
-        // The operator may have thought about it for long.
+        // Check again: the operator may have taken long to confirm.
         self.check_others().await?;
         let member = Member {
             name: self.config.node,
@@ -159,7 +161,7 @@ impl Recovery {
         Err(RecoveryError::HasMajority(names.join(", ")))
     }
 
-    /// Certificates that were made together expire together, and that looks like the loss of a majority.
+    /// Certificates that were issued together expire together, which looks like a lost majority.
     async fn check_tls(&self, id: u64, member: &Member) -> Result<(), RecoveryError> {
         match timeout(
             REQUEST_TIMEOUT,
@@ -203,9 +205,11 @@ impl Recovery {
     }
 }
 
-/// Ends this node if a fellow member has become the first of a new cluster: nodes that were believed lost would be a
-/// second cluster beside it. It asks at its start and while it has no quorum, so after a recovery by mistake a cluster
-/// that works goes on until its nodes restart.
+/// Stops this node if another member was recovered into a new cluster, because nodes that were
+/// presumed lost would otherwise form a second one.
+///
+/// Checks at startup and while there is no quorum. After a mistaken recovery, a working cluster
+/// therefore continues until its nodes restart.
 pub(crate) async fn end_if_superseded(core: Core) {
     loop {
         let members = Arc::clone(&core.raft.metrics().borrow().membership_config);

@@ -1,4 +1,4 @@
-//! The end of a node that was removed.
+//! Keeps a removed node running until its vote is no longer needed.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use crate::pb::peer as pb;
 use crate::progress::Progress;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a node that may go stays: whoever has asked it for its removal is told first.
+/// Delay before exiting, so that a client that requested the removal here gets its response.
 const EXIT_DELAY: Duration = Duration::from_millis(500);
-/// Longest wait for one answer.
+/// Maximum wait for one response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waits, in a node that was removed, until the cluster can do without its vote: a change of the
-/// voters takes a majority of the former ones too, so of two, one would wait for the other for ever.
-/// Ready at once in any other node.
+/// Waits until the cluster no longer needs the vote of this removed node. A voter change also needs
+/// a majority of the old voters, so with two voters the other would otherwise wait for ever.
+/// Returns at once if this node is not a voter.
 ///
-/// It votes, and stands for election no more: whoever knows that it was removed refuses it, and the others
-/// would vote for it again and again, and for nobody who can win.
+/// The node keeps voting but stops campaigning. Peers that know of the removal refuse it, and the
+/// rest would keep voting for it instead of a candidate that can win.
 pub(crate) async fn until_vote_unneeded(core: &Core) {
     core.was_removed.store(true, Ordering::Relaxed);
     core.may_stand.store(false, Ordering::Relaxed);
@@ -38,14 +38,14 @@ pub(crate) async fn until_vote_unneeded(core: &Core) {
             Ok(_) => progress.report("the voter change is not finished"),
             Err(status) => progress.report(status.message()),
         }
-        // Whoever leads no longer cannot tell, and says that it may be needed.
+        // A former leader cannot tell, and responds that the vote may be needed.
         let _ = timeout(REQUEST_TIMEOUT, find_leader(core)).await;
         sleep(RETRY_DELAY).await;
     }
 }
 
-/// Whether its vote may be needed, as far as this node knows: until a membership in which it has none
-/// is committed. Nobody need tell it of that last step.
+/// True until a membership without this node's vote is committed locally. The node may never
+/// receive that last entry.
 fn may_be_needed(core: &Core) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
@@ -64,7 +64,7 @@ async fn query_removal(core: &Core) -> Result<pb::RenewResponse, Status> {
     core.call_leader(REQUEST_TIMEOUT, local, |mut client, header| async move {
         let request = pb::RenewRequest {
             header: Some(header),
-            // Of no life.
+            // Matches no incarnation.
             incarnation: 0,
             lease_ms: leader::lease_ms(core.config.timings.lease),
             drained: false,

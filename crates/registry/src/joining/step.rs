@@ -1,6 +1,5 @@
-//! What a founder (`cluster.members`) makes of the answers of the others.
-//!
-//! How a node that is no founder finds the cluster that is to take it in (`cluster.seeds`).
+//! Decides what a node without a cluster does next, from the `Hello` responses of its initial
+//! members (`cluster.members`) or seeds (`cluster.seeds`). No I/O.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +13,15 @@ use crate::raft::Member;
 /// What a node without a cluster does next.
 #[derive(Debug, PartialEq)]
 pub(super) enum JoinStep {
-    /// Form the cluster of these founders.
+    /// Form the cluster with these initial members.
     Initialise(BTreeMap<u64, Member>),
-    /// Ask this leader to be taken in.
+    /// Request admission from this leader.
     RequestJoin(pb::Member),
     /// Wait, for this reason.
     Wait(String),
 }
 
-/// Sees that a founder means the same cluster as this node.
+/// Checks that another initial member is configured for the same cluster as this node.
 pub(super) fn check_initial_member(
     own: &pb::HelloRequest,
     initial: &Founder,
@@ -43,7 +42,7 @@ pub(super) fn check_initial_member(
             expected: initial.name.clone(),
         });
     }
-    // A node that joined later, and has a founder's name and place by now, knows no founders.
+    // A node that joined later under an initial member's name and address has no `cluster.members`.
     let joined_later = response.founders.is_empty() && response.cluster_id != 0;
     if !joined_later && response.founders != own.founders {
         return Err(JoinError::FoundersDiffer {
@@ -62,8 +61,8 @@ fn list(initial_members: &[pb::Founder]) -> String {
     items.collect::<Vec<_>>().join(", ")
 }
 
-/// Only the first founder forms the cluster, and only when each of the others has said that it
-/// belongs to none: two halves of the founders can never form two clusters.
+/// The next step of an initial member. Only the first one forms the cluster, and only once all
+/// others report that they belong to none, so a partition cannot produce two clusters.
 pub(super) fn step_as_initial_member(
     me: (u64, Member),
     is_first: bool,
@@ -106,11 +105,11 @@ pub(super) fn step_as_initial_member(
     JoinStep::Initialise(others.chain([me]).collect())
 }
 
-/// What a node without a cluster does after its seeds have answered: it never forms one.
+/// The next step of a node with seeds. It never forms a cluster.
 ///
 /// # Errors
 ///
-/// When a seed belongs to another cluster, or two seeds to different ones.
+/// If a seed belongs to another cluster, or two seeds to different ones.
 pub(super) fn step_from_seeds(
     own: &pb::HelloRequest,
     responses: &[(String, HelloResult)],
@@ -136,11 +135,12 @@ pub(super) fn step_from_seeds(
     })
 }
 
-/// Sees that all who belong to a cluster belong to the same one. Gives the address of one of them.
+/// Checks that all responders that have a cluster have the same one. Returns the address of one of
+/// them.
 ///
 /// # Errors
 ///
-/// When there are two: one may be that of a node that was removed, or of somebody with its certificate.
+/// If there are two clusters. One may have been formed by a removed node, or with its certificate.
 pub(super) fn check_single_cluster<'a>(
     responses: impl Iterator<Item = (&'a str, u64)>,
 ) -> Result<Option<&'a str>, JoinError> {
@@ -159,8 +159,7 @@ pub(super) fn check_single_cluster<'a>(
     }
 }
 
-/// Those that have answered. All files of a deployment may name the same seeds: a node passes over
-/// itself.
+/// The seeds that responded, except this node: all nodes of a deployment may list the same seeds.
 fn others<'a>(
     own: &pb::HelloRequest,
     responses: &'a [(String, HelloResult)],
@@ -172,7 +171,7 @@ fn others<'a>(
     reached.filter(move |(_, response)| response.id != own)
 }
 
-/// Why no seed is of use.
+/// Explains why no seed leads to a cluster.
 fn wait_reason(own: &pb::HelloRequest, responses: &[(String, HelloResult)]) -> String {
     let reasons: Vec<String> = responses
         .iter()
@@ -205,7 +204,7 @@ mod tests {
         Member { name, address }
     }
 
-    /// The answer of founder `number`, in the cluster `cluster_id` (0: none).
+    /// The response of initial member `number`, in the cluster `cluster_id` (0: none).
     fn hello_from(number: u64, cluster_id: u64, leader: Option<u64>) -> (Founder, HelloResult) {
         let response = pb::HelloResponse {
             id: number,
@@ -260,7 +259,7 @@ mod tests {
             step_as_initial_member(me(), true, &led),
             JoinStep::RequestJoin(leader_of(3))
         );
-        // One member is enough to tell, though the rest be silent or as new as this one.
+        // One existing member is enough, even if the rest are unreachable or new.
         for other in [silent(3), hello_from(3, 0, None)] {
             let step = step_as_initial_member(me(), true, &[hello_from(2, 9, None), other]);
             assert!(matches!(step, JoinStep::Wait(_)), "{step:?}");
@@ -277,7 +276,7 @@ mod tests {
         }
     }
 
-    /// The answer of node `id`, in the cluster `cluster_id` (0: none).
+    /// The response of seed `id`, in the cluster `cluster_id` (0: none).
     fn seed(id: u64, cluster_id: u64, leader: Option<u64>) -> (String, HelloResult) {
         let response = pb::HelloResponse {
             cluster: "prod".to_owned(),

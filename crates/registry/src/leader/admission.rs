@@ -1,3 +1,6 @@
+//! The leader's side of joining: checks a node's name, certificate and address, and adds it to the
+//! membership.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,47 +17,46 @@ use crate::raft::Member;
 use crate::table::{Batch, Command};
 use crate::{NodeId, cluster};
 
-/// The name in each certificate that `switchyard cluster certs` makes.
+/// A name in every certificate that `switchyard cluster certs` issues.
 const SHARED_NAME: &str = "localhost";
 
-/// Whether every node could speak as one called `name`: it is in the certificate of `own` too, with its other
-/// names.
+/// Whether other nodes could authenticate as `name`: it is [`SHARED_NAME`], or an additional name
+/// in the certificate of the node `own`.
 fn is_shared_name(name: &str, own: &str, own_names: &[String]) -> bool {
     let is_shared = carries(own_names, name) && !name.eq_ignore_ascii_case(own);
     is_shared || name.eq_ignore_ascii_case(SHARED_NAME)
 }
 
-/// How a node's membership must change to have it in.
+/// The membership changes that admit a node.
 #[derive(Debug, PartialEq, Eq, Default)]
 struct AdmissionPlan {
-    /// It is no member yet, or at another address.
+    /// The node is not a member yet, or has another address.
     is_changed: bool,
-    /// Former identities of the node, which lost its data.
+    /// Previous identities of the node, from before it lost its data.
     replaces: BTreeSet<u64>,
     /// The voters afterwards, if they change.
     voters: Option<BTreeSet<u64>>,
 }
 
-/// Takes nodes into the running cluster; the leader's part of joining.
 impl Membership {
-    /// As [`Self::admit`], for a node that asks by itself. If `caller` has the certificate of a node that
-    /// was removed, an operator has to add it: a removal would mean nothing otherwise.
+    /// Like [`Self::admit`], for a node that requests admission itself. A caller with the
+    /// certificate of a removed node must be added by an operator, or removal would have no effect.
     pub(crate) async fn admit_on_request(
         &self,
         caller: &Caller,
         node: pb::Member,
     ) -> Result<(), Status> {
         let permit = self.acquire_permit().await?;
-        // This node may have learned of a removal since it was asked.
+        // Check again: a removal may have been applied while waiting for the permit.
         self.check_certificate(caller, &node.name)?;
         self.admit(&permit, node).await
     }
 
-    /// Makes `node` a member. Again and again asked for, it does what is left to do.
+    /// Makes `node` a member. Idempotent: a repeated call completes the remaining steps.
     ///
-    /// A founder is a voter, unless there are enough without it; any other node begins as a
-    /// learner. One that comes back without its data is a new identity and takes the place of the
-    /// old, which is removed: an identity is never used again.
+    /// An initial member becomes a voter unless there are enough already, and any other node starts
+    /// as a learner. A node that lost its data has a new identity, which replaces the old one:
+    /// identities are never reused.
     pub(super) async fn admit(
         &self,
         permit: &ChangePermit<'_>,
@@ -85,7 +87,7 @@ impl Membership {
         self.remove_replaced(permit, plan.replaces).await
     }
 
-    /// Those that were voters have gone with the change of voters.
+    /// Removes the replaced learners. Replaced voters have left with the voter change.
     async fn remove_replaced(
         &self,
         permit: &ChangePermit<'_>,
@@ -120,7 +122,8 @@ impl Membership {
             .iter()
             .find(|old| self.is_in_use(NodeId(**old)))
         {
-            // Either another node has taken the name by mistake, or its lease has yet to run out.
+            // Either two nodes share the name by mistake, or the old identity's lease has not
+            // expired yet.
             Some(old) => {
                 let address = core.address(*old, members.get(old)).unwrap_or_default();
                 Err(Status::already_exists(format!(
@@ -157,7 +160,7 @@ impl Membership {
                 member.name
             )));
         }
-        // One certificate would be good for both.
+        // Certificate names ignore case, so one certificate would match both.
         let is_like = |other: &&Member| other.name != name && other.name.eq_ignore_ascii_case(name);
         match members.values().find(is_like) {
             Some(other) => Err(Status::permission_denied(format!(
@@ -168,9 +171,8 @@ impl Membership {
         }
     }
 
-    /// Refuses a caller that wants to be taken in as `name` with the certificate of another member, or of a
-    /// node that was removed, as far as this node knows. Names that its own certificate has as well say
-    /// nothing about anybody.
+    /// Refuses a caller that joins as `name` with the certificate of another member or of a removed
+    /// node. Names that are also in this node's certificate identify no node, and are ignored.
     pub(crate) fn check_certificate(&self, caller: &Caller, name: &str) -> Result<(), Status> {
         let Some(carried) = &caller.names else {
             return Ok(());
@@ -202,8 +204,8 @@ impl Membership {
         })
     }
 
-    /// Whether the node may still be there. The lease book of a new leader is empty at first: only
-    /// the table tells that a node has left or expired.
+    /// Whether the node may still be running. A new leader has no leases at first, so only the
+    /// table shows that a node has left or expired.
     fn is_in_use(&self, id: NodeId) -> bool {
         let is_joined = self.core.replica.read(|state| {
             let row = state.table.node(id);
@@ -213,8 +215,8 @@ impl Membership {
     }
 }
 
-/// Which node was removed and has a certificate with `names`. Whoever lost its data is removed too, as what
-/// it was, and is a member again.
+/// The removed node, if any, that a certificate with `names` belongs to. Current members are
+/// exempt, because a node that lost its data had its old identity removed.
 fn barred<'a>(
     names: &[String],
     mut removed: impl Iterator<Item = &'a str>,
@@ -249,9 +251,9 @@ fn plan(
     }
 }
 
-/// Sees, in the leader, that a node that has moved or is new answers where it says that it is, before
-/// that is put into the log. With a wrong address there nobody would find it, perhaps not even to correct
-/// it: of two voters, neither could lead.
+/// Checks on the leader that a new or moved node responds at its advertised address, before the
+/// address enters the log. A wrong address would make the node unreachable, perhaps permanently:
+/// with two voters, neither could lead to correct it.
 #[derive(Clone)]
 pub(crate) struct AddressCheck {
     core: Core,
@@ -270,7 +272,7 @@ impl AddressCheck {
     ///
     /// # Errors
     ///
-    /// `PERMISSION_DENIED` when somebody else answers there; `UNAVAILABLE` when nobody does.
+    /// `PERMISSION_DENIED` if another node responds there; `UNAVAILABLE` if none does.
     pub(crate) async fn check(&self, batch: &Batch) -> Result<(), Status> {
         for command in &batch.0 {
             if let Command::NodeJoined {
@@ -287,11 +289,11 @@ impl AddressCheck {
         Ok(())
     }
 
-    /// Checks the address of a node that wants to be taken in.
+    /// Checks the address of a node that requests admission.
     ///
     /// # Errors
     ///
-    /// `UNAVAILABLE`: it may ask again.
+    /// Always `UNAVAILABLE`, so that the node retries.
     pub(crate) async fn check_new(&self, node: &pb::Member) -> Result<(), Status> {
         let checked = self.check_node(NodeId(node.id), &node.name, &node.address);
         let checked = checked.await;
@@ -370,7 +372,7 @@ mod tests {
         };
         assert_eq!(barred(&["b"], &["a"]).as_deref(), Some("b"));
         assert_eq!(barred(&["B"], &["a"]).as_deref(), Some("b"));
-        // Whatever else the certificate says, under which it might ask.
+        // Other names in the certificate make no difference.
         assert_eq!(barred(&["localhost", "c"], &["a"]).as_deref(), Some("c"));
         assert_eq!(barred(&["d", "localhost"], &["a"]), None);
         assert_eq!(barred(&["b"], &["a", "b"]), None, "it has lost its data");

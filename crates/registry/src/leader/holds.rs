@@ -11,10 +11,9 @@ use crate::table::{Command, Lapse, Table};
 use crate::{ConnectionKey, Incarnation, NodeId};
 
 const TICK: Duration = Duration::from_millis(50);
-/// Lapses in one log entry at most.
 const MAX_EXPIRIES_PER_ENTRY: usize = 512;
 
-/// Ends each hold in time, whenever this node leads. Never returns.
+/// Expires holds while this node leads. Never returns.
 pub(crate) async fn end_holds(core: Core) {
     let timings = core.config.timings;
     let mut leading: Option<(u64, HoldClock)> = None;
@@ -119,7 +118,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// The second in which the hold of 15 s ends, if node 0 falls silent at 5 s and `event` happens at 12 s.
+    /// The second in which the hold of 15 s ends, if node 0 falls silent at 5 s and `event` happens
+    /// at 12 s.
     fn expires_at(event: fn(&mut World, ConnectionKey)) -> Option<u32> {
         let (mut world, start) = (World::new(Policy::Standby), Instant::now());
         let key = world.connect(0, plain(1, Succession::Any)).unwrap();

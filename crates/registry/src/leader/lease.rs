@@ -1,3 +1,5 @@
+//! The leader's record of node leases. No I/O; `liveness.rs` drives it.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -5,22 +7,23 @@ use tokio::time::Instant;
 
 use crate::{Incarnation, NodeId};
 
-/// The leases of the nodes that are joined, as their leader keeps them: in memory only.
+/// The leases of the joined nodes, kept only in the leader's memory.
 ///
-/// Sans-IO. A new leader knows nothing of renewals before its time and grants everybody a full
-/// lease first. That is enough: its predecessor proves for each renewal that it leads, so a node
-/// counts its own lease from before the election. A leader that notices that it was itself held up
-/// gives everybody as much again, and one that could not prove for long that it leads, for want of a
-/// quorum, a full lease: nobody could renew meanwhile, so silence is no proof of anybody's death.
+/// A new leader knows no earlier renewals, and grants every node a full lease. That is safe because
+/// its predecessor confirmed its leadership for each renewal, so every node counts its lease from
+/// before the election.
+///
+/// Silence proves nothing while nodes cannot renew. A leader that was stalled therefore extends all
+/// leases by the stall, and one that lacked a quorum for long grants full leases again.
 #[derive(Debug)]
 pub(crate) struct LeaseTable {
     lease: Duration,
     /// The term in which this node leads.
     term: Option<u64>,
-    /// In an order that is the same in every run, as what expires together is one entry.
+    /// Ordered, so that the log entry for simultaneous expiries is deterministic.
     leases: BTreeMap<NodeId, NodeLease>,
     last_tick: Option<Instant>,
-    /// When this node last proved that it leads, or began to.
+    /// When this node last confirmed its leadership, or began to lead.
     proved_at: Option<Instant>,
 }
 
@@ -28,15 +31,15 @@ pub(crate) struct LeaseTable {
 struct NodeLease {
     incarnation: Incarnation,
     until: Instant,
-    /// Its end is on the way into the log: it is not renewed any more.
+    /// The expiry is being committed, so renewals are refused.
     is_expiring: bool,
 }
 
-/// How late a tick may be before the leader distrusts itself.
+/// A tick that is later than this means that the leader itself was stalled.
 const MAX_TICK_DELAY: Duration = Duration::from_millis(500);
 
 impl LeaseTable {
-    /// Nobody's leases. Each will be `lease` long.
+    /// An empty table, for leases of the length `lease`.
     pub(crate) fn new(lease: Duration) -> Self {
         Self {
             lease,
@@ -47,7 +50,7 @@ impl LeaseTable {
         }
     }
 
-    /// This node leads in `term`.
+    /// Records that this node leads in `term`. A new term clears the table.
     pub(crate) fn lead(&mut self, term: u64) {
         if self.term != Some(term) {
             self.step_down();
@@ -55,7 +58,7 @@ impl LeaseTable {
         }
     }
 
-    /// This node does not lead.
+    /// Clears the table, because this node does not lead.
     pub(crate) fn step_down(&mut self) {
         self.term = None;
         self.leases.clear();
@@ -63,8 +66,8 @@ impl LeaseTable {
         self.proved_at = None;
     }
 
-    /// This node has just proved to a majority that it leads. It does so for each renewal, its own
-    /// among them, so three times within a lease as long as there is a quorum.
+    /// Records that a quorum has just confirmed this node's leadership. Every renewal does so,
+    /// including its own, so three times per lease. A longer gap means that the quorum was lost.
     pub(crate) fn prove(&mut self, now: Instant) {
         let last = self.proved_at.replace(now).unwrap_or(now);
         if now.duration_since(last) <= self.lease / 2 {
@@ -76,7 +79,7 @@ impl LeaseTable {
         }
     }
 
-    /// The node is alive now, in `incarnation`. False: it is too late for it.
+    /// Renews the lease of `node` in `incarnation`. Returns false if it is already expiring.
     pub(crate) fn renew(&mut self, node: NodeId, incarnation: Incarnation, now: Instant) -> bool {
         let new = NodeLease {
             incarnation,
@@ -92,8 +95,8 @@ impl LeaseTable {
         !lease.is_expiring
     }
 
-    /// Which of `expired` are still without a renewal: from now on they get none, so that nobody
-    /// has a lease while its end is on the way into the log.
+    /// Returns those of `expired` that are still not renewed, and refuses their renewals from here
+    /// on, so that no node holds a lease while its expiry is being committed.
     pub(crate) fn mark_expiring(
         &mut self,
         expired: Vec<(NodeId, Incarnation)>,
@@ -111,7 +114,7 @@ impl LeaseTable {
         expiring
     }
 
-    /// Called every `period` with the nodes that are joined: which of them have run out.
+    /// Called every `period` with the joined nodes. Returns those whose leases have expired.
     pub(crate) fn tick(
         &mut self,
         joined: &[(NodeId, Incarnation)],
@@ -136,14 +139,14 @@ impl LeaseTable {
             .collect()
     }
 
-    /// True while the lease of a node runs.
+    /// True while the lease of `node` is valid.
     pub(crate) fn is_alive(&self, node: NodeId, now: Instant) -> bool {
         self.leases
             .get(&node)
             .is_some_and(|lease| lease.until > now)
     }
 
-    /// True if a node has renewed its lease in time: it does so three times within it.
+    /// True if the last renewal is not overdue. Nodes renew three times per lease.
     pub(crate) fn renews_on_time(&self, node: NodeId, now: Instant) -> bool {
         self.leases
             .get(&node)
@@ -170,7 +173,7 @@ mod tests {
     const A: (NodeId, Incarnation) = (NodeId(1), Incarnation(5));
     const B: (NodeId, Incarnation) = (NodeId(2), Incarnation(6));
 
-    /// Ticks in time until `end` and returns who had expired by then.
+    /// Ticks every period until `end`, and returns the leases that have expired by then.
     fn tick_until(
         table: &mut LeaseTable,
         mut now: Instant,
@@ -228,13 +231,13 @@ mod tests {
     fn contract_r6_a_leader_without_quorum_expires_no_lease() {
         let start = Instant::now();
         let mut table = leading(start);
-        // It asks again and again, and hears of a majority much later.
+        // The quorum is lost for two leases.
         let back = start + 2 * LEASE;
         let expired = tick_until(&mut table, start, back);
         assert_eq!(expired, [A, B]);
         table.prove(back);
         assert_eq!(table.mark_expiring(expired, back), []);
-        // With a quorum, who does not renew expires.
+        // With a quorum, a node that does not renew expires.
         let third = LEASE / 3;
         let (mut now, mut expired) = (back, Vec::new());
         while now < back + LEASE {
@@ -256,8 +259,8 @@ mod tests {
         assert_eq!(table.tick(&[newer], LEASE, start + LEASE), [newer]);
     }
 
-    /// Between the decision to end a life and the entry that ends it, its node may come back: it
-    /// must not be told that it has a lease.
+    /// A node may return between the decision to expire it and the commit. It must not get a lease
+    /// then.
     #[test]
     fn contract_r5_an_expiring_incarnation_is_not_renewed() {
         let start = Instant::now();
@@ -266,7 +269,7 @@ mod tests {
         assert!(table.renew(A.0, A.1, start));
         assert!(table.renew(B.0, B.1, start));
         let end = start + LEASE;
-        // One comes back before the decision, one after it.
+        // B returns before the decision, A after it.
         assert!(table.renew(B.0, B.1, end));
         assert_eq!(table.mark_expiring(vec![A, B], end), [A]);
         assert!(!table.renew(A.0, A.1, end));

@@ -1,3 +1,5 @@
+//! Grants, renews and expires the leases of nodes.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,27 +15,27 @@ use crate::pb::peer as pb;
 use crate::table::{Batch, Command};
 use crate::{Incarnation, NodeId};
 
-/// Who is alive: every node renews its lease with the leader, and the leader ends the life of a
-/// node whose lease has run out. The node's part is [`crate::life::LeaseKeeper`].
+/// The leader's side of node leases: serves renewals, and ends the incarnation of a node whose
+/// lease has expired. The node's side is [`crate::life::LeaseKeeper`].
 #[derive(Clone)]
 pub(crate) struct Liveness {
     core: Core,
     leases: Arc<Mutex<LeaseTable>>,
-    /// Nodes that take no components, as they say when they renew.
+    /// The nodes that reported themselves as drained in their last renewal.
     drained: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// What becomes of a lease that a node wants renewed.
+/// The outcome of a lease renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RenewalOutcome {
     Renewed,
     /// The incarnation has ended: the node must begin another.
     Ended,
-    /// The node was removed: it must end.
+    /// The node was removed, and must stop.
     Removed,
 }
 
-/// Longest wait for proof that this node still leads before it lets anybody expire.
+/// Limit for each quorum round: confirming leadership, applying the log and committing an expiry.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Liveness {
@@ -47,17 +49,17 @@ impl Liveness {
         }
     }
 
-    /// True while the lease of `node` runs, as far as this node, as leader, knows.
+    /// True while the lease of `node` is valid. Meaningful only on the leader.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         self.leases.lock().is_alive(node, Instant::now())
     }
 
-    /// True if `node` is not late with the renewal of its lease.
+    /// True if the last renewal of `node` is not overdue.
     pub(crate) fn renews_on_time(&self, node: NodeId) -> bool {
         self.leases.lock().renews_on_time(node, Instant::now())
     }
 
-    /// True if `node` said, when it renewed its lease with this node, that it takes no components.
+    /// True if `node` reported itself as drained in its last renewal here.
     pub(crate) fn is_drained(&self, node: NodeId) -> bool {
         self.drained.lock().contains(&node)
     }
@@ -76,9 +78,9 @@ impl Liveness {
         if !self.core.is_leader() {
             return Err(not_the_leader());
         }
-        // Proof from a majority, asked for after the renewal was sent: so a successor is elected
-        // later than that, and the full lease that it grants covers this one. A leader that was
-        // stopped and goes on believes for a moment that it still leads; so may one cut off.
+        // Confirm leadership after the renewal was sent. Any successor is then elected later, so
+        // the full lease that it grants covers this one. A suspended or partitioned leader may
+        // wrongly consider itself leader for a moment.
         let index = self.core.read_index_local(READ_INDEX_TIMEOUT).await?;
         // A leader that has just been elected may not have applied all of the log yet.
         let deadline = Instant::now() + READ_INDEX_TIMEOUT;
@@ -127,7 +129,7 @@ impl Liveness {
             .read(|state| state.table.is_current(node, incarnation))
     }
 
-    /// Lets leases run out, whenever this node leads. Never ends.
+    /// Expires leases while this node leads. Never returns.
     pub(crate) async fn expire_leases(self) {
         loop {
             let expired = self.tick();
@@ -138,14 +140,14 @@ impl Liveness {
         }
     }
 
-    /// A leader that has just been elected grants everybody a lease, if it has not yet: its word
-    /// on who is alive means nothing before.
+    /// Grants the initial leases if this node has just been elected. Until then, [`Self::is_alive`]
+    /// is meaningless.
     pub(crate) fn ensure_leases(&self) {
-        // Who has run out is found again by the task that expires.
+        // `expire_leases` finds the expired leases again.
         let _ = self.tick();
     }
 
-    /// What this node, as leader, knows of each member; none if it does not lead.
+    /// The replication progress and liveness of each member. `None` if this node does not lead.
     pub(crate) fn progress(&self) -> Option<Vec<pb::NodeProgress>> {
         if !self.core.is_leader() {
             return None;
@@ -200,14 +202,14 @@ impl Liveness {
         leases.tick(&joined, self.period(), Instant::now())
     }
 
-    /// Only a leader that has just proved its leadership may end lives: one that was cut off has
-    /// heard from nobody for that very reason.
+    /// Commits the expiries, after confirming leadership: a partitioned leader misses the renewals
+    /// of healthy nodes.
     async fn expire(&self, expired: Vec<(NodeId, Incarnation)>) {
         if let Err(status) = self.core.read_index_local(READ_INDEX_TIMEOUT).await {
             tracing::debug!(%status, "Cannot confirm leadership, postponing lease expiry");
             return;
         }
-        // Who renewed meanwhile lives on, and so does everybody who could not for want of a quorum.
+        // Spare the nodes that renewed meanwhile, or could not renew without a quorum.
         let now = Instant::now();
         let expired = {
             let mut leases = self.leases.lock();
@@ -234,7 +236,7 @@ impl Liveness {
     }
 }
 
-/// A lease as it is said to others.
+/// A lease length as it is sent to peers.
 pub(crate) fn lease_ms(lease: Duration) -> u64 {
     u64::try_from(lease.as_millis()).unwrap_or(u64::MAX)
 }
@@ -251,7 +253,7 @@ mod tests {
     use crate::leader::Membership;
     use crate::registry_test::{config, registration};
 
-    /// The book is locked before the table, by whoever needs both.
+    /// The lock order is leases, then table.
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn roster_does_not_hold_the_table_lock_while_waiting_for_leases() {
         let dir = tempfile::tempdir().unwrap();

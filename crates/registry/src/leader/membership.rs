@@ -1,3 +1,5 @@
+//! Serialises membership changes on the leader, and keeps the number of voters at its target.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,23 +17,24 @@ use crate::cluster::{Core, not_the_leader, write_status};
 use crate::raft::Member;
 use crate::table::{Batch, Command};
 
-/// Changes who belongs to the cluster, as its leader.
+/// Changes the cluster's membership while this node leads.
 #[derive(Clone)]
 pub(crate) struct Membership {
     pub(crate) core: Core,
     pub(crate) liveness: Liveness,
-    /// One change at a time.
+    /// Allows one change at a time.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The right to change the membership; its holder has proved that it leads and is a member.
+/// The exclusive right to change the membership. Its holder has confirmed that this node leads and
+/// is a member.
 pub(crate) struct ChangePermit<'a> {
     _changing: MutexGuard<'a, ()>,
 }
 
-/// Longest wait for the change before.
+/// Maximum wait for the previous change.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for a change to be committed, or for a new member to catch up with the log.
+/// Maximum wait for a change to be committed, or for a new member to catch up with the log.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Membership {
@@ -51,12 +54,12 @@ impl Membership {
         membership.get_node(&node.0).is_some()
     }
 
-    /// How often the leader looks whether something is to be done.
+    /// The interval of the leader's maintenance checks.
     pub(super) fn period(&self) -> Duration {
         (self.core.config.timings.lease / 10).max(Duration::from_millis(100))
     }
 
-    /// The members that have not renewed their leases in time with this node, as leader.
+    /// The members whose lease renewals are overdue.
     pub(crate) fn late(&self) -> BTreeSet<u64> {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
         let members = members.nodes().map(|(id, _)| *id);
@@ -74,8 +77,8 @@ impl Membership {
         !is_committed || membership.membership().get_node(&node.0).is_some()
     }
 
-    /// Waits until no other change is under way and this node's table holds what earlier leaders
-    /// have committed: every change depends on it.
+    /// Waits until no other change is in progress and the local table reflects all commits of
+    /// earlier leaders, which every change depends on.
     pub(crate) async fn acquire_permit(&self) -> Result<ChangePermit<'_>, Status> {
         if !self.core.is_leader() {
             return Err(not_the_leader());
@@ -95,9 +98,9 @@ impl Membership {
         })
     }
 
-    /// False for a leader that has just removed itself: it leads until openraft's next tick, which
-    /// takes a further change of the membership by it for a bug. Asks Raft, since the metrics may
-    /// be those of a moment before.
+    /// False for a leader that has just removed itself. It leads until openraft's next tick, and
+    /// openraft treats a further membership change from it as a bug. Reads the Raft state, because
+    /// the metrics may lag.
     async fn is_effective_member(&self) -> Result<bool, Status> {
         let own = self.core.id().0;
         let is_effective_member = self.read_raft_state(move |state| {
@@ -107,7 +110,7 @@ impl Membership {
         is_effective_member.await
     }
 
-    /// Reads what Raft holds at this moment.
+    /// Reads Raft's current state.
     pub(super) async fn read_raft_state<T: Send + 'static>(
         &self,
         read: impl FnOnce(&RaftState<u64, Member, Instant>) -> T + Send + 'static,
@@ -117,7 +120,7 @@ impl Membership {
         response.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// The members as this node, as leader, knows them.
+    /// The leader's current view of the members.
     pub(crate) fn roster(&self) -> Roster {
         let metrics = self.core.raft.metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
@@ -131,7 +134,8 @@ impl Membership {
             let acknowledged = acknowledged.get(id).copied().flatten()?;
             Some(last.saturating_sub(acknowledged.index))
         };
-        // Asked before the table is read: the task that ends lives takes these two locks the other way round.
+        // Read the leases before the table: `expire_leases` locks the table while it holds the
+        // leases.
         let nodes = membership.nodes().map(|(id, _)| NodeId(*id));
         let alive: BTreeSet<NodeId> = nodes.filter(|id| self.liveness.is_alive(*id)).collect();
         let nodes = membership.nodes().map(|(id, _)| NodeId(*id));
@@ -159,13 +163,13 @@ impl Membership {
         }
     }
 
-    /// As [`Self::roster`], with those alone alive that answer at this moment: a lease may be that
-    /// of a node that has just died.
+    /// Like [`Self::roster`], but only members that respond to a probe count as alive: a node that
+    /// has just died still has a lease.
     pub(super) async fn probed_roster(&self) -> Roster {
         self.roster_of(&self.reached().await)
     }
 
-    /// As [`Self::roster`], with those alone alive that are among `reached`.
+    /// Like [`Self::roster`], but only members in `reached` count as alive.
     pub(super) fn roster_of(&self, reached: &BTreeSet<u64>) -> Roster {
         let mut roster = self.roster();
         for (id, entry) in &mut roster.members {
@@ -174,7 +178,7 @@ impl Membership {
         roster
     }
 
-    /// Which members answer this node at this moment, itself among them.
+    /// Probes all members, and returns those that respond, including this node.
     pub(crate) async fn reached(&self) -> BTreeSet<u64> {
         let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
         let nodes = members.nodes();
@@ -189,11 +193,11 @@ impl Membership {
     }
 }
 
-// === what can be done in a turn ===
+// === changes that need a permit ===
 
 impl Membership {
-    /// Makes a node a learner, and waits until it has caught up if it is to vote at once: whoever is no
-    /// more than a learner holds nobody up.
+    /// Adds a learner. Waits for it to catch up only if it `will_vote`, because a lagging learner
+    /// delays no commit.
     pub(crate) async fn add_learner(
         &self,
         _permit: &ChangePermit<'_>,
@@ -215,15 +219,15 @@ impl Membership {
         }
     }
 
-    /// Makes a voter of a learner.
+    /// Promotes a learner to voter.
     pub(crate) async fn promote(&self, permit: &ChangePermit<'_>, id: u64) -> Result<(), Status> {
         let voters = BTreeSet::from([id]);
         self.change(permit, ChangeMembers::AddVoterIds(voters))
             .await
     }
 
-    /// Removes a member for good: its registrations first, then its vote. What is left undone if
-    /// this node stops to lead is done by the next leader.
+    /// Removes a member permanently: first its registrations, then its vote. If this node loses the
+    /// leadership in between, the next leader completes the removal.
     pub(crate) async fn remove(&self, permit: &ChangePermit<'_>, id: u64) -> Result<(), Status> {
         let roster = self.probed_roster().await;
         let after = roster.without(id, self.core.config.voters);
@@ -246,14 +250,14 @@ impl Membership {
         self.change(permit, change).await
     }
 
-    /// Finishes a change of voters that was begun.
+    /// Completes an interrupted voter change.
     pub(crate) async fn finish_change(&self, permit: &ChangePermit<'_>) -> Result<(), Status> {
-        // Adds nobody; openraft goes on to the voters that the change was for.
+        // An empty change makes openraft leave the joint configuration.
         self.change(permit, ChangeMembers::AddVoterIds(BTreeSet::new()))
             .await
     }
 
-    /// Changes the membership. Voters that vote no longer leave it.
+    /// Changes the membership. Voters that lose their vote are removed, not kept as learners.
     pub(crate) async fn change(
         &self,
         _permit: &ChangePermit<'_>,
@@ -274,8 +278,8 @@ impl Membership {
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Keeps the membership as it should be, whenever this node leads: enough voters, nobody who was
-/// removed, no change left unfinished. Never ends.
+/// While this node leads, promotes learners, takes out removed nodes and completes interrupted
+/// changes. Never returns.
 pub(crate) async fn keep_membership(membership: Membership) {
     let mut hour = Instant::now();
     loop {
@@ -294,7 +298,8 @@ pub(crate) async fn keep_membership(membership: Membership) {
     }
 }
 
-/// Who is away is forgotten in time (contract P1). A new leader begins anew: that takes longer then.
+/// Ages the away domains, so that they are eventually forgotten (contract P1). A new leader
+/// restarts the hour, which only delays that.
 async fn count_hour(membership: &Membership) {
     if membership
         .core

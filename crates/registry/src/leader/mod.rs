@@ -1,4 +1,8 @@
-//! What only the leader does: it says who is alive, who belongs to the cluster and who votes.
+//! The leader's duties: node leases, membership changes, holds and leadership transfer.
+//!
+//! Owns the lease table and the lock on membership changes. Calls `cluster`, `raft` and `table`.
+//! Start at [`Liveness`] in `liveness.rs` and [`Membership`] in `membership.rs`; their decisions
+//! are in `lease.rs` and `roster.rs`.
 
 mod admission;
 mod holds;

@@ -1,3 +1,5 @@
+//! The leader's side of `cluster add`, `cluster remove` and `cluster promote`.
+
 use tonic::Status;
 
 use super::membership::{ChangePermit, Membership};
@@ -8,14 +10,14 @@ use crate::pb::peer as pb;
 use crate::pb::peer::change_request::Change;
 use crate::{ClusterId, NodeId};
 
-/// What operators change in the cluster; the leader's part. Each change is made of steps that may
-/// be repeated, so that it survives the loss of an answer and of a leader.
+/// Executes operators' membership changes. Each consists of idempotent steps, so it survives a lost
+/// response and a change of leader.
 #[derive(Clone)]
 pub(crate) struct Operations {
     membership: Membership,
 }
 
-/// How often a node that is to be taken in is asked who it is.
+/// Attempts to reach a node that is to be added.
 const HELLO_ATTEMPTS: usize = 3;
 
 impl Operations {
@@ -23,12 +25,12 @@ impl Operations {
         Self { membership }
     }
 
-    /// Does what can be done now of what an operator has asked the member `requester` for.
+    /// Advances a change that an operator requested through the member `requester`.
     ///
     /// # Errors
     ///
-    /// `PERMISSION_DENIED`: that member was removed. `FAILED_PRECONDITION` or `NOT_FOUND`: it will not be
-    /// done as things are, and why. `UNAVAILABLE`: it may be done later.
+    /// `PERMISSION_DENIED`: that member was removed. `FAILED_PRECONDITION` or `NOT_FOUND`: the
+    /// change is refused. `UNAVAILABLE`: a retry may succeed.
     pub(crate) async fn step(
         &self,
         requester: NodeId,
@@ -43,7 +45,7 @@ impl Operations {
         }
     }
 
-    /// The right to change the membership next. Who was removed while it waited has none (contract G1).
+    /// Acquires the permit, and fails if `requester` was removed while it waited (contract G1).
     async fn acquire_permit(&self, requester: NodeId) -> Result<ChangePermit<'_>, Status> {
         let permit = self.membership.acquire_permit().await?;
         let core = &self.membership.core;
@@ -65,7 +67,7 @@ impl Operations {
             name: Some(name.to_owned()),
         };
         let mut response = cluster::send_hello(core, peer.clone()).await;
-        // One that has only just been started, on a busy machine, is slow.
+        // A node that has just started on a busy machine responds slowly.
         for _ in 1..HELLO_ATTEMPTS {
             if response.is_err() {
                 response = cluster::send_hello(core, peer.clone()).await;
@@ -98,7 +100,8 @@ impl Operations {
                 "{address} belongs to another cluster of the same name: {theirs}, not {ours}"
             )));
         }
-        // A founder that was removed has them, and cannot form a cluster while the others are in this one.
+        // A removed initial member still has `cluster.members`, but cannot form a cluster while the
+        // others are in this one.
         if theirs.0 == 0 && !response.founders.is_empty() && !self.was_removed(name) {
             return Err(refused(format!(
                 "{address} is configured with cluster.members, which forms a new cluster: give it cluster.seeds \
@@ -130,7 +133,7 @@ impl Operations {
         let own = self.membership.core.id().0;
         let voters = self.membership.core.config.voters;
         let roster = self.membership.roster();
-        // Its successor removes it, and nobody waits for an election.
+        // Hand over first and let the successor remove this node, which avoids an election timeout.
         if roster.find(node) == Some(own)
             && roster.without(own, voters).is_ok()
             && self.membership.transfer_leadership().await

@@ -1,12 +1,12 @@
+//! Membership decisions: which member to promote, remove or make leader. No I/O.
+
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The members of the cluster as their leader knows them, and what should become of them.
-///
-/// Sans-IO.
+/// The leader's view of the members at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Roster {
     pub(crate) members: BTreeMap<u64, RosterEntry>,
-    /// A change of the voters was begun and is not finished: its leader has gone meanwhile.
+    /// The membership is a joint configuration: a voter change is unfinished.
     pub(crate) is_joint: bool,
 }
 
@@ -15,36 +15,38 @@ pub(crate) struct Roster {
 pub(crate) struct RosterEntry {
     pub(crate) name: String,
     pub(crate) is_voter: bool,
-    /// It is in a life and its lease runs.
+    /// It has a current incarnation and a valid lease.
     pub(crate) is_alive: bool,
     /// An operator has taken it out of service.
     pub(crate) is_drained: bool,
-    /// Its identity never comes back.
+    /// It was removed permanently.
     pub(crate) is_removed: bool,
-    /// Entries of the log that it has not acknowledged yet; none: it has acknowledged nothing.
+    /// The number of log entries that it has not acknowledged. `None` if it has acknowledged
+    /// nothing.
     pub(crate) lag: Option<u64>,
 }
 
-/// What a leader does by itself, one thing at a time.
+/// A membership change that the leader makes on its own, one at a time.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum MaintenanceAction {
-    /// Finish a change of voters that another leader has begun.
+    /// Complete a voter change that another leader began.
     FinishChange,
-    /// Take a node out that was removed, or that is another member by now.
+    /// Take out a node that was removed, or replaced by a new identity.
     Remove(u64),
-    /// Make a voter of a learner.
+    /// Promote a learner to voter.
     Promote(u64),
 }
 
-/// Who is to lead next, while this node still leads.
+/// How to transfer the leadership.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TransferPlan {
     pub(crate) successor: u64,
-    /// Those whose votes it needs beside its own and that of this node.
+    /// The additional voters that the successor needs. Replication to them pauses, so that they
+    /// stop hearing from this leader and can vote.
     pub(crate) paused: BTreeSet<u64>,
 }
 
-/// A member must not go.
+/// Why a member cannot be removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RemovalRefusal {
     #[error("it is the only voter, so the cluster would have no leader")]
@@ -60,11 +62,11 @@ pub(crate) enum RemovalRefusal {
     },
 }
 
-/// Entries by which a member may lag and count as caught up: it has them in a moment.
+/// A member that lags by at most this many entries counts as caught up.
 pub(crate) const MAX_LAG: u64 = 100;
 
 impl RosterEntry {
-    /// It would make a good voter.
+    /// Whether the member is alive and caught up, so that it can vote or lead.
     pub(crate) fn is_eligible(&self) -> bool {
         self.is_alive && !self.is_removed && self.lag.is_some_and(|lag| lag <= MAX_LAG)
     }
@@ -76,20 +78,20 @@ impl Roster {
         voters.map(|(id, _)| *id).collect()
     }
 
-    /// The id of a node that is given by its name or its id.
+    /// The id of the member that `node` names, by name or by id.
     pub(crate) fn find(&self, node: &str) -> Option<u64> {
         let by_name = self.members.iter().find(|(_, entry)| entry.name == node);
         let by_id = || node.parse().ok().filter(|id| self.members.contains_key(id));
         by_name.map(|(id, _)| *id).or_else(by_id)
     }
 
-    /// The names of all members, for people.
+    /// The sorted names of all members, for messages.
     pub(crate) fn names(&self) -> String {
         let names: BTreeSet<&str> = self.members.values().map(|entry| &*entry.name).collect();
         names.into_iter().collect::<Vec<_>>().join(", ")
     }
 
-    /// What is to be done to have `target` voters and nobody who was removed.
+    /// The next action needed to have `target` voters and no removed members.
     pub(crate) fn next_action(&self, target: usize) -> Option<MaintenanceAction> {
         if self.is_joint {
             return Some(MaintenanceAction::FinishChange);
@@ -103,15 +105,15 @@ impl Roster {
             .map(MaintenanceAction::Promote)
     }
 
-    /// The node lost its data and is there again, as another member. Whoever took it in leads no longer, or this one
-    /// would have gone then.
+    /// Whether the node lost its data and rejoined with a new identity. The old one remains only if
+    /// the leader changed during the admission.
     fn is_replaced(&self, entry: &RosterEntry) -> bool {
         let mut others = self.members.values();
         !entry.is_alive && others.any(|other| other.is_alive && other.name == entry.name)
     }
 
-    /// The first of the learners that are fit, in the order of their ids, while there are fewer
-    /// than `target` voters. An operator who drains a node is about to stop it.
+    /// The eligible learner with the lowest id, if there are fewer than `target` voters. Skips
+    /// drained nodes, which are probably about to stop.
     fn next_voter(&self, voters: usize, target: usize) -> Option<u64> {
         if voters >= target {
             return None;
@@ -122,7 +124,7 @@ impl Roster {
             .map(|(id, _)| *id)
     }
 
-    /// The voters that can lead in the place of `own`.
+    /// The voters that can take over from `own`.
     pub(crate) fn eligible_successors(
         &self,
         own: u64,
@@ -134,8 +136,9 @@ impl Roster {
         eligible.map(|(id, entry)| (*id, entry))
     }
 
-    /// Who leads after `own`: `chosen`, or the voter that lags least, one that takes components if there is one.
-    /// None: nobody can, or its election would leave the log without a majority meanwhile.
+    /// Plans a transfer from `own` to `chosen`, or else to the voter that lags least, preferring
+    /// undrained ones. `None` if there is no successor, or its election would leave the log without
+    /// a majority meanwhile.
     pub(crate) fn transfer_plan(&self, own: u64, chosen: Option<u64>) -> Option<TransferPlan> {
         let eligible: Vec<(u64, &RosterEntry)> = self.eligible_successors(own).collect();
         let candidates = eligible
@@ -143,8 +146,8 @@ impl Roster {
             .filter(|(id, _)| chosen.is_none_or(|chosen| chosen == *id));
         let (successor, _) = *candidates.min_by_key(|(_, entry)| (entry.is_drained, entry.lag))?;
         let majority = self.voters().len() / 2 + 1;
-        // It has two votes at once: its own, and that of `own`, which hears from no leader. The others that it
-        // needs have to stop hearing from one.
+        // The successor has two votes at once: its own and that of `own`, which follows no leader.
+        // Any further voters must first stop hearing from the leader.
         let others = eligible
             .iter()
             .map(|(id, _)| *id)
@@ -155,8 +158,9 @@ impl Roster {
         (has_votes && has_majority).then_some(TransferPlan { successor, paused })
     }
 
-    /// Who should lead in the place of `own`: one that all hear who hear `own`, and one of those who are `late` as
-    /// well. `reach` has whom each member reaches that could be asked; two hear each other if each reaches the other.
+    /// A voter that is connected to every member that `own` is, and to one more among `late`.
+    /// `reach` lists the members that each probed member reaches. Two members are connected if each
+    /// reaches the other.
     pub(crate) fn better_connected(
         &self,
         own: u64,
@@ -178,12 +182,12 @@ impl Roster {
         better.map(|(id, _)| id)
     }
 
-    /// The voters without the member `id`: another takes its place in the same step if there is
-    /// one. None: `id` does not vote.
+    /// The voters after removing `id`, with an eligible learner promoted in the same step if one is
+    /// needed. `None` if `id` is not a voter.
     ///
     /// # Errors
     ///
-    /// When no majority of them is alive.
+    /// If no majority of the remaining voters is alive.
     pub(crate) fn without(
         &self,
         id: u64,
@@ -296,7 +300,7 @@ mod tests {
         assert_eq!(after("VVVL", 3), Ok(Some(BTreeSet::from([1, 2, 4]))));
         assert_eq!(after("VVvL", 3), Ok(Some(BTreeSet::from([1, 2, 4]))));
         assert_eq!(after("VVVL", 4), Ok(None));
-        // With two dead of five, the living make room for themselves.
+        // With two of five dead, removing a dead voter leaves a live majority.
         assert_eq!(after("VVVvv", 5), Ok(Some(BTreeSet::from([1, 2, 3, 4]))));
     }
 
@@ -311,7 +315,7 @@ mod tests {
         };
         assert_eq!(refused("VVv", 1), expected);
         assert_eq!(refused("VVvl", 1), expected);
-        // A learner that is alive saves the day.
+        // A live learner restores the majority.
         assert!(roster("VVvL").without(1, 3).is_ok());
     }
 
@@ -343,15 +347,15 @@ mod tests {
             let probed = reach.filter(|(_, ids): &(u64, BTreeSet<u64>)| !ids.is_empty());
             roster(members).better_connected(1, &BTreeSet::from([2]), &probed.collect())
         };
-        // The leader and node 2 do not reach each other, or only the one the other.
+        // The link between the leader and node 2 fails in both directions, or in one.
         assert_eq!(better("VvV", &[&[1, 3], &[], &[1, 2, 3]]), Some(3));
         assert_eq!(better("VvV", &[&[1, 2, 3], &[2, 3], &[1, 2, 3]]), Some(3));
-        // Node 2 is dead, reaches nobody, or is merely late.
+        // Node 2 is dead, isolated, or merely late.
         assert_eq!(better("VvV", &[&[1, 3], &[], &[1, 3]]), None);
         assert_eq!(better("VvV", &[&[1, 2, 3], &[2], &[1, 2, 3]]), None);
         let all: &[u64] = &[1, 2, 3];
         assert_eq!(better("VvV", &[all, all, all]), None);
-        // The leader hears somebody whom node 3 does not.
+        // The leader reaches a member that node 3 does not.
         let reach: [&[u64]; 4] = [&[1, 3, 4], &[2, 3], &[1, 2, 3], &[1, 4]];
         assert_eq!(better("VvVL", &reach), None);
         let a_learner = better("VvL", &[&[1, 3], &[2, 3], &[1, 2, 3]]);

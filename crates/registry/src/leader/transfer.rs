@@ -1,3 +1,5 @@
+//! Leadership transfer: before the leader stops, or to a better connected voter.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,16 +15,16 @@ use crate::cluster::not_the_leader;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 
-/// Longest that all of it may take: the node may have to stop.
+/// Limit for a whole transfer, because the node may be shutting down.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Longest that nothing can be written to the log meanwhile.
+/// Maximum time for which a transfer blocks writes to the log.
 const MAX_WRITE_PAUSE: Duration = Duration::from_secs(2);
-/// Longest wait for a voter that is asked whom it reaches: it asks them itself.
+/// Maximum wait for a `Reach` response. The member has to probe its peers first.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Sees to it, whenever this node leads, that the leader is one whom all members hear, if there is one: a member
-/// that does not hear its leader is given up and learns of no change, however well the others hear it (contract
-/// R5). Never ends.
+/// While this node leads, transfers the leadership to a voter that reaches more members, if there
+/// is one. A member without contact to the leader is declared dead and receives no changes, even if
+/// all other members reach it (contract R5). Never returns.
 pub(crate) async fn keep_all_heard(membership: Membership) {
     let shortest = membership.period();
     let (mut late, mut pause) = (BTreeSet::new(), shortest);
@@ -33,7 +35,7 @@ pub(crate) async fn keep_all_heard(membership: Membership) {
             pause = shortest;
             continue;
         }
-        // Somebody who is down for days need not be looked for every second.
+        // Back off while the same members are missing: they may be down for days.
         pause = match late == before {
             true => (pause * 2).min(membership.core.config.timings.lease * 3),
             false => shortest,
@@ -43,9 +45,9 @@ pub(crate) async fn keep_all_heard(membership: Membership) {
 }
 
 impl Membership {
-    /// Has another voter lead, if this node does: leadership transfer, Raft dissertation §3.10. Whoever
-    /// registers meanwhile waits for some milliseconds, and not for an election. False if this node does not
-    /// lead, or nobody can in its place.
+    /// Transfers the leadership to another voter (Raft dissertation §3.10), which delays
+    /// registrations by milliseconds instead of an election timeout. Returns false if this node
+    /// does not lead, or the transfer fails.
     pub(crate) async fn transfer_leadership(&self) -> bool {
         let others = self.roster().voters().len() > 1;
         if !self.core.is_leader() || !others {
@@ -80,8 +82,8 @@ impl Membership {
         }
     }
 
-    /// Has another voter lead that reaches one of those who are `late`, whom this node does not reach, and all others
-    /// as well.
+    /// Transfers the leadership to a voter that reaches all members that this node does, and one of
+    /// `late` as well.
     async fn transfer_if_better_connected(&self, late: &BTreeSet<u64>) {
         let own = self.core.id().0;
         let roster = self.roster();
@@ -107,7 +109,7 @@ impl Membership {
         }
     }
 
-    /// Whom another member reaches.
+    /// The members that `id` reaches.
     async fn reach_of(&self, id: u64) -> Result<BTreeSet<u64>, Status> {
         let mut client = self.client(id)?;
         let header = Some(self.core.identity.header(id));
@@ -122,8 +124,8 @@ impl Membership {
         self.core.client_of(id, &address)
     }
 
-    /// Has `chosen` lead, or whoever is fittest. Nobody but those whom this node has reached just now is counted on:
-    /// others may have died within their leases.
+    /// Transfers the leadership to `chosen`, or to the best candidate. Relies only on the members
+    /// in `reached`, because others may have died within their leases.
     async fn transfer(
         &self,
         chosen: Option<u64>,
@@ -134,8 +136,8 @@ impl Membership {
         let plan = self.roster_of(reached).transfer_plan(own, chosen);
         let TransferPlan { successor, paused } =
             plan.ok_or_else(|| Status::unavailable("no other voter is eligible to lead"))?;
-        // A voter votes for nobody else until it has not heard from its leader for a lease. This node itself
-        // last heard from one when it was elected; those that are hushed have just done so.
+        // A voter refuses to vote until an election timeout has passed since it heard from a
+        // leader. For this node that was at its own election; for the paused voters it is now.
         let last_heard = match paused.is_empty() {
             true => {
                 self.read_raft_state(|state| state.vote_last_modified())
@@ -154,7 +156,7 @@ impl Membership {
     }
 
     async fn hand_over(&self, successor: u64) -> Result<(), Status> {
-        // Who lacks an entry that this node has gets no vote from it.
+        // Block writes: this node does not vote for a candidate that lacks one of its entries.
         let _no_writes = self.core.writes.write().await;
         let mut metrics = self.core.raft.metrics();
         let has_all = metrics.wait_for(|metrics| {

@@ -1,3 +1,5 @@
+//! This node's own lease, and the task that renews it.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,19 +17,19 @@ use crate::leader::{Liveness, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::progress::Progress;
 
-/// Until when the cluster has promised not to give this node up: read on every delivery from a
-/// peer, so one atomic. Clones are of the same lease.
+/// The time until which the cluster will not declare this node dead. A single atomic, because every
+/// delivery from a peer reads it. Clones share the lease.
 ///
-/// Its clock goes on while the process is stopped.
+/// Its clock keeps running while the process is suspended.
 #[derive(Debug, Clone)]
 pub(crate) struct OwnLease {
     epoch: Instant,
-    /// Nanoseconds after `epoch`; 0: there is no lease.
+    /// Nanoseconds after `epoch`, or 0 if there is no lease.
     until: Arc<AtomicU64>,
 }
 
 impl OwnLease {
-    /// No lease yet.
+    /// Starts without a lease.
     pub(crate) fn new() -> Self {
         Self {
             epoch: Instant::now(),
@@ -35,24 +37,24 @@ impl OwnLease {
         }
     }
 
-    /// The lease runs for `lease` from `sent_at`, when the renewal that was granted was sent.
+    /// Records a granted renewal. The lease counts from `sent_at`, when the request was sent.
     fn extend(&self, sent_at: Instant, lease: Duration) {
         let until = (sent_at + lease).duration_since(self.epoch).as_nanos();
         let until = u64::try_from(until).unwrap_or(u64::MAX);
         self.until.store(until, Ordering::Release);
     }
 
-    /// The life that had the lease is over.
+    /// Clears the lease, because its incarnation has ended.
     fn end(&self) {
         self.until.store(0, Ordering::Release);
     }
 
-    /// True while it runs.
+    /// True while the lease is valid.
     pub(crate) fn runs(&self) -> bool {
         self.is_valid_at(Instant::now())
     }
 
-    /// When it ends or has ended. `None` if this incarnation has had none.
+    /// When the lease expires or expired. `None` if this incarnation has had none.
     pub(crate) fn end_time(&self) -> Option<Instant> {
         let until = self.until.load(Ordering::Acquire);
         (until > 0).then(|| self.epoch + Duration::from_nanos(until))
@@ -64,11 +66,11 @@ impl OwnLease {
     }
 }
 
-/// Renews this node's lease with the leader for as long as the node is in a life.
+/// Renews this node's lease with the leader while the node has an incarnation.
 #[derive(Clone)]
 pub(crate) struct LeaseKeeper {
     core: Core,
-    /// For when this node leads.
+    /// Serves the renewals while this node leads.
     liveness: Liveness,
     own: OwnLease,
 }
@@ -82,8 +84,9 @@ impl LeaseKeeper {
         }
     }
 
-    /// Renews this node's lease while it is in a life, and says in `alive` whether it runs. Asks
-    /// for a new life in `stale` when the leader says that this one has ended. Never ends.
+    /// Renews the lease of each incarnation, and publishes the incarnation in `alive` while its
+    /// lease is valid. Sends it to `stale` when the leader reports that it has ended. Runs until
+    /// shutdown.
     pub(crate) async fn keep_lease(
         self,
         mut state: watch::Receiver<Life>,
@@ -98,7 +101,7 @@ impl LeaseKeeper {
         }
     }
 
-    /// Renews the lease of one life until it ends.
+    /// Renews the lease of one incarnation until that ends.
     async fn renew_until_ended(
         &self,
         incarnation: Incarnation,
@@ -122,7 +125,7 @@ impl LeaseKeeper {
                 self.end_as_removed(state, alive).await;
             }
             if is_lost || self.core.leader().is_none() {
-                // One that was removed while it was cut off hears from nobody.
+                // No peer contacts a node that was removed during a partition.
                 let _ = timeout(lease / 6, find_leader(&self.core)).await;
             }
             let sent_at = Instant::now();
@@ -149,7 +152,7 @@ impl LeaseKeeper {
             tokio::select! {
                 biased;
                 _ = state.changed() => {}
-                // The leader learns of it with the renewal.
+                // Renew early, because the renewal carries the drain state.
                 _ = drains.next() => {}
                 () = sleep(pause) => {}
             }
@@ -190,13 +193,13 @@ impl LeaseKeeper {
     }
 }
 
-/// Waits until the node is in a life. None after the end.
+/// Waits until the node has an incarnation. `None` after shutdown.
 async fn next_incarnation(state: &mut watch::Receiver<Life>) -> Option<Incarnation> {
     let joined = state.wait_for(|state| state.incarnation.is_some()).await;
     joined.ok()?.incarnation
 }
 
-/// Says whether the lease runs, unless this life is not settled or has ended meanwhile.
+/// Publishes `incarnation` if it is current and settled, and `None` otherwise.
 fn publish(
     alive: &watch::Sender<Option<Incarnation>>,
     state: &watch::Receiver<Life>,

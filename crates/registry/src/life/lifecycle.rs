@@ -1,7 +1,4 @@
-//! Keeps this node's version and secret in every member's table during a rolling upgrade.
-//!
-//! A released node drops the fields of `NodeJoined` that it does not know: as leader for the whole cluster, as follower
-//! for its own log. Repeating the command restores them on upgraded nodes and has no effect on released ones.
+//! Begins and ends this node's incarnations, by committing `NodeJoined` and `NodeLeft`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,48 +16,47 @@ use crate::raft::State;
 use crate::table::{Batch, Command, NodeRow};
 use crate::{ClusterVersion, Incarnation, NodeId};
 
-/// The node's present life in the cluster.
+/// The state of this node's current incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Life {
-    /// None: not joined, or the cluster has ended the life and the next has not begun.
+    /// `None` before joining, and between the end of one incarnation and the next.
     pub(crate) incarnation: Option<Incarnation>,
-    /// The components that were connected when it began are in the table.
+    /// The components that were connected when the incarnation began are in the table.
     pub(crate) settled: bool,
 }
 
-/// Begins and ends the lives of this node.
+/// Begins and ends this node's incarnations.
 #[derive(Clone)]
 pub(crate) struct Lifecycle {
     core: Core,
     state: watch::Sender<Life>,
-    /// Cancelled when the node leaves: no life begins any more.
+    /// Cancelled when the node leaves, after which no incarnation begins.
     leaving: CancellationToken,
-    /// A life has been put into the log, perhaps, and this node has not heard what became of it.
+    /// A `NodeJoined` was submitted, and may be committed without this node knowing.
     may_have_begun: Arc<AtomicBool>,
 }
 
-/// How long one attempt to begin a life takes before its progress is reported.
+/// Limit for one attempt to join, after which progress is logged.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Refusals that are not believed yet.
+/// Refusals that are retried before one counts as final.
 const MAX_REFUSALS: u32 = 10;
-/// Pause before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What the table has of a life that was put into the log.
+/// What the table shows after a `NodeJoined` was committed.
 #[derive(Debug, PartialEq, Eq)]
 enum AnnouncementOutcome {
-    /// It has begun.
+    /// The incarnation is current.
     Begun(Incarnation),
-    /// It has begun, and the cluster has ended it since.
+    /// The incarnation began, and the cluster has ended it since.
     Ended,
-    /// A later life of this identity has begun, in another process; or the identity is gone.
+    /// Another process has begun a later incarnation with this identity, or the identity is gone.
     Superseded,
 }
 
-// === impl Announced ===
+// === impl AnnouncementOutcome ===
 
 impl AnnouncementOutcome {
-    /// Of the life with this number, where `row` is what the table has of the node.
+    /// The outcome for the incarnation number `boot`, given the node's `row`.
     fn read(row: Option<&NodeRow>, boot: u64) -> Self {
         match row {
             Some(row) if row.boot == boot => row.incarnation.map_or(Self::Ended, Self::Begun),
@@ -81,8 +77,8 @@ impl Lifecycle {
         }
     }
 
-    /// Begins a life: the node's earlier registrations vanish, those of the components that are
-    /// connected now are made anew.
+    /// Begins an incarnation. The node's earlier registrations are dropped, and the connected
+    /// components are registered again.
     pub(crate) async fn begin(&self) -> Result<Incarnation, JoinError> {
         let begun = self.leaving.run_until_cancelled(async {
             self.state.send_replace(Life::default());
@@ -96,17 +92,17 @@ impl Lifecycle {
         begun.await.unwrap_or(Err(JoinError::Leaving))
     }
 
-    /// Returns when the components that were connected when the life `incarnation` began are in the table, or
-    /// the life has ended.
+    /// Waits until the components that were connected when `incarnation` began are in the table, or
+    /// it has ended.
     pub(crate) async fn settled(&self, incarnation: Incarnation) {
         let mut state = self.state.subscribe();
         let settled =
             state.wait_for(|state| state.settled || state.incarnation != Some(incarnation));
-        // `None` when the node leaves. The sender is held here.
+        // `None` when the node leaves. The wait cannot fail: `self` holds the sender.
         let _ = self.leaving.run_until_cancelled(settled).await;
     }
 
-    /// Begins another life whenever `stale` names the present one. Never ends by itself.
+    /// Begins a new incarnation whenever `stale` names the current one. Runs until shutdown.
     pub(crate) async fn renew(self, mut stale: mpsc::Receiver<Incarnation>) {
         while let Some(ended) = stale.recv().await {
             if self.state.borrow().incarnation != Some(ended) {
@@ -141,7 +137,7 @@ impl Lifecycle {
         repeat_during_upgrades(&self.core, own_boot).await;
     }
 
-    /// Ends the present life: the node's registrations go at once.
+    /// Leaves gracefully: ends the current incarnation, which removes its registrations at once.
     pub(crate) async fn end(&self) {
         self.leaving.cancel();
         let current = self.state.send_replace(Life::default()).incarnation;
@@ -173,18 +169,18 @@ impl Lifecycle {
         }
     }
 
-    /// The life that has begun while the node was about to leave.
+    /// The incarnation, if any, of a `NodeJoined` that was in flight when the node began to leave.
     async fn unconfirmed_incarnation(&self, deadline: Instant) -> Option<Incarnation> {
         if !self.may_have_begun.load(Ordering::Relaxed) {
             return None;
         }
-        // On the heap: few ever wait for it, and the futures around it are deep enough.
+        // Boxed: this path is rare, and the enclosing futures are deeply nested already.
         Box::pin(self.core.read_index(deadline)).await.ok()?;
         let read = |state: &State| state.table.node(self.core.id())?.incarnation;
         self.core.replica.read(read)
     }
 
-    /// Puts `NodeJoined` into the log, however long that takes.
+    /// Commits `NodeJoined`, retrying without a deadline.
     async fn announce(&self) -> Result<Incarnation, JoinError> {
         loop {
             self.refuse_if_removed().await?;
@@ -198,8 +194,8 @@ impl Lifecycle {
             let replica = &self.core.replica;
             match replica.read(|state| AnnouncementOutcome::read(state.table.node(node), boot)) {
                 AnnouncementOutcome::Begun(incarnation) => return Ok(incarnation),
-                // It took longer than a lease to learn that it had begun: this node was starved, or
-                // far behind.
+                // The lease expired before this node learned of the commit: it was starved of CPU,
+                // or far behind.
                 AnnouncementOutcome::Ended => {
                     tracing::warn!(
                         event = "join_lease_expired",
@@ -225,7 +221,7 @@ impl Lifecycle {
         Err(JoinError::Refused(refusal.message().to_owned()))
     }
 
-    /// Puts `batch` into the log, however long that takes.
+    /// Commits `batch`, retrying without a deadline.
     async fn submit_with_retries(&self, batch: &Batch) -> Result<(), JoinError> {
         let mut progress = Progress::new("waiting_for_cluster", "Waiting for the cluster");
         let mut requester = JoinRequester::new(self.core.config.timings.lease);
@@ -245,13 +241,13 @@ impl Lifecycle {
                     is_lost = true;
                     progress.report(&self.core.why_no_quorum());
                 }
-                // A leader that has just been elected may know less than the one before it.
+                // A newly elected leader may not have applied all of its predecessor's entries yet.
                 Err(SubmitError::Refused(_)) if refusals < MAX_REFUSALS => refusals += 1,
                 Err(SubmitError::Refused(reason)) => {
                     until_vote_unneeded(&self.core).await;
                     return Err(JoinError::Refused(reason));
                 }
-                // What had made it one was lost with the leader that had taken it in.
+                // The entry that admitted this node was lost with the leader that wrote it.
                 Err(SubmitError::NotMember) => {
                     if let Some(reason) = requester.request(&self.core).await? {
                         progress.report(&reason);
@@ -277,8 +273,15 @@ fn announcement(core: &Core, boot: u64) -> Batch {
     })
 }
 
-/// Repeats the announcement when an older member is upgraded or removed, and once per leader while this node's own
-/// record is incomplete. `own_boot` gives the incarnation number while this process is joined. Never returns.
+/// Keeps this node's version and secret in every member's table during a rolling upgrade. Never
+/// returns.
+///
+/// A released node drops the fields of `NodeJoined` that it does not know: as leader for the whole
+/// cluster, as follower for its own log. Repeating the command restores them on upgraded nodes and
+/// has no effect on released ones.
+///
+/// Repeats it when an older member is upgraded or removed, and once per leader while this node's
+/// own record is incomplete. `own_boot` gives the incarnation number while this process is joined.
 async fn repeat_during_upgrades(core: &Core, own_boot: impl Fn() -> Option<u64>) {
     let timings = core.config.timings;
     let mut older = BTreeSet::new();

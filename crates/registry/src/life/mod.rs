@@ -1,4 +1,8 @@
-//! The lives of this node: how one begins, how its lease is renewed, how it ends.
+//! This node's incarnations: how one begins, keeps its lease and ends.
+//!
+//! Owns the current incarnation and the node's own lease. Calls `cluster`, `joining`, `leader`,
+//! `raft` and `table`. Start at [`Lifecycle`] in `lifecycle.rs`, then read [`LeaseKeeper`] in
+//! `lease.rs`.
 
 mod lease;
 mod lifecycle;

@@ -1,4 +1,5 @@
-//! How any node carries an operator's change out: it asks who can, again and again until it is done.
+//! The `Cluster` API. Any node accepts an operator's change, and forwards it to the leader or the
+//! target node until it is done.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub(crate) struct ClusterService {
     runner: Changing,
 }
 
-/// Answers under way to one change: few, and each is taken before the next is made.
+/// Progress messages buffered per change. The change waits while the buffer is full.
 const PROGRESS_CAPACITY: usize = 4;
 
 type ProgressStream = ReceiverStream<Result<pb::ChangeProgress, Status>>;
@@ -36,8 +37,8 @@ impl ClusterService {
         self.spawn_change(|runner, sender| async move { runner.change(change, &sender).await })
     }
 
-    /// Makes a change, and says meanwhile how it goes. It ends with the stream; the step that is
-    /// under way then is finished.
+    /// Spawns a change and streams its progress. If the stream is dropped, the change stops after
+    /// its current step.
     fn spawn_change<F>(
         &self,
         change: impl FnOnce(Changing, ProgressSender) -> F,
@@ -113,20 +114,20 @@ impl cluster_server::Cluster for ClusterService {
     }
 }
 
-/// Who waits for a change.
+/// Sends progress to the client that requested a change.
 pub(crate) type ProgressSender = mpsc::Sender<Result<ChangeProgress, Status>>;
 
-/// Longest time for a change other than a drain, which takes as long as its components take.
+/// Limit for a membership change. A drain has none: it waits for its components.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for one step.
+/// Maximum wait for one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Follows the report of a removal (contract G1).
+/// Appended to the message of a removal (contract G1).
 const ROTATE_SECRET_HINT: &str =
     "; it still knows the cluster secret and could join under another name: rotate the secret";
 
-/// Carries operators' changes out.
+/// Drives operators' changes to completion.
 #[derive(Clone)]
 pub(crate) struct Changing {
     core: Core,
@@ -143,7 +144,7 @@ impl Changing {
         }
     }
 
-    /// Makes a change, or says why not.
+    /// Repeats the leader's step until the change is done, refused or timed out.
     pub(crate) async fn change(
         &self,
         change: Change,
@@ -178,7 +179,7 @@ impl Changing {
         Err(cancelled())
     }
 
-    /// Drains a node given by its name or its id, and waits until its components have gone.
+    /// Drains a node, given by name or id, and waits until its components have disconnected.
     async fn drain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
         let mut reported = None;
@@ -190,7 +191,7 @@ impl Changing {
             } = self.drain_step(node).await?;
             let is_first = before.is_none();
             let already = *before.get_or_insert(if was_drained { "already " } else { "" });
-            // One that was accepted at that moment is seen when it is asked again.
+            // Poll at least twice, to see a component that was accepted just as the drain began.
             if remaining == 0 && (was_drained || !is_first) {
                 let message =
                     format!("{node} is {already}drained: no component is connected to it");
@@ -206,7 +207,7 @@ impl Changing {
         Err(cancelled())
     }
 
-    /// Puts a node back into service that is given by its name or its id.
+    /// Puts a node, given by name or id, back into service.
     async fn undrain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
         let (id, address) = self.locate(node)?;
@@ -234,7 +235,7 @@ impl Changing {
         Ok(response?.into_inner())
     }
 
-    /// A node that waits to be taken in can do nothing for an operator.
+    /// Refuses changes on a node that has not joined a cluster yet.
     fn check_membership(&self) -> Result<(), Status> {
         let metrics = self.core.raft.metrics();
         let metrics = metrics.borrow();
@@ -285,7 +286,7 @@ impl Changing {
     }
 }
 
-/// One step, by the leader.
+/// Has the leader execute one step of `change`.
 async fn step(
     core: &Core,
     operations: &Operations,
@@ -321,7 +322,7 @@ fn not_undrained(node: &str, status: &Status) -> Status {
     }
 }
 
-/// True for refusals of the change itself; everything else may pass.
+/// True if the change itself was refused. Other errors are retried.
 fn is_final(code: Code) -> bool {
     matches!(
         code,
@@ -329,7 +330,7 @@ fn is_final(code: Code) -> bool {
     )
 }
 
-/// An error if nobody waits any more.
+/// Fails if the client has gone.
 async fn send_progress(
     sender: &ProgressSender,
     message: String,

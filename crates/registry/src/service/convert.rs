@@ -1,3 +1,5 @@
+//! Converts table rows and deltas to messages of the `Registry` API.
+
 use crate::pb::registry as pb;
 use crate::table::{Change, Delta, FullRow};
 
@@ -19,7 +21,7 @@ pub(crate) fn component(row: &FullRow) -> pb::Component {
     }
 }
 
-/// What a delta says about components; none if it says nothing about them.
+/// The component changes in `delta`, or `None` if it has none.
 pub(super) fn watch_response(delta: &Delta) -> Option<pb::WatchResponse> {
     let changes: Vec<pb::Change> = delta.changes.iter().filter_map(change).collect();
     (!changes.is_empty()).then_some(pb::WatchResponse {

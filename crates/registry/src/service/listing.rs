@@ -1,3 +1,5 @@
+//! Filtering and pagination for `List` and `Lookup`.
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -10,10 +12,10 @@ use crate::raft::State;
 use crate::table::{Awaited, Name, Row, Table};
 use crate::{DomainKey, PrepareDomain};
 
-/// A page of the component table: which rows, and from where on.
+/// The filters and the start position of one page of the component table.
 #[derive(Debug)]
 pub(super) struct ListQuery {
-    /// Not that of a row alone: who is reached there (see [`Table::find`]).
+    /// Selects the rows that serve this domain, including those of a prefix (see [`Table::find`]).
     domain: Option<DomainKey>,
     prefix: Option<String>,
     node: Option<String>,
@@ -23,7 +25,7 @@ pub(super) struct ListQuery {
     page_size: usize,
 }
 
-/// The last row of the page before.
+/// The last row of the previous page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PageCursor {
     name: Name,
@@ -34,13 +36,13 @@ struct PageCursor {
 
 const DEFAULT_PAGE_SIZE: u32 = 1000;
 const MAX_PAGE_SIZE: u32 = 10_000;
-/// A page that has so many bytes is full, whatever was asked for.
+/// A page of this many bytes is full, whatever size was requested.
 const MAX_PAGE_BYTES: usize = 512 * 1024;
 
-// === impl Listing ===
+// === impl ListQuery ===
 
 impl ListQuery {
-    /// What `request` asks for, with its domain as `prepare` reads it.
+    /// Validates `request`, and normalises its domain with `prepare`.
     pub(super) fn new(request: pb::ListRequest, prepare: PrepareDomain) -> Result<Self, Status> {
         let page_size = match request.page_size {
             0 => DEFAULT_PAGE_SIZE,
@@ -78,7 +80,7 @@ impl ListQuery {
             last: None,
             next: None,
         };
-        // Broken off when the page is full.
+        // Breaks when the page is full.
         let _ = self.visit(&state.table, &mut page);
         pb::ListResponse {
             revision: state.revision(),
@@ -108,7 +110,7 @@ impl ListQuery {
         self.add_all(table, table.components_from(&start), awaited, page)
     }
 
-    /// Adds the rows of both kinds in the order of their names. `connected` is sorted.
+    /// Adds connected and awaited rows in the order of their names. `connected` must be sorted.
     fn add_all<'a>(
         &self,
         table: &Table,
@@ -215,19 +217,19 @@ impl ListQuery {
 struct ListPage {
     components: Vec<pb::Component>,
     awaited: Vec<pb::Component>,
-    /// Of all of them.
+    /// The encoded size of both lists.
     bytes: usize,
     last: Option<PageCursor>,
     next: Option<PageCursor>,
 }
 
-// === impl Cursor ===
+// === impl PageCursor ===
 
 impl PageCursor {
     fn token(&self) -> String {
         let kind = if self.name.is_subdomain { 's' } else { 'd' };
         let id = self.id.map(|id| id.to_string()).unwrap_or_default();
-        // No domain holds a space.
+        // A domain cannot contain a space.
         format!("{kind}{id} {} {}", self.name.domain, self.node)
     }
 
@@ -281,7 +283,7 @@ mod tests {
     use crate::table::NodeRow;
     use crate::{Incarnation, NodeId, RegistrationId};
 
-    /// `d0` to `d4` on nodes `b` and `a`, as domain and as prefix; every other one hidden.
+    /// `d0` to `d4` on nodes `b` and `a`, as domain and as prefix. Every other domain is hidden.
     fn state() -> State {
         let node = |name: &str| NodeRow {
             name: name.into(),

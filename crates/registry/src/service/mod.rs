@@ -1,4 +1,8 @@
-//! What is asked over gRPC: by peers in `peer`, by programs and operators in the rest.
+//! The gRPC services: `peer` for other nodes, and the rest for operators and programs.
+//!
+//! Owns request validation, peer authorisation, watches and the cluster status. Calls `cluster`,
+//! `leader`, `joining`, `life`, `registrations`, `raft` and `table`. Start at [`ApiServices`] here,
+//! and at `PeerServices` in `peer/mod.rs`.
 
 mod cluster;
 pub(crate) mod convert;
@@ -32,8 +36,8 @@ pub const API_SERVICES: [&str; 2] = [
     "switchyard.cluster.v1.Cluster",
 ];
 
-/// The longest message that the API takes, in bytes: there are no long questions, and each may be
-/// kept half for as long as its caller likes.
+/// The maximum size of an API request, in bytes. Valid requests are small, and a caller can keep a
+/// partial one buffered indefinitely.
 pub const LONGEST_QUESTION: usize = 16 * 1024;
 
 /// The gRPC services for operators and programs (contract A1).

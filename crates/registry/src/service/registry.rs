@@ -1,3 +1,5 @@
+//! The `Registry` API: `Lookup`, `List` and `Watch`.
+
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
@@ -59,7 +61,8 @@ impl RegistryService {
         }
     }
 
-    /// Fills in `domain` or `to` from the other. Returns the balancer if the request asks for the serving instance.
+    /// Fills in `domain` or `to` from the other. Returns the balancer if the request asks for the
+    /// serving instance.
     fn complete(&self, request: &mut pb::LookupRequest) -> Result<Option<&dyn Balancer>, Status> {
         if request.from.is_empty() && request.to.is_empty() {
             return Ok(None);
@@ -83,7 +86,7 @@ impl RegistryService {
         Ok(Some(balancer))
     }
 
-    /// Makes sure that what follows sees everything committed so far, if that is asked for.
+    /// Makes a quorum read if `linearizable` is set, so that later reads see all earlier commits.
     async fn confirm(&self, linearizable: bool) -> Result<(), Status> {
         if linearizable {
             let confirmed = self.confirmation.confirm().await;

@@ -1,12 +1,13 @@
+//! Keeps large API responses from starving small ones.
+
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-/// Makes long answers one at a time, in the order in which they are asked for, and lets all else that
-/// waits for the thread go in between: however many read lists, a short question is answered at once
-/// (contract G3).
+/// Builds large responses one at a time in FIFO order, and lets the thread's other tasks run in
+/// between. Small requests therefore stay fast however many clients list the table (contract G3).
 #[derive(Debug, Clone)]
 pub(super) struct ResponseQueue {
     permit: Arc<Semaphore>,
@@ -21,12 +22,10 @@ impl Default for ResponseQueue {
 }
 
 impl ResponseQueue {
-    /// What `build` gives, when it is its turn.
+    /// Waits for its turn, then runs `build`.
     ///
-    /// ### To ensure correctness
-    ///
-    /// It has a task of its own, which goes on when nobody polls for the answer: HTTP/2 does not while the
-    /// caller reads nothing, and everybody behind it would wait.
+    /// Uses a task, which makes progress even if this future is not polled. HTTP/2 stops polling
+    /// while a client does not read, which would block the whole queue.
     pub(super) async fn build<T: Send + 'static>(
         &self,
         build: impl FnOnce() -> T + Send + 'static,
@@ -35,7 +34,7 @@ impl ResponseQueue {
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             let permit = permit.acquire_owned().await;
             let built = build();
-            // Another task, which comes behind all that are ready now.
+            // Release from a new task, which runs after all tasks that are ready.
             tokio::spawn(async move { drop(permit) });
             built
         }));
@@ -52,7 +51,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers that nobody waits for any more, or reads, hold nobody up; short ones come in between.
+    /// Cancelled and unread responses do not block the queue, and short tasks run in between.
     #[tokio::test]
     async fn contract_g3_large_responses_do_not_starve_other_tasks() {
         const LONG: usize = 100;
@@ -70,7 +69,7 @@ mod tests {
         let seen = Arc::clone(&built);
         let short = tokio::spawn(async move { seen.load(Ordering::Relaxed) });
         assert!(short.await.unwrap() <= 1);
-        // Half of them are never polled again, the others given up.
+        // Half are never polled again, and the rest are dropped.
         let unread = long.split_off(LONG / 2);
         drop(long);
         assert_eq!(queue.build(|| "last").await.unwrap(), "last");

@@ -1,3 +1,6 @@
+//! The `Watch` stream: a shared snapshot of the table, then its changes, with heartbeats that
+//! report how stale this node is.
+
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,14 +21,14 @@ use crate::tasks::Tasks;
 
 type WatchItem = Result<pb::WatchResponse, Status>;
 
-/// Rows in one message of a snapshot. Each watcher that does not read has a message waiting for it.
+/// Rows per snapshot message. Each stalled watcher keeps one message buffered.
 const SNAPSHOT_ROWS: usize = 200;
-/// Longest wait for entries of the log that another node has applied already.
+/// Maximum wait for log entries that another node has already applied.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What happens to the table after `revision`; 0: the table itself first.
+/// Streams the changes after `revision`. For revision 0, a snapshot of the table comes first.
 ///
-/// A watcher that reads too slowly is told so and ended. Nothing is kept for one: all share the
+/// A watcher that reads too slowly gets an error. Nothing is buffered per watcher: all share the
 /// snapshots and the history.
 pub(super) fn watch(
     replica: &Arc<Replica>,
@@ -62,14 +65,15 @@ pub(super) fn watch(
         .boxed())
 }
 
-/// Brings the table up to date, and to `revision` at least: a watcher that comes from another node may have seen more
-/// than this one has applied yet (contract A1). Only a quorum can tell that there is no such revision.
+/// Brings the table up to date, and at least to `revision`: a watcher that comes from another node
+/// may have seen more than this one has applied (contract A1). Only a quorum read can show that the
+/// revision does not exist.
 pub(super) async fn catch_up(
     replica: &Replica,
     freshness_check: &Pulse,
     revision: u64,
 ) -> Result<(), Status> {
-    // Before its first entry a node has no table, not an empty one.
+    // A node that has applied nothing must not present its table as empty.
     let wanted = revision.max(1);
     let mut applied = replica.applied();
     let _ = timeout(
@@ -86,7 +90,7 @@ pub(super) async fn catch_up(
     }
 }
 
-/// The messages of a snapshot, each made when it is its turn. At least one.
+/// The messages of a snapshot, at least one. Each is built on demand.
 fn messages(
     snapshot: Arc<TableSnapshot>,
     responses: ResponseQueue,
@@ -124,26 +128,26 @@ fn out_of_range(reason: OutOfRange) -> Status {
     })
 }
 
-/// Time from one heartbeat to the next.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Where one watch stands: it gets what it has missed from the history, then deltas as they come, and heartbeats.
+/// The position of one watch. Yields missed deltas from the history, then live deltas and
+/// heartbeats.
 struct WatchCursor {
     replica: Arc<Replica>,
     /// Everything up to this revision has been sent.
     sent: u64,
-    /// `deltas` has what comes after this revision.
+    /// `deltas` carries the changes after this revision.
     subscribed: u64,
     deltas: broadcast::Receiver<Arc<Delta>>,
     freshness: watch::Receiver<Freshness>,
     /// Everything that was committed before this time has been sent.
     current_at: Option<Instant>,
-    /// It is set when the watcher reads on: a slow reader must get more than heartbeats.
+    /// Set when the watcher next reads, so that a slow reader gets more than heartbeats.
     next_heartbeat: Option<Instant>,
 }
 
 impl WatchCursor {
-    /// One that has seen everything up to the revision `sent`.
+    /// A cursor for a watcher that has seen everything up to revision `sent`.
     fn new(
         replica: &Arc<Replica>,
         sent: u64,
@@ -161,7 +165,7 @@ impl WatchCursor {
         })
     }
 
-    /// The next message. None follows an error.
+    /// The next message. An error ends the stream.
     async fn next(&mut self, responses: &ResponseQueue) -> Result<pb::WatchResponse, Status> {
         let due = *self
             .next_heartbeat
@@ -172,7 +176,7 @@ impl WatchCursor {
             };
             let delta = delta?;
             self.advance(delta.revision)?;
-            // All components of a node that has died are one message.
+            // A delta can be large: it has all components of a node that died.
             let response = move || convert::watch_response(&delta);
             if let Some(response) = responses.build(response).await? {
                 return Ok(response);
@@ -194,7 +198,7 @@ impl WatchCursor {
     }
 
     fn heartbeat(&mut self) -> Result<pb::WatchResponse, Status> {
-        // The revision is read first: a delta is in the channel by the time that the table shows it.
+        // Read the revision first: a delta is in the channel by the time that the table shows it.
         let revision = self.replica.read(State::revision);
         if self.sent >= self.subscribed && self.deltas.is_empty() {
             self.advance(revision)?;
@@ -227,20 +231,20 @@ impl WatchCursor {
     }
 }
 
-/// What ends a watch that is further behind than anything is kept.
+/// The error for a watcher that has fallen behind the retained history.
 fn too_slow() -> Status {
     Status::resource_exhausted(
         "the watcher reads too slowly; watch again from the last revision seen",
     )
 }
 
-/// Copies of the table that there may be at once, however many watchers read them.
+/// The maximum number of table copies, however many watchers read them.
 const MAX_SNAPSHOTS: usize = 4;
 
-/// The copies of the table that watchers are being shown (contract G3).
+/// The table copies that watchers are reading (contract G3).
 #[derive(Debug, Default)]
 pub(super) struct SnapshotCache {
-    /// The latest last.
+    /// Oldest first.
     in_use: Mutex<Vec<Weak<TableSnapshot>>>,
 }
 
@@ -248,16 +252,16 @@ pub(super) struct SnapshotCache {
 #[derive(Debug)]
 struct TableSnapshot {
     revision: u64,
-    /// Rows in all.
+    /// The total number of rows.
     length: usize,
-    /// None once the history no longer reaches back to it: who still reads it then could not go on
-    /// behind it.
+    /// Dropped once the history no longer reaches back to `revision`, because a reader could not
+    /// continue from there.
     rows: RwLock<Option<Vec<FullRow>>>,
 }
 
 impl SnapshotCache {
-    /// The table as it is; or, where that would be one copy too many, as it was when the last copy was
-    /// made, from where the history goes on.
+    /// A snapshot of the current table. At the limit, returns the latest existing one, and the
+    /// history supplies the rest.
     fn take(&self, replica: &Replica) -> Arc<TableSnapshot> {
         let mut in_use = self.in_use.lock();
         let mut alive = Vec::with_capacity(MAX_SNAPSHOTS);
@@ -283,7 +287,7 @@ impl SnapshotCache {
 
 #[cfg(test)]
 impl SnapshotCache {
-    /// Copies that somebody reads.
+    /// The number of snapshots in use.
     fn alive(&self) -> usize {
         let in_use = self.in_use.lock();
         in_use.iter().filter_map(Weak::upgrade).count()
@@ -304,7 +308,7 @@ impl TableSnapshot {
         }
     }
 
-    /// At most `limit` rows from the one with the number `start` on. `None` when it has been given up.
+    /// At most `limit` rows from index `start`. `None` if the rows were dropped.
     fn rows(&self, start: usize, limit: usize) -> Option<Vec<pb::Change>> {
         let rows = self.rows.read();
         let rows = rows.as_ref()?.iter().skip(start).take(limit);
@@ -312,10 +316,11 @@ impl TableSnapshot {
     }
 }
 
-/// The pause between two questions to the leader.
+/// The pause between two quorum reads.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Finds out for all watchers together how fresh this node's table is. It asks nothing while nobody watches.
+/// Measures the staleness of the local table for all watchers, with periodic quorum reads. Idle
+/// while there are no watchers.
 #[derive(Clone)]
 pub(crate) struct Pulse {
     confirmation: ReadGate<Result<u64, NoQuorum>>,
@@ -323,17 +328,17 @@ pub(crate) struct Pulse {
     cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
-/// What the leader has said last.
+/// The result of the latest quorum reads.
 #[derive(Debug, Clone, Copy, Default)]
 struct Freshness {
-    /// The last question was answered.
+    /// The last read succeeded.
     has_quorum: bool,
-    /// This revision has everything that was committed before that time.
+    /// A revision, and a time before which it includes every commit.
     confirmed: Option<(u64, Instant)>,
 }
 
 impl Pulse {
-    /// Asks by `confirmation`, as one of `tasks`.
+    /// Spawns the periodic check on `tasks`.
     pub(crate) fn new(
         confirmation: ReadGate<Result<u64, NoQuorum>>,
         cluster_id: impl Fn() -> u64 + Send + Sync + 'static,
@@ -348,7 +353,7 @@ impl Pulse {
         freshness_check
     }
 
-    /// Brings the table up to date. False if there is no quorum for that.
+    /// Brings the table up to date with a quorum read. Returns false without a quorum.
     async fn confirm(&self) -> bool {
         let started = Instant::now();
         let revision = self.confirmation.confirm().await.ok();
@@ -361,12 +366,12 @@ impl Pulse {
         revision.is_some()
     }
 
-    /// Is kept up to date for as long as it is held.
+    /// The checks run while any receiver exists.
     fn subscribe(&self) -> watch::Receiver<Freshness> {
         self.freshness.subscribe()
     }
 
-    /// The cluster whose revisions these are.
+    /// The id of the cluster that the revisions belong to.
     fn cluster_id(&self) -> u64 {
         (self.cluster_id)()
     }
@@ -535,12 +540,13 @@ mod tests {
         let mut stream = watch(&replica, seen_remotely).ok().unwrap();
         catching_up.await.unwrap();
         assert_eq!(next(&mut stream).await.0, 4);
-        // A node that is cut off sends nobody back to 0, and one without a table shows no empty one.
+        // A partitioned node does not send watchers back to 0, and one without a table does not
+        // show an empty one.
         for (replica, revision) in [(&*replica, 100), (&Replica::new(), 0)] {
             let refused = catch_up(replica, &cut_off(), revision).await.unwrap_err();
             assert_eq!(refused.code(), Code::Unavailable);
         }
-        // One that is current knows that no node has seen it.
+        // An up-to-date node knows that the revision does not exist.
         catch_up(&replica, &freshness_check(|| Ok(4)), 100)
             .await
             .unwrap();
@@ -614,7 +620,7 @@ mod tests {
         let mut stream = watch(&replica, last - 2).ok().unwrap();
         assert_eq!(next(&mut stream).await.1.len(), 1000);
 
-        // One entry alone may have more: it is kept, so that whoever is up to date stays so.
+        // A single entry may exceed the limit. It is kept, so that current watchers can continue.
         let many = (0..=HISTORY_CHANGES).map(|number| format!("m{number}.example"));
         register_some(&replica, last + 1, many);
         assert!(watch(&replica, last).is_ok());
@@ -652,8 +658,8 @@ mod tests {
         }
     }
 
-    /// Watchers that stop half-way, while the table changes all the time, share a few copies of it; each
-    /// sees the table and every change behind it, once.
+    /// Watchers that stall while the table changes share a few copies of it. Each sees the table
+    /// and every later change exactly once.
     #[tokio::test]
     async fn contract_g3_watchers_share_a_few_copies_of_the_table() {
         let replica = replica();
@@ -682,7 +688,8 @@ mod tests {
         }
     }
 
-    /// Who reads a snapshot so slowly that he could not go on behind it keeps no copy of the table.
+    /// A watcher that falls behind the history while reading its snapshot does not keep the copy
+    /// alive.
     #[tokio::test]
     async fn contract_g3_a_snapshot_ends_with_the_history_behind_it() {
         let replica = replica();

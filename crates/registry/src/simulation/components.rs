@@ -1,4 +1,5 @@
-//! The components of a node: they come, go and replace each other, and somebody looks on.
+//! The workload of a node: components that connect, disconnect and replace each other, and a
+//! reader.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,15 +15,14 @@ use super::node::{Node, TICK, name};
 use super::rng::SeededRng;
 use crate::{Claim, DomainKey, Name, NewRegistration, NodeId, RegistrationId, Registry};
 
-/// Domains that components of all nodes may hold at the same time.
+/// The number of domains that all nodes may hold at the same time.
 pub(super) const DOMAINS: usize = 3;
 
-/// The name of a domain.
 pub(super) fn domain(index: usize) -> DomainKey {
     DomainKey::prepared(format!("d{index}.{}", host()))
 }
 
-/// What every node serves.
+/// The served host of every node.
 pub(super) fn host() -> DomainKey {
     DomainKey::prepared("example")
 }
@@ -50,7 +50,7 @@ pub(super) fn start(node: &Rc<Node>, registry: &Registry, rng: &SeededRng) {
     ));
 }
 
-/// Now and then the node hands leadership over, if it leads.
+/// Transfers the leadership at random intervals, if the node leads.
 async fn transfer_leadership_periodically(registry: Registry, mut rng: SeededRng) {
     loop {
         sleep(Duration::from_millis(rng.between(1000, 15_000))).await;
@@ -58,13 +58,13 @@ async fn transfer_leadership_periodically(registry: Registry, mut rng: SeededRng
     }
 }
 
-/// Those who connect for one domain to one node, one after another.
+/// The successive connections for one domain on one node.
 struct Component {
     node: Rc<Node>,
     registry: Registry,
     rng: SeededRng,
     domain: usize,
-    /// Last id given out.
+    /// The last connection id assigned.
     connections: Rc<Cell<u64>>,
 }
 
@@ -81,7 +81,7 @@ impl Component {
                 (Some(held), 2) => self.abort_takeover(held).await,
                 (Some(held), 3) => {
                     self.register().await;
-                    // The end of the connection that was replaced is noticed late.
+                    // The replaced connection's close is noticed late.
                     self.unregister(held);
                 }
                 (Some(_), _) => {}
@@ -95,7 +95,7 @@ impl Component {
         record.connected.get(&self.key()).copied()
     }
 
-    /// Which registration this is: of which domain, on which node.
+    /// The domain and the node of this registration.
     fn key(&self) -> (usize, usize) {
         (self.domain, self.node.index)
     }
@@ -117,8 +117,8 @@ impl Component {
         }
     }
 
-    /// A newcomer takes the name over and goes before, or just after, it has it: who held the name still
-    /// does.
+    /// A new connection takes the name over, and closes before or just after it succeeds. The
+    /// previous holder must keep the name.
     async fn abort_takeover(&mut self, held: RegistrationId) {
         let newcomer = self.next_connection();
         self.call(newcomer);
@@ -152,19 +152,20 @@ impl Component {
         }
     }
 
-    /// Somebody asks for the name.
+    /// Records the start of a registration.
     fn call(&self, connection: RegistrationId) -> Call {
         let mut record = self.node.record.borrow_mut();
         let (at, node) = self.key();
         if self.node.lost_lease_recently() {
-            // The life may end as soon as this is registered, and the next begins with it.
+            // The incarnation may end right after this registration, and the next one restores it.
             record.history.call(at, node, Action::EndIncarnation);
             record.history.call(at, node, Action::Restore(connection));
         }
         record.history.call(at, node, Action::Register(connection))
     }
 
-    /// Who asked does not get the name: undone, if it was ever done. Who held it has it again.
+    /// Records a failed registration: it is undone if it took effect, and `held` gets the name
+    /// back.
     fn fail(&self, connection: RegistrationId, held: Option<RegistrationId>) {
         let mut record = self.node.record.borrow_mut();
         let (at, node) = self.key();
@@ -195,7 +196,7 @@ impl Component {
     }
 }
 
-/// Looks domains up, linearizably.
+/// Makes linearizable lookups, and records their results.
 async fn read(node: Rc<Node>, registry: Registry, mut rng: SeededRng) {
     loop {
         sleep(Duration::from_millis(rng.between(50, 500))).await;
@@ -223,8 +224,8 @@ fn holders(registry: &Registry, at: usize) -> Vec<(NodeId, RegistrationId)> {
     holders.collect()
 }
 
-/// While the lease does not run, the cluster may end the node's life at any time, and what is
-/// connected is registered anew afterwards.
+/// Records gaps in the lease. During one, the cluster may end the incarnation at any time, after
+/// which the connected components are registered again.
 async fn follow_lease(node: Rc<Node>, registry: Registry) {
     let (mut ran, mut was_late) = (false, false);
     loop {

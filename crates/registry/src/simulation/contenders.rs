@@ -1,5 +1,5 @@
-//! Components that contend, on all nodes, for a name that one of them may hold in the cluster
-//! (contract R3, S8): some for the domain, others for the prefix that it has (contract R4).
+//! Components on all nodes that contend for one exclusive name (contracts R3, S8). Some register
+//! the domain, and others its prefix (contract R4).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,10 +14,10 @@ use super::node::Node;
 use super::rng::SeededRng;
 use crate::{Claim, Name, NewRegistration, RegistrationId, Registry};
 
-/// The number of the name, beside those of [`super::components`].
+/// The index of the contested domain, after those of [`super::components`].
 pub(super) const CONTESTED: usize = DOMAINS;
 
-/// Starts those of one node. `connections` has the last id given out.
+/// Starts the contenders of one node. `connections` is the last connection id assigned.
 pub(super) fn start(
     node: &Rc<Node>,
     registry: &Registry,
@@ -33,7 +33,7 @@ pub(super) fn start(
     spawn_local(follow_losses(Rc::clone(node), registry.clone()));
 }
 
-/// Those who connect for the name to one node, one after another.
+/// The successive connections for the contested name on one node.
 struct Contender {
     node: Rc<Node>,
     registry: Registry,
@@ -94,7 +94,7 @@ impl Contender {
     }
 }
 
-/// What a connection calls the name: every other one by its prefix.
+/// The name that a connection registers. Every other one uses the prefix.
 fn contested(connection: RegistrationId) -> Name {
     let domain = domain(CONTESTED);
     let prefix = Name::prefixes_of(&domain).next().map(|(prefix, _)| prefix);
@@ -104,7 +104,7 @@ fn contested(connection: RegistrationId) -> Name {
         .unwrap_or(name)
 }
 
-/// Who loses the name to another node is disconnected.
+/// Disconnects a component that loses the name to another node.
 async fn follow_losses(node: Rc<Node>, registry: Registry) {
     let mut losses = registry.losses();
     while let Some(loss) = losses.recv().await {

@@ -1,3 +1,5 @@
+//! A simulated disk with power cuts and torn writes.
+
 use std::io;
 use std::sync::Arc;
 
@@ -6,24 +8,23 @@ use redb::{BackendError, StorageBackend};
 
 use super::rng::SeededRng;
 
-/// The file of one node's log, on a disk that loses what was not synced when the power goes.
+/// One node's log file, on a disk that loses unsynced writes in a power cut. Clones share the file.
 ///
-/// Clones are of the same file. The power goes at [`Self::cut_power`], or at a write in the middle
-/// of something after [`Self::cut_power_after`]; from then on nothing reaches the disk. What was
-/// written since the last sync is kept, lost or torn, each write for itself.
+/// [`Self::cut_power`] cuts the power at once, and [`Self::cut_power_after`] at a later write.
+/// Nothing reaches the disk after that. Each write since the last sync is independently kept, lost
+/// or torn.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SimulatedDisk(Arc<Mutex<File>>);
 
 #[derive(Debug, Default)]
 struct File {
-    /// What survives for certain.
+    /// The synced contents.
     durable: Vec<u8>,
-    /// What the process reads: `durable` and `unsynced`.
+    /// What the process reads: `durable` with `unsynced` applied.
     current: Vec<u8>,
     unsynced: Vec<Write>,
-    /// Writes that are left before the power goes.
     writes_until_cut: Option<u32>,
-    /// Counts the times that the power came back: who opened the file before has lost it.
+    /// Counts power cycles, to invalidate older handles.
     boot: u32,
     is_off: bool,
 }
@@ -34,20 +35,19 @@ enum Write {
     Data { at: usize, bytes: Vec<u8> },
 }
 
-/// The file, as one process has opened it.
+/// One process's handle to the file.
 #[derive(Debug)]
 pub(super) struct DiskHandle {
     disk: SimulatedDisk,
     boot: u32,
 }
 
-/// What a disk writes at once, or not at all.
+/// The unit of atomic writes.
 const SECTOR: usize = 512;
 
-// === impl Platter ===
+// === impl SimulatedDisk ===
 
 impl SimulatedDisk {
-    /// Opens the file.
     pub(super) fn open(&self) -> DiskHandle {
         DiskHandle {
             disk: self.clone(),
@@ -55,12 +55,11 @@ impl SimulatedDisk {
         }
     }
 
-    /// The power goes now.
     pub(super) fn cut_power(&self) {
         self.0.lock().is_off = true;
     }
 
-    /// Puts what another disk holds, all of it synced, in the place of this file, in one go.
+    /// Atomically replaces this file with the synced contents of `other`.
     pub(super) fn rename_from(&self, other: &Self) {
         let contents = other.0.lock().durable.clone();
         let mut file = self.0.lock();
@@ -73,7 +72,7 @@ impl SimulatedDisk {
         self.0.lock().current.is_empty()
     }
 
-    /// A new disk takes the place of the one that has lost its power.
+    /// Replaces the powered-off disk with an empty one.
     pub(super) fn replace(&self) {
         let mut file = self.0.lock();
         let boot = file.boot;
@@ -84,23 +83,22 @@ impl SimulatedDisk {
         };
     }
 
-    /// The power goes at the write that comes after `writes` more, in the middle of a transaction
-    /// most of the time.
+    /// Cuts the power after `writes` more writes, usually in the middle of a transaction.
     pub(super) fn cut_power_after(&self, writes: u32) {
         self.0.lock().writes_until_cut = Some(writes);
     }
 
-    /// The power does not go after all, if it has not yet.
+    /// Cancels a scheduled power cut.
     pub(super) fn keep_power(&self) {
         self.0.lock().writes_until_cut = None;
     }
 
-    /// True once the power has gone.
+    /// True after a power cut.
     pub(super) fn is_off(&self) -> bool {
         self.0.lock().is_off
     }
 
-    /// The power is back. `rng` says what became of each write that was not synced.
+    /// Restores the power. `rng` decides the fate of each unsynced write.
     pub(super) fn restore_power(&self, rng: &mut SeededRng) {
         let mut file = self.0.lock();
         for write in std::mem::take(&mut file.unsynced) {
@@ -120,8 +118,8 @@ impl SimulatedDisk {
 // === impl Write ===
 
 impl Write {
-    /// Applies the write to what is on disk; past its end, where a change of length was lost, there
-    /// is nothing to write to.
+    /// Applies the write. Bytes past the end of the file are dropped, because the change of length
+    /// was lost.
     fn apply(&self, on: &mut Vec<u8>) {
         match self {
             Self::Length(length) => on.resize(*length, 0),
@@ -134,7 +132,7 @@ impl Write {
         }
     }
 
-    /// The first sectors of it.
+    /// A random number of leading sectors of the write.
     fn torn(self, rng: &mut SeededRng) -> Self {
         match self {
             Self::Data { at, mut bytes } => {
@@ -157,7 +155,7 @@ impl File {
             Some(left) => *left -= 1,
             None => {}
         }
-        // What was under way when the power went may have got to the disk.
+        // The write that was in progress during the power cut may have reached the disk.
         if !self.is_off || self.writes_until_cut.take().is_some() {
             write.apply(&mut self.current);
             self.unsynced.push(write);
@@ -173,7 +171,7 @@ impl File {
     }
 }
 
-// === impl OpenPlatter ===
+// === impl DiskHandle ===
 
 impl DiskHandle {
     fn with<T>(&self, work: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<T> {
@@ -229,8 +227,7 @@ mod tests {
 
     const NODE: u64 = 7;
 
-    /// Whatever was said to be written is there after a power cut at any write: the count of lives
-    /// stands for all the records, which go the same way.
+    /// The boot counter stands in for all records, which are written the same way.
     #[test]
     fn acknowledged_writes_survive_a_power_cut_at_any_write() {
         for seed in 0..60 {

@@ -1,19 +1,21 @@
+//! Records operations for the linearizability check.
+
 use std::collections::BTreeMap;
 
 use super::linearizability::{Action, Operation};
 use crate::RegistrationId;
 
-/// What the components of the cluster did and saw: one history for each pair of a domain and a
-/// node, since what one node holds does not depend on the others.
+/// The operations of all components, with one history per pair of domain and node (a cell), because
+/// a node's registrations do not depend on those of others.
 ///
-/// Time is the order of events in the run, one number for each.
+/// Time is a counter of events.
 #[derive(Debug, Default)]
 pub(super) struct History {
     now: u64,
     cells: BTreeMap<(usize, usize), Vec<Operation>>,
 }
 
-/// An operation that has been called, to be completed.
+/// A handle to a started operation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Call {
     domain: usize,
@@ -22,14 +24,14 @@ pub(super) struct Call {
 }
 
 impl History {
-    /// The next moment.
+    /// Advances the logical clock.
     pub(super) fn tick(&mut self) -> u64 {
         self.now += 1;
         self.now
     }
 
-    /// An operation on what `node` holds of `domain` begins. Nobody knows whether it takes effect
-    /// until [`Self::complete`].
+    /// Starts an operation on the cell of `domain` and `node`. It may or may not take effect until
+    /// [`Self::complete`].
     pub(super) fn call(&mut self, domain: usize, node: usize, action: Action) -> Call {
         let called = self.tick();
         let operations = self.cells.entry((domain, node)).or_default();
@@ -47,19 +49,19 @@ impl History {
         }
     }
 
-    /// The operation has taken effect.
+    /// Records that the operation has taken effect.
     pub(super) fn complete(&mut self, call: Call) {
         let returned = self.tick();
         let Some(operations) = self.cells.get_mut(&(call.domain, call.node)) else {
             return;
         };
         operations[call.at].returned = Some(returned);
-        // A node's changes take effect in order: what it asked for before comes before, or never.
+        // A node's changes apply in order: an earlier one takes effect before this one, or never.
         let Operation { called, action, .. } = operations[call.at];
         for before in &mut operations[..call.at] {
             let is_over = match (before.action, action) {
                 (Action::Register(_) | Action::Unregister(_), _) => true,
-                // Who held the name until then does not come back any more.
+                // An earlier holder can no longer be restored.
                 (Action::Restore(former) | Action::FallBack(former), Action::Register(new)) => {
                     former < new
                 }
@@ -71,7 +73,8 @@ impl History {
         }
     }
 
-    /// The life of a node that was ending has ended, and the next has begun, if ever.
+    /// Closes the pending incarnation changes of `node`: they have taken effect by this time, or
+    /// never will.
     pub(super) fn settle(&mut self, node: usize) {
         let now = self.tick();
         let cells = self.cells.iter_mut().filter(|((_, of), _)| *of == node);
@@ -85,7 +88,7 @@ impl History {
         }
     }
 
-    /// Somebody who asked at `called` has just seen what `node` holds of `domain`.
+    /// Records a read of a cell that started at `called` and has just returned.
     pub(super) fn record_read(
         &mut self,
         domain: usize,
@@ -107,7 +110,7 @@ impl History {
             .push(operation);
     }
 
-    /// The connection that had or asked for the cell last.
+    /// The connection that last tried to register in the cell.
     pub(super) fn last_connection(&self, domain: usize, node: usize) -> Option<RegistrationId> {
         let operations = self.cells.get(&(domain, node))?;
         operations

@@ -1,63 +1,59 @@
-//! Whether a history could have happened one operation after another.
+//! Checks whether a history is linearizable.
 //!
-//! The algorithm of Wing and Gong with Lowe's memory of what was tried, for operations that may
-//! never have taken effect. Crates for it demand an answer to every call (todc-utils) or forget
-//! what they tried (stateright), and most of our operations on a cluster that fails are of the
-//! kind that nobody got an answer to.
+//! Uses the algorithm of Wing and Gong with Lowe's memoisation, extended to operations that may
+//! never take effect. Existing crates require a response to every call (todc-utils) or do not
+//! memoise (stateright), and most operations on a failing cluster get no response.
 
 use std::collections::HashMap;
 
 use crate::RegistrationId;
 
-/// What one node holds of one domain, and what can be done to it.
+/// An action on one node's registration of one domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     /// A connection gets the name, unless a newer one has it.
     Register(RegistrationId),
-    /// A connection gives the name up, if it has it.
+    /// A connection releases the name, if it has it.
     Unregister(RegistrationId),
-    /// The node's life ends, and its registrations with it.
+    /// The node's incarnation ends, and its registrations with it.
     EndIncarnation,
-    /// The node has a new life, and what is connected is registered anew.
+    /// A new incarnation registers a connected component again.
     Restore(RegistrationId),
-    /// A newer connection has given up, and the one before it has the name again.
+    /// A newer connection has aborted, and the previous one has the name again.
     FallBack(RegistrationId),
-    /// Somebody sees who has the name.
+    /// A read observes the holder.
     Read(Option<RegistrationId>),
 }
 
-/// Something that was done between two moments.
+/// An action with its time bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Operation {
     pub(super) called: u64,
-    /// None: it takes effect at any time after the call, or never.
+    /// `None` if it may take effect at any time after the call, or never.
     pub(super) returned: Option<u64>,
-    /// What is called after this comes after the effect of the operation, if it had any.
+    /// Operations called from this time on follow this one's effect, if it has any.
     pub(super) closed: Option<u64>,
-    /// The registration that was called then comes after the effect of the operation, if it had
-    /// any, and so do later ones.
+    /// Registrations called from this time on follow this one's effect, if it has any.
     pub(super) precedes: Option<u64>,
     pub(super) action: Action,
 }
 
-/// Why a history was not found to be linearizable.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It is.
     Linearizable,
-    /// It is not: this operation fits nowhere behind the others before it.
+    /// No order of the preceding operations allows this one.
     Violation(Operation),
-    /// The search was given up.
+    /// The search reached [`MAX_STEPS`].
     Undecided,
 }
 
 type State = Option<RegistrationId>;
 
-/// Steps of the search before it is given up.
 const MAX_STEPS: usize = 100_000;
 
 impl Action {
-    /// True for what can happen again while it can happen at all.
+    /// True for actions that may take effect more than once.
     fn may_repeat(self) -> bool {
         matches!(
             self,
@@ -65,7 +61,7 @@ impl Action {
         )
     }
 
-    /// The state afterwards; none if it cannot be done or changes nothing that anybody waits for.
+    /// The state after the action. `None` if it is impossible, or would have no relevant effect.
     fn apply(self, state: State) -> Option<State> {
         match self {
             Self::Register(new) if state > Some(new) => None,
@@ -81,7 +77,7 @@ impl Action {
 /// Checks one history.
 pub(super) fn check(operations: &[Operation]) -> Verdict {
     let mut operations = operations.to_vec();
-    // What had to be done first: what may have been done is tried when nothing else helps.
+    // Completed operations first: pending ones are tried only if needed.
     operations.sort_by_key(|operation| (operation.returned.is_none(), operation.called));
     let required = operations.partition_point(|operation| operation.returned.is_some());
     Search {
@@ -96,21 +92,21 @@ pub(super) fn check(operations: &[Operation]) -> Verdict {
 }
 
 struct Search {
-    /// Those that had to be done, then those that may have been, each in the order of their calls.
+    /// The completed operations, then the pending ones, each in call order.
     operations: Vec<Operation>,
-    /// How many had to be done.
+    /// The number of completed operations, all of which must be applied.
     required: usize,
     done: Vec<bool>,
-    /// Without success: what was done of the required operations and where that led, and for which
-    /// of the others. Whoever has used up those and more cannot get further either.
+    /// The memo: for each set of applied required operations and resulting state, the sets of
+    /// pending operations used. A path that has used a superset cannot get further.
     tried: HashMap<(Vec<bool>, State), Vec<Vec<bool>>>,
-    /// How many ways were tried.
+    /// The number of configurations tried.
     count: usize,
-    /// The operation that kept the search from going on where it got furthest.
+    /// The operation that blocked the search at its deepest point.
     deepest: Option<(usize, Operation)>,
 }
 
-/// One step of the search: what was done, the state before it, and where to go on looking.
+/// One step of the search, with the state to restore on backtracking.
 struct Step {
     operation: usize,
     before: State,
@@ -148,7 +144,7 @@ impl Search {
         }
     }
 
-    /// When the first operation returned that must still be done.
+    /// The earliest return time among the required operations not applied yet.
     fn first_return(&self) -> Option<u64> {
         let left = self.operations.iter().zip(&self.done);
         left.filter(|(_, done)| !**done)
@@ -156,18 +152,18 @@ impl Search {
             .min()
     }
 
-    /// The next operation that can be done and leads where the search has not been.
+    /// The next applicable operation that leads to a new configuration.
     fn next(&mut self, from: usize, first_return: u64, state: State) -> Option<(usize, State)> {
         for at in from..self.operations.len() {
             let operation = self.operations[at];
-            // What was called after another had returned comes after it.
+            // An operation that was called after another returned must follow it.
             if operation.called > first_return || self.done[at] || self.is_over(at) {
                 continue;
             }
             let Some(after) = operation.action.apply(state) else {
                 continue;
             };
-            // What may happen again changes the state each time, and is not noted.
+            // Repeatable actions change the state each time, and are never marked as done.
             self.done[at] = !operation.action.may_repeat();
             let is_new = self.note(after);
             self.done[at] = false;
@@ -192,7 +188,7 @@ impl Search {
         returned.is_none() && (is_closed || is_behind)
     }
 
-    /// The last call among the operations of a kind that are done and had to be.
+    /// The latest call time among the applied required operations that match `is_meant`.
     fn last_call(&self, is_meant: impl Fn(&Operation) -> bool) -> u64 {
         let required = self.operations[..self.required].iter();
         let mut done = required.zip(&self.done).rev();
@@ -200,9 +196,9 @@ impl Search {
         last.map_or(0, |(operation, _)| operation.called)
     }
 
-    /// Notes what is done and where that has led. False if something as good was tried before.
+    /// Memoises the configuration. Returns false if an equal or better one was tried.
     fn note(&mut self, state: State) -> bool {
-        // Whether what can take no effect any more had one does not matter.
+        // A pending operation that can no longer take effect counts as used.
         let optional = self.required..self.operations.len();
         let used: Vec<bool> = optional
             .map(|at| self.done[at] || self.is_over(at))

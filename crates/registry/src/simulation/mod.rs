@@ -1,9 +1,9 @@
-//! A cluster in which one seed fixes everything: what the components do, when messages arrive,
-//! which links fail, which nodes lose their power, what is left on their disks. `docs/internals/testing.md`
-//! tells what is simulated, what must hold, and how to run one seed again.
+//! Deterministic simulation of a cluster. One seed fixes the workload, message delays, link faults,
+//! power cuts and what survives on disk. `docs/internals/testing.md` lists the invariants and
+//! explains how to replay a seed.
 //!
-//! The registries are the real ones, each on a runtime of its own with a clock of its own, over
-//! turmoil's network; their logs are on simulated disks.
+//! Owns the simulated network (turmoil), disks and workload. Calls the real `Registry`, each on its
+//! own runtime with its own clock. Start at `Run` in `run.rs`; `plan.rs` has the faults.
 
 mod checks;
 mod components;
@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use self::plan::Plan;
 use self::run::Outcome;
 
-/// The time with faults, unless the environment says otherwise.
+/// The default length of the fault phase.
 const FAULT_DURATION: Duration = Duration::from_secs(15);
 
 /// A number from the environment.
@@ -43,7 +43,7 @@ fn plan(seed: u64) -> Plan {
     Plan::new(seed, faulty)
 }
 
-/// Runs one seed on a thread of its own: what a thread has drawn before would show.
+/// Runs one seed on a new thread, because thread-local random state would affect the run.
 fn run(seed: u64) -> Outcome {
     let thread = std::thread::spawn(move || run::run(plan(seed), true));
     thread.join().unwrap_or_else(|panic| Outcome {
@@ -53,8 +53,8 @@ fn run(seed: u64) -> Outcome {
     })
 }
 
-/// Runs one seed in a process of its own, so that it is the run that [`replay`] shows: two at a time in
-/// one process are not always the same again. Returns the outcome, which has a fingerprint of the run.
+/// Runs one seed in its own process, so that it matches [`replay`]: concurrent runs in one process
+/// are not always reproducible. Returns the outcome, which includes the run's fingerprint.
 fn replay_in_subprocess(seed: u64) -> Result<String, String> {
     let program = std::env::current_exe().expect("this program has a path");
     let replay = Command::new(program)
@@ -98,7 +98,7 @@ fn run_all(seeds: Range<u64>) -> Vec<u64> {
     failures.into_inner()
 }
 
-/// Every seed of a range: `SIMULATE_FROM` (0), `SIMULATE_SEEDS` (so many; a few by default).
+/// Runs `SIMULATE_SEEDS` seeds (default 6), starting at `SIMULATE_FROM` (default 0).
 #[test]
 fn clusters_that_fail_come_right_and_never_go_wrong() {
     let from = setting("SIMULATE_FROM").unwrap_or(0);
@@ -112,7 +112,7 @@ fn clusters_that_fail_come_right_and_never_go_wrong() {
     );
 }
 
-/// One seed, with everything that happens: `SEED`.
+/// Runs the seed `SEED`, and prints every event.
 #[test]
 #[ignore = "needs SEED"]
 fn replay() {

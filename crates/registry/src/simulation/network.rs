@@ -1,3 +1,5 @@
+//! Adapts turmoil's simulated network to the dialer and to tonic.
+
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,7 +19,7 @@ pub(super) const PORT: u16 = 7000;
 /// Connects through the simulated network.
 #[derive(Debug)]
 pub(super) struct SimulatedDialer {
-    /// Each node has a certificate of its name, which is that of its host.
+    /// Simulates a certificate for each node, with its host name.
     pub(super) has_certificates: bool,
 }
 
@@ -41,10 +43,10 @@ impl Dialer for SimulatedDialer {
     }
 }
 
-/// A connection that a node has accepted, in the shape that tonic wants.
+/// An accepted connection, with the traits that tonic needs.
 pub(super) struct Accepted(TcpStream, Caller);
 
-/// What arrives at [`PORT`] of the host that asks.
+/// The connections that arrive at [`PORT`] of the current host.
 pub(super) async fn incoming(
     has_certificates: bool,
 ) -> io::Result<impl Stream<Item = io::Result<Accepted>>> {

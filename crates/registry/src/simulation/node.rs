@@ -1,3 +1,5 @@
+//! One simulated node: starts a real registry, and samples it for the checks.
+
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -23,7 +25,7 @@ use crate::raft::State;
 use crate::raft::disk::{Environment, LogDb, LogDbError};
 use crate::{Config, Founder, OnNoQuorum, Registry, Timings};
 
-/// A node of the simulated cluster: what survives its restarts.
+/// The state of a simulated node that survives its restarts.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) index: usize,
@@ -31,30 +33,30 @@ pub(super) struct Node {
     pub(super) data_dir: PathBuf,
     pub(super) disk: SimulatedDisk,
     pub(super) record: Rc<RefCell<Record>>,
-    /// Counts its starts.
+    /// The number of starts.
     pub(super) boot: Cell<u32>,
-    /// When it was seen last without a lease.
+    /// When it was last seen without a lease.
     pub(super) without_lease_at: Cell<Option<Instant>>,
-    /// True while the components come and go.
+    /// True while components connect and disconnect.
     pub(super) is_busy: Rc<Cell<bool>>,
-    /// What operators have asked it for, and it has not begun with.
+    /// Operators' requests that it has not started yet.
     pub(super) requests: RefCell<VecDeque<AdminRequest>>,
-    /// It has lost its data once.
+    /// It has lost its data at least once.
     pub(super) was_wiped: Cell<bool>,
-    /// Set when the process has ended by itself.
+    /// Set when the process has exited by itself.
     pub(super) end: Cell<Option<ExitReason>>,
 }
 
-/// Why a process may end by itself.
+/// An expected reason for a process to exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExitReason {
-    /// The node was removed, as was wanted.
+    /// The node was removed on request.
     Removed,
-    /// Its name was in use for too long, by what it was before it lost its data.
+    /// Its identity from before a wipe held its name for too long.
     NameInUse,
 }
 
-/// A look at every node, and the time that the driver goes on at once.
+/// The simulation's time step, and the sampling interval.
 pub(super) const TICK: Duration = Duration::from_millis(5);
 
 /// The lease of the simulated nodes.
@@ -65,11 +67,11 @@ pub(super) fn name(index: usize) -> String {
     format!("n{}", index + 1)
 }
 
-/// Within this time of a gap between leases, the end of the life before it has shown itself.
+/// If a gap in the lease ends the incarnation, that shows within this time.
 const LEASE_LOSS_WINDOW: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// True if the node's life may be ending without its knowledge.
+    /// True if the incarnation may be ending without the node's knowledge.
     pub(super) fn lost_lease_recently(&self) -> bool {
         self.without_lease_at
             .get()
@@ -80,7 +82,7 @@ impl Node {
     pub(super) async fn run(self: Rc<Self>) -> turmoil::Result {
         let boot = self.boot.get() + 1;
         self.boot.set(boot);
-        // Of another run's clock.
+        // This instant came from the previous runtime's clock.
         self.without_lease_at.set(None);
         self.requests.take();
         let start = self.plan.starts[self.index];
@@ -89,14 +91,14 @@ impl Node {
         if let Err(reason) = self.serve(rng).await {
             self.ended(reason);
         }
-        // What it has started goes on until the crash, which the driver sees to.
+        // Spawned tasks continue until the driver crashes the host.
         std::future::pending().await
     }
 
     fn ended(&self, reason: String) {
         let is_being_removed = self.record.borrow().removal_requested.contains(&self.index);
         if self.disk.is_off() {
-            // A disk without power is no news.
+            // Errors are expected after a power cut.
         } else if is_being_removed && reason.contains("was removed from the cluster") {
             self.end.set(Some(ExitReason::Removed));
         } else if self.was_wiped.get() && reason.contains("is in use by node") {
@@ -142,8 +144,8 @@ impl Node {
             address: address(index),
         });
         let is_initial = self.index < self.plan.initial_members;
-        // openraft draws its patience from between these two, by a source that no seed reaches:
-        // so the draw is made here.
+        // openraft draws its election timeout from an unseeded source, so draw it here and leave
+        // openraft no range.
         let election = Duration::from_millis(rng.between(400, 800));
         Config {
             cluster: "simulated".to_owned(),
@@ -170,9 +172,9 @@ impl Node {
         }
     }
 
-    /// Looks at the node again and again, for the checks.
+    /// Samples the node every tick, for the checks.
     async fn watch(self: Rc<Self>, registry: Registry) {
-        // Raft shows a vote of nobody until it has read its own.
+        // The metrics show an empty vote until Raft has read the stored one.
         let _ = registry.core.raft.metrics().changed().await;
         let alive = registry.incarnation();
         let mut table = Rc::default();
@@ -210,7 +212,7 @@ impl Node {
     }
 }
 
-/// The machine of a simulated node.
+/// The environment of a simulated node.
 #[derive(Debug)]
 struct SimulatedMachine {
     rng: Mutex<SeededRng>,
@@ -223,7 +225,7 @@ impl Environment for SimulatedMachine {
     }
 
     fn open_log(&self, _path: &Path, node: u64) -> Result<LogDb, LogDbError> {
-        // A log is made under another name first.
+        // A new log is created under a temporary name, and then renamed.
         if self.disk.is_empty() {
             let unfinished = SimulatedDisk::default();
             drop(LogDb::open_on(unfinished.open(), node)?);

@@ -1,4 +1,4 @@
-//! Operators, who change the membership by way of any node.
+//! Simulated operators, who request membership changes through any node.
 
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ use crate::Registry;
 use crate::pb::peer as pb;
 use crate::pb::peer::change_request::Change;
 
-/// Carries out what the node is asked for, all at once.
+/// Executes the node's queued requests concurrently.
 pub(super) async fn serve(node: Rc<Node>, registry: Registry) {
     loop {
         while let Some(request) = node.requests.borrow_mut().pop_front() {

@@ -1,57 +1,59 @@
+//! Derives the cluster's shape and its faults from a seed.
+
 use std::time::Duration;
 
 use super::rng::SeededRng;
 
-/// Everything that happens to the cluster from outside in one run, as its seed says.
+/// The external events of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) seed: u64,
-    /// All that there ever are: founders first, then those that join by seeds.
+    /// The total number of nodes: initial members first, then those that join through seeds.
     pub(super) nodes: usize,
-    /// The nodes that form the cluster, as voters.
+    /// The number of nodes that form the cluster, as voters.
     pub(super) initial_members: usize,
-    /// The voters that there should be.
+    /// The target number of voters.
     pub(super) voters: usize,
-    /// When each node starts first.
+    /// When each node first starts.
     pub(super) starts: Vec<Duration>,
-    /// Longest time that a message takes.
+    /// The maximum message latency.
     pub(super) latency: Duration,
-    /// Log entries from one snapshot to the next.
+    /// Log entries between snapshots.
     pub(super) snapshot_entries: u64,
-    /// In the order of time.
+    /// Sorted by time.
     pub(super) faults: Vec<(Duration, Fault)>,
     /// When the faults end.
     pub(super) heal_at: Duration,
-    /// The nodes prove who they are. One that was removed comes back when an operator adds it, then.
+    /// Nodes authenticate with certificates, so a removed node returns only if an operator adds it.
     pub(super) has_certificates: bool,
 }
 
-/// What is done to the cluster, from outside or by its operators. Nodes are counted from 0.
+/// A fault, a repair or an operator's request. Nodes are numbered from 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Nothing passes between two nodes.
+    /// Drops all messages between two nodes.
     Cut(usize, usize),
-    /// Nothing passes from the first to the second.
+    /// Drops the messages from the first node to the second.
     CutOneWay(usize, usize),
-    /// What is sent between two nodes waits.
+    /// Holds back the messages between two nodes.
     Hold(usize, usize),
-    /// Messages between two nodes take longer.
+    /// Raises the latency between two nodes.
     Slow(usize, usize, Duration),
-    /// The link between two nodes is as it should be. What was held arrives.
+    /// Restores the link between two nodes, and delivers the held messages.
     Repair(usize, usize),
-    /// The node loses its power now.
+    /// Cuts the node's power.
     Crash(usize),
-    /// The node loses its power at the write to its log that comes after as many more.
+    /// Cuts the node's power after this many further writes to its log.
     CrashAtWrite(usize, u32),
-    /// The node has its power back. One that was removed is a new one then, without data.
+    /// Restores the node's power. A removed node restarts as a new one, without data.
     Restart(usize),
-    /// The node loses its power and its data.
+    /// Cuts the node's power and erases its data.
     Wipe(usize),
-    /// An operator asks a node for a change of the membership.
+    /// An operator requests a membership change through this node.
     Admin(usize, AdminRequest),
 }
 
-/// A change of the membership.
+/// A membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AdminRequest {
     Add(usize),
@@ -59,11 +61,11 @@ pub(super) enum AdminRequest {
     Remove(usize),
 }
 
-/// When the faults begin: by then the cluster has formed, unless its seed was unkind.
+/// By this time the cluster has formed, for most seeds.
 const FAULTS_START: Duration = Duration::from_secs(4);
 
 impl Plan {
-    /// The plan of a run with faults for `faulty`.
+    /// A plan whose fault phase lasts for `faulty`.
     pub(super) fn new(seed: u64, faulty: Duration) -> Self {
         let mut rng = SeededRng::new(seed).fork(1);
         let initial_members = if rng.percent(70) { 3 } else { 5 };
@@ -99,8 +101,8 @@ impl Plan {
         plan
     }
 
-    /// One node loses its data, more than once perhaps. With two, a majority may have lost what
-    /// was committed, which nothing can mend.
+    /// Wipes one node, possibly twice. Wiping two could lose a committed entry on a majority, which
+    /// is unrecoverable.
     fn wipe(&mut self, rng: &mut SeededRng) {
         let node = rng.index(self.nodes);
         for _ in 0..=rng.below(2) {
@@ -109,7 +111,7 @@ impl Plan {
         }
     }
 
-    /// Operators change the membership. A node that was removed comes back without its data.
+    /// Adds promotions and removals. A removed node may return without its data.
     fn add_admin_requests(&mut self, rng: &mut SeededRng) {
         for _ in 0..=rng.below(3) {
             let (at, end) = self.random_interval(rng);
@@ -157,7 +159,7 @@ impl Plan {
                 let slow = Fault::Slow(node, other, latency);
                 self.during(at, end, slow, Fault::Repair(node, other));
             }
-            // One node against all others.
+            // Isolate one node.
             4 | 5 => self.isolate(node, at, end, Fault::Cut),
             6 => self.isolate(node, at, end, Fault::Hold),
             7 => self.split(at, end, rng),
@@ -187,7 +189,7 @@ impl Plan {
         }
     }
 
-    /// Two halves, as equal as can be.
+    /// Partitions the nodes into two halves of nearly equal size.
     fn split(&mut self, at: Duration, end: Duration, rng: &mut SeededRng) {
         let first = rng.index(self.nodes);
         let in_half = |node: usize| (node + self.nodes - first) % self.nodes < self.nodes / 2;

@@ -1,3 +1,5 @@
+//! The shared record of a run: samples, history and event trace.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,30 +19,30 @@ pub(super) struct Record {
     /// Samples that the checks have not seen yet.
     pub(super) samples: Vec<Sample>,
     pub(super) history: History,
-    /// By domain and node: what components hold, as they were told. The history has those domains
-    /// alone that nodes share.
+    /// The connection that holds each domain on each node, as components see it. The history covers
+    /// only the shared domains.
     pub(super) connected: BTreeMap<(usize, usize), RegistrationId>,
-    /// The identities of the nodes that have been seen.
+    /// The ids of the nodes seen so far.
     pub(super) identities: BTreeMap<usize, NodeId>,
-    /// Nodes that somebody has asked to remove, by their names: their lives may end at any time, for
-    /// an operator who gets no answer asks again.
+    /// The nodes whose removal by name was requested. Their incarnations may end at any time,
+    /// because the request is retried.
     pub(super) removal_requested: BTreeSet<usize>,
-    /// Why the run cannot go on.
+    /// Why the run has failed.
     pub(super) broken: Option<String>,
-    /// Everything in order, to tell whether two runs were the same.
+    /// A hash of all events in order, to compare two runs.
     trace: DefaultHasher,
     events: u64,
-    /// Says what happens on standard error.
+    /// Prints the events to standard error.
     pub(super) is_verbose: bool,
 }
 
-/// One look at one node.
+/// The state of one node at one tick.
 #[derive(Debug, Clone)]
 pub(super) struct Sample {
     pub(super) at: Duration,
-    /// Its place in the plan.
+    /// Its index in the plan.
     pub(super) node: usize,
-    /// How often it has been started.
+    /// The number of its starts.
     pub(super) boot: u32,
     pub(super) id: NodeId,
     pub(super) vote: Vote,
@@ -52,12 +54,12 @@ pub(super) struct Sample {
     pub(super) lease_runs: bool,
     /// The ids of the members.
     pub(super) members: BTreeSet<u64>,
-    /// The ids of those that vote; more than one set of them while it changes.
+    /// The ids of the voters. There are two sets during a voter change.
     pub(super) voters: Vec<BTreeSet<u64>>,
 }
 
 impl Record {
-    /// Notes an event of the run.
+    /// Adds an event to the trace.
     pub(super) fn event(&mut self, event: fmt::Arguments<'_>) {
         let event = event.to_string();
         if self.is_verbose {
@@ -67,13 +69,13 @@ impl Record {
         self.events += 1;
     }
 
-    /// Notes that a run is broken; the first reason counts.
+    /// Marks the run as failed. The first reason is kept.
     pub(super) fn fail(&mut self, reason: impl Into<String>) {
         self.broken.get_or_insert_with(|| reason.into());
     }
 
-    /// The lease of a node has ended: the cluster may end its life, and what is connected to it is
-    /// registered anew then. That goes for registrations under way as well.
+    /// Records that a node's lease has expired. The cluster may end its incarnation, after which
+    /// its connected components and pending registrations are restored.
     pub(super) fn lease_ended(&mut self, node: usize) {
         self.event(format_args!("{} has no lease", super::node::name(node)));
         for domain in 0..DOMAINS {
@@ -86,7 +88,7 @@ impl Record {
         }
     }
 
-    /// Somebody wants a node to be removed: all that it holds may go.
+    /// Records a removal request, after which all registrations of the node may vanish.
     pub(super) fn request_removal(&mut self, node: usize) {
         self.removal_requested.insert(node);
         for domain in 0..DOMAINS {
@@ -94,7 +96,7 @@ impl Record {
         }
     }
 
-    /// The life of a node that was ending has ended, and the next has begun.
+    /// Records that any pending change of incarnation has completed.
     pub(super) fn settle(&mut self, node: usize) {
         self.history.settle(node);
         if self.removal_requested.contains(&node) {
@@ -102,7 +104,7 @@ impl Record {
         }
     }
 
-    /// A node is gone, and so are its connections.
+    /// Records a crash, which closes the node's connections.
     pub(super) fn crashed(&mut self, node: usize) {
         self.event(format_args!("{} crashes", super::node::name(node)));
         for domain in 0..DOMAINS {
@@ -111,7 +113,7 @@ impl Record {
         self.connected.retain(|(_, of), _| *of != node);
     }
 
-    /// The same for two runs that were the same.
+    /// Equal for identical runs.
     pub(super) fn fingerprint(&self) -> (u64, u64) {
         (self.events, self.trace.finish())
     }

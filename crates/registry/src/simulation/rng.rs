@@ -1,4 +1,4 @@
-/// Random numbers that a seed fixes: splitmix64, which is small, fast and known well enough.
+/// A seeded random number generator (splitmix64).
 #[derive(Debug, Clone)]
 pub(super) struct SeededRng(u64);
 
@@ -7,8 +7,7 @@ impl SeededRng {
         Self(seed)
     }
 
-    /// Another stream of numbers, for a purpose of its own: what one draws does not change what
-    /// the other sees.
+    /// An independent stream for `purpose`: drawing from one stream does not affect the other.
     pub(super) fn fork(&self, purpose: u64) -> Self {
         let mut fork = Self(self.0 ^ purpose.wrapping_mul(0xd134_2543_de82_ef95));
         fork.next();
@@ -23,7 +22,7 @@ impl SeededRng {
         mixed ^ (mixed >> 31)
     }
 
-    /// One of `0..end`; 0 if there is none.
+    /// A number in `0..end`, or 0 if the range is empty.
     pub(super) fn below(&mut self, end: u64) -> u64 {
         self.next().checked_rem(end).unwrap_or(0)
     }

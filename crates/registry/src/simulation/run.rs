@@ -1,3 +1,5 @@
+//! Drives one run: steps the simulation, injects faults and applies the checks.
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -14,8 +16,8 @@ use super::record::{Record, Sample};
 use super::rng::SeededRng;
 use super::{checks, linearizability};
 
-/// One run of the simulated cluster: a time with faults, in which nothing may go wrong, then a time
-/// without, in which everything must come right.
+/// One run: a fault phase in which the invariants must hold, then a recovery phase in which the
+/// cluster must converge.
 pub(super) struct Run {
     plan: Rc<Plan>,
     sim: Sim<'static>,
@@ -23,28 +25,27 @@ pub(super) struct Run {
     record: Rc<RefCell<Record>>,
     is_busy: Rc<Cell<bool>>,
     checks: Vec<Box<dyn Check>>,
-    /// How each node was seen last, while it runs.
+    /// The last sample of each running node.
     last: BTreeMap<usize, Sample>,
     rng: SeededRng,
     _dir: TempDir,
 }
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outcome {
     /// Why the run failed.
     pub(super) failure: Option<String>,
-    /// The number of its events, and what tells them from others.
+    /// The number and the hash of its events.
     pub(super) fingerprint: (u64, u64),
-    /// How long after the last fault everything had come right.
+    /// The time from the last fault to convergence.
     pub(super) recovery: Duration,
 }
 
-/// Longest time for everything to come right. Connections on which something was lost are given
-/// up after 7 s, for one.
+/// Limit for convergence. A connection that lost data alone takes 7 s to be aborted.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Time from one look at who waits to be taken in to the next.
+/// How often operators add the nodes that wait for admission.
 const ADD_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Runs a plan to its end.
@@ -125,14 +126,14 @@ impl Run {
         self.check_histories()
     }
 
-    /// Goes on by one tick, and looks at what happened.
+    /// Advances one tick, and checks the new samples.
     fn step(&mut self) -> Result<(), String> {
         self.sim.step().map_err(|error| error.to_string())?;
         for node in self.nodes.clone() {
             if node.disk.is_off() || node.end.get().is_some() {
                 self.crash(&node);
             }
-            // As whoever watches over a process does.
+            // Restart it, as a process supervisor would.
             if node.end.get() == Some(ExitReason::NameInUse) {
                 node.end.set(None);
                 self.restart(&node);
@@ -149,7 +150,7 @@ impl Run {
         self.record.borrow_mut().broken.take().map_or(Ok(()), Err)
     }
 
-    /// Notes what has changed about a node.
+    /// Traces the changes since the node's last sample.
     fn note(&self, sample: &Sample) {
         let is_same = self.last.get(&sample.node).is_some_and(|last| {
             last.boot == sample.boot
@@ -174,7 +175,7 @@ impl Run {
         }
     }
 
-    /// Every link and every node is as it should be, and the components stay as they are.
+    /// Repairs all links, and restarts all nodes that were not removed.
     fn heal(&mut self) {
         let at = self.sim.elapsed();
         self.record.borrow_mut().event(format_args!("{at:?} heal"));
@@ -188,8 +189,7 @@ impl Run {
         }
     }
 
-    /// Waits until everything has come right, with the components coming and going for a while
-    /// and at rest then.
+    /// Runs until the cluster converges. The workload continues for a while, and then stops.
     fn recover(&mut self) -> Result<(), String> {
         let end = self.plan.heal_at + RECOVERY_TIMEOUT;
         let rest_at = self.plan.heal_at + RECOVERY_TIMEOUT / 10;
@@ -218,7 +218,7 @@ impl Run {
         }
     }
 
-    /// Operators have nodes taken in that the cluster does not take in by itself, since they were removed.
+    /// Has an operator add the waiting nodes, because removed ones are not admitted automatically.
     fn add_waiting_nodes(&mut self) {
         let is_joined = |node: &Rc<Node>| {
             let last = self.last.get(&node.index);
@@ -303,7 +303,7 @@ impl Run {
                 if node.end.get() == Some(ExitReason::Removed) {
                     self.wipe(&node);
                 }
-                // It may have written too little to have crashed.
+                // Cancel a power cut that has not triggered yet.
                 node.disk.keep_power();
                 if !self.sim.is_host_running(name(node.index)) {
                     self.restart(&node);
@@ -322,10 +322,10 @@ impl Run {
         self.record.borrow_mut().crashed(node.index);
     }
 
-    /// The node, which has no power, becomes a new one of the same name.
+    /// Turns the powered-off node into a new one of the same name.
     fn wipe(&self, node: &Node) {
         node.disk.replace();
-        // There is none yet if it was never started.
+        // The directory is missing if the node never started.
         let _missing = std::fs::remove_dir_all(&node.data_dir);
         node.was_wiped.set(true);
         node.end.set(None);

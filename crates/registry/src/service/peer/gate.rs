@@ -1,3 +1,5 @@
+//! Authorises calls on the peer port: only members may call, and only voters may lead.
+
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,32 +14,32 @@ use crate::pb::peer as pb;
 use crate::raft::{State, StoredMembership};
 use crate::{NodeId, cluster};
 
-/// Who is heard on the port of peers (contract G1): a current member, whose certificate, name and id
-/// belong together. Every call but `Hello` and `Join` passes here first.
+/// Authorises callers on the peer port (contract G1). A caller must be a current member whose
+/// certificate, name and id match. Every call except `Hello` and `Join` is checked here first.
 ///
-/// Without certificates nobody can prove his name, and the id alone has to be a member's.
+/// Without certificates names cannot be authenticated, and only the id is checked.
 #[derive(Clone)]
 pub struct PeerGate {
     core: Core,
-    /// Asks the members that this node knows who else is one.
+    /// Polls the known members for the current membership.
     discovery: ReadGate<()>,
     log: Arc<LogLimit>,
 }
 
-/// What a node is to the cluster, by the log as far as it has been applied.
+/// A node's status according to the applied log.
 #[derive(Debug, PartialEq, Eq)]
 enum MemberStatus {
     /// A member of this name.
     Member(String),
-    /// Its identity never comes back.
+    /// A removed member of this name.
     Removed(String),
     Unknown,
 }
 
-/// Time from one question about strangers to the next at least, however many strangers come.
+/// Minimum time between two membership polls, however many unknown callers arrive.
 const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
 
-// === impl Standing ===
+// === impl MemberStatus ===
 
 impl MemberStatus {
     fn of(id: NodeId, state: &State) -> Self {
@@ -66,7 +68,7 @@ impl PeerGate {
         }
     }
 
-    /// Lets a caller speak under a name that its certificate carries.
+    /// Checks that the caller's certificate carries `name`.
     ///
     /// # Errors
     ///
@@ -82,13 +84,13 @@ impl PeerGate {
         )))
     }
 
-    /// Lets a current member speak. Returns its name.
+    /// Checks that the caller is the current member `id`. Returns its name.
     ///
     /// # Errors
     ///
-    /// `PERMISSION_DENIED`: it was removed, or its certificate is not that of the member `id`.
-    /// `NOT_FOUND`, by the leader: there is no such member. `UNAVAILABLE`, by others: there is none as
-    /// far as this node knows, which may be behind.
+    /// `PERMISSION_DENIED` if it was removed, or its certificate is not that of `id`. For an
+    /// unknown id, the leader returns `NOT_FOUND`. Other nodes may be behind, and return
+    /// `UNAVAILABLE`.
     pub fn check_member(&self, caller: &Caller, id: NodeId) -> Result<String, Status> {
         match self.status(id) {
             MemberStatus::Member(name) => self.check_name(caller, &name).map(|()| name),
@@ -97,7 +99,7 @@ impl PeerGate {
         }
     }
 
-    /// Who sends a request to this node, if it is a current member.
+    /// The sender of a request, which must be a current member.
     pub(crate) fn member(
         &self,
         caller: &Caller,
@@ -107,7 +109,7 @@ impl PeerGate {
         self.check_member(caller, from).map(|_| from)
     }
 
-    /// Who sends a request to this node, if it was a member and was removed; none: it was not removed.
+    /// The sender of a request if it was removed, and `None` otherwise.
     pub(crate) fn removed_member(
         &self,
         caller: &Caller,
@@ -123,20 +125,21 @@ impl PeerGate {
         }
     }
 
-    /// Lets a voter speak as leader or candidate. If this node does not know it as one, it asks the
-    /// members that it knows: it may have been down while the membership changed.
+    /// Checks that the caller is the voter `id`, and so may act as leader or candidate. For an
+    /// unknown voter, polls the known members: this node may have been down while the membership
+    /// changed.
     ///
     /// # Errors
     ///
-    /// `PERMISSION_DENIED`: it was removed, or its certificate is not that of the voter `id`.
-    /// `UNAVAILABLE`: nobody whom this node knows says that `id` has a vote.
+    /// `PERMISSION_DENIED` if it was removed, or its certificate is not that of `id`. `UNAVAILABLE`
+    /// if no known member reports `id` as a voter.
     pub(crate) async fn check_voter(&self, caller: &Caller, id: NodeId) -> Result<(), Status> {
         if let Some(name) = self.voter(id) {
             self.check_name(caller, &name)?;
             self.discard_reported(id);
             return Ok(());
         }
-        // A leader that has removed itself goes on for a moment.
+        // A leader that has removed itself keeps sending for a moment.
         if let MemberStatus::Removed(name) = self.status(id) {
             return Err(cluster::removed(&name, id));
         }
@@ -152,8 +155,8 @@ impl PeerGate {
         self.check_name(caller, &name)
     }
 
-    /// Whether the caller may be a member, by the names in its certificate alone: that can be told before it
-    /// has said anything. Without certificates, and to a new node without seeds, anybody may.
+    /// Whether the caller's certificate names a member, which can be checked before any request.
+    /// Always true without certificates, and on a new node without seeds.
     #[must_use]
     pub fn knows(&self, caller: &Caller) -> bool {
         caller.names.is_none()
@@ -161,14 +164,14 @@ impl PeerGate {
             || self.view(|view| view.has_member(|name| caller.may_be(name)))
     }
 
-    /// As [`Self::knows`], after the members that this node knows have been asked who else is one.
+    /// Like [`Self::knows`], after polling the known members for the current membership.
     pub async fn comes_to_know(&self, caller: &Caller) -> bool {
         self.until_reported(|| self.knows(caller).then_some(()))
             .await
             .is_some()
     }
 
-    /// Ready when the node `id` is no member any longer: what it has begun before must end.
+    /// Waits until `id` is no longer a member, at which point its open calls must end.
     pub async fn until_removed(&self, id: NodeId) {
         let mut changes = self.core.replica.membership_changes();
         while matches!(self.status(id), MemberStatus::Member(_)) {
@@ -187,7 +190,7 @@ impl PeerGate {
     }
 
     fn view<T>(&self, read: impl FnOnce(&MembershipView<'_>) -> T) -> T {
-        // Nobody knows better than a leader who belongs to the cluster.
+        // The leader's own membership is authoritative.
         match self.core.is_leader() {
             true => self.view_with(&StoredMembership::default(), read),
             false => self.view_with(&self.core.reported_membership.borrow(), read),
@@ -210,8 +213,8 @@ impl PeerGate {
         })
     }
 
-    /// What a member has told of the others is not needed any longer once `sender`, a voter by this node's own log,
-    /// speaks to it. Who has lied must not be believed for as long as the log is short of what he made up.
+    /// Discards the reported membership once `sender`, a voter according to the local log, makes
+    /// contact. Otherwise a forged report would be trusted until the log reached its index.
     fn discard_reported(&self, sender: NodeId) {
         let empty = StoredMembership::default();
         if *self.core.reported_membership.borrow() == empty {
@@ -223,14 +226,15 @@ impl PeerGate {
         }
     }
 
-    /// A new node without seeds waits for an operator to have it added, by a leader of which it knows
-    /// nothing: there is nobody whom it could ask.
+    /// A new node without seeds waits for `cluster add`. It does not know the leader that will
+    /// contact it, and has no peer to ask.
     fn accepts_any_leader(&self) -> bool {
         let seeds = self.core.config.seeds.as_ref();
         seeds.is_some_and(Vec::is_empty) && self.view(|view| view.is_new())
     }
 
-    /// What `find` finds, as soon as a member has told of it.
+    /// Polls the members, and evaluates `find` after each report until it succeeds or the poll
+    /// ends.
     async fn until_reported<T>(&self, find: impl Fn() -> Option<T>) -> Option<T> {
         let mut reported = self.core.reported_membership.subscribe();
         let mut discovered = pin!(self.discovery.read());
@@ -238,7 +242,7 @@ impl PeerGate {
             tokio::select! {
                 biased;
                 _ = &mut discovered => return find(),
-                // Cannot fail: the sender is held here.
+                // Cannot fail: `self` holds the sender.
                 _ = reported.changed() => {}
             }
             if let Some(found) = find() {
@@ -281,23 +285,23 @@ impl fmt::Debug for PeerGate {
     }
 }
 
-/// Who may lead the cluster or ask for votes, as far as one node knows.
+/// The members and voters, combined from all sources that a node has. No I/O.
 ///
-/// Raft itself asks nobody who he is: openraft takes entries from, and votes for, whoever comes with a
-/// higher term. Sans-IO.
+/// openraft authenticates nothing: it accepts entries from, and votes for, any caller with a higher
+/// term.
 #[derive(Debug)]
 struct MembershipView<'a> {
-    /// The last membership in this node's log, committed or not.
+    /// The latest membership in the local log, committed or not.
     logged: &'a StoredMembership,
-    /// What this node has applied. A leader that takes itself out leads until that is committed, and is
-    /// in this membership alone by then.
+    /// The applied state. A leader that removes itself leads until that is committed, and meanwhile
+    /// appears only here.
     applied: &'a State,
-    /// What a member has told of the membership: this node may have been down while it changed.
+    /// The membership that a member reported. This node may have been down while it changed.
     reported: &'a StoredMembership,
 }
 
 impl MembershipView<'_> {
-    /// The name of the voter `id`; none: it has no vote.
+    /// The name of `id`, if it is a voter.
     fn voter(&self, id: NodeId) -> Option<&str> {
         let known = [self.logged, &self.applied.membership];
         let known = known.into_iter().find_map(|known| voter_in(known, id));
@@ -307,7 +311,7 @@ impl MembershipView<'_> {
         })
     }
 
-    /// Whether a member has a name for which `is_match` holds.
+    /// Whether any member's name satisfies `is_match`.
     fn has_member(&self, is_match: impl Fn(&str) -> bool) -> bool {
         let reported = Some(self.reported).filter(|_| self.reported_is_current());
         let known = [self.logged, &self.applied.membership];
@@ -316,13 +320,13 @@ impl MembershipView<'_> {
         members.any(|(_, member)| is_match(&member.name))
     }
 
-    /// True for a node that has no membership in its log: it was never a member, or has no entry yet.
+    /// True if the local log has no membership: the node was never a member, or has no entry yet.
     fn is_new(&self) -> bool {
         self.logged.nodes().next().is_none()
     }
 
-    /// Until this node has applied the log as far: from there on it knows better by itself. What is in no
-    /// log is the leader that a new node asks to be taken in.
+    /// A report counts until the local log is applied up to its index. A report without an index
+    /// names the leader that a new node has asked for admission.
     fn reported_is_current(&self) -> bool {
         match self.reported.log_id() {
             Some(log_id) => self
@@ -353,7 +357,7 @@ mod tests {
         LogId::new(CommittedLeaderId::new(1, 1), index)
     }
 
-    /// Of voters and learners, each with the name `n` and its id.
+    /// A membership in which node 1 is called `n1`, and so on.
     fn membership(index: Option<u64>, voters: &[u64], learners: &[u64]) -> StoredMembership {
         let members = voters.iter().chain(learners).map(|id| {
             let name = format!("n{id}");

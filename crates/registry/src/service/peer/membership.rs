@@ -1,3 +1,5 @@
+//! The `Membership` peer service: joins, proposals, reads, lease renewals and operators' changes.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use crate::registrations::Reconciler;
 use crate::table::{Batch, Command};
 use crate::{ClusterId, Incarnation, NodeId};
 
-/// What peers ask of this node, most of it as their leader.
+/// Serves the `Membership` calls of peers. Most need this node to lead.
 #[derive(Clone)]
 pub(crate) struct MembershipService {
     core: Core,
@@ -27,22 +29,22 @@ pub(crate) struct MembershipService {
     gate: PeerGate,
     addresses: AddressCheck,
     admitting: Arc<Mutex<BTreeSet<String>>>,
-    /// Proofs of leadership, shared by all who need one at a time.
+    /// Coalesces the leadership checks of concurrent `ReadIndex` calls.
     leadership: ReadGate<Result<u64, Status>>,
 }
 
-/// The name of a node that is being taken in: once at a time, however often it asks, since each time
-/// somebody is dialled, and a change of the membership waits.
+/// Reserves a node's name during its admission. One attempt per name runs at a time, because each
+/// dials an address and queues a membership change.
 struct AdmissionGuard {
     name: String,
     all: Arc<Mutex<BTreeSet<String>>>,
 }
 
-// === impl Joining ===
+// === impl AdmissionGuard ===
 
 impl AdmissionGuard {
     fn begin(all: &Arc<Mutex<BTreeSet<String>>>, name: &str) -> Result<Self, Status> {
-        // Names in certificates are the same in any case.
+        // Names in certificates are case-insensitive.
         let name = name.to_ascii_lowercase();
         match all.lock().insert(name.clone()) {
             true => Ok(Self {
@@ -84,7 +86,7 @@ impl MembershipService {
         }
     }
 
-    /// Which member asks this node as its leader.
+    /// The sender of a request, which must be a member. Fails unless this node leads.
     fn follower(&self, caller: &Caller, header: Option<pb::Header>) -> Result<NodeId, Status> {
         let from = self.gate.member(caller, header)?;
         match self.core.is_leader() {
@@ -93,7 +95,7 @@ impl MembershipService {
         }
     }
 
-    /// A node that counts its lease longer than the leader does would be given up too early.
+    /// A node that assumes a longer lease than the leader would be declared dead too early.
     fn check_lease(&self, theirs: u64) -> Result<(), Status> {
         let own = lease_ms(self.core.config.timings.lease);
         if theirs == 0 || theirs == own {
@@ -104,7 +106,7 @@ impl MembershipService {
         )))
     }
 
-    /// Who belongs to the cluster, if the one who asks does. Its certificate carries its name.
+    /// The membership, disclosed only to a member. The caller has checked the name in `hello`.
     fn membership_for(&self, hello: &pb::HelloRequest) -> Option<pb::StoredMembership> {
         let metrics = self.core.raft.metrics();
         let logged = Arc::clone(&metrics.borrow().membership_config);
@@ -125,8 +127,9 @@ impl MembershipService {
     }
 }
 
-/// A node speaks for itself alone, and under the name by which it became a member: under another's it
-/// would take its place. Whom it expects takes nothing from anybody. Only the leader, which does not ask over the network, ends the lives of others.
+/// Whether `from` may propose `batch`. A node may change only its own rows, and must keep its
+/// member name, or it could take another's place. `Expected` and `Lapse` are open to all members.
+/// Only the leader, which writes locally, may end other nodes' incarnations.
 fn is_authorised(from: NodeId, name: Option<&str>, batch: &Batch) -> bool {
     batch.0.iter().all(|command| match command {
         Command::NodeJoined {
@@ -139,7 +142,7 @@ fn is_authorised(from: NodeId, name: Option<&str>, batch: &Batch) -> bool {
     })
 }
 
-/// What came of something that would have gone on without its asker.
+/// The result of a spawned task, which keeps running if the caller cancels.
 fn task_result<T>(outcome: Result<Option<Result<T, Status>>, JoinError>) -> Result<T, Status> {
     let outcome = outcome.map_err(|error| Status::internal(error.to_string()))?;
     outcome.unwrap_or_else(|| Err(Status::unavailable("this node is about to stop")))
@@ -192,8 +195,8 @@ impl membership_server::Membership for MembershipService {
             )));
         }
         if request.to != self.core.id().0 {
-            // A leader that is gone is still believed in for a while, and its address may be the
-            // asker's own by now.
+            // Peers keep reporting a dead leader for a while, and its address may have passed to
+            // another node, even the caller.
             return Err(Status::unavailable("connected to the wrong node"));
         }
         let node = request
@@ -209,7 +212,7 @@ impl membership_server::Membership for MembershipService {
         }
         let admitting = AdmissionGuard::begin(&self.admitting, &node.name)?;
         self.addresses.check_new(&node).await?;
-        // The change of membership goes on if the asker gives up.
+        // Spawned, so that the membership change completes if the caller cancels.
         let membership = self.membership.clone();
         let admitted = self.core.tasks.spawn(async move {
             let _admitting = admitting;
@@ -290,7 +293,7 @@ impl membership_server::Membership for MembershipService {
         let change = request
             .change
             .ok_or_else(|| Status::invalid_argument("the request has no change"))?;
-        // Goes on if the asker gives up.
+        // Spawned, so that the step completes if the caller cancels.
         let operations = self.operations.clone();
         let step = async move { operations.step(from, change).await };
         let step = self.core.tasks.spawn(step).await;

@@ -1,4 +1,4 @@
-//! What peers ask of this node on `cluster.listen`, and who of them is heard.
+//! The services on `cluster.listen`, and the gate that authorises their callers.
 
 mod gate;
 mod membership;
@@ -18,7 +18,7 @@ use crate::registrations::Reconciler;
 
 pub use self::gate::PeerGate;
 
-/// What a node serves to its peers on `cluster.listen`.
+/// The gRPC services that a node offers its peers on `cluster.listen`.
 #[derive(Clone)]
 pub struct PeerServices {
     raft: RaftService,
@@ -46,11 +46,12 @@ impl PeerServices {
 
     /// Adds the services to a server.
     pub fn add_to(self, routes: &mut RoutesBuilder) {
-        // Peers are trusted with sizes: an entry holds as much as its proposer put in.
+        // No size limit: peers are trusted, and an entry is as large as its proposer made it.
         let raft = RaftServer::new(self.raft)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX);
-        // Here anybody may ask, and the largest request, a batch of registrations, is below a mebibyte.
+        // Non-members can call this service, so the default limit stays. The largest request, a
+        // batch of registrations, is below 1 MiB.
         let membership = MembershipServer::new(self.membership);
         routes.add_service(raft).add_service(membership);
     }

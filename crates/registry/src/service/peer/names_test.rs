@@ -1,3 +1,5 @@
+//! Tests that peer calls are bound to the caller's certificate.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,7 +12,7 @@ use crate::pb::peer::raft_server::Raft as _;
 use crate::table::{Batch, Command};
 use crate::{Caller, Config, OnNoQuorum, Registry, TcpDialer, Timings};
 
-/// `message` as it comes from whoever has shown a certificate with this name.
+/// A request from a caller whose certificate carries `name`.
 fn from<T>(name: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(Caller {
@@ -20,7 +22,7 @@ fn from<T>(name: &str, message: T) -> Request<T> {
     request
 }
 
-/// Node n1 of the cluster is known; requests come with its certificate and with that of n2.
+/// The cluster has the member n1. Requests come with its certificate, or with that of n2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
     let dir = tempfile::tempdir().unwrap();
@@ -51,7 +53,7 @@ async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
     assert_eq!(refused.code(), Code::PermissionDenied);
     let expected = "the certificate is for n2, not for n1";
     assert_eq!(refused.message(), expected);
-    // In plain text nobody proves anything.
+    // Plain-text connections have no certificate to check.
     peers.hello(Request::new(hello())).await.unwrap();
 
     let read = || pb::ReadIndexRequest {
@@ -72,7 +74,7 @@ async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
     let refused = peers.drain(from("n2", drain)).await.unwrap_err();
     assert_eq!(refused.message(), expected);
 
-    // An identity that is another's, a name that is: both are in a request to join.
+    // A join request can claim another node's id, or its name.
     let join = |id, name: &str| pb::JoinRequest {
         cluster: "test".to_owned(),
         node: Some(pb::Member {
@@ -102,7 +104,7 @@ async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
     assert_eq!(refused.code(), Code::InvalidArgument, "a vote for another");
     services.raft.vote(from("n1", vote(id))).await.unwrap();
 
-    // Identities that are nobody's open nothing, whoever uses them.
+    // Unknown ids are refused with any certificate.
     let unknown = pb::Header { from: 77, ..header };
     let header = Some(unknown);
     for name in ["n1", "n9"] {
@@ -119,7 +121,7 @@ async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
         let refused = peers.read_index(from(name, read)).await.unwrap_err();
         assert_eq!(refused.code(), Code::NotFound);
     }
-    // Nor does a member take another's name.
+    // A member cannot take another name.
     let rename = |name: &str| pb::ProposeRequest {
         header: Some(registry.core.identity.header(id)),
         batch: Some(

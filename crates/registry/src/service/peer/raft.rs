@@ -1,3 +1,5 @@
+//! The `Raft` peer service: replication, votes and snapshots.
+
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -15,36 +17,36 @@ use crate::raft::disk::{SnapshotContent, run_blocking};
 use crate::raft::wire::{Contradiction, check_answer, check_request, is_consecutive};
 use crate::raft::{Entry, Snapshot, Vote};
 
-/// Hands the calls of peers to openraft.
+/// Validates the Raft calls of peers, and passes them to openraft.
 #[derive(Clone)]
 pub(crate) struct RaftService {
     pub(super) core: Core,
     pub(super) gate: PeerGate,
 }
 
-/// What a voter speaks as.
+/// The role in which a voter sends a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SenderRole {
-    /// A majority has voted for it.
+    /// Its vote is committed.
     Leader,
     Candidate,
 }
 
-/// Octets of the largest snapshot that is taken in.
+/// The maximum size of a received snapshot, in bytes.
 const MAX_SNAPSHOT: u64 = 1 << 30;
-/// Longest wait for the next part of one. Who sends it has it at hand.
+/// Maximum wait for the next chunk. The sender has the whole snapshot ready.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RaftService {
-    /// The node must end; to openraft, here and at the leader, this call never arrived.
+    /// Stops the node. openraft, here and on the leader, sees the call as undelivered.
     fn refuse(&self, contradiction: Contradiction) -> Status {
         let reason = contradiction.to_string();
         self.core.fail(reason.clone());
         Status::data_loss(reason)
     }
 
-    /// Who sends a request with `header` as the leader or the candidate of `vote`: a voter, for itself.
-    /// A node that belongs to no cluster yet belongs to the sender's from here on.
+    /// Checks that the sender is a voter and that `vote` is its own, and returns its id. A node
+    /// that has no cluster yet adopts the sender's.
     async fn check(
         &self,
         caller: &Caller,
@@ -62,9 +64,9 @@ impl RaftService {
         self.core.identity.check_or_adopt(header).await
     }
 
-    /// Refuses a voter that was removed, and may not know yet that it has no say any more. If it leads
-    /// already, it leads until the membership without it is committed; and it must hear of a later vote,
-    /// or it would lead on for ever without a majority.
+    /// Refuses a removed voter, which may not know of its removal yet. An established leader is
+    /// exempt: it leads until the membership without it is committed, and it must learn of a later
+    /// vote, or it would keep leading without a majority.
     fn check_removed(&self, from: NodeId, vote: pb::Vote) -> Result<(), Status> {
         let is_removed = self.core.is_removed(from);
         let is_known =
@@ -77,8 +79,8 @@ impl RaftService {
         }
     }
 
-    /// Reads a snapshot whole. One that is damaged or another cluster's is refused here: openraft
-    /// would take the failure to install it for a broken disk.
+    /// Reads a whole snapshot. Rejects one that is corrupt or from another cluster, because
+    /// openraft treats a failed install as a storage failure.
     async fn receive(
         &self,
         size: u64,
@@ -188,7 +190,7 @@ impl raft_server::Raft for RaftService {
         let sent = vote(head.vote)?;
         let check_sender = || self.check_removed(from, sent.into());
         let snapshot = self.receive(head.size, chunks, check_sender).await?;
-        // Who may lead can have changed meanwhile.
+        // The voters may have changed during the transfer.
         check().await?;
         let response = self.core.raft.install_full_snapshot(sent, snapshot).await;
         Ok(Response::new(pb::InstallSnapshotResponse {
@@ -215,7 +217,7 @@ fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// openraft answers everything except when it has ended.
+/// These calls fail only after openraft has stopped.
 fn stopped(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }

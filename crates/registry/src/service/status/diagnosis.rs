@@ -1,3 +1,5 @@
+//! Derives the problems and warnings of the cluster status. No I/O.
+
 use std::collections::BTreeMap;
 
 use super::differences::compare;
@@ -7,22 +9,22 @@ use crate::pb::cluster::{Node, StatusResponse};
 use crate::pb::peer as pb;
 use crate::{ClusterVersion, Findings};
 
-/// Says what is wrong with a cluster. Sans-IO.
+/// The inputs of a diagnosis.
 pub(super) struct Diagnosis<'a> {
     pub(super) status: &'a StatusResponse,
-    /// By the ids of the nodes.
+    /// By node id.
     pub(super) reports: &'a BTreeMap<u64, MemberReport>,
-    /// The configuration asks for no more than one voter.
+    /// The configuration asks for only one voter.
     pub(super) is_single_voter: bool,
 }
 
 impl Diagnosis<'_> {
-    /// Where the configurations of the nodes differ.
+    /// Compares the configurations of the nodes.
     pub(super) fn differences(&self) -> Findings {
         compare(&self.received().collect::<Vec<_>>())
     }
 
-    /// All there is to say, the gravest first.
+    /// All problems and warnings, the most severe first.
     pub(super) fn findings(&self, differences: Findings) -> Findings {
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());
         let nodes = || self.status.nodes.iter();
@@ -66,7 +68,8 @@ impl Diagnosis<'_> {
         nodes.filter(|node| node.role() != Role::Learner)
     }
 
-    /// Why nothing can be registered. Who answers tells that sooner than Raft does.
+    /// Explains a missing leader or quorum. The responses show a lost majority sooner than Raft
+    /// does.
     fn leaderless(&self) -> Option<String> {
         let StatusResponse {
             cluster,
@@ -103,7 +106,8 @@ impl Diagnosis<'_> {
         ))
     }
 
-    /// Why a node does not take part. Without a leader none does, and the remedy is the same for all.
+    /// Explains why a node is not taking part. Without a leader no node is, so no remedy is given
+    /// per node.
     fn absent(&self, node: &Node, has_leader: bool) -> Option<String> {
         let Node {
             node: name,

@@ -1,4 +1,4 @@
-//! Where the configurations of nodes differ. Sans-IO.
+//! Compares the configurations of nodes. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,18 +6,19 @@ use crate::Findings;
 use crate::pb::peer as pb;
 use crate::pb::peer::setting::Value;
 
-/// What nodes have said, with their names.
+/// Each node's name and report.
 type Reports<'a> = [(&'a str, &'a pb::ReportResponse)];
 
-/// The values that one key has, and on which nodes.
+/// The values of one key, each with the nodes that have it.
 type ValueGroups<'a> = Vec<(&'a Value, Vec<&'a str>)>;
 
-/// Of longer lists only those items are shown that not all nodes have.
+/// A list of more bytes than this is shown without the items that all nodes share.
 const MAX_FULL_LIST_LEN: usize = 60;
-/// No more characters of a value are shown.
+/// Values are truncated to this many characters.
 const MAX_VALUE_LEN: usize = 200;
 
-/// A problem for each key that differs, and a warning for each listener that not all nodes have: that may be meant.
+/// Reports a problem for each key that differs. A listener that some nodes lack may be intended,
+/// and is only a warning.
 pub(super) fn compare(reports: &Reports<'_>) -> Findings {
     let key_check = most_common_key_check(reports);
     let mut by_port = BTreeMap::new();
@@ -57,20 +58,20 @@ pub(super) fn compare(reports: &Reports<'_>) -> Findings {
     }
 }
 
-/// A node whose table is behind makes its digests with an earlier key.
+/// A node whose table lags keys its digests with an older secret, so they are not comparable.
 fn most_common_key_check<'a>(reports: &Reports<'a>) -> Option<&'a [u8]> {
     let checks = || reports.iter().map(|(_, report)| &*report.key_check);
     checks().max_by_key(|check| checks().filter(|other| other == check).count())
 }
 
-/// `listen.component` or `listen.s2s`, if the key is a listener's.
+/// `listen.component` or `listen.s2s`, if the key belongs to a listener.
 fn section(setting: &pb::Setting) -> Option<&str> {
     let (section, _) = setting.key.rsplit_once('.')?;
     (setting.position != 0).then_some(section)
 }
 
-/// Whether ports tell which listeners belong together. Nodes that share a machine have none in common, and their
-/// listeners go by their order.
+/// Whether listeners can be matched across nodes by port. Nodes on one machine share no port, so
+/// their listeners are matched by position.
 fn matches_by_port(reports: &Reports<'_>, wanted: &str) -> bool {
     let mut common: Option<BTreeSet<u32>> = None;
     for (_, report) in reports {
@@ -95,7 +96,7 @@ fn add<'a>(values: &mut ValueGroups<'a>, value: &'a Value, node: &'a str) {
     }
 }
 
-/// Those that are fewest come first: the mistake is most likely theirs.
+/// Lists the rarest value first, because it is the likeliest mistake.
 fn describe(key: &str, mut values: ValueGroups<'_>) -> String {
     values.sort_by_key(|(_, nodes)| nodes.len());
     let texts = values.iter().map(|(value, _)| match value {
@@ -116,7 +117,7 @@ fn describe(key: &str, mut values: ValueGroups<'_>) -> String {
     format!("configuration differs in {key}: {parts}. Make it the same on all nodes")
 }
 
-/// What sets `text` apart among `all`.
+/// Shortens `text` to what distinguishes it from the rest of `all`.
 fn shorten(text: &str, all: &[&str]) -> String {
     let items = |text| str::split(text, ", ").collect::<BTreeSet<&str>>();
     let lists: Vec<_> = all.iter().copied().map(items).collect();
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
     use crate::{NodeSecret, Setting};
 
-    /// Of a node with these ports and their passwords.
+    /// The report of a node with these ports and passwords.
     fn report(key: &[u8], listeners: &[(u16, &str)]) -> pb::ReportResponse {
         let settings = (1..).zip(listeners).filter_map(|(at, (port, password))| {
             let setting = Setting::hidden("password", password).of_listener("l", at, *port);

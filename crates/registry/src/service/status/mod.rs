@@ -1,5 +1,5 @@
-//! The status of the cluster (contract A6): `observer` asks, `diagnosis` says what is wrong, `differences` compares
-//! configurations.
+//! The cluster status (contract A6). This file collects it, `diagnosis` finds problems, and
+//! `differences` compares configurations.
 
 mod diagnosis;
 mod differences;
@@ -21,29 +21,29 @@ use crate::pb::cluster::node::Role;
 use crate::pb::cluster::{Node, StatusResponse};
 use crate::pb::peer as pb;
 
-/// Describes the cluster to all who ask: the other nodes are asked once for those who come together.
+/// Collects the cluster status. Concurrent callers share one round of requests to the peers.
 #[derive(Clone)]
 pub(crate) struct Observer {
     builder: StatusBuilder,
     coalescer: ReadGate<StatusResponse>,
 }
 
-/// The cluster as this node sees it.
+/// Builds the status from local state, the leader's progress and the members' reports.
 #[derive(Clone)]
 struct StatusBuilder {
     core: Core,
-    /// For when this node leads.
+    /// Supplies the progress while this node leads.
     liveness: Liveness,
     lease: OwnLease,
-    /// Where configurations differed when they were compared last.
+    /// The configuration differences of the last comparison.
     differences: Arc<Mutex<Vec<String>>>,
 }
 
-/// Longest wait for the answers of other nodes.
+/// Maximum wait for the responses of other nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often configurations are compared while nobody asks.
+/// How often configurations are compared in the background.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
-/// Time from one description to the next at least, however many ask (contract G3).
+/// Minimum time between two collections, however many clients ask (contract G3).
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(20);
 
 // === impl Observer ===
@@ -65,15 +65,16 @@ impl Observer {
         Self { builder, coalescer }
     }
 
-    /// In how many keys the configurations of the nodes differ.
+    /// The number of configuration keys that differ between nodes.
     pub(crate) fn differences(&self) -> usize {
         self.builder.differences.lock().len()
     }
 
-    /// Compares the configurations for the log and the metrics, from when this node has one. Never ends.
+    /// Compares the configurations periodically for the log and the metrics, once this node has a
+    /// profile. Never returns.
     pub(crate) async fn keep_comparing(self) {
         let mut profile = self.builder.core.profile.subscribe();
-        // Cannot fail: the sender is held here.
+        // Cannot fail: `self` holds the sender.
         let _ = profile.wait_for(Option::is_some).await;
         loop {
             let _ = timeout(COMPARE_INTERVAL, profile.changed()).await;
@@ -81,17 +82,17 @@ impl Observer {
         }
     }
 
-    /// Describes the cluster.
+    /// The current status of the cluster.
     pub(crate) async fn describe(&self) -> StatusResponse {
         match self.coalescer.read().await {
             Some(status) => status,
-            // The node stops.
+            // The node is shutting down.
             None => self.builder.describe().await,
         }
     }
 }
 
-// === impl View ===
+// === impl StatusBuilder ===
 
 impl StatusBuilder {
     async fn describe(&self) -> StatusResponse {
@@ -125,7 +126,7 @@ impl StatusBuilder {
         status
     }
 
-    /// Tells the log what is news.
+    /// Logs new differences, and when all are resolved.
     fn log_differences(&self, differences: &[String]) {
         let before = std::mem::replace(&mut *self.differences.lock(), differences.to_vec());
         for difference in differences.iter().filter(|it| !before.contains(it)) {
@@ -143,7 +144,7 @@ impl StatusBuilder {
         }
     }
 
-    /// The nodes by this node's table, and by what the leader knows of them.
+    /// The status according to the local table and the leader's `progress`, without reports.
     fn base_status(&self, progress: Vec<pb::NodeProgress>) -> StatusResponse {
         let Self { core, lease, .. } = self;
         let mut progress: BTreeMap<u64, pb::NodeProgress> =
@@ -151,8 +152,8 @@ impl StatusBuilder {
         let applied = core.replica.read(|state| state.revision());
         let metrics = core.raft.metrics().borrow().clone();
         let leader = known_leader(core);
-        // Between two leaders nobody vouches for anybody, and the table's word has to do. It does not
-        // when the cluster may have changed its mind without this node.
+        // Between two leaders no lease information exists, so the table decides who is alive.
+        // Without a quorum the table may be stale, and does not count.
         let table_counts = !core.quorum.is_lost() && leader != Some(core.id().0);
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -211,7 +212,7 @@ impl StatusBuilder {
     }
 }
 
-/// Who leads, unless nobody can without a majority.
+/// The leader's id, unless the quorum is lost.
 fn known_leader(core: &Core) -> Option<u64> {
     if core.quorum.is_lost() {
         return None;

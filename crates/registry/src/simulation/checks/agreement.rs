@@ -6,12 +6,12 @@ use crate::raft::LogId;
 use crate::simulation::record::Sample;
 use crate::table::Table;
 
-/// Whoever has applied the same log index has the same entry there and the same table: no
-/// committed entry is lost, changed or applied differently, by anybody, ever.
+/// Nodes that have applied the same log index have the same entry and the same table: no committed
+/// entry is ever lost, changed or applied differently.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
     tables: BTreeMap<u64, (LogId, Rc<Table>)>,
-    /// What each node had when it was seen last: compared already.
+    /// Each node's last sample, which has been compared already.
     seen: BTreeMap<usize, (LogId, Rc<Table>)>,
 }
 

@@ -1,3 +1,5 @@
+//! The liveness check at the end of a run.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::simulation::components::domain;
@@ -7,9 +9,9 @@ use crate::{DomainKey, NodeId, RegistrationId};
 
 type Rows = BTreeSet<(DomainKey, NodeId, RegistrationId)>;
 
-/// Once the cluster is whole again and nobody comes or goes, every node is joined, every table is
-/// the same, and it has what is connected and nothing else. The nodes are the members, without those
-/// that were removed, and there are voters enough. Says what is missing.
+/// Checks that the healed, idle cluster has converged: every node is joined, every table has
+/// exactly the connected components, the members are the nodes that were not removed, and there are
+/// enough voters.
 pub(crate) fn converged(
     plan: &Plan,
     removed: &BTreeSet<usize>,
@@ -81,7 +83,7 @@ mod tests {
 
     use crate::Incarnation;
 
-    /// Of one node, which has joined.
+    /// A converged cluster of one node.
     fn whole() -> (Record, Sample) {
         let mut record = Record::default();
         let mut node = sample(0, 1);

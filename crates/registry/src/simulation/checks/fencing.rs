@@ -1,3 +1,5 @@
+//! Checks that a lease ends before its incarnation does.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -6,15 +8,16 @@ use crate::simulation::node::TICK;
 use crate::simulation::record::Sample;
 use crate::{Incarnation, NodeId};
 
-/// A node that the cluster has given up knows it first: when its life has ended in anybody's table,
-/// its lease does not run any more.
+/// A node knows first that it is declared dead: once any table shows its incarnation as ended, its
+/// lease is no longer valid.
 #[derive(Debug, Default)]
 pub(super) struct Fencing {
-    /// The present life of each node as the furthest table has it, and since when.
+    /// Each node's incarnation in the most advanced table, with the revision and time of the
+    /// change.
     incarnations: BTreeMap<NodeId, (u64, Option<Incarnation>, Duration)>,
 }
 
-/// Looks of different nodes are that far apart in time at most.
+/// The maximum time between samples of different nodes.
 const SKEW: Duration = Duration::from_millis(2 * TICK.as_millis() as u64);
 
 impl Check for Fencing {

@@ -1,11 +1,11 @@
 use super::Check;
 use crate::simulation::record::Sample;
 
-/// Who leads was voted for: its vote is committed, and names itself.
+/// A leader was elected: its vote is committed and names itself.
 ///
-/// Two nodes may lead in one term: openraft orders votes by term and then by node, and who has
-/// voted for one node may still vote for a higher one (its documents, `leader_id`). The lower
-/// leader can commit nothing from then on, which is what [`super::agreement`] sees to.
+/// Two nodes may lead in one term, because openraft orders votes by term and then by node, and a
+/// voter may switch to a higher node (see `leader_id` in its documentation). The lower leader can
+/// then commit nothing, which [`super::agreement`] checks.
 #[derive(Debug, Default)]
 pub(super) struct Leadership;
 

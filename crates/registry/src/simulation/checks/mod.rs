@@ -1,5 +1,4 @@
-//! What must hold in every run, one file for each: each sees every look at every node, in the order
-//! of time.
+//! The invariants of a run, one per file. Each sees every sample of every node, in time order.
 
 mod agreement;
 mod convergence;
@@ -14,12 +13,11 @@ mod sample;
 pub(super) use self::convergence::converged;
 use super::record::Sample;
 
-/// An invariant. Each says in words what broke it.
+/// An invariant. The error describes the violation.
 pub(super) trait Check {
     fn observe(&mut self, sample: &Sample) -> Result<(), String>;
 }
 
-/// All of them.
 pub(super) fn all() -> Vec<Box<dyn Check>> {
     vec![
         Box::<agreement::Agreement>::default(),

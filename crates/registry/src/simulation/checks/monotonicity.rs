@@ -5,8 +5,8 @@ use crate::raft::Vote;
 use crate::simulation::record::Sample;
 use crate::{Incarnation, NodeId};
 
-/// A node never goes back: not in its votes and its lives, though it be restarted, and not in its
-/// table while it runs.
+/// A node's vote and incarnation never decrease, even across restarts. Its revision never decreases
+/// while it runs.
 #[derive(Debug, Default)]
 pub(super) struct Monotonicity {
     votes: BTreeMap<NodeId, Vote>,
@@ -18,7 +18,7 @@ impl Check for Monotonicity {
     fn observe(&mut self, sample: &Sample) -> Result<(), String> {
         let node = sample.node;
         let vote = self.votes.entry(sample.id).or_insert(sample.vote);
-        // A vote for another in the same term is as bad as one in a term before.
+        // Changing to a lower candidate within a term counts as going back too.
         if vote.leader_id > sample.vote.leader_id {
             return Err(format!("node {node} voted {vote}, then {}", sample.vote));
         }

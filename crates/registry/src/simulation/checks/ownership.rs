@@ -1,3 +1,5 @@
+//! Checks the rows of each domain.
+
 use std::collections::BTreeMap;
 
 use super::Check;
@@ -5,8 +7,8 @@ use crate::simulation::record::Sample;
 use crate::table::Row;
 use crate::{DomainKey, NodeId};
 
-/// A row belongs to a node that is joined, a node has one row for a domain, by whatever name,
-/// and where one owner is promised there is one.
+/// Every row belongs to a joined node, a node has at most one row per domain under any name, and an
+/// exclusive row is the only one.
 #[derive(Debug, Default)]
 pub(super) struct Ownership;
 
@@ -41,7 +43,7 @@ fn well_formed(
     if let Some(dead) = rows.iter().find(|row| !is_joined(row.node)) {
         return Err(format!("{domain} is held by {}, which is gone", dead.node));
     }
-    // Sorted, so that two of one node stand side by side.
+    // The rows are sorted by node, so duplicates are adjacent.
     if rows.windows(2).any(|pair| pair[0].node >= pair[1].node) {
         return Err(format!("{domain} has two rows of one node"));
     }

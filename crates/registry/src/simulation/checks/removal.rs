@@ -4,10 +4,10 @@ use super::Check;
 use crate::NodeId;
 use crate::simulation::record::Sample;
 
-/// Who was removed is gone for good: no later table has a life of it, or has forgotten that it was.
+/// Removal is permanent: every later table marks the node as removed and has no incarnation of it.
 #[derive(Debug, Default)]
 pub(super) struct Removal {
-    /// The first revision known at which each was gone.
+    /// The lowest revision at which each node was seen as removed.
     since: BTreeMap<NodeId, u64>,
 }
 
@@ -53,7 +53,7 @@ mod tests {
         let mut after = sample(1, 6);
         after.table = table.into();
         check.observe(&after).unwrap();
-        // One that lags behind brings nobody back.
+        // A lagging table is no violation.
         check.observe(&before).unwrap();
         let mut back = sample(0, 7);
         back.table = joined(&[(2, 7)]);

@@ -1,4 +1,4 @@
-//! Samples that nobody took, for the tests of the checks.
+//! Synthetic samples for the tests of the checks.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -33,7 +33,7 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term, 1), index)
 }
 
-/// A table of nodes in the lives given; 0: it has ended.
+/// A table of nodes with the given incarnations. 0 means that the incarnation has ended.
 pub(super) fn joined(nodes: &[(u64, u64)]) -> Rc<Table> {
     let mut table = Table::default();
     for (id, incarnation) in nodes {
