@@ -45,7 +45,7 @@ pub(crate) async fn follow(core: Core, mut alive: watch::Receiver<Option<Incarna
                     continue;
                 }
                 key = now;
-                logger.on_view(view(&core, &metrics), Instant::now())
+                logger.on_view(self::view(&core, &metrics), Instant::now())
             }
         };
         events.iter().for_each(ClusterEvent::log);

@@ -84,7 +84,7 @@ fn events_of(logger: &mut EventLogger, log: &[Command]) -> Vec<ClusterEvent> {
 
 fn joined(node: u64, incarnation: u64) -> ClusterEvent {
     ClusterEvent::Joined {
-        node: node(node),
+        node: self::node(node),
         incarnation: Incarnation(incarnation),
         address: "host:1".into(),
     }
@@ -113,7 +113,7 @@ fn incarnations_are_logged_with_their_registrations() {
         },
     ];
     let gone = |node, incarnation, ending, registrations, up| ClusterEvent::Gone {
-        node: node(node),
+        node: self::node(node),
         incarnation: Incarnation(incarnation),
         ending,
         registrations,

@@ -150,7 +150,7 @@ impl Core {
             Ok(Err(AppendError::Raft(RaftError::Fatal(fatal)))) => Err(RequestFailure::Permanent(
                 SubmitError::Stopped(fatal.to_string()),
             )),
-            Ok(Err(error)) => Err(tonic::Status::from(error).into()),
+            Ok(Err(error)) => Err(Status::from(error).into()),
         }
     }
 

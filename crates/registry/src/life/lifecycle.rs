@@ -327,7 +327,7 @@ mod tests {
             sequence: 0,
             hosts: Arc::default(),
             secret: Default::default(),
-            version: crate::ClusterVersion::CURRENT,
+            version: ClusterVersion::CURRENT,
         };
         let current = Incarnation(7);
         for (row, expected) in [

@@ -26,7 +26,7 @@ pub(crate) struct ClusterService {
 /// Progress messages buffered per change. The change waits while the buffer is full.
 const PROGRESS_CAPACITY: usize = 4;
 
-type ProgressStream = ReceiverStream<Result<pb::ChangeProgress, Status>>;
+type ProgressStream = ReceiverStream<Result<ChangeProgress, Status>>;
 
 impl ClusterService {
     pub(crate) fn new(observer: Observer, runner: Changing) -> Self {
@@ -180,7 +180,7 @@ impl Changing {
     }
 
     /// Drains a node, given by name or id, and waits until its components have disconnected.
-    async fn drain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
+    pub(crate) async fn drain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
         let mut reported = None;
         let mut before = None;
@@ -208,7 +208,7 @@ impl Changing {
     }
 
     /// Puts a node, given by name or id, back into service.
-    async fn undrain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
+    pub(crate) async fn undrain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
         let (id, address) = self.locate(node)?;
         let response = self.undrain_step(id, &address).await;

@@ -1,8 +1,8 @@
 //! The gRPC services: `peer` for other nodes, and the rest for operators and programs.
 //!
 //! Owns request validation, peer authorisation, watches and the cluster status. Calls `cluster`,
-//! `leader`, `joining`, `life`, `registrations`, `raft` and `table`. Start at [`ApiServices`] here,
-//! and at `PeerServices` in `peer/mod.rs`.
+//! `leader`, `joining`, `incarnation`, `registrations`, `raft` and `table`. Start at
+//! [`ApiServices`] here, and at `PeerServices` in `peer/mod.rs`.
 
 mod cluster;
 pub(crate) mod convert;

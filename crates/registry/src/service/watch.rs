@@ -531,7 +531,7 @@ mod tests {
         let (seen_remotely, behind) = (3, Arc::clone(&replica));
         let catching_up = tokio::spawn(async move {
             for index in [2, 3, 4] {
-                tokio::time::sleep(CATCH_UP_TIMEOUT / 5).await;
+                sleep(CATCH_UP_TIMEOUT / 5).await;
                 register(&behind, index);
                 behind.announce_applied();
             }
@@ -555,7 +555,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn contract_a1_an_idle_watch_sends_heartbeats_with_its_staleness() {
-        let (replica, start) = (replica(), tokio::time::Instant::now());
+        let (replica, start) = (replica(), Instant::now());
         let freshness_check = freshness_check(move || {
             (start.elapsed().as_millis() < 1500)
                 .then_some(2)
@@ -590,7 +590,7 @@ mod tests {
         for expected in (2..6).flat_map(|revision| [(revision, 1), (revision, 0)]) {
             let (revision, changes, _) = next(&mut stream).await;
             assert_eq!((revision, changes.len()), expected);
-            tokio::time::sleep(Duration::from_secs(3)).await;
+            sleep(Duration::from_secs(3)).await;
         }
     }
 

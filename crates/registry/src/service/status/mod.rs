@@ -46,7 +46,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between two collections, however many clients ask (contract G3).
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(20);
 
-// === impl Observer ===
+// === impl StatusCollector ===
 
 impl Observer {
     pub(crate) fn new(core: Core, liveness: Liveness, lease: OwnLease) -> Self {
