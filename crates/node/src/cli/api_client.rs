@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use switchyard_listener::Secret;
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::{
@@ -16,6 +16,7 @@ use switchyard_registry::cluster_api::{
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{Component, ListRequest};
 use switchyard_registry::{Connector, Dialer, PeerAddress, TcpDialer};
+use tokio::runtime::Builder;
 use tokio::time::timeout;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -506,4 +507,13 @@ pub(crate) fn parse_address(text: &str, default_port: u16) -> Result<ApiAddress,
             )
         })?;
     Ok(ApiAddress { host, is_tls })
+}
+
+/// Runs a command that waits for the network.
+pub(super) fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    runtime.block_on(work)
 }

@@ -1,15 +1,20 @@
 use std::collections::BTreeSet;
-use std::fmt::{self, Display};
+use std::fmt;
+use std::fmt::Display;
 use std::path::Path;
 
+use rustix::fs::{Access, access};
 use switchyard_listener::tls::TlsMode;
+use switchyard_listener::{InstanceOptions, ListenerConfig, Secrets};
 
 use super::args::CheckConfigArgs;
 use super::exit::Failure;
-use super::listener_summary::{ListenerSummary, ServerSummary};
 use super::output::{paragraph, print};
-use super::writable::why_not_writable;
-use crate::config::{self, Config, Entry, LoadError, UnusedKeys};
+use crate::config;
+use crate::config::{
+    COMPONENT_KEYS, ComponentListener, Config, Entry, INSTANCE_KEYS, Keys, LoadError, SERVER_KEYS,
+    ServerListener, UnusedKeys,
+};
 
 /// Checks a configuration file and shows what would be served.
 pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), Failure> {
@@ -237,4 +242,187 @@ fn joined<T: Display>(items: &[T], separator: &str) -> String {
 
 fn or_none(text: &str) -> &str {
     if text.is_empty() { "none" } else { text }
+}
+
+/// What a listener does, a line for each matter: the first has its address. No secrets.
+struct ListenerSummary<'a>(&'a ComponentListener);
+
+impl Display for ListenerSummary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ComponentListener { config, tls, .. } = self.0;
+        write!(f, "{}, ", config.address)?;
+        match tls {
+            Some(tls) => write!(f, "{}", tls.value)?,
+            None => write!(f, "plain text")?,
+        }
+        option_line(f, "secrets", &self.0.secrets)?;
+        option_line(f, "access", &self.0.access_shown)?;
+        options(f, &COMPONENT_KEYS, config, &self.0.shaper_name)?;
+        INSTANCE_KEYS
+            .summary(&self.0.instances, &InstanceOptions::default())
+            .into_iter()
+            .try_for_each(|(name, value)| option_line(f, name, value))
+    }
+}
+
+/// The same for an s2s listener.
+struct ServerSummary<'a>(&'a ServerListener);
+
+impl Display for ServerSummary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)?;
+        options(f, &SERVER_KEYS, &self.0.config, &self.0.shaper_name)
+    }
+}
+
+fn options(
+    f: &mut fmt::Formatter<'_>,
+    keys: &Keys<ListenerConfig>,
+    config: &ListenerConfig,
+    shaper: &str,
+) -> fmt::Result {
+    match config.max_rate {
+        Some(rate) => option_line(f, "shaper", format_args!("{shaper}, {rate} bytes a second"))?,
+        None => option_line(f, "shaper", "none")?,
+    }
+    let default = ListenerConfig::new(config.address, Secrets::default());
+    keys.summary(config, &default)
+        .into_iter()
+        .try_for_each(|(name, value)| option_line(f, name, value))
+}
+
+fn option_line(f: &mut fmt::Formatter<'_>, name: &str, value: impl Display) -> fmt::Result {
+    write!(f, "\n    {name:<19} {value}")
+}
+
+/// Why this user cannot keep data in `directory`, which may be still to be made; `None`: it can,
+/// as far as can be told without writing.
+fn why_not_writable(directory: &Path) -> Option<String> {
+    let here = Path::new(".");
+    let mut ancestors = directory.ancestors().map(|path| match path {
+        path if path.as_os_str().is_empty() => here,
+        path => path,
+    });
+    let nearest = ancestors.find(|path| path.exists())?;
+    if !nearest.is_dir() {
+        return Some(format!("{} is not a directory", nearest.display()));
+    }
+    let error = access(nearest, Access::WRITE_OK | Access::EXEC_OK).err()?;
+    let is_there = nearest == directory;
+    let directory = directory.display();
+    Some(match is_there {
+        true => format!("{directory} cannot be written by this user: {error}"),
+        false => format!(
+            "{directory} does not exist, and this user cannot create it in {}: {error}",
+            nearest.display()
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::process::CommandExt;
+    use std::path::Path;
+    use std::process::Command;
+
+    use super::{ListenerSummary, why_not_writable};
+    use crate::config::parse;
+
+    fn shown(keys: &str) -> String {
+        let text = format!(
+            "listen.component = [{{port = 8888, ip_address = \"127.0.0.1\", \
+             password = \"hunter2\"{keys}}}]\n\
+             acl.staff = [{{user = \"alice\"}}]\nshaper.fast.max_rate = 50_000\n\
+             access.helpdesk = [{{acl = \"staff\", value = \"allow\"}}]"
+        );
+        let loaded = parse(Path::new("node1.toml"), &text).unwrap();
+        ListenerSummary(&loaded.config.listeners[0]).to_string()
+    }
+
+    #[test]
+    fn contract_l_an_operator_sees_what_holds_and_no_secret() {
+        let by_default = "127.0.0.1:8888, plain text\n    \
+            secrets             secret from password\n    \
+            access              all\n    \
+            shaper              none\n    \
+            conflict_behaviour  disconnect\n    \
+            conflict_scope      node\n    \
+            hold                5000 ms\n    \
+            state_timeout       5000 ms\n    \
+            keepalive           30000 ms\n    \
+            write_timeout       30000 ms\n    \
+            max_connections     infinity\n    \
+            max_stanza_size     1048576 bytes";
+        assert_eq!(shown(""), by_default);
+        let keys = ", access = \"helpdesk\", shaper = \"fast\", state_timeout = \"infinity\", \
+                    keepalive = \"infinity\", write_timeout = 1000, hold = 0, max_connections = 10, max_stanza_size = \"infinity\", \
+                    conflict_behaviour = \"kick_old\", conflict_scope = \"cluster\", \
+                    passwords = {a = \"hunter3\"}, check_from = false, hidden_components = true, \
+                    disconnect_revoked = true, proxy_protocol = true, reuse_port = true, \
+                    ping_timeout = 10000, rejoin = true";
+        let given = "127.0.0.1:8888, plain text\n    \
+            secrets             secret from password, 1 name with their own\n    \
+            access              helpdesk (staff allow, otherwise deny)\n    \
+            shaper              fast, 50000 bytes a second\n    \
+            disconnect_revoked  true\n    \
+            check_from          false\n    \
+            hidden_components   true\n    \
+            conflict_behaviour  kick_old\n    \
+            conflict_scope      cluster\n    \
+            hold                0 ms\n    \
+            state_timeout       infinity\n    \
+            keepalive           infinity\n    \
+            write_timeout       1000 ms\n    \
+            max_connections     10\n    \
+            max_stanza_size     infinity\n    \
+            reuse_port          true\n    \
+            proxy_protocol      true\n    \
+            ping_timeout        10000 ms\n    \
+            rejoin              true";
+        assert_eq!(shown(keys), given);
+    }
+
+    const NOBODY: u32 = 65534;
+
+    #[test]
+    fn a_directory_or_the_one_that_it_would_be_made_in_must_be_writable() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(why_not_writable(dir.path()), None);
+        assert_eq!(why_not_writable(&dir.path().join("a/b")), None);
+        assert!(!dir.path().join("a").exists());
+        let file = dir.path().join("file");
+        fs::write(&file, "").unwrap();
+        for path in [file.clone(), file.join("a")] {
+            let why = why_not_writable(&path).unwrap();
+            assert_eq!(why, format!("{} is not a directory", file.display()));
+        }
+    }
+
+    #[test]
+    fn a_read_only_directory_is_not_writable() {
+        // Nothing is forbidden to root, so root runs this test again as another user.
+        if rustix::process::geteuid().is_root() {
+            let thread = std::thread::current();
+            // That user may have no access to the path of the executable.
+            let output = Command::new("/proc/self/exe")
+                .args(["--exact", thread.name().unwrap()])
+                .env_remove("TMPDIR")
+                .uid(NOBODY)
+                .gid(NOBODY)
+                .output()
+                .unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(text.contains("ok. 1 passed"), "{output:?}");
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o555)).unwrap();
+        let why = why_not_writable(dir.path()).unwrap();
+        assert!(why.contains("cannot be written by this user"), "{why}");
+        let why = why_not_writable(&dir.path().join("a")).unwrap();
+        assert!(why.contains("cannot create it in"), "{why}");
+    }
 }

@@ -1,16 +1,22 @@
+//! Finds dead uplinks in the streams that the API lists.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use anyhow::{Context, bail};
 use switchyard_listener::Domain;
 use switchyard_registry::registry_api::ListRequest;
+use tokio::time::timeout;
 
-use super::api_client::{ApiAddress, ApiClient};
-use super::api_target::{self, reachable};
+use super::api_client::{ApiAddress, ApiClient, block_on};
+use super::api_target::reachable;
 use super::args::HealthArgs;
 use super::exit::Failure;
 use super::output::print;
-use super::runtime::block_on;
-use super::{http_client, uplinks};
-use crate::admin::traffic::proto::RemotesRequest;
-use crate::config::{self, Config};
+use super::{api_target, http_client};
+use crate::admin::traffic::proto::{Remote, RemotesRequest};
+use crate::config;
+use crate::config::Config;
 use crate::uplink::LOSS;
 
 /// Asks a node whether it is ready, or whether a domain is reachable; for health checks.
@@ -70,7 +76,7 @@ async fn ask_api_for_domain(
             .iter()
             .filter(|it| it.direction == "uplink" && it.state == "open");
         if open.all(|it| it.failure == LOSS) {
-            let faults = Some(uplinks::faults(&streams)).filter(|it| !it.is_empty());
+            let faults = Some(uplink_faults(&streams)).filter(|it| !it.is_empty());
             reasons
                 .extend(faults.unwrap_or_else(|| vec![format!("the uplink of {domain} is down")]));
         }
@@ -141,4 +147,43 @@ fn reasons(body: &str) -> Option<String> {
         .filter_map(|it| it.get("reason")?.as_str())
         .collect();
     Some(reasons.join("; "))
+}
+
+/// A first attempt to connect is no fault within this time, in milliseconds.
+const CONNECTING_MS: u64 = 2000;
+const UPLINKS_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The warnings of `cluster status`. None if the node does not list its streams.
+pub(super) async fn uplink_warnings(client: &ApiClient) -> Vec<String> {
+    match timeout(UPLINKS_TIMEOUT, client.remotes(RemotesRequest::default())).await {
+        Ok(Ok(remotes)) => uplink_faults(&remotes.streams),
+        _ => Vec::new(),
+    }
+}
+
+/// One sentence for each uplink that is down or loses stanzas.
+fn uplink_faults(streams: &[Remote]) -> Vec<String> {
+    let mut uplinks = BTreeMap::<_, Vec<_>>::new();
+    for stream in streams.iter().filter(|it| it.direction == "uplink") {
+        uplinks
+            .entry((&stream.own, &stream.domain))
+            .or_default()
+            .push(stream);
+    }
+    let fault = |((own, server), nodes): (_, Vec<&Remote>)| {
+        let name = format!("the uplink of {own} to {server}");
+        if let Some(open) = nodes.iter().find(|it| it.state == "open") {
+            return (open.failure == LOSS).then(|| format!("{name} is open, but {LOSS}"));
+        }
+        let failed = nodes
+            .iter()
+            .filter(|it| !it.failure.is_empty())
+            .min_by_key(|it| it.state_ms);
+        let is_stuck = nodes.iter().any(|it| it.state_ms > CONNECTING_MS);
+        let reason = failed
+            .map(|it| &*it.failure)
+            .or_else(|| is_stuck.then_some("the server does not respond"))?;
+        Some(format!("{name} is down: {reason}"))
+    };
+    uplinks.into_iter().filter_map(fault).collect()
 }

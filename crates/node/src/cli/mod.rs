@@ -3,8 +3,6 @@
 mod api_client;
 mod api_target;
 mod args;
-mod certificate_directory;
-mod certs;
 mod check_config;
 mod cluster;
 mod components;
@@ -13,17 +11,12 @@ mod demo;
 mod exit;
 mod health;
 mod http_client;
-mod listener_summary;
 mod manual;
 mod output;
-mod runtime;
 mod s2s;
 mod serve;
-mod table;
 mod top;
 mod trace;
-mod uplinks;
-mod writable;
 
 use std::process::ExitCode;
 

@@ -2,13 +2,11 @@ use anyhow::anyhow;
 use serde::Serialize;
 use switchyard_listener::Domain;
 
-use super::api_client::ApiClient;
+use super::api_client::{ApiClient, block_on};
 use super::api_target;
 use super::args::{S2sCommand, S2sStatusArgs, S2sTestArgs};
 use super::exit::Failure;
-use super::output::{print, print_json, print_json_line};
-use super::runtime::block_on;
-use super::table::Table;
+use super::output::{Table, print, print_json, print_json_line};
 use crate::admin::traffic::proto::{
     Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
 };

@@ -6,10 +6,8 @@ use tokio::sync::oneshot;
 
 use super::args::ServeArgs;
 use super::exit::Failure;
-use crate::allocator;
-use crate::config;
-use crate::logging;
 use crate::serve::{self, Signals, Start};
+use crate::{allocator, config, logging};
 
 /// So many turns of tasks a thread looks what has arrived. With tokio's 61, somebody whose stanza comes while
 /// others are busy would wait for that many turns, of up to a quarter of a millisecond.

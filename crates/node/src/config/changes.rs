@@ -1,6 +1,6 @@
 use switchyard_listener::ListenerConfig;
 
-use super::reading::FromFiles;
+use super::parser::FromFiles;
 use super::{
     COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, Keys, Node, OUTGOING_KEYS,
     SERVER_KEYS, ServerListener, Uplink,

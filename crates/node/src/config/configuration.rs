@@ -4,8 +4,8 @@ use std::time::Duration;
 use switchyard_listener::{DomainPatterns, ListenerConfig, ListenerHandle};
 use switchyard_registry::{DomainKey, Name};
 
-use super::reading::{FromFiles, Snapshot};
-use super::waiting::WaitingLimits;
+use super::node::WaitingLimits;
+use super::parser::{FromFiles, Snapshot};
 use super::{
     Api, COMPONENT_KEYS, Cluster, ClusterTls, ComponentListener, Disco, GENERAL_KEYS, General,
     Http, Log, Node, Registry, ServerListener, Uplink,

@@ -1,7 +1,7 @@
 use switchyard_listener::Domain;
 use toml::de::DeValue;
 
-use super::reading::{Parsed, Section, Value, boolean, domain, string, text};
+use super::parser::{Parsed, Section, Value, boolean, domain, string, text};
 
 /// `[modules.mod_disco]`: what the router's own entity tells about the cluster (contract H2).
 #[derive(Debug, Clone, PartialEq, Eq)]

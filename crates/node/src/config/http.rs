@@ -2,7 +2,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use strum::{EnumString, VariantNames};
 
-use super::reading::{Parsed, Section, Value, one_of, socket_address, text};
+use super::parser::{Parsed, Section, Value, one_of, socket_address, text};
 
 /// Where `[http]` listens when it does not say.
 pub(crate) const DEFAULT_HTTP_LISTEN: SocketAddr =

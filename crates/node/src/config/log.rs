@@ -1,7 +1,7 @@
 use strum::{EnumString, VariantNames};
 use tracing_subscriber::filter::LevelFilter;
 
-use super::reading::{Section, one_of};
+use super::parser::{Section, one_of};
 
 /// `[log]`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

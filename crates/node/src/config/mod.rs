@@ -5,7 +5,6 @@
 //! once, with file and line; nothing is bound or written before all of it is right.
 
 mod api;
-mod api_tls;
 mod changes;
 mod cluster;
 mod configuration;
@@ -17,40 +16,30 @@ mod load;
 mod log;
 mod mongooseim;
 mod node;
+mod parser;
 pub(crate) mod profile;
-mod reading;
-mod registry;
-mod routing_module;
 mod s2s;
-mod sockets;
 mod tls;
-mod tls_options;
 mod uplink;
-mod waiting;
 
 #[cfg(test)]
 mod tests;
 
 pub(crate) use api::{Api, DEFAULT_API_LISTEN};
 pub(crate) use changes::Changes;
-pub(crate) use cluster::{Cluster, ClusterTls, Entry};
+pub(crate) use cluster::{Cluster, ClusterTls, Entry, Registry};
 pub(crate) use configuration::Config;
 pub(crate) use disco::{Disco, ServerInfo};
-pub(crate) use general::{GENERAL_KEYS, General};
+pub(crate) use general::{GENERAL_KEYS, General, RoutingModule};
 pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http, PageAccess};
-pub(crate) use listen::{
-    COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, ListenerSecrets, SERVER_KEYS,
-};
+pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, SERVER_KEYS};
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
-pub(crate) use node::{Node, is_name};
-pub(crate) use reading::{
+pub(crate) use node::{Node, WaitingLimits, is_name};
+pub(crate) use parser::{
     ConfigError, FileChange, FromFiles, HostPort, Keys, Snapshot, UnusedKeys, list,
     read_secret_file, set,
 };
-pub(crate) use registry::Registry;
-pub(crate) use routing_module::RoutingModule;
 pub(crate) use s2s::{OUTGOING_KEYS, ServerListener};
 pub(crate) use tls::ComponentTls;
 pub(crate) use uplink::Uplink;
-pub(crate) use waiting::WaitingLimits;

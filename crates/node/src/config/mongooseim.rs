@@ -4,7 +4,7 @@
 use switchyard_listener::Domain;
 use toml::de::DeValue;
 
-use super::reading::{Section, boolean, misspelling_of, string};
+use super::parser::{Section, boolean, misspelling_of, string};
 use super::s2s::Global;
 use super::{Disco, ServerListener};
 use crate::federation::Settings;

@@ -11,7 +11,7 @@ use switchyard_listener::tls::{TlsMode, server_name};
 use switchyard_listener::{Domain, Secret, ServerType};
 
 use super::listen::read_secret;
-use super::reading::{
+use super::parser::{
     FromFiles, HostPort, Parsed, Section, Value, boolean, domain, host_port, integer, one_of,
     string,
 };

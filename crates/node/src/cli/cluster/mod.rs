@@ -1,19 +1,26 @@
 //! The commands below `cluster`.
+//!
+//! `cluster secret` and `cluster ca`. Neither needs a running node.
 
+mod certs;
 mod recover;
-mod secret;
 mod status;
 
+use std::path::Path;
+
+use anyhow::{Context, anyhow};
 use switchyard_registry::cluster_api::{
     AddRequest, DrainRequest, PromoteRequest, RemoveRequest, UndrainRequest,
 };
 
-use super::api_client::{ApiClient, Change};
+use super::api_client::{ApiClient, Change, block_on};
 use super::api_target;
-use super::args::{ApiArgs, ClusterCommand, NodeArgs};
+use super::args::{ApiArgs, CaArgs, ClusterCommand, NodeArgs};
 use super::exit::Failure;
 use super::output::{print, print_json_line};
-use super::runtime::block_on;
+use crate::config;
+use crate::config::read_secret_file;
+use crate::tls::{ClusterCa, ClusterSecret};
 
 /// Looks at or changes the cluster.
 pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
@@ -23,8 +30,8 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
             let address = args.address.to_string();
             change(&args.api, Change::Add(AddRequest { node, address }))
         }
-        ClusterCommand::Ca(args) => secret::print_ca(args),
-        ClusterCommand::Certs(args) => Ok(super::certs::run(args)?),
+        ClusterCommand::Ca(args) => print_ca(args),
+        ClusterCommand::Certs(args) => Ok(certs::run(args)?),
         ClusterCommand::Drain(NodeArgs { node, api }) => {
             let node = node.clone();
             change(api, Change::Drain(DrainRequest { node }))
@@ -38,7 +45,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
             let node = node.clone();
             change(api, Change::Remove(RemoveRequest { node }))
         }
-        ClusterCommand::Secret => Ok(secret::print_secret()?),
+        ClusterCommand::Secret => Ok(print_secret()?),
         ClusterCommand::Status(args) => status::run(args),
         ClusterCommand::Undrain(NodeArgs { node, api }) => {
             let node = node.clone();
@@ -61,4 +68,40 @@ fn change(args: &ApiArgs, change: Change) -> Result<(), Failure> {
         }
         Ok(())
     })?)
+}
+
+/// Prints a new secret.
+fn print_secret() -> anyhow::Result<()> {
+    print(&(ClusterSecret::generate()? + "\n"))
+}
+
+/// Prints the CA of each secret.
+fn print_ca(args: &CaArgs) -> Result<(), Failure> {
+    let pem = match &args.config {
+        Some(file) => ca_of_config(file)?,
+        None => {
+            let all = args.secret_files.iter().map(|file| ca_of_secret(file));
+            let all = all.collect::<anyhow::Result<String>>();
+            // The path is not shown, because it may be the secret by mistake.
+            all.context("--secret-file").map_err(Failure::Option)?
+        }
+    };
+    Ok(print(&pem)?)
+}
+
+fn ca_of_config(file: &Path) -> Result<String, Failure> {
+    let config = config::load(file)?.config;
+    match config.cluster_ca() {
+        Some(ca) => Ok(ca.pem().to_owned()),
+        None => Err(Failure::Option(anyhow!(
+            "{} has no cluster.secret_file or cluster.secret_env (with [cluster.tls], the CA is its cacertfile)",
+            file.display()
+        ))),
+    }
+}
+
+fn ca_of_secret(file: &Path) -> anyhow::Result<String> {
+    let (secret, _mode) = read_secret_file(file)?;
+    let ca = ClusterCa::derive(&[ClusterSecret::new(&secret)?])?;
+    Ok(ca.pem().to_owned())
 }

@@ -8,10 +8,10 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context, bail, ensure};
 use switchyard_registry::Recovery;
 
+use crate::cli::api_client::block_on;
 use crate::cli::args::RecoverArgs;
 use crate::cli::exit::Failure;
 use crate::cli::output::{paragraph, print};
-use crate::cli::runtime::block_on;
 use crate::tls::expiry::CertificateFile;
 use crate::{config, serve};
 

@@ -3,21 +3,19 @@
 use anyhow::anyhow;
 use switchyard_registry::cluster_api::{Node, StatusResponse};
 
-use crate::cli::api_client::ApiClient;
+use crate::cli::api_client::{ApiClient, block_on};
 use crate::cli::api_target;
 use crate::cli::args::ApiArgs;
 use crate::cli::exit::Failure;
-use crate::cli::output::{COLUMNS, paragraph, print, print_json};
-use crate::cli::runtime::block_on;
-use crate::cli::table::Table;
-use crate::cli::uplinks;
+use crate::cli::health::uplink_warnings;
+use crate::cli::output::{COLUMNS, Table, paragraph, print, print_json};
 
 /// Shows the cluster; fails if something is wrong with it.
 pub(super) fn run(args: &ApiArgs) -> Result<(), Failure> {
     let target = api_target::resolve(args)?;
     let mut status = block_on(async {
         let client = ApiClient::connect(target).await?;
-        let (status, uplinks) = tokio::join!(client.status(), uplinks::warnings(&client));
+        let (status, uplinks) = tokio::join!(client.status(), uplink_warnings(&client));
         status.map(|mut status| {
             status.warnings.extend(uplinks);
             status

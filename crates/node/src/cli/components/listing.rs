@@ -7,7 +7,7 @@ use switchyard_registry::registry_api::Component;
 
 use crate::admin::traffic::proto::Connection;
 use crate::cli::api_client::Listing;
-use crate::cli::table::Table;
+use crate::cli::output::Table;
 use crate::units::{bytes, count, duration};
 
 /// So many that are in trouble are explained.

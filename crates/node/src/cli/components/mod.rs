@@ -1,31 +1,36 @@
 //! `switchyard components`: who is connected where, and how each is doing.
+//!
+//! `switchyard components disconnect`.
+//!
+//! `switchyard components drain`.
 
-mod disconnect;
-mod drain;
 mod listing;
 
-use anyhow::bail;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
 use serde::Serialize;
+use serde_json::json;
 use switchyard_listener::Domain;
 use switchyard_registry::cluster_api::StatusResponse;
 use switchyard_registry::registry_api::{Component, ListRequest};
+use tokio::time::{Instant, sleep};
 
-use super::api_client::{ApiClient, Listing};
+use super::api_client::{ApiClient, Listing, block_on};
 use super::api_target;
-use super::args::{ComponentsArgs, ComponentsCommand};
+use super::args::{ComponentsArgs, ComponentsCommand, DisconnectArgs, DrainInstanceArgs};
 use super::exit::Failure;
-use super::output::{print, print_json};
-use super::runtime::block_on;
-use super::table::Table;
+use super::output::{Table, print, print_json};
 use crate::admin::traffic::proto::{
-    Connection, ConnectionsRequest, ConnectionsResponse, Queue, WaitingResponse,
+    Connection, ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DrainInstanceRequest,
+    Queue, WaitingResponse,
 };
 
 /// Lists the registered components of the cluster, or disconnects one.
 pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
     match &args.command {
-        Some(ComponentsCommand::Disconnect(args)) => return disconnect::run(args),
-        Some(ComponentsCommand::Drain(args)) => return drain::run(args),
+        Some(ComponentsCommand::Disconnect(args)) => return disconnect(args),
+        Some(ComponentsCommand::Drain(args)) => return drain(args),
         None => {}
     }
     let target = api_target::resolve(&args.api)?;
@@ -173,6 +178,126 @@ fn describe_waiting(waiting: &WaitingResponse) -> String {
         shown += &format!("{silent}: did not report its pending queues\n");
     }
     shown
+}
+
+/// Ends the connections and the awaited instances of a component. Fails if there was none, or if one may be left.
+fn disconnect(args: &DisconnectArgs) -> Result<(), Failure> {
+    let (target, domain) = (api_target::resolve(&args.api)?, &args.domain);
+    Ok(block_on(async {
+        let client = ApiClient::connect(target).await?;
+        let request = DisconnectRequest {
+            domain: domain.to_string(),
+            at: args.node.clone(),
+            node: 0,
+        };
+        let done = client.disconnect(request).await?;
+        if args.api.json {
+            print_json(&done)?;
+        } else {
+            if !done.nodes.is_empty() {
+                print(&format!(
+                    "{domain} was disconnected from {}; it may connect again\n",
+                    done.nodes.join(", ")
+                ))?;
+            }
+            for instance in &done.dismissed {
+                print(&format!(
+                    "instance {instance} of {domain} is no longer awaited\n"
+                ))?;
+            }
+        }
+        ensure!(
+            done.silent.is_empty(),
+            "{domain} may still be connected to {}, which did not respond: see \"switchyard \
+             cluster status\"",
+            done.silent.join(", ")
+        );
+        if done.nodes.is_empty() && done.dismissed.is_empty() {
+            bail!(not_there(&client, args).await?);
+        }
+        Ok(())
+    })?)
+}
+
+async fn not_there(client: &ApiClient, args: &DisconnectArgs) -> anyhow::Result<String> {
+    let domain = &args.domain;
+    let request = ListRequest {
+        domain: Some(domain.to_string()),
+        ..ListRequest::default()
+    };
+    let listed = client
+        .list(request)
+        .await?
+        .components
+        .into_iter()
+        .map(|it| it.node);
+    let elsewhere: Vec<_> = listed
+        .filter(|node| Some(node) != args.node.as_ref())
+        .collect();
+    Ok(match &args.node {
+        Some(node) if !elsewhere.is_empty() => format!(
+            "{domain} is not connected to {node}, but to {}",
+            elsewhere.join(", ")
+        ),
+        _ => {
+            format!("{domain} is not connected to a reachable node: see \"switchyard components\"")
+        }
+    })
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for the connection to close and unregister after the drain.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Drains an instance and waits until it has disconnected.
+fn drain(args: &DrainInstanceArgs) -> Result<(), Failure> {
+    let (target, domain, instance) = (
+        api_target::resolve(&args.api)?,
+        args.domain.as_str(),
+        &args.instance,
+    );
+    Ok(block_on(async {
+        let client = ApiClient::connect(target).await?;
+        let deadline = Instant::now() + Duration::from_secs(args.seconds.into());
+        client
+            .drain_instance(DrainInstanceRequest {
+                domain: domain.to_owned(),
+                instance: instance.clone(),
+                seconds: args.seconds,
+                node: 0,
+            })
+            .await?;
+        let remaining = loop {
+            let request = ListRequest {
+                domain: Some(domain.to_owned()),
+                ..ListRequest::default()
+            };
+            let listed = client.list(request).await?;
+            let mut all = listed.components.iter().chain(&listed.awaited);
+            if all.all(|it| it.instance != *instance) {
+                break listed.components.len();
+            }
+            ensure!(
+                Instant::now() < deadline + CLOSE_TIMEOUT,
+                "instance {instance} of {domain} is still registered: see \"switchyard cluster status\""
+            );
+            sleep(POLL_INTERVAL).await;
+        };
+        let timed_out = Instant::now() >= deadline;
+        if args.api.json {
+            return print_json(
+                &json!({ "domain": domain, "instance": instance, "remaining": remaining, "timed_out": timed_out }),
+            );
+        }
+        let outcome = if timed_out {
+            "was disconnected at the timeout"
+        } else {
+            "is drained and disconnected"
+        };
+        print(&format!(
+            "instance {instance} of {domain} {outcome}; instances remaining: {remaining}\n"
+        ))
+    })?)
 }
 
 #[cfg(test)]

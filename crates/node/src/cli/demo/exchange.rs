@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::component::{Incoming, connect};
 use super::lane::Lane;
-use super::plan::{NodePlan, PASSWORD};
+use super::nodes::{NodePlan, PASSWORD};
 
 /// Domain of the one example component.
 pub(crate) const ALPHA: &str = "alpha.example";

@@ -7,11 +7,156 @@
 mod component;
 mod exchange;
 mod lane;
-mod node_process;
 mod nodes;
-mod plan;
-mod run;
 mod screen;
-mod tally;
 
-pub(crate) use run::run;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use switchyard_registry::registry_api::ListRequest;
+use tokio::runtime::Builder;
+use tokio::time::{Instant, interval_at, sleep_until, timeout};
+
+use super::api_client::{ApiClient, ApiTarget};
+use super::args::DemoArgs;
+use super::exit::Failure;
+use super::output::print;
+use crate::serve::Signals;
+use exchange::{ALPHA, Exchange};
+use nodes::{NodePlan, Nodes, plan, ready};
+use screen::{Screen, Standing};
+
+/// How long messages that are under way at the end may take.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(20);
+
+/// When a node is killed, unless a third of `--seconds` is earlier.
+const KILL_AFTER: Duration = Duration::from_secs(3);
+
+/// How often the screen is renewed.
+const REFRESH: Duration = Duration::from_secs(1);
+
+/// How far the failure of the first node has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Healthy,
+    Killed,
+    Restarting,
+    Restarted,
+}
+
+/// Runs three nodes on this machine and two components that exchange messages, and kills a node.
+pub(crate) fn run(args: &DemoArgs) -> Result<(), Failure> {
+    let runtime = Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    Ok(runtime.block_on(play(args.seconds))?)
+}
+
+/// Plays the demo for `seconds`, or until a signal ends it.
+///
+/// # Errors
+///
+/// When a node dies by itself, a component is disconnected, or a message is lost, repeated or out of order.
+async fn play(seconds: Option<u64>) -> anyhow::Result<()> {
+    let mut signals = Signals::install().context("cannot catch signals")?;
+    let plan = plan().context("cannot find free ports")?;
+    print("Starting three nodes ...\n")?;
+    let mut nodes = Nodes::start(&plan)?;
+    let outcome = exchange(&plan, &mut nodes, seconds, &mut signals).await;
+    let stopped = nodes.stop().await;
+    // Why it failed matters more than how the nodes ended.
+    outcome.and(stopped)
+}
+
+async fn exchange(
+    plan: &[NodePlan],
+    nodes: &mut Nodes,
+    seconds: Option<u64>,
+    signals: &mut Signals,
+) -> anyhow::Result<()> {
+    let exchange = tokio::select! {
+        started = async { ready(plan).await?; Exchange::start(plan).await } => started?,
+        death = nodes.died() => return Err(death),
+        () = signals.received() => bail!("interrupted before the cluster was ready"),
+    };
+    tokio::select! {
+        shown = show(plan, nodes, &exchange, seconds.map(Duration::from_secs)) => shown?,
+        fault = exchange.failed() => return Err(anyhow!(fault)),
+        () = signals.received() => print("\n")?,
+    }
+    // Whatever is still missing after that is what the verdict is about.
+    let _ = timeout(DRAIN_PATIENCE, exchange.drain()).await;
+    conclude(&exchange)
+}
+
+/// Shows how things stand for `duration`, or for ever. Meanwhile it kills the first node and restarts it.
+async fn show(
+    plan: &[NodePlan],
+    nodes: &mut Nodes,
+    exchange: &Exchange,
+    duration: Option<Duration>,
+) -> anyhow::Result<()> {
+    let [victim, _, third] = plan else {
+        bail!("the demo has three nodes");
+    };
+    let api = ApiClient::connect(ApiTarget::plain(third.ports.api.into())).await?;
+    let mut screen = Screen::new();
+    // The node that is asked must have heard of both components.
+    let current = ListRequest {
+        linearizable: true,
+        ..ListRequest::default()
+    };
+    screen.introduce(plan, &api.list(current).await?)?;
+    let start = Instant::now();
+    let kill_at = start + duration.map_or(KILL_AFTER, |it| KILL_AFTER.min(it / 3));
+    let end_at = start + duration.unwrap_or_default();
+    let mut ticks = interval_at(start + REFRESH, REFRESH);
+    let (mut stage, mut received_before, name) = (Stage::Healthy, 0, &victim.name);
+    loop {
+        tokio::select! {
+            biased;
+            death = nodes.died() => return Err(death),
+            () = sleep_until(kill_at), if stage == Stage::Healthy => {
+                exchange.lanes.iter().for_each(|lane| lane.allow_bounces());
+                nodes.kill_first().await?;
+                screen.note(&format!("Killed {name}, the node of {ALPHA}, with SIGKILL."))?;
+                stage = Stage::Killed;
+                continue;
+            }
+            () = sleep_until(end_at), if duration.is_some() => return Ok(()),
+            _ = ticks.tick() => {}
+        }
+        let received = exchange.received();
+        let standing = Standing {
+            listing: api.list(ListRequest::default()).await?,
+            received,
+            rate: received - received_before,
+            seconds: start.elapsed().as_secs(),
+        };
+        let mut components = standing.listing.components.iter();
+        let moved = components.find(|it| it.domain == ALPHA && it.node != *name);
+        if let Some(moved) = moved.filter(|_| stage == Stage::Killed) {
+            screen.note(&format!("{ALPHA} has resumed on {}.", moved.node))?;
+            stage = Stage::Restarting;
+        }
+        if stage == Stage::Restarting && nodes.restart(victim, plan).await? {
+            screen.note(&format!("Restarted {name}."))?;
+            stage = Stage::Restarted;
+        }
+        screen.show(&standing)?;
+        received_before = received;
+    }
+}
+
+fn conclude(exchange: &Exchange) -> anyhow::Result<()> {
+    let mut pause = Duration::ZERO;
+    for lane in &exchange.lanes {
+        print(&lane.verdict().map_err(anyhow::Error::msg)?)?;
+        pause = pause.max(lane.longest_pause());
+    }
+    print(&format!(
+        "Both components stayed connected. The longest pause between deliveries was {:.2} s.\n",
+        pause.as_secs_f64()
+    ))
+}

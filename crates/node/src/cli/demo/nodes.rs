@@ -1,13 +1,17 @@
-use std::net::SocketAddr;
+use std::fs::File;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use futures::future::{join_all, select_all};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::node_process::NodeProcess;
-use super::plan::NodePlan;
 use crate::cli::http_client;
 
 /// How long the cluster may take to form.
@@ -98,4 +102,243 @@ pub(crate) async fn ready(plan: &[NodePlan]) -> anyhow::Result<()> {
 async fn is_ready(address: SocketAddr) -> bool {
     let answer = http_client::get(address, "/readyz").await;
     answer.is_ok_and(|answer| answer.status == 200)
+}
+
+/// How long a node may take to stop before it is killed.
+const STOP_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How many lines of a log are shown of a node that died.
+const TAIL_LINES: usize = 15;
+
+/// A node of the demo, running as a process of its own.
+#[derive(Debug)]
+struct NodeProcess {
+    name: String,
+    log: PathBuf,
+    child: Child,
+    /// Held open: the node ends when this process does, however that ends.
+    _stdin: Option<ChildStdin>,
+}
+
+impl NodeProcess {
+    /// Starts `node`, one of the cluster of `all`, in `directory`.
+    fn start(node: &NodePlan, all: &[NodePlan], directory: &Path) -> anyhow::Result<Self> {
+        let config = directory.join(format!("{}.toml", node.name));
+        let log = directory.join(format!("{}.log", node.name));
+        let data_dir = directory.join(&node.name);
+        std::fs::write(&config, node.config(all, &data_dir))
+            .with_context(|| format!("cannot write {}", config.display()))?;
+        let log_file =
+            File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
+        let program = std::env::current_exe().context("cannot find the path of this executable")?;
+        let mut child = Command::new(program)
+            .args(["serve", "--exit-with-parent", "--config"])
+            .arg(&config)
+            .stdin(Stdio::piped())
+            .stdout(log_file.try_clone()?)
+            .stderr(log_file)
+            // Ctrl-C on the terminal is for the demo alone, which then ends its nodes in order.
+            .process_group(0)
+            .kill_on_drop(true)
+            .spawn()
+            .context("cannot start a node")?;
+        Ok(Self {
+            name: node.name.clone(),
+            log,
+            _stdin: child.stdin.take(),
+            child,
+        })
+    }
+
+    /// Ready when the node has died, with the end of its log.
+    async fn died(&mut self) -> anyhow::Error {
+        match self.child.wait().await {
+            Ok(status) => anyhow!(
+                "{} died ({status}); the end of its log:\n{}",
+                self.name,
+                self.log_tail()
+            ),
+            Err(error) => anyhow!("cannot watch {}: {error}", self.name),
+        }
+    }
+
+    /// Sends SIGKILL and waits for the process to end.
+    async fn kill(&mut self) -> anyhow::Result<()> {
+        self.child.kill().await.context("cannot kill a node")
+    }
+
+    /// Asks the node to stop.
+    fn terminate(&self) {
+        // Without an id it has ended and been waited for, and there is nobody to ask.
+        let id = self.child.id().and_then(|id| i32::try_from(id).ok());
+        if let Some(pid) = id.and_then(Pid::from_raw) {
+            // It may have died just now, which is what is wanted.
+            let _ = kill_process(pid, Signal::TERM);
+        }
+    }
+
+    /// Waits until the node has stopped; kills it if that takes too long.
+    async fn stopped(&mut self) -> anyhow::Result<()> {
+        let Ok(status) = timeout(STOP_PATIENCE, self.child.wait()).await else {
+            self.kill().await?;
+            return Err(anyhow!(
+                "{} did not stop within {} s and was killed; the end of its log:\n{}",
+                self.name,
+                STOP_PATIENCE.as_secs(),
+                self.log_tail()
+            ));
+        };
+        match status? {
+            status if status.success() => Ok(()),
+            status => Err(anyhow!(
+                "{} stopped with {status}; the end of its log:\n{}",
+                self.name,
+                self.log_tail()
+            )),
+        }
+    }
+
+    fn log_tail(&self) -> String {
+        let log = std::fs::read_to_string(&self.log).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        let tail = &lines[lines.len().saturating_sub(TAIL_LINES)..];
+        match tail {
+            [] => "  (empty)".to_owned(),
+            tail => format!("  {}", tail.join("\n  ")),
+        }
+    }
+}
+
+/// The password of every component port of the demo, which is on loopback only.
+pub(crate) const PASSWORD: &str = "demo";
+
+/// How many nodes the demo has.
+const NODES: usize = 3;
+
+/// Ports that the first node has if all that the demo needs are free; the others follow.
+const USUAL: Ports<u16> = Ports {
+    peers: 7371,
+    api: 7381,
+    http: 7391,
+    components: 8881,
+};
+
+/// One node of the demo: its name and where it listens.
+#[derive(Debug, Clone)]
+pub(crate) struct NodePlan {
+    /// `node.name`
+    pub(crate) name: String,
+    /// Where it listens.
+    pub(crate) ports: Ports<SocketAddr>,
+}
+
+/// What a node listens on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ports<T> {
+    /// `cluster.listen`
+    pub(crate) peers: T,
+    /// `api.listen`
+    pub(crate) api: T,
+    /// `http.listen`
+    pub(crate) http: T,
+    /// `listen.component.port`
+    pub(crate) components: T,
+}
+
+/// Chooses ports for all nodes: the usual ones, or any if one of those is taken.
+pub(crate) fn plan() -> io::Result<Vec<NodePlan>> {
+    plan_with(|first, index| first + index).or_else(|_| plan_with(|_, _| 0))
+}
+
+/// Gives the node with an index the `port` that follows from that of the first node; 0: any.
+fn plan_with(port: impl Fn(u16, u16) -> u16) -> io::Result<Vec<NodePlan>> {
+    // All are held until the last is found, or the system could give one twice.
+    let mut held = Vec::new();
+    let mut take = |port: u16| -> io::Result<SocketAddr> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+        let address = listener.local_addr()?;
+        held.push(listener);
+        Ok(address)
+    };
+    let mut node = |index| -> io::Result<NodePlan> {
+        Ok(NodePlan {
+            name: format!("node{}", index + 1),
+            ports: Ports {
+                peers: take(port(USUAL.peers, index))?,
+                api: take(port(USUAL.api, index))?,
+                http: take(port(USUAL.http, index))?,
+                components: take(port(USUAL.components, index))?,
+            },
+        })
+    };
+    (0..).take(NODES).map(&mut node).collect()
+}
+
+impl NodePlan {
+    /// Its configuration file, as one of the cluster of `all`.
+    pub(crate) fn config(&self, all: &[Self], data_dir: &Path) -> String {
+        let member = |node: &Self| format!("\"{}={}\"", node.name, node.ports.peers);
+        let members: Vec<String> = all.iter().map(member).collect();
+        let Ports {
+            peers,
+            api,
+            http,
+            components,
+        } = self.ports;
+        format!(
+            "[general]\n\
+             hosts = [\"example.org\"]\n\
+             \n\
+             [node]\n\
+             name = \"{name}\"\n\
+             data_dir = {data_dir:?}\n\
+             \n\
+             [cluster]\n\
+             name = \"demo\"\n\
+             listen = \"{peers}\"\n\
+             members = [{members}]\n\
+             \n\
+             [api]\n\
+             listen = \"{api}\"\n\
+             \n\
+             [http]\n\
+             listen = \"{http}\"\n\
+             \n\
+             [[listen.component]]\n\
+             port = {port}\n\
+             ip_address = \"{ip}\"\n\
+             password = \"{PASSWORD}\"\n",
+            name = self.name,
+            members = members.join(", "),
+            port = components.port(),
+            ip = components.ip(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+    use crate::config::parse;
+
+    #[test]
+    fn configurations_of_the_demo_are_valid_and_no_port_is_given_twice() {
+        let plan = plan().unwrap();
+        let mut addresses = HashSet::new();
+        for node in &plan {
+            let text = node.config(&plan, Path::new("/tmp/a \"quoted\" directory"));
+            let loaded = parse(Path::new("demo.toml"), &text).unwrap();
+            assert_eq!(loaded.warnings, [""; 0]);
+            let Ports {
+                peers,
+                api,
+                http,
+                components,
+            } = node.ports;
+            addresses.extend([peers, api, http, components]);
+        }
+        assert_eq!(addresses.len(), 4 * NODES);
+    }
 }

@@ -3,10 +3,9 @@ use std::io::IsTerminal;
 
 use rustix::termios::tcgetwinsize;
 
-use super::plan::{NodePlan, PASSWORD, Ports};
+use super::nodes::{NodePlan, PASSWORD, Ports};
 use crate::cli::api_client::Listing;
-use crate::cli::output::print;
-use crate::cli::table::Table;
+use crate::cli::output::{Table, print};
 
 /// Shows how the demo goes: a picture that is drawn anew on a terminal, a line at a time
 /// elsewhere.

@@ -1,8 +1,5 @@
 //! `switchyard top`: the connections of the whole cluster, live (contract A5).
 
-mod feed;
-mod panes;
-mod run;
 mod screen;
 mod table;
 #[cfg(test)]
@@ -10,4 +7,188 @@ mod tests;
 mod text;
 mod view;
 
-pub(super) use run::run;
+use std::convert::Infallible;
+use std::io::{self, IsTerminal};
+use std::pin::pin;
+use std::time::Duration;
+use std::{env, thread};
+
+use anyhow::{Context, anyhow};
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, Event};
+use ratatui::crossterm::terminal;
+use ratatui::style::{Color, Style};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::api_client::{ApiClient, ApiTarget, block_on};
+use super::api_target;
+use super::args::TopArgs;
+use super::exit::Failure;
+use super::output::{print, print_json};
+use crate::admin::overview::{Selection, Snapshot};
+use crate::serve::Signals;
+use view::View;
+
+/// The screen is drawn so often at least, since it tells the age of stale figures.
+const TICK: Duration = Duration::from_secs(1);
+
+/// Shows the cluster until the operator has seen enough; or prints it once.
+pub(crate) fn run(args: &TopArgs) -> Result<(), Failure> {
+    let mut feed = Feed::new(api_target::resolve(&args.api)?);
+    let selection = Selection {
+        search: args.search.clone().unwrap_or_default(),
+        sort: args.sort,
+        reverse: args.reverse,
+    };
+    Ok(block_on(async {
+        // A wrong address or token is reported as by every other command.
+        let snapshot = feed.next().await?;
+        if args.api.json {
+            return print_json(&selected(snapshot, &selection));
+        }
+        if args.once || !has_screen() {
+            return print(&screen::once(&snapshot, &selection, width()));
+        }
+        let signals = Signals::install()?;
+        // This sees to it that a panic restores the terminal, too.
+        let outcome = match ratatui::try_init() {
+            Ok(terminal) => watch(terminal, View::new(snapshot, selection), feed, signals).await,
+            Err(error) => Err(error),
+        };
+        let restored = ratatui::try_restore();
+        outcome
+            .and(restored)
+            .context("cannot use the terminal (--once needs none)")
+    })?)
+}
+
+fn selected(mut snapshot: Snapshot, selection: &Selection) -> Snapshot {
+    let rows = selection.of(&snapshot.traffic.connections);
+    snapshot.traffic.connections = rows.into_iter().cloned().collect();
+    snapshot
+}
+
+fn has_screen() -> bool {
+    io::stdout().is_terminal() && env::var_os("TERM").is_none_or(|it| it != "dumb")
+}
+
+/// The width of the terminal, or `COLUMNS`. A file or a pipe has room for everything.
+fn width() -> usize {
+    let size = io::stdout()
+        .is_terminal()
+        .then(terminal::size)
+        .and_then(Result::ok);
+    let width = size.map(|(columns, _)| usize::from(columns));
+    let width = width.or_else(|| env::var("COLUMNS").ok()?.parse().ok());
+    width.filter(|width| *width > 0).unwrap_or(usize::MAX)
+}
+
+async fn watch(
+    mut terminal: DefaultTerminal,
+    mut view: View,
+    feed: Feed,
+    mut signals: Signals,
+) -> io::Result<()> {
+    let has_colour = env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
+    let mut events = events()?;
+    let (sender, mut news) = mpsc::channel(1);
+    let mut feeding = pin!(feed.run(sender));
+    loop {
+        // Keys that come faster than the screen is drawn do not pile up.
+        if events.is_empty() {
+            terminal.draw(|frame| {
+                let buffer = frame.buffer_mut();
+                screen::draw(&mut view, buffer);
+                if !has_colour {
+                    buffer.set_style(buffer.area, Style::new().fg(Color::Reset));
+                }
+            })?;
+        }
+        tokio::select! {
+            never = &mut feeding => match never {},
+            Some(next) = news.recv() => view.update(next),
+            Some(event) = events.recv() => {
+                if let Event::Key(key) = event? && view.press(key).is_break() {
+                    return Ok(());
+                }
+            }
+            () = signals.received() => return Ok(()),
+            () = sleep(TICK) => {}
+        }
+    }
+}
+
+/// Keys and changes of size. Reading them blocks, so a thread does it, which ends with the process.
+fn events() -> io::Result<mpsc::Receiver<io::Result<Event>>> {
+    let (sender, events) = mpsc::channel(64);
+    thread::Builder::new().spawn(move || while sender.blocking_send(event::read()).is_ok() {})?;
+    Ok(events)
+}
+
+/// How long a node may take to answer. It waits for nodes that hang itself.
+const PATIENCE: Duration = Duration::from_secs(6);
+/// Pause after a failure.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Asks a node for snapshots, and another one when that fails.
+struct Feed {
+    target: ApiTarget,
+    client: Option<ApiClient>,
+    /// Looks for a better node while this one knows no leader: it may be the one that is cut off.
+    search: JoinSet<anyhow::Result<ApiClient>>,
+}
+
+impl Feed {
+    fn new(target: ApiTarget) -> Self {
+        Self {
+            target,
+            client: None,
+            search: JoinSet::new(),
+        }
+    }
+
+    /// The cluster as it is now.
+    ///
+    /// # Errors
+    ///
+    /// When the node does not answer. The next call tries all addresses again.
+    async fn next(&mut self) -> anyhow::Result<Snapshot> {
+        let found = self
+            .search
+            .try_join_next()
+            .and_then(|found| found.ok()?.ok());
+        let known = self.client.take();
+        let client = match found.or(known) {
+            Some(client) => client,
+            None => ApiClient::connect(self.target.clone()).await?,
+        };
+        let asking =
+            async { tokio::join!(client.status(), client.connections(Snapshot::request())) };
+        let (address, seconds) = (client.address(), PATIENCE.as_secs());
+        let late = |_| anyhow!("the node at {address} did not answer within {seconds} s");
+        let (status, traffic) = timeout(PATIENCE, asking).await.map_err(late)?;
+        let snapshot = Snapshot::new(status?, traffic);
+        if snapshot.status.leader.is_empty()
+            && self.target.nodes.len() > 1
+            && self.search.is_empty()
+        {
+            self.search.spawn(ApiClient::connect(self.target.clone()));
+        }
+        self.client = Some(client);
+        Ok(snapshot)
+    }
+
+    /// Sends one snapshot after the other, or why there is none.
+    async fn run(mut self, news: mpsc::Sender<anyhow::Result<Snapshot>>) -> Infallible {
+        let mut pause = RETRY;
+        loop {
+            sleep(pause).await;
+            let next = self.next().await;
+            pause = next.as_ref().map_or(RETRY, Snapshot::lifetime);
+            // The receiver lives as long as this is polled.
+            let _ = news.send(next).await;
+        }
+    }
+}

@@ -1,22 +1,22 @@
 //! `[cluster]`: who this node's peers are.
 
-mod member;
-mod secret;
-mod timings;
 mod tls;
 
+use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use switchyard_registry::{DEFAULT_VOTERS, Timings};
+use switchyard_registry::{DEFAULT_VOTERS, OnNoQuorum, Timings};
 
-use member::{Member, member};
-pub(crate) use tls::ClusterTls;
-
+use super::node::is_name;
+use super::parser::{
+    Parsed, Section, Value, boolean, host_port, integer, one_of, refuse_plaintext, socket_address,
+    string,
+};
 use crate::config::HostPort;
 use crate::config::node::name;
-use crate::config::reading::{
-    Parsed, Section, Value, boolean, host_port, integer, refuse_plaintext, socket_address,
-};
+
+pub(crate) use tls::ClusterTls;
 
 /// `[cluster]`: the other nodes. Left out: a cluster of one, which needs no port for peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Cluster {
         let members = section.list("members", member);
         let seeds = section.set("seeds", seed);
         let voters = section.optional("voters", voters);
-        let timings = timings::read(&mut section);
+        let timings = read_timings(&mut section);
         let insecure = section.optional("insecure", boolean).unwrap_or(false);
         let advertise = advertise.or_else(|| listen.map(HostPort::from));
         let is_plain = !ClusterTls::is_wanted(&section);
@@ -203,4 +203,125 @@ fn check_members(
         section.warn_at_key("members", message);
     }
     checked
+}
+
+/// A founder of the cluster: `NAME=HOST:PORT` in `cluster.members`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Member {
+    /// Its `node.name`.
+    pub(crate) name: String,
+    /// Its `cluster.advertise`.
+    pub(crate) address: HostPort,
+}
+
+/// Reads one element of `cluster.members`.
+fn member(value: Value<'_>) -> Parsed<Member> {
+    let text = string(value)?;
+    let Some((name, address)) = text.split_once('=') else {
+        return value.complain("expected NAME=HOST:PORT, such as \"node1=192.0.2.1:7371\"");
+    };
+    if !is_name(name) {
+        return value.complain("the name before = must be the node.name of a node");
+    }
+    let address: HostPort = address.parse().or_else(|error| value.complain(error))?;
+    if address.is_unspecified() {
+        return value.complain("0.0.0.0 and [::] are not reachable addresses: use the node's own");
+    }
+    Ok(Member {
+        name: name.to_owned(),
+        address,
+    })
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.name, self.address)
+    }
+}
+
+/// Reads from `[cluster]` how soon a node that is silent is given up, and a leader replaced, and checks the keys
+/// against each other.
+fn read_timings(section: &mut Section<'_>) -> Timings {
+    let default = Timings::default();
+    let mut get = |key, default| section.optional(key, millis).unwrap_or(default);
+    let lease = get("lease", default.lease);
+    let heartbeat = get("heartbeat", default.heartbeat);
+    let shortest = get(
+        "election_timeout_min",
+        default.election_max + default.election_min,
+    );
+    let longest = get("election_timeout_max", 2 * default.election_max);
+    check_election(section, heartbeat, shortest, longest);
+    check_lease(section, lease, longest);
+    // Raft is silent for its longest timeout first, and then for a random time between the two.
+    let election_max = longest / 2;
+    Timings {
+        lease,
+        heartbeat,
+        election_min: shortest.saturating_sub(election_max),
+        election_max,
+        ..default
+    }
+}
+
+fn check_election(
+    section: &Section<'_>,
+    heartbeat: Duration,
+    shortest: Duration,
+    longest: Duration,
+) {
+    // That random time must have room for two heartbeats.
+    let least = longest / 2 + 2 * heartbeat;
+    if shortest >= longest {
+        let message = format!(
+            "must be shorter than cluster.election_timeout_max, {} ms: simultaneous elections split the vote",
+            longest.as_millis()
+        );
+        section.error_at_key("election_timeout_min", &message);
+    } else if shortest < least {
+        let message = format!(
+            "must be at least {} ms: half of cluster.election_timeout_max plus twice \
+             cluster.heartbeat, so that one lost heartbeat starts no election; \
+             or shorten cluster.heartbeat",
+            least.as_millis()
+        );
+        section.error_at_key("election_timeout_min", &message);
+    }
+}
+
+fn check_lease(section: &Section<'_>, lease: Duration, longest: Duration) {
+    // A node renews after a third; each attempt takes a sixth, and a twentieth passes between
+    // two. What is left must be longer than an election.
+    let least = longest * 5 / 2;
+    if lease < least {
+        let message = format!(
+            "must be at least {} ms, two and a half times cluster.election_timeout_max, or \
+             live nodes are declared dead during an election; or shorten \
+             cluster.election_timeout_max",
+            least.as_millis()
+        );
+        section.error_at_key("lease", &message);
+    }
+}
+
+/// Milliseconds, from 10 to ten minutes.
+fn millis(value: Value<'_>) -> Parsed<Duration> {
+    Ok(Duration::from_millis(integer(10..=600_000)(value)?))
+}
+
+/// `[registry]`: how names are registered in the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Registry {
+    /// What happens to components that connect while there is no quorum (contract R6).
+    pub(crate) on_no_quorum: OnNoQuorum,
+}
+
+impl Registry {
+    pub(crate) fn read(mut section: Section<'_>) -> Self {
+        let on_no_quorum = section.optional("on_no_quorum", one_of);
+        section.finish();
+        Self {
+            on_no_quorum: on_no_quorum.unwrap_or_default(),
+        }
+    }
 }

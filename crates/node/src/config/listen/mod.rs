@@ -1,19 +1,158 @@
 //! `[[listen.component]]`: the listeners of components, and who may do what there.
 
 mod access;
-mod acl;
-mod instance_keys;
 mod keys;
-mod listener;
 mod secrets;
 mod shaper;
 
-pub(super) use access::AccessRules;
-pub(super) use acl::Acl;
-pub(crate) use instance_keys::INSTANCE_KEYS;
-pub(crate) use keys::{COMPONENT_KEYS, SERVER_KEYS};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use strum::{EnumString, VariantNames};
+use switchyard_listener::{
+    AccessRule, Balance, ConflictScope, InstanceOptions, ListenerConfig, Secrets,
+};
+
+use super::ComponentTls;
+use super::parser::{
+    FromFiles, Parsed, Section, Value, integer, one_of, port, string, whole_or_infinity,
+};
+
+pub(super) use access::{AccessRules, Acl};
+pub(crate) use keys::{COMPONENT_KEYS, INSTANCE_KEYS, SERVER_KEYS};
 pub(super) use keys::{millis_text, timeout, tls_mode};
-pub(crate) use listener::ComponentListener;
-pub(super) use listener::{ip_address, read_address, skip_what_means_nothing};
 pub(crate) use secrets::{ListenerSecrets, read_inline_secret, read_secret};
 pub(super) use shaper::Shapers;
+
+/// Default of `access`: the rule that admits everybody.
+const ALL: &str = "all";
+
+/// `[[listen.component]]`: a port for components (contract L).
+#[derive(Debug, Clone)]
+pub(crate) struct ComponentListener {
+    /// What the listener crate needs to serve it, save for the hosts of the router.
+    pub(crate) config: ListenerConfig,
+    pub(crate) instances: InstanceOptions,
+    /// What components prove to know, and where that comes from.
+    pub(crate) secrets: ListenerSecrets,
+    /// The name of its access rule, and what that says, for people.
+    pub(crate) access_shown: String,
+    /// The shaper that gives `max_rate`, for people.
+    pub(crate) shaper_name: String,
+    /// TLS; `None`: plain text.
+    pub(crate) tls: Option<FromFiles<ComponentTls>>,
+}
+
+impl ComponentListener {
+    pub(crate) fn read(
+        mut section: Section<'_>,
+        address: Option<SocketAddr>,
+        rules: &AccessRules<'_>,
+        shapers: &Shapers<'_>,
+    ) -> Option<Self> {
+        let secrets = ListenerSecrets::read(&mut section);
+        let access = section.optional("access", |name| {
+            Ok((rules.rule(name)?, rules.shown(string(name)?)))
+        });
+        let (access, access_shown) =
+            access.unwrap_or_else(|| (AccessRule::default(), ALL.to_owned()));
+        let (max_rate, shaper_name) = shapers.of_listener(&mut section);
+        // An operator hears of every mistake at once: the other keys are read whether the address and the
+        // secrets are right or not.
+        let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let mut config = ListenerConfig::new(nowhere, Secrets::default());
+        config.access = Arc::new(access);
+        config.max_rate = max_rate;
+        COMPONENT_KEYS.read(&mut section, &mut config);
+        let mut instances = InstanceOptions::default();
+        INSTANCE_KEYS.read(&mut section, &mut instances);
+        if config.conflict_scope == ConflictScope::Cluster {
+            let reason =
+                "conflict_scope = \"cluster\" allows only one instance: remove one of the two keys";
+            if config.share {
+                section.error_at_key("conflict_behaviour", reason);
+            } else if config.balance != Balance::Local {
+                section.warn_at_key("balance", reason);
+            }
+        }
+        let tls = section.section("tls").map(ComponentTls::read);
+        skip_what_means_nothing(&mut section);
+        section.finish();
+        let tls = match tls {
+            Some(tls) => Some(tls?),
+            None => None,
+        };
+        let secrets = secrets?;
+        config.address = address?;
+        config.secrets = secrets.secrets();
+        config.tls = tls.as_ref().map(|tls| tls.value.tls.clone());
+        Some(Self {
+            config,
+            instances,
+            secrets,
+            access_shown,
+            shaper_name,
+            tls,
+        })
+    }
+
+    /// The keys whose values, or what they refer to, differ from `old`.
+    pub(crate) fn changes_since(&self, old: &Self) -> Vec<&'static str> {
+        let mut changes = self.secrets.changes_since(&old.secrets);
+        changes.extend(COMPONENT_KEYS.live_changes(&old.config, &self.config));
+        changes.extend(INSTANCE_KEYS.live_changes(&old.instances, &self.instances));
+        changes.extend((self.tls != old.tls).then_some("tls"));
+        changes
+    }
+}
+
+/// What MongooseIM knows of any port, and has no meaning here.
+pub(in crate::config) fn skip_what_means_nothing(section: &mut Section<'_>) {
+    section.optional("proto", one_of::<Proto>);
+    section.optional("num_acceptors", integer(1..=u64::MAX));
+    section.optional("hibernate_after", whole_or_infinity);
+    let without_meaning = ["num_acceptors", "hibernate_after", "max_fsm_queue"];
+    section.skip_unused(&without_meaning, "it tunes the Erlang runtime");
+}
+
+/// `proto`, of which there is one.
+#[derive(EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
+enum Proto {
+    Tcp,
+}
+
+/// The address that a listener binds; `None` if it is invalid.
+pub(in crate::config) fn read_address(section: &mut Section<'_>) -> Option<SocketAddr> {
+    let port = section.required("port", port);
+    Some(SocketAddr::new(read_ip(section)?, port?))
+}
+
+/// `ip_address`, or all addresses of `ip_version`; `None` if they are wrong.
+fn read_ip(section: &mut Section<'_>) -> Option<IpAddr> {
+    let given = section.value("ip_address").is_some();
+    let address = section.optional("ip_address", ip_address);
+    let version = section.optional("ip_version", integer(0..=255));
+    if version.is_some_and(|version| version != 4 && version != 6) {
+        section.error_at_key("ip_version", "must be 4 or 6");
+        return None;
+    }
+    let Some(address) = address else {
+        return match version {
+            _ if given => None,
+            Some(6) => Some(Ipv6Addr::UNSPECIFIED.into()),
+            _ => Some(Ipv4Addr::UNSPECIFIED.into()),
+        };
+    };
+    let version_of_address = if address.is_ipv4() { 4 } else { 6 };
+    if version.is_some_and(|version| version != version_of_address) {
+        section.error_at_key("ip_version", "contradicts ip_address");
+    }
+    Some(address)
+}
+
+pub(in crate::config) fn ip_address(value: Value<'_>) -> Parsed<IpAddr> {
+    let text = string(value)?;
+    text.parse()
+        .or_else(|_| value.complain("expected an IP address, such as \"127.0.0.1\""))
+}

@@ -5,7 +5,7 @@ use std::fmt;
 use switchyard_listener::{Domain, Secret, SecretSet, Secrets};
 use toml::de::DeValue;
 
-use crate::config::reading::{Parsed, Section, Value, check_secret, secret_env, secret_file, text};
+use crate::config::parser::{Parsed, Section, Value, check_secret, secret_env, secret_file, text};
 
 /// The secrets of one listener, and where they come from.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use super::access::AccessRules;
-use crate::config::reading::{Section, integer, misspelling_of, string};
+use crate::config::parser::{Section, integer, misspelling_of, string};
 
 /// What a listener says that has no shaper.
 const NO_SHAPER: &str = "none";

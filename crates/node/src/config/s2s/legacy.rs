@@ -5,9 +5,8 @@ use std::hash::DefaultHasher;
 use strum::{EnumString, VariantNames};
 use switchyard_listener::tls::{CipherSuites, Identity, TlsMode};
 
-use crate::config::reading::{FileOfKey, Section, boolean, one_of, text};
-use crate::config::tls::{AcceptVersion1, identity_of};
-use crate::config::tls_options::{VerifyMode, read_ciphers, read_verify_mode};
+use crate::config::parser::{FileOfKey, Section, boolean, one_of, text};
+use crate::config::tls::{AcceptVersion1, VerifyMode, identity_of, read_ciphers, read_verify_mode};
 
 /// Defaults for the `tls` tables.
 #[derive(Debug, Clone, Default)]

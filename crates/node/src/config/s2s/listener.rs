@@ -10,9 +10,10 @@ use switchyard_listener::{ListenerConfig, Secrets, ServerRules};
 use super::legacy::{LegacyTls, Security};
 use super::outgoing::read_proof;
 use crate::config::listen::{SERVER_KEYS, Shapers, skip_what_means_nothing};
-use crate::config::reading::{FromFiles, Section, boolean};
-use crate::config::tls::{AcceptVersion1, read_identity};
-use crate::config::tls_options::{VerifyMode, read_ciphers, read_versions, warn_of_server_options};
+use crate::config::parser::{FromFiles, Section, boolean};
+use crate::config::tls::{
+    AcceptVersion1, VerifyMode, read_ciphers, read_identity, read_versions, warn_of_server_options,
+};
 
 /// `[[listen.s2s]]`: a port for servers of elsewhere.
 #[derive(Debug, Clone)]

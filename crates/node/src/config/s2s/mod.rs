@@ -3,26 +3,28 @@
 //! - `certfiles`: local certificates; `outgoing`, `listener`: the two directions; `policy`: allowed remote domains
 //! - `legacy`: keys of MongooseIM before 6.4; `per_host`: `[host_config.s2s]`
 
-mod certfiles;
 mod legacy;
 mod listener;
 mod outgoing;
-mod per_host;
 mod policy;
 
-use std::hash::Hash;
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash};
 
-use switchyard_listener::tls::Certificates;
+use switchyard_listener::tls::rustls::pki_types::UnixTime;
+use switchyard_listener::tls::{CertificateChain, Certificates};
 use switchyard_listener::{DialbackSecret, Secret};
 
-pub(super) use self::legacy::LegacyTls;
-pub(crate) use self::listener::ServerListener;
-pub(crate) use self::outgoing::OUTGOING_KEYS;
-pub(super) use self::outgoing::read_tls;
-pub(super) use self::per_host::Global;
 use super::listen::read_inline_secret;
-use super::reading::{FromFiles, Section};
+use super::parser::{FileOfKey, FromFiles, Section};
+use super::tls::{AcceptVersion1, identity_of};
 use crate::federation::{Policy, Settings};
+
+pub(super) use legacy::LegacyTls;
+pub(crate) use listener::ServerListener;
+pub(crate) use outgoing::OUTGOING_KEYS;
+pub(super) use outgoing::read_tls;
+pub(super) use policy::Global;
 
 /// The contents of `[s2s]`.
 #[derive(Debug, Default)]
@@ -48,14 +50,13 @@ pub(super) fn read(root: &mut Section<'_>) -> Read {
         shared.as_ref().map(Secret::expose).hash(inputs);
         read.legacy = LegacyTls::read(section);
         let former = legacy::read_certificates(section, &mut general, inputs);
-        read.certificates =
-            certfiles::read(section, inputs)
-                .zip(former)
-                .map(|(current, former)| {
-                    former
-                        .into_iter()
-                        .rfold(current, |all, identity| all.with(Some(identity)))
-                });
+        read.certificates = read_certfiles(section, inputs)
+            .zip(former)
+            .map(|(current, former)| {
+                former
+                    .into_iter()
+                    .rfold(current, |all, identity| all.with(Some(identity)))
+            });
         Some(Settings {
             policy,
             shared: shared.map(|shared| DialbackSecret::new(shared.expose().as_bytes())),
@@ -63,4 +64,58 @@ pub(super) fn read(root: &mut Section<'_>) -> Read {
         })
     });
     read
+}
+
+/// Reads `certfiles`: shell patterns of files with a chain and its key in each, or with the key beside it. `None` if
+/// anything is wrong with one.
+fn read_certfiles(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Certificates> {
+    if section.value("certfiles").is_none() {
+        return Some(Certificates::default());
+    }
+    let mut pairs = FileOfKey::read_pairs(section, "certfiles", inputs)?;
+    mark_superseded(pairs.iter_mut().map(|(chain, _)| chain));
+    let identities = pairs.iter().map(|(chain, key)| {
+        let key = key.as_ref().unwrap_or(chain);
+        identity_of(section, chain, key, None, AcceptVersion1::Never)
+    });
+    // Collected in two steps, so that every bad file is reported.
+    let identities: Vec<_> = identities.collect();
+    identities
+        .into_iter()
+        .collect::<Option<_>>()
+        .map(Certificates::new)
+}
+
+/// Marks each certificate whose names are all covered by valid certificates that last longer, such as the `live/NAME`
+/// that certbot leaves beside `live/NAME-0001`.
+fn mark_superseded<'a>(files: impl Iterator<Item = &'a mut FileOfKey>) {
+    let parsed = files.filter_map(|file| {
+        let chain = CertificateChain::from_pem(&file.contents).ok()?;
+        let (_, validity) = chain.validities().next()?;
+        Some((file, chain.dns_names(), validity))
+    });
+    let parsed: Vec<_> = parsed.collect();
+    let now = UnixTime::now();
+    let mut covered_until = HashMap::<String, u64>::new();
+    for (_, names, validity) in parsed
+        .iter()
+        .filter(|(.., validity)| validity.includes(now))
+    {
+        for name in names {
+            let until = covered_until.entry(name.to_ascii_lowercase()).or_default();
+            *until = validity.not_after().max(*until);
+        }
+    }
+    for (file, names, validity) in parsed {
+        let outlasts = |name: &str| {
+            covered_until.get(&name.to_ascii_lowercase()) > Some(&validity.not_after())
+        };
+        let is_covered = |name: &String| {
+            outlasts(name)
+                || name
+                    .split_once('.')
+                    .is_some_and(|(_, parent)| outlasts(&format!("*.{parent}")))
+        };
+        file.is_superseded = !names.is_empty() && names.iter().all(is_covered);
+    }
 }

@@ -9,12 +9,14 @@ use switchyard_listener::tls::{
 
 use super::legacy::{LegacyTls, Security};
 use crate::config::listen::{ip_address, millis_text, timeout, tls_mode};
-use crate::config::reading::{
+use crate::config::parser::{
     Key, Keys, Parsed, Section, Value, boolean, domain, integer, key, list, port, set, string,
     text, whole_or_infinity,
 };
-use crate::config::tls::{AcceptVersion1, read_authorities, read_identity};
-use crate::config::tls_options::{VerifyMode, read_ciphers, read_versions, skip_library_options};
+use crate::config::tls::{
+    AcceptVersion1, VerifyMode, read_authorities, read_ciphers, read_identity, read_versions,
+    skip_library_options,
+};
 use crate::federation::{Address, Policy, Reach, Settings};
 
 type Target = Settings;

@@ -5,8 +5,7 @@ use std::sync::LazyLock;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::problem::Problems;
-use super::suggestion::suggestion;
+use super::diagnostics::{Problems, suggestion};
 use super::value::{Parsed, Value};
 use super::variables::Variables;
 

@@ -8,7 +8,7 @@ use switchyard_listener::Domain;
 use toml::Spanned;
 use toml::de::DeValue;
 
-use super::suggestion::suggestion;
+use super::diagnostics::suggestion;
 use super::syntax::invisible;
 use super::variables::{Expanded, Variables};
 use crate::config::HostPort;

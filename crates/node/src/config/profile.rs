@@ -1,19 +1,89 @@
+//! What a node says of itself in the status of the cluster (contract A6).
+//!
 //! The keys of the configuration that must be the same on all nodes: those by which a component, or a stanza, would fare
 //! differently from one node to the next. Addresses, files and what fits a node to its machine are its own.
 //!
 //! Nodes of other versions compare these texts: a key keeps its form, or gets another name.
 
 use switchyard_listener::DialbackSecret;
-use switchyard_registry::{OnNoQuorum, Setting};
+use switchyard_registry::{Findings, OnNoQuorum, Profile, Setting};
+use tokio_rustls::rustls::pki_types::UnixTime;
 
-use crate::config::{
+use super::{
     COMPONENT_KEYS, Cluster, Config, Disco, Entry, GENERAL_KEYS, INSTANCE_KEYS, OUTGOING_KEYS,
     SERVER_KEYS, Uplink, list, set,
 };
 use crate::federation::{Policy, Settings};
+use crate::tls::expiry::{self, CertificateFile};
+use crate::version::VERSION_AND_COMMIT;
+
+/// A node with the configuration that it runs with.
+#[derive(Debug)]
+pub(crate) struct NodeProfile {
+    settings: Vec<Setting>,
+    certificates: Vec<CertificateFile>,
+    /// Why that configuration is not the one in the file.
+    stale: Option<String>,
+    /// A change of credentials that is half done.
+    transition: Option<&'static str>,
+}
+
+impl NodeProfile {
+    /// Of a node that runs with all that its file says, but for the keys that are `pending`.
+    pub(crate) fn new(running: &Config, pending: &[&str]) -> Self {
+        let keys = pending.join(", ");
+        Self {
+            settings: cluster_wide_settings(running),
+            certificates: running.certificates.clone(),
+            stale: (!pending.is_empty())
+                .then(|| format!("its configuration changed in {keys}, which needs a restart")),
+            transition: transition(running),
+        }
+    }
+
+    /// Of a node that has refused what its file says by now.
+    pub(crate) fn not_reloaded(running: &Config) -> Self {
+        let stale =
+            "its last reload was refused, so it uses the previous configuration: see its log";
+        Self {
+            stale: Some(stale.to_owned()),
+            ..Self::new(running, &[])
+        }
+    }
+}
+
+fn transition(config: &Config) -> Option<&'static str> {
+    let tls = config.cluster_tls()?;
+    if tls.ca()?.ids().len() > 1 {
+        Some("it accepts two cluster secrets: once all nodes do, remove the old one")
+    } else if tls.files.is_some() {
+        Some(
+            "it accepts both the cluster secret and [cluster.tls]: once all nodes do, remove one of them",
+        )
+    } else {
+        None
+    }
+}
+
+impl Profile for NodeProfile {
+    fn version(&self) -> &str {
+        VERSION_AND_COMMIT
+    }
+
+    fn settings(&self) -> &[Setting] {
+        &self.settings
+    }
+
+    fn findings(&self) -> Findings {
+        let mut findings = expiry::findings(&self.certificates, UnixTime::now().as_secs());
+        findings.warnings.extend(self.stale.clone());
+        findings.warnings.extend(self.transition.map(str::to_owned));
+        findings
+    }
+}
 
 /// All of them.
-pub(super) fn of(config: &Config) -> Vec<Setting> {
+fn cluster_wide_settings(config: &Config) -> Vec<Setting> {
     let on_no_quorum = match config.registry.on_no_quorum {
         OnNoQuorum::Refuse => "refuse",
         OnNoQuorum::AcceptLocal => "accept_local",
@@ -147,10 +217,10 @@ mod tests {
 
     #[test]
     fn golden_settings_are_told_as_before() {
-        let text = include_str!("../../../../../tests/golden/settings.toml");
+        let text = include_str!("../../../../tests/golden/settings.toml");
         let config = config::parse(Path::new("n.toml"), text).unwrap().config;
         let key = NodeSecret::new(b"key");
-        let told: String = super::of(&config)
+        let told: String = super::cluster_wide_settings(&config)
             .iter()
             .map(|it| it.in_words(&key) + "\n")
             .collect();

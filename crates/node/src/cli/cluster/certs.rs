@@ -1,6 +1,8 @@
 //! The files of `switchyard cluster certs`: a CA and the certificates that it issues.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fmt::Write as _;
+use std::fs;
+use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -8,7 +10,49 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
+use crate::cli::args::CertsArgs;
+use crate::cli::output::print;
 use crate::tls::authority::{Authority, LOCAL_HOSTS, Subject, days_from_now};
+
+/// Makes the certificates of a cluster, and says what to write into the configuration.
+pub(super) fn run(args: &CertsArgs) -> Result<()> {
+    let files = CertificateDirectory::open(&args.dir)?;
+    let outcomes = files.complete(&args.nodes, &args.hosts, args.days)?;
+    let mut text = String::new();
+    // Into a string that cannot fail.
+    for (name, outcome) in &outcomes {
+        let done = match outcome {
+            Outcome::Kept => "kept",
+            Outcome::Made => "made",
+        };
+        let (certificate, key) = (files.certificate(name), files.key(name));
+        let _ = writeln!(
+            text,
+            "{done} {} and {}",
+            certificate.display(),
+            key.display()
+        );
+    }
+    for node in &args.nodes {
+        let _ = write!(
+            text,
+            "\n# In the configuration of {node}, beside the rest of [cluster]:\n\
+             [cluster.tls]\n\
+             certfile = {:?}\n\
+             keyfile = {:?}\n\
+             cacertfile = {:?}\n",
+            files.certificate(node).display().to_string(),
+            files.key(node).display().to_string(),
+            files.certificate("ca").display().to_string(),
+        );
+    }
+    text.push_str(
+        "\nCopy ca.pem and each node's own two files to that node, and adjust the paths above.\n\
+         Keep ca.key off the nodes: anyone who has it can add a node to the cluster.\n\
+         Issue new certificates before these expire.\n",
+    );
+    print(&text)
+}
 
 /// The name of the operator's certificate, which no node may have.
 const OPERATOR: &str = "operator";
@@ -17,13 +61,13 @@ const AUTHORITY: &str = "ca";
 
 /// A directory with the certificates of a cluster.
 #[derive(Debug)]
-pub(crate) struct CertificateDirectory {
+struct CertificateDirectory {
     path: PathBuf,
 }
 
 /// What became of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+enum Outcome {
     /// It was there, and is as it was.
     Kept,
     /// It is new.
@@ -32,7 +76,7 @@ pub(crate) enum Outcome {
 
 impl CertificateDirectory {
     /// The directory at `path`, which is made, for its owner alone, if it is not there.
-    pub(crate) fn open(path: &Path) -> Result<Self> {
+    fn open(path: &Path) -> Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
         made.with_context(|| format!("cannot create {}", path.display()))?;
         let path = fs::canonicalize(path);
@@ -42,12 +86,12 @@ impl CertificateDirectory {
     }
 
     /// The file of a certificate.
-    pub(crate) fn certificate(&self, name: &str) -> PathBuf {
+    fn certificate(&self, name: &str) -> PathBuf {
         self.path.join(format!("{name}.pem"))
     }
 
     /// The file of a private key.
-    pub(crate) fn key(&self, name: &str) -> PathBuf {
+    fn key(&self, name: &str) -> PathBuf {
         self.path.join(format!("{name}.key"))
     }
 
@@ -57,7 +101,7 @@ impl CertificateDirectory {
     /// # Errors
     ///
     /// When names collide, a file belongs to no other, or cannot be read or written.
-    pub(crate) fn complete(
+    fn complete(
         &self,
         nodes: &[String],
         hosts: &[String],

@@ -7,7 +7,7 @@ use toml::de::DeTable;
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-use super::problem::Problems;
+use super::diagnostics::Problems;
 
 /// The text of a configuration file.
 pub(crate) fn decode(contents: Vec<u8>) -> io::Result<String> {
