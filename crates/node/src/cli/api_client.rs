@@ -44,7 +44,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one answer may take.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Rows asked for at once: the most that a node gives.
 const PAGE_SIZE: u32 = 10_000;
@@ -85,7 +85,7 @@ struct Bearer(Option<AsciiMetadataValue>);
 
 /// What to change in the cluster.
 #[derive(Debug)]
-pub(crate) enum Change {
+pub(crate) enum ClusterChange {
     Add(AddRequest),
     Drain(DrainRequest),
     Promote(PromoteRequest),
@@ -103,7 +103,7 @@ pub(crate) struct ChangeSteps {
 
 /// Rows of the component table.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Listing {
+pub(crate) struct ComponentListing {
     /// The Raft log index that the rows reflect. Of a listing that took several pages, during
     /// which the table may have changed: the lowest.
     pub(crate) revision: u64,
@@ -146,15 +146,15 @@ impl ApiClient {
             let is_ready = client.is_serving().await?;
             Ok((client, is_ready))
         });
-        let late = |_| anyhow!("the node at {address} did not answer within {seconds} s");
-        probing.await.map_err(late)?
+        let timed_out = |_| anyhow!("the node at {address} did not answer within {seconds} s");
+        probing.await.map_err(timed_out)?
     }
 
     async fn open(node: ApiNode, bearer: Bearer) -> anyhow::Result<Self> {
         let ApiNode { address, dialer } = node;
         let endpoint = Endpoint::from_shared(format!("http://{}", address.host))?
             .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(TIMEOUT);
+            .timeout(REQUEST_TIMEOUT);
         let server = PeerAddress {
             address: address.host.to_string(),
             name: None,
@@ -182,17 +182,19 @@ impl ApiClient {
     /// # Errors
     ///
     /// When the node refuses or does not answer.
-    pub(crate) async fn list(&self, mut request: ListRequest) -> anyhow::Result<Listing> {
+    pub(crate) async fn list(&self, mut request: ListRequest) -> anyhow::Result<ComponentListing> {
         let mut client = RegistryClient::new(self.channel.clone());
         request.page_size = PAGE_SIZE;
-        let mut listing = Listing {
+        let mut listing = ComponentListing {
             revision: u64::MAX,
             components: Vec::new(),
             awaited: Vec::new(),
         };
         loop {
             let page = client.list(request.clone()).await;
-            let page = page.map_err(|status| self.refused(&status))?.into_inner();
+            let page = page
+                .map_err(|status| self.status_error(&status))?
+                .into_inner();
             listing.revision = listing.revision.min(page.revision);
             listing.components.extend(page.components);
             listing.awaited.extend(page.awaited);
@@ -223,7 +225,7 @@ impl ApiClient {
             Ok(response) => Ok(response.into_inner()),
             // An earlier version.
             Err(status) if status.code() == Code::Unimplemented => Ok(WaitingResponse::default()),
-            Err(status) => Err(self.refused(&status)),
+            Err(status) => Err(self.status_error(&status)),
         }
     }
 
@@ -238,7 +240,7 @@ impl ApiClient {
     ) -> anyhow::Result<ConnectionsResponse> {
         let mut client =
             TrafficClient::new(self.channel.clone()).max_decoding_message_size(LONGEST_ANSWER);
-        self.answered(client.connections(request).await)
+        self.response_body(client.connections(request).await)
     }
 
     /// Ends the connections of a component.
@@ -250,7 +252,7 @@ impl ApiClient {
         &self,
         request: DisconnectRequest,
     ) -> anyhow::Result<DisconnectResponse> {
-        self.answered(
+        self.response_body(
             TrafficClient::new(self.channel.clone())
                 .disconnect(request)
                 .await,
@@ -264,7 +266,7 @@ impl ApiClient {
     /// When the node refuses or does not answer.
     pub(crate) async fn drain_instance(&self, request: DrainInstanceRequest) -> anyhow::Result<()> {
         let mut client = TrafficClient::new(self.channel.clone());
-        self.answered(client.drain_instance(request).await)
+        self.response_body(client.drain_instance(request).await)
             .map(drop)
     }
 
@@ -279,16 +281,16 @@ impl ApiClient {
         with_payload: bool,
     ) -> anyhow::Result<Streaming<TraceResponse>> {
         let mut client = TrafficClient::new(self.channel.clone());
-        self.answered(match with_payload {
+        self.response_body(match with_payload {
             true => client.trace_payloads(request).await,
             false => client.trace(request).await,
         })
     }
 
-    fn answered<T>(&self, answer: Result<tonic::Response<T>, Status>) -> anyhow::Result<T> {
-        answer
+    fn response_body<T>(&self, response: Result<tonic::Response<T>, Status>) -> anyhow::Result<T> {
+        response
             .map(tonic::Response::into_inner)
-            .map_err(|status| self.refused(&status))
+            .map_err(|status| self.status_error(&status))
     }
 
     /// The streams to and from servers of elsewhere.
@@ -298,10 +300,10 @@ impl ApiClient {
     /// When the node refuses or does not answer.
     pub(crate) async fn remotes(&self, request: RemotesRequest) -> anyhow::Result<RemotesResponse> {
         let mut client = TrafficClient::new(self.channel.clone());
-        self.answered(client.remotes(request).await)
+        self.response_body(client.remotes(request).await)
     }
 
-    /// Has the node reach the server of a domain of elsewhere; `tell` gets each step.
+    /// Has the node reach the server of a domain of elsewhere; `on_step` gets each step.
     ///
     /// # Errors
     ///
@@ -309,18 +311,20 @@ impl ApiClient {
     pub(crate) async fn test(
         &self,
         request: TestRequest,
-        mut tell: impl FnMut(&TestStep) -> anyhow::Result<()>,
+        mut on_step: impl FnMut(&TestStep) -> anyhow::Result<()>,
     ) -> anyhow::Result<bool> {
         let mut client = TrafficClient::new(self.channel.clone());
         let steps = client.test(request).await;
-        let mut steps = steps.map_err(|status| self.refused(&status))?.into_inner();
+        let mut steps = steps
+            .map_err(|status| self.status_error(&status))?
+            .into_inner();
         let mut is_reached = false;
         while let Some(step) = steps
             .message()
             .await
-            .map_err(|status| self.refused(&status))?
+            .map_err(|status| self.status_error(&status))?
         {
-            tell(&step)?;
+            on_step(&step)?;
             is_reached = !step.failed;
         }
         Ok(is_reached)
@@ -335,7 +339,7 @@ impl ApiClient {
         let mut client = ClusterClient::new(self.channel.clone());
         let response = client.status(StatusRequest {}).await;
         Ok(response
-            .map_err(|status| self.refused(&status))?
+            .map_err(|status| self.status_error(&status))?
             .into_inner())
     }
 
@@ -347,7 +351,7 @@ impl ApiClient {
     pub(crate) async fn is_serving(&self) -> anyhow::Result<bool> {
         let mut client = HealthClient::new(self.channel.clone());
         let response = client.check(HealthCheckRequest::default()).await;
-        let response = response.map_err(|status| self.refused(&status))?;
+        let response = response.map_err(|status| self.status_error(&status))?;
         Ok(response.into_inner().status() == ServingStatus::Serving)
     }
 
@@ -356,16 +360,18 @@ impl ApiClient {
     /// # Errors
     ///
     /// When the node does not answer.
-    pub(crate) async fn change(&self, change: Change) -> anyhow::Result<ChangeSteps> {
+    pub(crate) async fn change(&self, change: ClusterChange) -> anyhow::Result<ChangeSteps> {
         let mut client = ClusterClient::new(self.channel.clone());
-        let answer = match change {
-            Change::Add(request) => client.add(request).await,
-            Change::Drain(request) => client.drain(request).await,
-            Change::Promote(request) => client.promote(request).await,
-            Change::Remove(request) => client.remove(request).await,
-            Change::Undrain(request) => client.undrain(request).await,
+        let response = match change {
+            ClusterChange::Add(request) => client.add(request).await,
+            ClusterChange::Drain(request) => client.drain(request).await,
+            ClusterChange::Promote(request) => client.promote(request).await,
+            ClusterChange::Remove(request) => client.remove(request).await,
+            ClusterChange::Undrain(request) => client.undrain(request).await,
         };
-        let steps = answer.map_err(|status| self.refused(&status))?.into_inner();
+        let steps = response
+            .map_err(|status| self.status_error(&status))?
+            .into_inner();
         Ok(ChangeSteps {
             address: self.address.clone(),
             steps,
@@ -373,7 +379,7 @@ impl ApiClient {
         })
     }
 
-    fn refused(&self, status: &Status) -> anyhow::Error {
+    fn status_error(&self, status: &Status) -> anyhow::Error {
         if let Code::Unauthenticated
         | Code::PermissionDenied
         | Code::FailedPrecondition

@@ -9,7 +9,7 @@ use switchyard_registry::{Dialer, TcpDialer};
 
 use super::api_client::{ApiAddress, ApiNode, ApiTarget};
 use super::args::ApiArgs;
-use super::exit::Failure;
+use super::exit::CommandError;
 use crate::api_access::Role;
 use crate::config::{self, Api, DEFAULT_API_LISTEN, HostPort};
 use crate::tls::{ApiDialer, ServerTrust};
@@ -23,13 +23,13 @@ const TOKEN: &str = "SWITCHYARD_TOKEN";
 /// # Errors
 ///
 /// When the configuration cannot be used, or a certificate or a token cannot.
-pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, Failure> {
+pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, CommandError> {
     let local = match &args.config {
         Some(file) => Some(config::load(file)?.config.api),
         None => None,
     };
     let addresses = match (&args.api[..], &local) {
-        ([], Some(api)) => vec![address_of(api)],
+        ([], Some(api)) => vec![local_address(api)],
         ([], None) => vec![ApiAddress {
             host: HostPort::from(DEFAULT_API_LISTEN),
             is_tls: false,
@@ -38,7 +38,7 @@ pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, Failure> {
     };
     let token = match token(args)? {
         Some(token) => Some(token),
-        None => local.as_ref().and_then(token_of),
+        None => local.as_ref().and_then(configured_token),
     };
     let mut nodes = Vec::new();
     for address in addresses {
@@ -50,11 +50,11 @@ pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, Failure> {
 
 /// The node with this configuration, with the credentials that the file holds.
 pub(super) fn local(api: &Api) -> anyhow::Result<ApiTarget> {
-    let address = address_of(api);
+    let address = local_address(api);
     let dialer = dialer(&ApiArgs::default(), &address, Some(api))?;
     Ok(ApiTarget {
         nodes: vec![ApiNode { address, dialer }],
-        token: token_of(api),
+        token: configured_token(api),
     })
 }
 
@@ -123,22 +123,22 @@ fn token(args: &ApiArgs) -> anyhow::Result<Option<Secret>> {
 }
 
 /// The most that the configuration has to give.
-fn token_of(api: &Api) -> Option<Secret> {
+fn configured_token(api: &Api) -> Option<Secret> {
     let tokens = api.access.tokens.iter();
     let best = tokens.max_by_key(|(_, role)| *role == Role::Admin);
     best.map(|(token, _)| token.clone())
 }
 
 /// Where a node with this configuration is reached on its own machine.
-fn address_of(api: &Api) -> ApiAddress {
+fn local_address(api: &Api) -> ApiAddress {
     ApiAddress {
-        host: reachable(api.listen).into(),
+        host: connect_address(api.listen).into(),
         is_tls: api.tls.is_some(),
     }
 }
 
 /// Where this machine reaches what listens on `address`.
-pub(super) fn reachable(address: SocketAddr) -> SocketAddr {
+pub(super) fn connect_address(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),

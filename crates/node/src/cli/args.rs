@@ -16,12 +16,12 @@ use crate::telemetry::trace::Address;
 pub(crate) struct Args {
     /// What to do.
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: CliCommand,
 }
 
 /// One command of the command line.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum CliCommand {
     /// Validate a configuration file and print the resulting settings
     CheckConfig(CheckConfigArgs),
     /// Show cluster status or change membership

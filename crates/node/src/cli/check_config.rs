@@ -8,16 +8,16 @@ use switchyard_listener::tls::TlsMode;
 use switchyard_listener::{InstanceOptions, ListenerConfig, Secrets};
 
 use super::args::CheckConfigArgs;
-use super::exit::Failure;
+use super::exit::CommandError;
 use super::output::{paragraph, print};
 use crate::config;
 use crate::config::{
-    COMPONENT_KEYS, ComponentListener, Config, Entry, INSTANCE_KEYS, Keys, LoadError, SERVER_KEYS,
-    ServerListener, UnusedKeys,
+    COMPONENT_KEYS, ComponentListener, Config, Entry, INSTANCE_KEYS, KeyTable, LoadError,
+    SERVER_KEYS, ServerListener, UnusedKeys,
 };
 
 /// Checks a configuration file and shows what would be served.
-pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), CommandError> {
     let file = &args.config;
     let loaded = config::load(file).inspect_err(|error| {
         if let LoadError::Invalid(error) = error
@@ -36,7 +36,7 @@ pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), Failure> {
     if let Some(why) = why_not_writable(&config.node.data_dir) {
         eprintln!("{}: \"node.data_dir\": {why}", file.display());
     }
-    Ok(print(&Summary { file, config }.to_string())?)
+    Ok(print(&ConfigSummary { file, config }.to_string())?)
 }
 
 /// One list of the unused keys, then a line for each warning that may need action.
@@ -64,12 +64,12 @@ fn summarise(file: &Path, warnings: &[String], unused: &UnusedKeys) -> String {
 }
 
 /// What a configuration means, in words; no secrets.
-struct Summary<'a> {
+struct ConfigSummary<'a> {
     file: &'a Path,
     config: &'a Config,
 }
 
-impl Display for Summary<'_> {
+impl Display for ConfigSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Config { general, node, .. } = self.config;
         writeln!(f, "{} is valid", self.file.display())?;
@@ -80,21 +80,25 @@ impl Display for Summary<'_> {
         )?;
         self.cluster(f)?;
         let api = &self.config.api;
-        let carrier = if api.tls.is_some() {
+        let transport = if api.tls.is_some() {
             "TLS"
         } else {
             "plain text"
         };
-        let who = match api.access.is_open() {
+        let authentication = match api.access.is_open() {
             true => "no authentication",
             false => "authentication required",
         };
-        line(f, "api", format_args!("{}, {carrier}, {who}", api.listen))?;
+        line(
+            f,
+            "api",
+            format_args!("{}, {transport}, {authentication}", api.listen),
+        )?;
         if let Some(http) = &self.config.http {
             line(
                 f,
                 "http",
-                format_args!("{}, {}", http.listen, http.viewers()),
+                format_args!("{}, {}", http.listen, http.page_access_text()),
             )?;
         }
         line(f, "hosts", or_none(&joined(&general.hosts, ", ")))?;
@@ -125,7 +129,7 @@ impl Display for Summary<'_> {
     }
 }
 
-impl Summary<'_> {
+impl ConfigSummary<'_> {
     /// Lists each port that is not bound to loopback.
     fn exposed_ports(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Config {
@@ -256,7 +260,7 @@ impl Display for ListenerSummary<'_> {
             None => write!(f, "plain text")?,
         }
         option_line(f, "secrets", &self.0.secrets)?;
-        option_line(f, "access", &self.0.access_shown)?;
+        option_line(f, "access", &self.0.access_description)?;
         options(f, &COMPONENT_KEYS, config, &self.0.shaper_name)?;
         INSTANCE_KEYS
             .summary(&self.0.instances, &InstanceOptions::default())
@@ -277,7 +281,7 @@ impl Display for ServerSummary<'_> {
 
 fn options(
     f: &mut fmt::Formatter<'_>,
-    keys: &Keys<ListenerConfig>,
+    keys: &KeyTable<ListenerConfig>,
     config: &ListenerConfig,
     shaper: &str,
 ) -> fmt::Result {
@@ -308,9 +312,9 @@ fn why_not_writable(directory: &Path) -> Option<String> {
         return Some(format!("{} is not a directory", nearest.display()));
     }
     let error = access(nearest, Access::WRITE_OK | Access::EXEC_OK).err()?;
-    let is_there = nearest == directory;
+    let exists = nearest == directory;
     let directory = directory.display();
-    Some(match is_there {
+    Some(match exists {
         true => format!("{directory} cannot be written by this user: {error}"),
         false => format!(
             "{directory} does not exist, and this user cannot create it in {}: {error}",
@@ -343,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_l_an_operator_sees_what_holds_and_no_secret() {
+    fn contract_l_the_summary_shows_effective_options_and_no_secret() {
         let by_default = "127.0.0.1:8888, plain text\n    \
             secrets             secret from password\n    \
             access              all\n    \
@@ -388,7 +392,7 @@ mod tests {
     const NOBODY: u32 = 65534;
 
     #[test]
-    fn a_directory_or_the_one_that_it_would_be_made_in_must_be_writable() {
+    fn a_directory_or_its_nearest_ancestor_must_be_writable() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(why_not_writable(dir.path()), None);
         assert_eq!(why_not_writable(&dir.path().join("a/b")), None);

@@ -8,11 +8,11 @@ use crate::serve::Removed;
 
 /// Exit code for a configuration that cannot be used (`EX_USAGE` of sysexits.h). A service manager is to
 /// leave it at that.
-const CONFIGURATION: u8 = 64;
+const EX_USAGE: u8 = 64;
 
 /// Why a command failed; decides the exit code (contract A3).
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum CommandError {
     /// The configuration is wrong: 64.
     Configuration(LoadError),
     /// An option names a file or an address that cannot be used: 64.
@@ -21,22 +21,22 @@ pub(crate) enum Failure {
     Other(anyhow::Error),
 }
 
-impl Failure {
+impl CommandError {
     /// Tells the operator, on standard error, and gives the exit code.
     pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Configuration(error) => {
                 last_words(&error.to_string());
-                ExitCode::from(CONFIGURATION)
+                ExitCode::from(EX_USAGE)
             }
             Self::Option(error) => {
                 last_words(&format!("switchyard: {}", one_line(&error)));
-                ExitCode::from(CONFIGURATION)
+                ExitCode::from(EX_USAGE)
             }
             Self::Other(error) => {
                 last_words(&format!("switchyard: {}", escape_bidi(&one_line(&error))));
                 match error.is::<Removed>() {
-                    true => ExitCode::from(CONFIGURATION),
+                    true => ExitCode::from(EX_USAGE),
                     false => ExitCode::FAILURE,
                 }
             }
@@ -44,13 +44,13 @@ impl Failure {
     }
 }
 
-impl From<LoadError> for Failure {
+impl From<LoadError> for CommandError {
     fn from(error: LoadError) -> Self {
         Self::Configuration(error)
     }
 }
 
-impl From<anyhow::Error> for Failure {
+impl From<anyhow::Error> for CommandError {
     fn from(error: anyhow::Error) -> Self {
         Self::Other(error)
     }
@@ -78,7 +78,7 @@ mod tests {
     struct Quoting(#[source] io::Error);
 
     #[test]
-    fn a_cause_is_said_once() {
+    fn a_cause_is_printed_once() {
         let quoting = Quoting(io::Error::other("port in use"));
         let error = anyhow::Error::new(quoting).context("cannot start");
         let expected = "cannot start: cannot listen: port in use";

@@ -9,9 +9,9 @@ use switchyard_registry::registry_api::ListRequest;
 use tokio::time::timeout;
 
 use super::api_client::{ApiAddress, ApiClient, block_on};
-use super::api_target::reachable;
+use super::api_target::connect_address;
 use super::args::HealthArgs;
-use super::exit::Failure;
+use super::exit::CommandError;
 use super::output::print;
 use super::{api_target, http_client};
 use crate::admin::traffic::proto::{Remote, RemotesRequest};
@@ -20,20 +20,20 @@ use crate::config::Config;
 use crate::uplink::LOSS;
 
 /// Asks a node whether it is ready, or whether a domain is reachable; for health checks.
-pub(crate) fn run(args: &HealthArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
     let domain = args.domain.as_ref();
     let Some(file) = &args.config else {
-        return Ok(block_on(ask_any(&args.http, domain))?);
+        return Ok(block_on(check_any(&args.http, domain))?);
     };
     let config = config::load(file)?.config;
     Ok(match &config.http {
-        Some(http) => block_on(ask(&reachable(http.listen).into(), domain)),
-        None => block_on(ask_api(&config, domain)),
+        Some(http) => block_on(check_http(&connect_address(http.listen).into(), domain)),
+        None => block_on(check_api(&config, domain)),
     }?)
 }
 
 /// Asks a node without `[http]`, whose API says the same.
-async fn ask_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()> {
+async fn check_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()> {
     let api = &config.api;
     if !api.access.is_open() && api.access.tokens.is_empty() {
         bail!(
@@ -43,7 +43,7 @@ async fn ask_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()>
     }
     let client = ApiClient::connect(api_target::local(api)?).await?;
     if let Some(domain) = domain {
-        return ask_api_for_domain(&client, config, domain).await;
+        return check_domain_via_api(&client, config, domain).await;
     }
     match client.is_serving().await? {
         true => print("ready\n"),
@@ -51,7 +51,7 @@ async fn ask_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()>
     }
 }
 
-async fn ask_api_for_domain(
+async fn check_domain_via_api(
     client: &ApiClient,
     config: &Config,
     domain: &Domain,
@@ -88,13 +88,13 @@ async fn ask_api_for_domain(
 }
 
 /// Succeeds at the first node that is ready.
-async fn ask_any(addresses: &[ApiAddress], domain: Option<&Domain>) -> anyhow::Result<()> {
+async fn check_any(addresses: &[ApiAddress], domain: Option<&Domain>) -> anyhow::Result<()> {
     if let [address] = addresses {
-        return ask(address, domain).await;
+        return check_http(address, domain).await;
     }
     let mut reasons = String::new();
     for address in addresses {
-        match ask(address, domain).await {
+        match check_http(address, domain).await {
             Ok(()) => return Ok(()),
             Err(error) => reasons.push_str(&format!("\n  {address}: {}", error.root_cause())),
         }
@@ -105,7 +105,7 @@ async fn ask_any(addresses: &[ApiAddress], domain: Option<&Domain>) -> anyhow::R
     }
 }
 
-async fn ask(address: &ApiAddress, domain: Option<&Domain>) -> anyhow::Result<()> {
+async fn check_http(address: &ApiAddress, domain: Option<&Domain>) -> anyhow::Result<()> {
     let path = domain.map_or_else(
         || "/readyz".to_owned(),
         |it| format!("/readyz/{}", encode(it)),

@@ -15,10 +15,10 @@ use super::api_client::ApiAddress;
 use crate::config::HostPort;
 
 /// How long a page may take.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Longest answer, in bytes.
-const MAX_ANSWER: u64 = 1 << 20;
+const MAX_RESPONSE_LEN: u64 = 1 << 20;
 
 /// An answer.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,9 +35,9 @@ pub(crate) struct Response {
 ///
 /// When there is no answer in time, or none that is HTTP.
 pub(crate) async fn get(address: impl Into<ApiAddress>, path: &str) -> io::Result<Response> {
-    let answer = timeout(PATIENCE, fetch(address.into(), path));
-    let answer = answer.await.map_err(|_| ErrorKind::TimedOut)??;
-    parse(&answer).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the answer is not HTTP"))
+    let response = timeout(REQUEST_TIMEOUT, fetch(address.into(), path));
+    let response = response.await.map_err(|_| ErrorKind::TimedOut)??;
+    parse(&response).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the answer is not HTTP"))
 }
 
 async fn fetch(ApiAddress { host, is_tls }: ApiAddress, path: &str) -> io::Result<String> {
@@ -71,16 +71,20 @@ async fn exchange(
 ) -> io::Result<String> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    match stream.take(MAX_ANSWER).read_to_end(&mut answer).await {
+    let mut response = Vec::new();
+    match stream
+        .take(MAX_RESPONSE_LEN)
+        .read_to_end(&mut response)
+        .await
+    {
         // Many TLS servers close without a close_notify alert.
         Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(error),
-        _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
+        _ => Ok(String::from_utf8_lossy(&response).into_owned()),
     }
 }
 
-fn parse(answer: &str) -> Option<Response> {
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+fn parse(response: &str) -> Option<Response> {
+    let (head, body) = response.split_once("\r\n\r\n")?;
     let status = head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?;
     Some(Response {
         status: status.parse().ok()?,
@@ -112,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_a4_pages_tell_health_readiness_and_metrics() {
+    async fn contract_a4_endpoints_report_health_readiness_and_metrics() {
         let joined = Arc::new(std::sync::atomic::AtomicBool::new(false));
         let state = HttpState {
             readiness: {

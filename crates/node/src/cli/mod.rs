@@ -22,24 +22,24 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use args::{Args, Command};
-use exit::Failure;
+use args::{Args, CliCommand};
+use exit::CommandError;
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
     let outcome = match Args::parse().command {
-        Command::CheckConfig(args) => check_config::run(&args),
-        Command::Cluster(command) => cluster::run(&command),
-        Command::Completions { shell } => manual::print_completions(shell),
-        Command::Components(args) => components::run(&args),
-        Command::Connect(args) => connect::run(&args),
-        Command::Demo(args) => demo::run(&args),
-        Command::Health(args) => health::run(&args),
-        Command::ManPages { dir } => manual::write_pages(&dir),
-        Command::S2s(command) => s2s::run(&command),
-        Command::Serve(args) => serve::run(&args),
-        Command::Top(args) => top::run(&args),
-        Command::Trace(args) => trace::run(&args),
+        CliCommand::CheckConfig(args) => check_config::run(&args),
+        CliCommand::Cluster(command) => cluster::run(&command),
+        CliCommand::Completions { shell } => manual::print_completions(shell),
+        CliCommand::Components(args) => components::run(&args),
+        CliCommand::Connect(args) => connect::run(&args),
+        CliCommand::Demo(args) => demo::run(&args),
+        CliCommand::Health(args) => health::run(&args),
+        CliCommand::ManPages { dir } => manual::write_pages(&dir),
+        CliCommand::S2s(command) => s2s::run(&command),
+        CliCommand::Serve(args) => serve::run(&args),
+        CliCommand::Top(args) => top::run(&args),
+        CliCommand::Trace(args) => trace::run(&args),
     };
-    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+    outcome.map_or_else(CommandError::report, |()| ExitCode::SUCCESS)
 }

@@ -57,11 +57,11 @@ pub(crate) fn paragraph(label: &str, text: &str) -> String {
 
 /// Rows of text in aligned columns, for people.
 #[derive(Debug)]
-pub(crate) struct Table<const N: usize> {
+pub(crate) struct TextTable<const N: usize> {
     rows: Vec<[String; N]>,
 }
 
-impl<const N: usize> Table<N> {
+impl<const N: usize> TextTable<N> {
     /// No rows under `headings`.
     pub(crate) fn new(headings: [&str; N]) -> Self {
         Self {
@@ -80,7 +80,7 @@ impl<const N: usize> Table<N> {
     }
 }
 
-impl<const N: usize> fmt::Display for Table<N> {
+impl<const N: usize> fmt::Display for TextTable<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let widths: [usize; N] = std::array::from_fn(|column| self.width(column));
         for row in &self.rows {
@@ -96,11 +96,11 @@ impl<const N: usize> fmt::Display for Table<N> {
 
 #[cfg(test)]
 mod tests {
-    use super::Table;
+    use super::TextTable;
 
     #[test]
     fn columns_are_aligned_and_lines_do_not_end_in_blanks() {
-        let mut table = Table::new(["DOMAIN", "NODE"]);
+        let mut table = TextTable::new(["DOMAIN", "NODE"]);
         table.push(["bücher.example".to_owned(), "n1".to_owned()]);
         table.push(["a".to_owned(), String::new()]);
         let expected = "DOMAIN          NODE\nbücher.example  n1\na\n";

@@ -5,22 +5,22 @@ use switchyard_listener::Domain;
 use super::api_client::{ApiClient, block_on};
 use super::api_target;
 use super::args::{S2sCommand, S2sStatusArgs, S2sTestArgs};
-use super::exit::Failure;
-use super::output::{Table, print, print_json, print_json_line};
+use super::exit::CommandError;
+use super::output::{TextTable, print, print_json, print_json_line};
 use crate::admin::traffic::proto::{
     Remote, RemotesRequest, RemotesResponse, TestRequest, TestStep,
 };
 use crate::uplink::LOSS;
 
 /// Looks at federation.
-pub(crate) fn run(command: &S2sCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &S2sCommand) -> Result<(), CommandError> {
     match command {
         S2sCommand::Status(args) => status(args),
         S2sCommand::Test(args) => test(args),
     }
 }
 
-fn status(args: &S2sStatusArgs) -> Result<(), Failure> {
+fn status(args: &S2sStatusArgs) -> Result<(), CommandError> {
     let target = api_target::resolve(&args.api)?;
     let remotes = block_on(async {
         let client = ApiClient::connect(target).await?;
@@ -101,8 +101,8 @@ fn describe(remotes: &RemotesResponse) -> String {
     shown
 }
 
-fn table(streams: &[Remote]) -> Table<8> {
-    let mut table = Table::new([
+fn table(streams: &[Remote]) -> TextTable<8> {
+    let mut table = TextTable::new([
         "REMOTE", "STREAM", "NODE", "STATE", "SECONDS", "PROOF", "STANZAS", "WAITING",
     ]);
     for stream in streams {
@@ -129,19 +129,19 @@ fn table(streams: &[Remote]) -> Table<8> {
     table
 }
 
-fn test(args: &S2sTestArgs) -> Result<(), Failure> {
+fn test(args: &S2sTestArgs) -> Result<(), CommandError> {
     let target = api_target::resolve(&args.api)?;
     let request = TestRequest {
         domain: args.domain.to_string(),
         from: args.from.as_ref().map(Domain::to_string),
     };
-    let tell = |step: &TestStep| match args.api.json {
+    let print_step = |step: &TestStep| match args.api.json {
         true => print_json_line(step),
         false => print(&describe_step(step)),
     };
     let tested = block_on(async {
         let client = ApiClient::connect(target).await?;
-        client.test(request, tell).await
+        client.test(request, print_step).await
     });
     match tested? {
         true => Ok(()),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_streams_and_why_there_is_none() {
+    fn text_output_lists_streams_and_failures() {
         let expected = "\
 REMOTE       STREAM                    NODE   STATE   SECONDS  PROOF     STANZAS  WAITING
 far.example  from bot.example          node1  failed  1        -         0        0 B
@@ -226,7 +226,7 @@ node2: did not report its streams
     }
 
     #[test]
-    fn a_step_that_fails_says_who_has_to_mend_it() {
+    fn a_failed_step_shows_its_remedy() {
         let step = TestStep {
             step: "TLS".to_owned(),
             failed: true,

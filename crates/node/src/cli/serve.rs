@@ -5,18 +5,18 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use super::args::ServeArgs;
-use super::exit::Failure;
+use super::exit::CommandError;
 use crate::serve::{self, Signals, Start};
 use crate::{allocator, config, logging};
 
 /// So many turns of tasks a thread looks what has arrived. With tokio's 61, somebody whose stanza comes while
 /// others are busy would wait for that many turns, of up to a quarter of a millisecond.
-const EVENTS: u32 = 13;
+const EVENT_INTERVAL: u32 = 13;
 
 /// Runs a node until it is told to stop.
-pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
     let runtime = Builder::new_multi_thread()
-        .event_interval(EVENTS)
+        .event_interval(EVENT_INTERVAL)
         .enable_all()
         .build()
         .context("cannot start the runtime")?;

@@ -12,17 +12,17 @@ use tokio::time::{Instant, timeout};
 use super::api_client::{ApiClient, ApiTarget, block_on};
 use super::api_target;
 use super::args::TraceArgs;
-use super::exit::Failure;
+use super::exit::CommandError;
 use crate::admin::traffic::proto::{TraceRequest, TraceResponse, TraceStep};
 use crate::units;
 
 /// A node that traces says something in each second.
-const SILENCE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A trace as the operator sees it, over whichever nodes it is asked of.
-struct Viewer<'a> {
+struct TraceViewer<'a> {
     args: &'a TraceArgs,
-    journeys: Journeys,
+    formatter: StepFormatter,
     /// The nodes that look and those that do not, as it was said last.
     nodes: Option<(Vec<String>, Vec<String>)>,
     steps: usize,
@@ -30,11 +30,11 @@ struct Viewer<'a> {
 }
 
 /// Shows steps until the time is up.
-pub(crate) fn run(args: &TraceArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &TraceArgs) -> Result<(), CommandError> {
     let target = api_target::resolve(&args.api)?;
-    let mut viewer = Viewer {
+    let mut viewer = TraceViewer {
         args,
-        journeys: Journeys::default(),
+        formatter: StepFormatter::default(),
         nodes: None,
         steps: 0,
         omitted: 0,
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &TraceArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-impl Viewer<'_> {
+impl TraceViewer<'_> {
     /// False: the node has gone before the end.
     async fn follow(&mut self, target: ApiTarget, seconds: u32) -> anyhow::Result<bool> {
         let TraceArgs {
@@ -77,7 +77,7 @@ impl Viewer<'_> {
             .trace(request, self.args.payload)
             .await?;
         loop {
-            let message = match timeout(SILENCE, messages.message()).await {
+            let message = match timeout(IDLE_TIMEOUT, messages.message()).await {
                 Ok(Ok(Some(message))) => message,
                 Ok(Ok(None)) => return Ok(true),
                 // What has a cause comes from the connection, not from the node.
@@ -117,15 +117,15 @@ impl Viewer<'_> {
             true => message
                 .steps
                 .iter()
-                .map(|step| Ok(in_ascii(&serde_json::to_string(step)?) + "\n"))
+                .map(|step| Ok(escape_non_ascii(&serde_json::to_string(step)?) + "\n"))
                 .collect(),
-            false => Ok(self.journeys.tell(&message.steps)),
+            false => Ok(self.formatter.format(&message.steps)),
         }
     }
 }
 
 /// JSON lets characters pass that command a terminal.
-fn in_ascii(json: &str) -> String {
+fn escape_non_ascii(json: &str) -> String {
     let mut ascii = String::new();
     for unit in json.encode_utf16() {
         match u8::try_from(unit) {
@@ -137,19 +137,19 @@ fn in_ascii(json: &str) -> String {
 }
 
 /// Of so many stanzas it is remembered when they were received.
-const REMEMBERED: usize = 100_000;
+const MAX_TRACKED_STANZAS: usize = 100_000;
 
 /// Tells steps to people: below a line for each stanza, with the time since it was received.
 #[derive(Debug, Default)]
-struct Journeys {
+struct StepFormatter {
     /// By heading, until the outcome. `None`: several stanzas look alike.
     received: HashMap<String, Option<u64>>,
     last_heading: String,
 }
 
-impl Journeys {
+impl StepFormatter {
     /// Lines for `steps`, which are in the order of time.
-    fn tell(&mut self, steps: &[TraceStep]) -> String {
+    fn format(&mut self, steps: &[TraceStep]) -> String {
         let mut steps: Vec<_> = steps.iter().map(|step| (heading(step), step)).collect();
         // Stanzas travel in runs: the steps of each are put together.
         let firsts: HashMap<_, _> = steps
@@ -189,13 +189,13 @@ impl Journeys {
             lines.extend(step.payload.lines().map(|line| format!("      | {line}")));
             self.last_heading = heading;
         }
-        lines.iter().map(|line| harmless(line) + "\n").collect()
+        lines.iter().map(|line| sanitize(line) + "\n").collect()
     }
 
     /// In microseconds.
     fn since_received(&mut self, heading: &str, step: &TraceStep) -> Option<u64> {
         if step.step == "received" {
-            if self.received.len() >= REMEMBERED {
+            if self.received.len() >= MAX_TRACKED_STANZAS {
                 self.received.clear();
             }
             self.received
@@ -248,7 +248,7 @@ fn elapsed(micros: u64) -> String {
 }
 
 /// Whoever sends a stanza must not command the operator's terminal, or forge a line.
-fn harmless(line: &str) -> String {
+fn sanitize(line: &str) -> String {
     let mut shown = String::new();
     for character in line.chars() {
         match character {
@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_stand_below_their_stanza_which_forges_no_line() {
+    fn steps_are_grouped_by_stanza_and_escaped() {
         let step = |id: &str, time_us, step: &str, error: &str| TraceStep {
             stanza: "iq".to_owned(),
             id: id.to_owned(),
@@ -289,6 +289,6 @@ iq id=b\n\u{9b} (0B)
   00:00:05.000    +5.0s  n1  bounced    not-allowed
       words
 ";
-        assert_eq!(Journeys::default().tell(&steps), expected);
+        assert_eq!(StepFormatter::default().format(&steps), expected);
     }
 }

@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use switchyard_listener::Secret;
 
 use super::parser::{
-    FromFiles, Parsed, Section, Value, boolean, one_of, refuse_plaintext, secret_file,
+    ConfigValue, FromFiles, Parsed, Section, boolean, one_of, reject_plaintext, secret_file,
     socket_address, text,
 };
-use super::tls::{AcceptVersion1, PortCertificate, read_authorities};
+use super::tls::{AcceptVersion1, PortCertificate, read_cas};
 use crate::api_access::{ApiAccess, CertificateRoles, Role};
 use crate::tls::{PortTls, ServerTrust, api_server};
 
@@ -16,7 +16,7 @@ pub(crate) const DEFAULT_API_LISTEN: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7381);
 
 /// Shorter tokens can be guessed.
-const SHORTEST_TOKEN: usize = 16;
+const MIN_TOKEN_LEN: usize = 16;
 
 /// `[api]`: gRPC for operators and programs. Left out: served on [`DEFAULT_API_LISTEN`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Default for Api {
 
 impl Api {
     /// Whether the port is the same, so that the rest can change while it is open.
-    pub(crate) fn has_port_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_port(&self, other: &Self) -> bool {
         self.listen == other.listen && self.tls.is_some() == other.tls.is_some()
     }
 
@@ -68,8 +68,8 @@ impl Api {
         let is_open = api.access.is_open() && !has_tokens && (api.tls.is_some() || !has_tls);
         if !api.listen.ip().is_loopback() && !insecure {
             match has_tls {
-                false => refuse_plaintext(&section, "listen", "api"),
-                true if is_open => section.error_at_key("listen", EVERYBODY),
+                false => reject_plaintext(&section, "listen", "api"),
+                true if is_open => section.error_at_key("listen", UNAUTHENTICATED_API),
                 true => {}
             }
         }
@@ -78,7 +78,7 @@ impl Api {
     }
 }
 
-const EVERYBODY: &str = "the API is open to other machines without authentication. Set \
+const UNAUTHENTICATED_API: &str = "the API is open to other machines without authentication. Set \
                          api.tls.cacertfile or [[api.tokens]], or insecure = true on a trusted network";
 
 /// One of `[[api.tokens]]`.
@@ -94,7 +94,7 @@ fn read_token(mut section: Section<'_>) -> Option<(Secret, Role)> {
     token.zip(role)
 }
 
-fn token(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
+fn token(section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<Secret> {
     let secret = secret_file("token_file", section, value)?;
     let token = secret.expose().trim();
     if token != secret.expose() {
@@ -102,12 +102,12 @@ fn token(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
             "whitespace around the token is ignored, because an HTTP header cannot carry it";
         section.warn(value.at(), "token_file", message);
     }
-    if token.len() < SHORTEST_TOKEN {
+    if token.len() < MIN_TOKEN_LEN {
         let message = "the token has fewer than 16 characters: make one with openssl rand -hex 32";
-        return value.complain(message);
+        return value.reject(message);
     }
     if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return value.complain("a token may contain only ASCII letters, digits and punctuation");
+        return value.reject("a token may contain only ASCII letters, digits and punctuation");
     }
     Ok(Secret::new(token))
 }
@@ -129,10 +129,10 @@ impl ApiTls {
         FromFiles::read(section, Self::read_keys)
     }
 
-    fn read_keys(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Self> {
-        let certificate = PortCertificate::read(section, AcceptVersion1::Never, inputs);
+    fn read_keys(section: &mut Section<'_>, digest: &mut DefaultHasher) -> Option<Self> {
+        let certificate = PortCertificate::read(section, AcceptVersion1::Never, digest);
         let has_clients = section.value("cacertfile").is_some();
-        let authorities = read_authorities(section, inputs);
+        let cas = read_cas(section, digest);
         let all = section.optional("client_role", one_of);
         let admins = section.set("admins", text);
         if !has_clients {
@@ -147,9 +147,9 @@ impl ApiTls {
             all: all.unwrap_or_default(),
             admins: admins.unwrap_or_default(),
         });
-        format!("{roles:?}").hash(inputs);
+        format!("{roles:?}").hash(digest);
         let clients = match has_clients {
-            true => Some(authorities?),
+            true => Some(cas?),
             false => None,
         };
         let certificate = certificate?;

@@ -2,8 +2,8 @@ use switchyard_listener::ListenerConfig;
 
 use super::parser::FromFiles;
 use super::{
-    COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, Keys, Node, OUTGOING_KEYS,
-    SERVER_KEYS, ServerListener, Uplink,
+    COMPONENT_KEYS, Cluster, ComponentListener, Config, GENERAL_KEYS, KeyTable, NodeSection,
+    OUTGOING_KEYS, SERVER_KEYS, ServerListener, Uplink,
 };
 
 /// What differs between the configuration that a node runs with and a new one: names of keys,
@@ -37,7 +37,7 @@ impl Changes {
             certificates: _,
             snapshot: _,
         } = new;
-        let Node {
+        let NodeSection {
             name,
             data_dir,
             max_outbox_bytes: budget,
@@ -47,7 +47,7 @@ impl Changes {
             live: live.iter().map(|key| format!("general.{key}")).collect(),
             pending: GENERAL_KEYS.pending_changes("general", &old.general, general),
         };
-        let is_same_api = api.has_port_of(&old.api);
+        let is_same_api = api.has_same_port(&old.api);
         changes.pending.extend(changed([
             ("node.name", *name != old.node.name),
             ("node.data_dir", *data_dir != old.node.data_dir),
@@ -115,7 +115,7 @@ impl Changes {
     fn add_listeners<L>(
         &mut self,
         section: &str,
-        keys: &Keys<ListenerConfig>,
+        keys: &KeyTable<ListenerConfig>,
         [old, new]: [&Vec<L>; 2],
         config: fn(&L) -> &ListenerConfig,
         changes_since: fn(&L, &L) -> Vec<&'static str>,
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_a4_changes_are_named_and_told_from_those_that_need_a_restart() {
+    fn contract_a4_changes_are_listed_as_live_or_needing_a_restart() {
         let twice = "\"one\"\ncheck_from = false\nbacklog = 5";
         for (what, with, live, pending) in [
             ("\"one\"", "\"one\"", "", ""),

@@ -8,7 +8,7 @@ use super::node::WaitingLimits;
 use super::parser::{FromFiles, Snapshot};
 use super::{
     Api, COMPONENT_KEYS, Cluster, ClusterTls, ComponentListener, Disco, GENERAL_KEYS, General,
-    Http, Log, Node, Registry, ServerListener, Uplink,
+    Http, Log, NodeSection, RegistrySection, ServerListener, Uplink,
 };
 use crate::federation::{Reach, Settings};
 use crate::tls::ClusterCa;
@@ -22,11 +22,11 @@ pub(crate) struct Config {
     /// `[log]`
     pub(crate) log: Log,
     /// `[node]`
-    pub(crate) node: Node,
+    pub(crate) node: NodeSection,
     /// `[cluster]`; `None`: a cluster of one.
     pub(crate) cluster: Option<Cluster>,
     /// `[registry]`
-    pub(crate) registry: Registry,
+    pub(crate) registry: RegistrySection,
     /// `[api]`
     pub(crate) api: Api,
     /// `[http]`; `None`: not served.
@@ -118,7 +118,7 @@ impl Config {
     }
 
     /// Takes what cannot change while a node runs from `running`.
-    pub(crate) fn keep_what_needs_a_restart(&mut self, running: &Self) {
+    pub(crate) fn keep_restart_only_settings(&mut self, running: &Self) {
         // Whoever adds a section has to say here whether it can change while a node runs.
         let Self {
             general,
@@ -161,7 +161,7 @@ impl Config {
             keep_certificates("cluster.");
         }
         registry.clone_from(&running.registry);
-        if !api.has_port_of(&running.api) {
+        if !api.has_same_port(&running.api) {
             api.clone_from(&running.api);
             keep_certificates("api.");
         }

@@ -1,7 +1,7 @@
 use switchyard_listener::Domain;
 use toml::de::DeValue;
 
-use super::parser::{Parsed, Section, Value, boolean, domain, string, text};
+use super::parser::{ConfigValue, Parsed, Section, boolean, domain, string, text};
 
 /// `[modules.mod_disco]`: what the router's own entity tells about the cluster (contract H2).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,7 @@ fn server_info(mut section: Section<'_>) -> Option<ServerInfo> {
 }
 
 /// A list of modules; `"all"`, which MongooseIM knows too, is the same as none given.
-fn modules<'a>(value: Value<'a>) -> Parsed<Vec<&'a str>> {
+fn modules<'a>(value: ConfigValue<'a>) -> Parsed<Vec<&'a str>> {
     match value.get() {
         DeValue::Array(names) => names.iter().map(|name| string(value.part(name))).collect(),
         DeValue::String(_) if string(value)? == "all" => Ok(vec!["mod_disco"]),

@@ -2,7 +2,9 @@ use strum::{Display, EnumString, VariantNames};
 use switchyard_listener::Domain;
 
 use super::LogLevel;
-use super::parser::{Key, Keys, Section, domain, key, list, misspelling_of, one_of, set, string};
+use super::parser::{
+    ConfigKey, KeyTable, Section, domain, key, list, misspelling_of, one_of, set, string,
+};
 
 /// `[general]`: what the router serves and how it routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,11 +19,11 @@ pub(crate) struct General {
     pub(crate) route_subdomains: bool,
 }
 
-type Target = General;
+type KeyTarget = General;
 
 /// The keys of `[general]`.
-pub(crate) const GENERAL_KEYS: Keys<Target> = Keys(&[&[
-    Key::<Target>::new(
+pub(crate) const GENERAL_KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
+    ConfigKey::<KeyTarget>::new(
         "hosts",
         |section, key, it| it.hosts = section.set(key, domain).unwrap_or_default(),
         |it| set(&it.hosts),
@@ -29,7 +31,7 @@ pub(crate) const GENERAL_KEYS: Keys<Target> = Keys(&[&[
     .cluster_wide()
     .needs_restart(|it, running| it.hosts.clone_from(&running.hosts)),
     key!("loglevel", loglevel, one_of, |level| format!("{level:?}")),
-    Key::new("routing_modules", read_chain, |it| {
+    ConfigKey::new("routing_modules", read_chain, |it| {
         list(&it.routing_modules)
     })
     .cluster_wide()

@@ -2,7 +2,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use strum::{EnumString, VariantNames};
 
-use super::parser::{Parsed, Section, Value, one_of, socket_address, text};
+use super::parser::{ConfigValue, Parsed, Section, one_of, socket_address, text};
 
 /// Where `[http]` listens when it does not say.
 pub(crate) const DEFAULT_HTTP_LISTEN: SocketAddr =
@@ -37,7 +37,7 @@ impl Http {
         let listen = section.optional("listen", socket_address);
         let page = section.optional("page", one_of);
         let hosts = section.list("page_hosts", host_name).unwrap_or_default();
-        section.refuse_with("tls", "is not supported in this version");
+        section.reject_key("tls", "is not supported in this version");
         section.finish();
         Self {
             listen: listen.unwrap_or(DEFAULT_HTTP_LISTEN),
@@ -47,7 +47,7 @@ impl Http {
     }
 
     /// Who sees the page, in words.
-    pub(crate) const fn viewers(&self) -> &'static str {
+    pub(crate) const fn page_access_text(&self) -> &'static str {
         let address = self.listen.ip().to_canonical();
         match self.page {
             PageAccess::Public => "status page for all clients",
@@ -60,7 +60,7 @@ impl Http {
     }
 }
 
-fn host_name(value: Value<'_>) -> Parsed<String> {
+fn host_name(value: ConfigValue<'_>) -> Parsed<String> {
     let name = text(value)?;
     match name
         .bytes()

@@ -7,12 +7,12 @@ use super::listen::{AccessRules, Acl, Shapers, read_address};
 use super::mongooseim::SKIPPED;
 use super::node::read_waiting;
 use super::parser::{
-    Environment, FileChange, Problems, Section, Snapshot, UnusedKeys, Value, Variables, boolean,
-    check_syntax, decode, quote_variables, socket_address,
+    ConfigValue, Diagnostics, EnvLookup, FileChange, Section, Snapshot, UnusedKeys, Variables,
+    boolean, check_syntax, decode, quote_variables, socket_address,
 };
 use super::{
-    Api, Changes, Cluster, ComponentListener, Config, ConfigError, Disco, General, Http, Log, Node,
-    Registry, RoutingModule, ServerListener, Uplink, mongooseim, s2s,
+    Api, Changes, Cluster, ComponentListener, Config, ConfigError, Disco, General, Http, Log,
+    NodeSection, RegistrySection, RoutingModule, ServerListener, Uplink, mongooseim, s2s,
 };
 
 /// A configuration and what should be said about it.
@@ -57,7 +57,7 @@ pub(crate) fn load(file: &Path) -> Result<Loaded, LoadError> {
 pub(crate) fn reload(file: &Path, running: &Config) -> Result<(Loaded, Changes), LoadError> {
     let mut loaded = load_for(file, Some(running))?;
     let changes = Changes::between(running, &loaded.config);
-    loaded.config.keep_what_needs_a_restart(running);
+    loaded.config.keep_restart_only_settings(running);
     Ok((loaded, changes))
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn renew(
     let mut loaded = parse_snapshot(file, snapshot, Some(running), &|name| {
         std::env::var_os(name)
     })?;
-    loaded.config.keep_what_needs_a_restart(running);
+    loaded.config.keep_restart_only_settings(running);
     Ok(loaded.config)
 }
 
@@ -97,7 +97,7 @@ pub(super) fn parse_with(
     file: &Path,
     text: &str,
     running: Option<&Config>,
-    environment: Environment<'_>,
+    environment: EnvLookup<'_>,
 ) -> Result<Loaded, ConfigError> {
     parse_snapshot(file, Snapshot::new(text), running, environment)
 }
@@ -106,22 +106,22 @@ fn parse_snapshot(
     file: &Path,
     snapshot: Snapshot,
     running: Option<&Config>,
-    environment: Environment<'_>,
+    environment: EnvLookup<'_>,
 ) -> Result<Loaded, ConfigError> {
     let text = &*snapshot.text();
-    let problems = Problems::new(file, snapshot);
-    let config = check_syntax(&quote_variables(text), &problems).and_then(|toml| {
+    let diagnostics = Diagnostics::new(file, snapshot);
+    let config = check_syntax(&quote_variables(text), &diagnostics).and_then(|toml| {
         let (table, _) = DeTable::parse_recoverable(&toml);
         let variables = Variables::new(table.get_ref(), text, environment);
         read(
-            Section::root(table.get_ref(), &variables, &problems),
-            &problems,
+            Section::root(table.get_ref(), &variables, &diagnostics),
+            &diagnostics,
             running,
         )
     });
-    let notes = problems.notes();
-    let unused = problems.unused_keys();
-    let warnings = problems.finish()?;
+    let notes = diagnostics.notes();
+    let unused = diagnostics.unused_keys();
+    let warnings = diagnostics.finish()?;
     Ok(Loaded {
         config: config.expect("a part that cannot be read has reported why"),
         warnings,
@@ -130,25 +130,29 @@ fn parse_snapshot(
     })
 }
 
-fn read(mut root: Section<'_>, problems: &Problems, running: Option<&Config>) -> Option<Config> {
-    let mut sockets = Sockets::default();
+fn read(
+    mut root: Section<'_>,
+    diagnostics: &Diagnostics,
+    running: Option<&Config>,
+) -> Option<Config> {
+    let mut addresses = ListenAddresses::default();
     let general = root.section("general").map(General::read);
     // A file that is empty, as one that is being written may be for a moment, is no configuration:
     // a reload would close every port.
     let is_complete =
         root.has("listen") || (running.is_none() && mongooseim::is_mongooseim_file(&mut root));
     let may_lack_name = is_complete && !root.has("cluster");
-    let node = Node::read(&mut root, may_lack_name);
+    let node = NodeSection::read(&mut root, may_lack_name);
     let name = root.section("node").and_then(|mut node| node.value("name"));
-    let is_shared = name.is_some_and(Value::has_variables);
+    let is_shared = name.is_some_and(ConfigValue::has_variables);
     let cluster = root.section("cluster").map(|mut section| {
         if let Some(listen) = section.optional("listen", socket_address) {
-            sockets.add(
+            addresses.add(
                 listen,
                 false,
                 "[cluster]",
-                section.place_of("listen"),
-                problems,
+                section.offset_of("listen"),
+                diagnostics,
             );
         }
         Cluster::read(
@@ -158,38 +162,38 @@ fn read(mut root: Section<'_>, problems: &Problems, running: Option<&Config>) ->
             running.map(|running| running.node.name.as_str()),
         )
     });
-    let registry = root.section("registry").map(Registry::read);
-    let api_at = root.place_of("api");
+    let registry = root.section("registry").map(RegistrySection::read);
+    let api_at = root.offset_of("api");
     let api = root.section("api").map(Api::read).unwrap_or_default();
-    sockets.add(api.listen, false, "[api]", api_at, problems);
-    let http_at = root.place_of("http");
+    addresses.add(api.listen, false, "[api]", api_at, diagnostics);
+    let http_at = root.offset_of("http");
     let http = root.section("http").map(Http::read);
     if let Some(http) = &http {
-        sockets.add(http.listen, false, "[http]", http_at, problems);
+        addresses.add(http.listen, false, "[http]", http_at, diagnostics);
     }
     let log = root.section("log").map(Log::read);
     let waiting = root.section("waiting").map(read_waiting);
     let hosts = general.as_ref().map_or(&[][..], |general| &general.hosts);
     let hosts = running.map_or(hosts, |running| &running.general.hosts);
     let acl = Acl::read(root.section("acl"), hosts);
-    let rules = AccessRules::read(root.section("access"), &acl, problems);
+    let rules = AccessRules::read(root.section("access"), &acl, diagnostics);
     let shapers = Shapers::read(root.section("shaper"), &rules);
     let mut s2s = s2s::read(&mut root);
     if let (Some(general), Some(_)) = (&general, &s2s.settings)
         && !general.routing_modules.contains(&RoutingModule::S2s)
     {
         let message = "general.routing_modules leaves out \"ejabberd_s2s\": components cannot send to remote servers";
-        problems.warning(root.place_of("general"), message);
+        diagnostics.warning(root.offset_of("general"), message);
     }
-    let parts = Parts {
+    let context = ListenerContext {
         rules: &rules,
         shapers: &shapers,
         s2s: &s2s,
     };
-    let (listeners, servers) = read_listeners(&mut root, &parts, &mut sockets, problems);
+    let (listeners, servers) = read_listeners(&mut root, &context, &mut addresses, diagnostics);
     let own = listeners.iter().map(|listener| listener.config.address);
     let uplinks = Uplink::read_all(&mut root, hosts, &own.collect::<Vec<_>>());
-    acl.warn_of_what_is_left_out(problems);
+    acl.warn_unsupported_regexps(diagnostics);
     let mut disco = mongooseim::disco_module(&mut root)
         .map(Disco::read)
         .unwrap_or_default();
@@ -215,28 +219,28 @@ fn read(mut root: Section<'_>, problems: &Problems, running: Option<&Config>) ->
         servers,
         uplinks,
         disco,
-        certificates: problems.certificates(),
-        snapshot: problems.snapshot().clone().into(),
+        certificates: diagnostics.certificates(),
+        snapshot: diagnostics.snapshot().clone().into(),
     })
 }
 
 /// What the sections of listeners refer to.
-struct Parts<'a> {
+struct ListenerContext<'a> {
     rules: &'a AccessRules<'a>,
     shapers: &'a Shapers<'a>,
-    s2s: &'a s2s::Read,
+    s2s: &'a s2s::S2sSection,
 }
 
 /// `[listen]`. A listener that is wrong has been reported and is left out.
 fn read_listeners(
     root: &mut Section<'_>,
-    parts: &Parts<'_>,
-    sockets: &mut Sockets,
-    problems: &Problems,
+    context: &ListenerContext<'_>,
+    addresses: &mut ListenAddresses,
+    diagnostics: &Diagnostics,
 ) -> (Vec<ComponentListener>, Vec<ServerListener>) {
     let mut listen = root.section_or_empty("listen");
     let mut components = listen.sections("component");
-    listen.has_former("service", "listen.component");
+    listen.has_legacy_key("service", "listen.component");
     components.extend(listen.sections("service"));
     if components.is_empty() {
         root.warn_at_key(
@@ -248,20 +252,20 @@ fn read_listeners(
     let mut reserve = |section: &mut Section<'_>, name| {
         let address = read_address(section)?;
         let reuse_port = section.optional("reuse_port", boolean).unwrap_or(false);
-        sockets.add(
+        addresses.add(
             address,
             reuse_port,
             name,
-            section.place_of("port"),
-            problems,
+            section.offset_of("port"),
+            diagnostics,
         );
         Some(address)
     };
-    let Parts {
+    let ListenerContext {
         rules,
         shapers,
         s2s,
-    } = parts;
+    } = context;
     let (mut listeners, mut servers) = (Vec::new(), Vec::new());
     for mut section in components {
         let address = reserve(&mut section, "[[listen.component]]");
@@ -280,7 +284,7 @@ fn read_listeners(
     // As MongooseIM on Linux, `[::]` takes IPv4 as well, unless that belongs to something else.
     let components = listeners.iter_mut().map(|listener| &mut listener.config);
     for config in components.chain(servers.iter_mut().map(|listener| &mut listener.config)) {
-        config.ipv6_only = sockets.has_ipv4_on(config.address.port());
+        config.ipv6_only = addresses.has_ipv4_on(config.address.port());
     }
     mongooseim::skip_listeners(&mut listen);
     listen.finish();
@@ -289,20 +293,20 @@ fn read_listeners(
 
 /// The addresses that a file asks to listen on: no two of them may be the same.
 #[derive(Debug, Default)]
-struct Sockets(Vec<Wanted>);
+struct ListenAddresses(Vec<ListenAddress>);
 
 /// An address to listen on.
 #[derive(Debug)]
-struct Wanted {
+struct ListenAddress {
     address: SocketAddr,
     /// The section that wants it.
-    by: &'static str,
+    section: &'static str,
     reuse_port: bool,
     /// Where it says so; `None`: nowhere, it is the default.
     at: Option<usize>,
 }
 
-impl Sockets {
+impl ListenAddresses {
     /// Adds an address of the section `name`, which stands at byte `at`.
     ///
     /// With `reuse_port` it may overlap with another such, as `0.0.0.0` does with `127.0.0.1`, and the system
@@ -314,37 +318,37 @@ impl Sockets {
         reuse_port: bool,
         name: &'static str,
         at: Option<usize>,
-        problems: &Problems,
+        diagnostics: &Diagnostics,
     ) {
-        let wanted = Wanted {
+        let new = ListenAddress {
             address,
-            by: name,
+            section: name,
             reuse_port,
             at,
         };
-        let taken = self.0.iter().find(|other| other.collides_with(&wanted));
+        let taken = self.0.iter().find(|other| other.collides_with(&new));
         if let Some(other) = taken {
-            let place = match other.at {
-                Some(at) => format!("line {}", problems.line(at)),
+            let location = match other.at {
+                Some(at) => format!("line {}", diagnostics.line(at)),
                 None => "the default".to_owned(),
             };
             let message = format!(
-                "{} listens on {}, and so does {} on {} ({place})",
-                wanted.by, wanted.address, other.by, other.address
+                "{} listens on {}, and so does {} on {} ({location})",
+                new.section, new.address, other.section, other.address
             );
-            problems.error(wanted.at, message);
+            diagnostics.error(new.at, message);
         }
-        self.0.push(wanted);
+        self.0.push(new);
     }
 
     /// Whether anything listens on `port` by IPv4.
     fn has_ipv4_on(&self, port: u16) -> bool {
-        let mut addresses = self.0.iter().map(|wanted| wanted.address);
+        let mut addresses = self.0.iter().map(|it| it.address);
         addresses.any(|address| address.is_ipv4() && address.port() == port)
     }
 }
 
-impl Wanted {
+impl ListenAddress {
     fn collides_with(&self, other: &Self) -> bool {
         match self.reuse_port && other.reuse_port {
             true => self.address == other.address,

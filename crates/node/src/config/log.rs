@@ -42,7 +42,7 @@ pub(crate) enum LogLevel {
 impl Log {
     pub(crate) fn read(mut section: Section<'_>) -> Self {
         let format = section.optional("format", one_of).unwrap_or_default();
-        section.refuse_with("level", "set loglevel in [general] instead");
+        section.reject_key("level", "set loglevel in [general] instead");
         section.finish();
         Self { format }
     }

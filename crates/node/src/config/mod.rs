@@ -27,7 +27,7 @@ mod tests;
 
 pub(crate) use api::{Api, DEFAULT_API_LISTEN};
 pub(crate) use changes::Changes;
-pub(crate) use cluster::{Cluster, ClusterTls, Entry, Registry};
+pub(crate) use cluster::{Cluster, ClusterTls, Entry, RegistrySection};
 pub(crate) use configuration::Config;
 pub(crate) use disco::{Disco, ServerInfo};
 pub(crate) use general::{GENERAL_KEYS, General, RoutingModule};
@@ -35,9 +35,9 @@ pub(crate) use http::{DEFAULT_HTTP_LISTEN, Http, PageAccess};
 pub(crate) use listen::{COMPONENT_KEYS, ComponentListener, INSTANCE_KEYS, SERVER_KEYS};
 pub(crate) use load::{LoadError, load, parse, reload, renew};
 pub(crate) use log::{Log, LogFormat, LogLevel};
-pub(crate) use node::{Node, WaitingLimits, is_name};
+pub(crate) use node::{NodeSection, WaitingLimits, is_name};
 pub(crate) use parser::{
-    ConfigError, FileChange, FromFiles, HostPort, Keys, Snapshot, UnusedKeys, list,
+    ConfigError, FileChange, FromFiles, HostPort, KeyTable, Snapshot, UnusedKeys, list,
     read_secret_file, set,
 };
 pub(crate) use s2s::{OUTGOING_KEYS, ServerListener};

@@ -5,7 +5,7 @@ use switchyard_listener::Domain;
 use toml::de::DeValue;
 
 use super::parser::{Section, boolean, misspelling_of, string};
-use super::s2s::Global;
+use super::s2s::GlobalS2s;
 use super::{Disco, ServerListener};
 use crate::federation::Settings;
 
@@ -83,7 +83,7 @@ pub(super) fn read_host_configs(
     federation: Option<&mut Settings>,
     disco: &mut Disco,
 ) {
-    let mut global = Global {
+    let mut global = GlobalS2s {
         section: root.section_or_empty("s2s"),
         settings: federation.as_deref(),
         listeners,

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use switchyard_listener::OutboxAccount;
 
-use super::parser::{Parsed, Section, Value, integer, string, text};
+use super::parser::{ConfigValue, Parsed, Section, integer, string, text};
 
 /// The name of a node on its own that is given none. The same on every machine: the data directory
 /// remembers it, and host names change.
@@ -20,7 +20,7 @@ const OUTBOX_BYTES: RangeInclusive<u64> = 4 * 1024 * 1024..=1 << 40;
 
 /// `[node]`: who this node is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Node {
+pub(crate) struct NodeSection {
     /// Its name, unique in the cluster.
     pub(crate) name: String,
     /// Where the Raft log, snapshots and the node's identity are kept; one that is given as a
@@ -30,7 +30,7 @@ pub(crate) struct Node {
     pub(crate) max_outbox_bytes: usize,
 }
 
-impl Node {
+impl NodeSection {
     /// Reads the section of `root`, if there is one. A node that `may_lack_name`, as those of
     /// MongooseIM's files do, has a default name.
     pub(crate) fn read(root: &mut Section<'_>, may_lack_name: bool) -> Option<Self> {
@@ -77,12 +77,12 @@ fn no_name() -> String {
 }
 
 /// The name of a node or a cluster.
-pub(crate) fn name(value: Value<'_>) -> Parsed<String> {
+pub(crate) fn name(value: ConfigValue<'_>) -> Parsed<String> {
     let name = string(value)?;
     if is_name(name) {
         return Ok(name.to_owned());
     }
-    value.complain("a name is 1 to 63 letters, digits, hyphens, underscores and dots")
+    value.reject("a name is 1 to 63 letters, digits, hyphens, underscores and dots")
 }
 
 /// Fit for tables, labels of metrics and `NAME=ADDRESS`.
@@ -115,13 +115,13 @@ impl Default for WaitingLimits {
 }
 
 /// Less than this could not hold one stanza of the default length.
-const LEAST: u64 = 1024 * 1024;
+const MIN_WAITING_BYTES: u64 = 1024 * 1024;
 
 /// Reads `[waiting]`: how many bytes of stanzas may wait for components that cannot take them now.
 pub(super) fn read_waiting(mut section: Section<'_>) -> WaitingLimits {
     let default = WaitingLimits::default();
     let mut limit = |key, default| {
-        let given = section.optional(key, integer(LEAST..=u64::from(u32::MAX) * 256));
+        let given = section.optional(key, integer(MIN_WAITING_BYTES..=u64::from(u32::MAX) * 256));
         given.map_or(default, |bytes| {
             usize::try_from(bytes).unwrap_or(usize::MAX)
         })

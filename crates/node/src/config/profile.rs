@@ -118,14 +118,14 @@ fn cluster_wide_settings(config: &Config) -> Vec<Setting> {
 
 fn cluster(cluster: &Cluster) -> Vec<Setting> {
     let timings = cluster.timings;
-    let shortest = timings.election_max + timings.election_min;
-    let longest = timings.election_max * 2;
+    let min_timeout = timings.election_max + timings.election_min;
+    let max_timeout = timings.election_max * 2;
     let mut settings = vec![
         Setting::shown("cluster.voters", cluster.voters),
         Setting::shown("cluster.lease", timings.lease.as_millis()),
         Setting::shown("cluster.heartbeat", timings.heartbeat.as_millis()),
-        Setting::shown("cluster.election_timeout_min", shortest.as_millis()),
-        Setting::shown("cluster.election_timeout_max", longest.as_millis()),
+        Setting::shown("cluster.election_timeout_min", min_timeout.as_millis()),
+        Setting::shown("cluster.election_timeout_max", max_timeout.as_millis()),
     ];
     // With a second credential, nodes whose new secrets differ still connect until that one is removed.
     if let Some(tls) = &cluster.tls
@@ -216,17 +216,20 @@ mod tests {
     use crate::{config, golden};
 
     #[test]
-    fn golden_settings_are_told_as_before() {
+    fn golden_settings_keep_their_text() {
         let text = include_str!("../../../../tests/golden/settings.toml");
         let config = config::parse(Path::new("n.toml"), text).unwrap().config;
         let key = NodeSecret::new(b"key");
-        let told: String = super::cluster_wide_settings(&config)
+        let actual: String = super::cluster_wide_settings(&config)
             .iter()
             .map(|it| it.in_words(&key) + "\n")
             .collect();
-        let before = String::from_utf8(golden::read("settings.txt", told.as_bytes())).unwrap();
+        let before = String::from_utf8(golden::read("settings.txt", actual.as_bytes())).unwrap();
         for line in before.lines() {
-            assert!(told.lines().any(|it| it == line), "no {line} in\n{told}");
+            assert!(
+                actual.lines().any(|it| it == line),
+                "no {line} in\n{actual}"
+            );
         }
     }
 }

@@ -13,7 +13,8 @@ use switchyard_listener::tls::{
 };
 
 use super::parser::{
-    FileOfKey, FromFiles, Parsed, Section, Value, boolean, check_secret, one_of, string, suggestion,
+    ConfigValue, FromFiles, Parsed, ReferencedFile, Section, boolean, check_secret, one_of, string,
+    suggestion,
 };
 use crate::tls::NodeCertificate;
 
@@ -45,7 +46,7 @@ pub(super) enum AcceptVersion1 {
 
 /// A file with more authorities than this is a public bundle. Some in it have always expired, and are not the operator's
 /// to renew.
-const MOST_OWN_AUTHORITIES: usize = 10;
+const MAX_PRIVATE_CAS: usize = 10;
 
 /// `session_tickets`, of which there is one kind.
 #[derive(EnumString, VariantNames)]
@@ -62,17 +63,17 @@ impl ComponentTls {
         FromFiles::read(section, Self::read_keys)
     }
 
-    fn read_keys(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Self> {
+    fn read_keys(section: &mut Section<'_>, digest: &mut DefaultHasher) -> Option<Self> {
         let mode = section.optional("mode", one_of);
         let mode = mode.unwrap_or_default();
-        let certificate = PortCertificate::read(section, AcceptVersion1::WithWarning, inputs);
+        let certificate = PortCertificate::read(section, AcceptVersion1::WithWarning, digest);
         let verify = read_verify_mode(section).unwrap_or_default();
-        let clients = read_clients(section, verify, inputs);
+        let clients = read_clients(section, verify, digest);
         let ciphers = read_ciphers(section);
         let versions = read_versions(section, ciphers.as_ref());
         let tickets = section.optional("session_tickets", one_of::<SessionTickets>);
         let keep_secrets = section.optional("keep_secrets", boolean).unwrap_or(false);
-        warn_of_server_options(section, keep_secrets);
+        warn_about_server_options(section, keep_secrets);
         let certificate = certificate?;
         let server = ServerTls {
             identity: certificate.identity(),
@@ -82,8 +83,8 @@ impl ComponentTls {
             session_tickets: tickets.is_some(),
             keep_secrets,
         };
-        let said = (mode, verify, tickets.is_some(), keep_secrets);
-        format!("{:?}", (said, &server.versions, &server.ciphers)).hash(inputs);
+        let options = (mode, verify, tickets.is_some(), keep_secrets);
+        format!("{:?}", (options, &server.versions, &server.ciphers)).hash(digest);
         let server = server.build().map_err(|error| error.to_string());
         let built = server.map_err(|error| section.error_at_key("certfile", &error));
         Some(Self {
@@ -127,19 +128,19 @@ impl PortCertificate {
     pub(super) fn read(
         section: &mut Section<'_>,
         accept_version_1: AcceptVersion1,
-        inputs: &mut DefaultHasher,
+        digest: &mut DefaultHasher,
     ) -> Option<Self> {
         const KEY: &str = "cluster_certificate";
-        let shared = section.problems().cluster_certificate().get();
+        let shared = section.diagnostics().cluster_certificate().get();
         if section.optional(KEY, boolean) != Some(true) {
             if shared.is_some() && !section.has("certfile") {
                 let hint = "the cluster secret can provide the certificate: set cluster_certificate = true";
                 section.warn_at_key("certfile", hint);
             }
-            return read_identity(section, accept_version_1, inputs).map(Self::Files);
+            return read_identity(section, accept_version_1, digest).map(Self::Files);
         }
         for key in ["certfile", "keyfile", "password"] {
-            section.refuse_with(
+            section.reject_key(
                 key,
                 "cluster_certificate is also set: keep only one of them",
             );
@@ -148,7 +149,7 @@ impl PortCertificate {
             section.error_at_key(KEY, "needs cluster.secret_file or cluster.secret_env");
         }
         let certificate = shared?.clone()?;
-        certificate.hash(inputs);
+        certificate.hash(digest);
         Some(Self::Cluster(certificate))
     }
 
@@ -174,19 +175,19 @@ impl PortCertificate {
 pub(super) fn read_identity(
     section: &mut Section<'_>,
     accept_version_1: AcceptVersion1,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<Identity> {
     section.require("certfile");
-    let certificates = FileOfKey::read(section, "certfile", inputs);
+    let certificates = ReferencedFile::read(section, "certfile", digest);
     let has_key_file = section.value("keyfile").is_some();
-    let key = FileOfKey::read(section, "keyfile", inputs);
+    let key = ReferencedFile::read(section, "keyfile", digest);
     // An empty one is none: MongooseIM's own sample files have that.
     let password = section.optional("password", string);
     let password = password.filter(|password| !password.is_empty());
     let password = password.map(Secret::new);
     if let (Some(password), Some(value)) = (&password, section.value("password")) {
         check_secret("password", section, value, password.expose());
-        password.expose().hash(inputs);
+        password.expose().hash(digest);
     }
     let certificates = certificates?;
     let key = if has_key_file { &key? } else { &certificates };
@@ -202,8 +203,8 @@ pub(super) fn read_identity(
 /// Makes an identity of two files, which may be the same.
 pub(super) fn identity_of(
     section: &Section<'_>,
-    certificates: &FileOfKey,
-    key: &FileOfKey,
+    certificates: &ReferencedFile,
+    key: &ReferencedFile,
     password: Option<&Secret>,
     accept_version_1: AcceptVersion1,
 ) -> Option<Identity> {
@@ -212,7 +213,7 @@ pub(super) fn identity_of(
         .accept(section, chain)
         .filter(|chain| is_accepted(section, certificates, chain, accept_version_1));
     if let Some(chain) = &chain {
-        certificates.note_expiry(section, chain);
+        certificates.record_expiry(section, chain);
     }
     let private = key.accept(section, PrivateKey::from_pem(&key.contents, password));
     let identity = key.accept(section, Identity::new(chain?, private?))?;
@@ -225,7 +226,7 @@ pub(super) fn identity_of(
 /// Warns of, or refuses, a certificate that rustls itself would not verify.
 fn is_accepted(
     section: &Section<'_>,
-    file: &FileOfKey,
+    file: &ReferencedFile,
     chain: &CertificateChain,
     accept_version_1: AcceptVersion1,
 ) -> bool {
@@ -244,7 +245,7 @@ fn is_accepted(
 fn read_clients(
     section: &mut Section<'_>,
     verify: VerifyMode,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<Option<ClientVerification>> {
     let disconnect_on_failure = section.optional("disconnect_on_failure", boolean);
     let disconnect_on_failure = disconnect_on_failure.unwrap_or(true);
@@ -253,7 +254,7 @@ fn read_clients(
         section.skip(&["cacertfile", "crl_files"], no_effect);
         return Some(None);
     }
-    disconnect_on_failure.hash(inputs);
+    disconnect_on_failure.hash(digest);
     if section.value("cacertfile").is_none() {
         let message = format!(
             "\"{verify}\" (the default is \"peer\") needs cacertfile, the CA that issues \
@@ -261,13 +262,13 @@ fn read_clients(
         );
         section.error_at_key("verify_mode", &message);
     }
-    let authorities = read_authorities(section, inputs);
+    let cas = read_cas(section, digest);
     if !disconnect_on_failure {
         let message = "a component with an invalid or missing certificate is still accepted: only \
                        the password protects the port";
         section.warn_at_key("disconnect_on_failure", message);
     }
-    let (anchors, revoked) = authorities?;
+    let (anchors, revoked) = cas?;
     Some(Some(ClientVerification {
         anchors,
         revoked,
@@ -278,30 +279,30 @@ fn read_clients(
 }
 
 /// `cacertfile` and `crl_files`.
-pub(super) fn read_authorities(
+pub(super) fn read_cas(
     section: &mut Section<'_>,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<(TrustAnchors, RevocationLists)> {
-    let file = FileOfKey::read(section, "cacertfile", inputs);
+    let file = ReferencedFile::read(section, "cacertfile", digest);
     if let Some(file) = &file
-        && let Ok(authorities) = CertificateChain::from_pem(&file.contents)
-        && authorities.validities().count() <= MOST_OWN_AUTHORITIES
+        && let Ok(cas) = CertificateChain::from_pem(&file.contents)
+        && cas.validities().count() <= MAX_PRIVATE_CAS
     {
-        file.note_expiry(section, &authorities);
+        file.record_expiry(section, &cas);
     }
     let anchors =
         file.and_then(|file| file.accept(section, TrustAnchors::from_pem(&file.contents)));
-    let revoked = read_revoked(section, inputs);
+    let revoked = read_revoked(section, digest);
     Some((anchors?, revoked))
 }
 
 /// `crl_files`
 pub(super) fn read_revoked(
     section: &mut Section<'_>,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> RevocationLists {
     let mut revoked = RevocationLists::default();
-    for file in FileOfKey::read_all(section, "crl_files", inputs) {
+    for file in ReferencedFile::read_all(section, "crl_files", digest) {
         file.accept(section, revoked.add(&file.contents));
     }
     revoked
@@ -327,7 +328,7 @@ pub(super) fn read_verify_mode(section: &mut Section<'_>) -> Option<VerifyMode> 
     let mode = section.optional("verify_mode", one_of);
     // After an invalid value, the keys that the mode would need are not reported as well.
     let mode = mode.or_else(|| section.has("verify_mode").then_some(VerifyMode::None));
-    section.has_former("verify_peer", "verify_mode");
+    section.has_legacy_key("verify_peer", "verify_mode");
     let Some(verifies) = section.optional("verify_peer", boolean) else {
         return mode;
     };
@@ -366,7 +367,7 @@ pub(super) fn read_versions(
     section: &mut Section<'_>,
     ciphers: Option<&CipherSuites>,
 ) -> Option<Vec<TlsVersion>> {
-    section.has_former("protocol_options", "versions");
+    section.has_legacy_key("protocol_options", "versions");
     let disabled = section
         .list("protocol_options", disabled_version)
         .unwrap_or_default();
@@ -420,7 +421,7 @@ fn listed_versions(section: &mut Section<'_>) -> Option<Vec<TlsVersion>> {
 }
 
 /// The supported version that an OpenSSL option disables, if any.
-fn disabled_version(value: Value<'_>) -> Parsed<Option<TlsVersion>> {
+fn disabled_version(value: ConfigValue<'_>) -> Parsed<Option<TlsVersion>> {
     const NO_EFFECT: [&str; 12] = [
         "no_sslv2",
         "no_sslv3",
@@ -441,13 +442,13 @@ fn disabled_version(value: Value<'_>) -> Parsed<Option<TlsVersion>> {
         option if NO_EFFECT.contains(&option) => Ok(None),
         option => {
             let known = NO_EFFECT.into_iter().chain(["no_tlsv1_2", "no_tlsv1_3"]);
-            value.complain(format_args!("no such value: {}", suggestion(option, known)))
+            value.reject(format_args!("no such value: {}", suggestion(option, known)))
         }
     }
 }
 
 /// Warns of listener options that behave differently from MongooseIM's.
-pub(super) fn warn_of_server_options(section: &mut Section<'_>, keep_secrets: bool) {
+pub(super) fn warn_about_server_options(section: &mut Section<'_>, keep_secrets: bool) {
     if section.optional("early_data", boolean) == Some(true) {
         let message =
             "has no effect: TLS early data can be replayed, so Switchyard never accepts it";

@@ -12,7 +12,7 @@ use switchyard_listener::{Domain, Secret, ServerType};
 
 use super::listen::read_secret;
 use super::parser::{
-    FromFiles, HostPort, Parsed, Section, Value, boolean, domain, host_port, integer, one_of,
+    ConfigValue, FromFiles, HostPort, Parsed, Section, boolean, domain, host_port, integer, one_of,
     string,
 };
 use super::s2s::{LegacyTls, read_tls};
@@ -43,9 +43,9 @@ pub(crate) struct Uplink {
 }
 
 /// What Prosody takes from its own users; of components it takes more.
-const MAX_STANZA_SIZE: u64 = 262_144;
+const DEFAULT_MAX_STANZA_SIZE: u64 = 262_144;
 /// Milliseconds. An uplink moves to another node within a lease (contract U1).
-const HOLD: u64 = 30_000;
+const DEFAULT_HOLD: u64 = 30_000;
 const MAX_HOLD: u64 = 600_000;
 
 impl Uplink {
@@ -59,8 +59,8 @@ impl Uplink {
         let mut known = HashSet::new();
         let sections = root.sections("uplink").into_iter();
         let read = |section| {
-            FromFiles::read(section, |section, inputs| {
-                let uplink = Self::read(section, hosts, inputs)?;
+            FromFiles::read(section, |section, digest| {
+                let uplink = Self::read(section, hosts, digest)?;
                 let server = uplink.server.to_string().to_ascii_lowercase();
                 for (domain, _) in &uplink.domains {
                     if !known.insert((server.clone(), domain.clone())) {
@@ -71,7 +71,7 @@ impl Uplink {
                         section.error_at_key("domains", &message);
                     }
                 }
-                if own.iter().any(|own| uplink.server.meets(*own)) {
+                if own.iter().any(|own| uplink.server.reaches(*own)) {
                     let message =
                         "is this node's own component port: use the upstream server's address";
                     section.error_at_key("server", message);
@@ -85,11 +85,11 @@ impl Uplink {
     fn read<'a>(
         section: &mut Section<'a>,
         hosts: &[Domain],
-        inputs: &mut DefaultHasher,
+        digest: &mut DefaultHasher,
     ) -> Option<Self> {
         let server = section.required("server", host_port);
         section.require("domains");
-        let domains = section.set("domains", spelled);
+        let domains = section.set("domains", domain_with_spelling);
         if domains.as_ref().is_some_and(Vec::is_empty) {
             section.error_at_key("domains", "must list at least one domain");
         }
@@ -103,18 +103,18 @@ impl Uplink {
         let secret = read_secret(section);
         let max_stanza_size = section
             .optional("max_stanza_size", integer(10_000..=u64::from(u32::MAX)))
-            .unwrap_or(MAX_STANZA_SIZE);
+            .unwrap_or(DEFAULT_MAX_STANZA_SIZE);
         let check_from = section.optional("check_from", boolean).unwrap_or(true);
         let reset_components = section
             .optional("reset_components", boolean)
             .unwrap_or(false);
         let hold = section
             .optional("hold", integer(0..=MAX_HOLD))
-            .unwrap_or(HOLD);
+            .unwrap_or(DEFAULT_HOLD);
         let required = section.optional("required", boolean).unwrap_or(false);
         let server_type = section.optional("server_type", one_of::<ServerType>);
         let has_tls = section.value("tls").is_some();
-        let tls = read_client(section, server.as_ref(), inputs);
+        let tls = read_client(section, server.as_ref(), digest);
         let uplink = Self {
             server: server?,
             domains: domains?,
@@ -130,15 +130,15 @@ impl Uplink {
             required,
             server_type,
         };
-        (&uplink.server, uplink.secret.expose(), has_tls).hash(inputs);
-        (max_stanza_size, check_from, reset_components).hash(inputs);
-        (hold, required, server_type).hash(inputs);
+        (&uplink.server, uplink.secret.expose(), has_tls).hash(digest);
+        (max_stanza_size, check_from, reset_components).hash(digest);
+        (hold, required, server_type).hash(digest);
         Some(uplink)
     }
 }
 
 /// A domain, and how a server writes it that has it from the same hand: in ASCII, if that is so.
-fn spelled(value: Value<'_>) -> Parsed<(Domain, String)> {
+fn domain_with_spelling(value: ConfigValue<'_>) -> Parsed<(Domain, String)> {
     let prepared = domain(value)?;
     let written = string(value)?.trim_end_matches('.');
     let spelling = match written.is_ascii() {
@@ -152,7 +152,7 @@ fn spelled(value: Value<'_>) -> Parsed<(Domain, String)> {
 fn read_client<'a>(
     parent: &mut Section<'a>,
     server: Option<&HostPort>,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<(Arc<ClientConfig>, ServerName<'static>)> {
     let mut section = parent.section("tls")?;
     let mode = section.optional("mode", one_of::<TlsMode>);
@@ -160,7 +160,7 @@ fn read_client<'a>(
         let message = "uplinks do not support STARTTLS: the only mode is \"tls\"";
         section.error_at_key("mode", message);
     }
-    let tls = read_tls(parent, &LegacyTls::default(), inputs)?;
+    let tls = read_tls(parent, &LegacyTls::default(), digest)?;
     let host = server?.host();
     let unnamed = || format!("{host} is not a valid TLS server name");
     let name = parent.accept_at_key("server", server_name(&host).ok_or_else(unnamed));
@@ -173,7 +173,7 @@ impl fmt::Display for Uplink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let domains = self.domains.iter().map(|(domain, _)| domain.as_str());
         let domains: Vec<_> = domains.collect();
-        let carrier = if self.tls.is_some() { ", TLS" } else { "" };
-        write!(f, "{} at {}{carrier}", domains.join(", "), self.server)
+        let transport = if self.tls.is_some() { ", TLS" } else { "" };
+        write!(f, "{} at {}{transport}", domains.join(", "), self.server)
     }
 }

@@ -17,13 +17,13 @@ use crate::tls::authority::{Authority, LOCAL_HOSTS, Subject, days_from_now};
 /// Makes the certificates of a cluster, and says what to write into the configuration.
 pub(super) fn run(args: &CertsArgs) -> Result<()> {
     let files = CertificateDirectory::open(&args.dir)?;
-    let outcomes = files.complete(&args.nodes, &args.hosts, args.days)?;
+    let outcomes = files.create_missing(&args.nodes, &args.hosts, args.days)?;
     let mut text = String::new();
     // Into a string that cannot fail.
     for (name, outcome) in &outcomes {
         let done = match outcome {
-            Outcome::Kept => "kept",
-            Outcome::Made => "made",
+            IssueOutcome::Kept => "kept",
+            IssueOutcome::Created => "made",
         };
         let (certificate, key) = (files.certificate(name), files.key(name));
         let _ = writeln!(
@@ -57,7 +57,7 @@ pub(super) fn run(args: &CertsArgs) -> Result<()> {
 /// The name of the operator's certificate, which no node may have.
 const OPERATOR: &str = "operator";
 /// The name of the authority's files, which no node may have.
-const AUTHORITY: &str = "ca";
+const CA_NAME: &str = "ca";
 
 /// A directory with the certificates of a cluster.
 #[derive(Debug)]
@@ -67,18 +67,18 @@ struct CertificateDirectory {
 
 /// What became of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum IssueOutcome {
     /// It was there, and is as it was.
     Kept,
     /// It is new.
-    Made,
+    Created,
 }
 
 impl CertificateDirectory {
     /// The directory at `path`, which is made, for its owner alone, if it is not there.
     fn open(path: &Path) -> Result<Self> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.with_context(|| format!("cannot create {}", path.display()))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.with_context(|| format!("cannot create {}", path.display()))?;
         let path = fs::canonicalize(path);
         Ok(Self {
             path: path.context("cannot find the directory")?,
@@ -101,31 +101,30 @@ impl CertificateDirectory {
     /// # Errors
     ///
     /// When names collide, a file belongs to no other, or cannot be read or written.
-    fn complete(
+    fn create_missing(
         &self,
         nodes: &[String],
         hosts: &[String],
         days: u32,
-    ) -> Result<Vec<(String, Outcome)>> {
+    ) -> Result<Vec<(String, IssueOutcome)>> {
         self.check_names(nodes, hosts)?;
-        let (authority, made) = self.authority()?;
-        let mut outcomes = vec![(AUTHORITY.to_owned(), made)];
+        let (ca, created) = self.load_or_create_ca()?;
+        let mut outcomes = vec![(CA_NAME.to_owned(), created)];
         let local = LOCAL_HOSTS.map(str::to_owned);
         let hosts = [&local[..], hosts].concat();
         for node in nodes {
-            let made = self.issue(&authority, &Subject::Node(node, &hosts), node, days)?;
-            outcomes.push((node.clone(), made));
+            let created = self.issue(&ca, &Subject::Node(node, &hosts), node, days)?;
+            outcomes.push((node.clone(), created));
         }
-        let made = self.issue(&authority, &Subject::Operator(OPERATOR), OPERATOR, days)?;
-        outcomes.push((OPERATOR.to_owned(), made));
+        let created = self.issue(&ca, &Subject::Operator(OPERATOR), OPERATOR, days)?;
+        outcomes.push((OPERATOR.to_owned(), created));
         Ok(outcomes)
     }
 
     /// A certificate with the name of another node could speak as that node.
     fn check_names(&self, nodes: &[String], hosts: &[String]) -> Result<()> {
         for node in nodes {
-            let is_taken =
-                [AUTHORITY, OPERATOR].contains(&&**node) || LOCAL_HOSTS.contains(&&**node);
+            let is_taken = [CA_NAME, OPERATOR].contains(&&**node) || LOCAL_HOSTS.contains(&&**node);
             ensure!(!is_taken, "{node} cannot be used as a node name here");
         }
         for host in hosts {
@@ -140,36 +139,40 @@ impl CertificateDirectory {
         Ok(())
     }
 
-    fn authority(&self) -> Result<(Authority, Outcome)> {
-        let file = self.certificate(AUTHORITY);
-        let (key, is_new) = self.key_of(AUTHORITY, file.exists())?;
+    fn load_or_create_ca(&self) -> Result<(Authority, IssueOutcome)> {
+        let file = self.certificate(CA_NAME);
+        let (key, is_new) = self.load_or_create_key(CA_NAME, file.exists())?;
         if is_new || !file.exists() {
             write(&file, &Authority::certificate(&key)?, 0o644)?;
         }
-        let outcome = if is_new { Outcome::Made } else { Outcome::Kept };
+        let outcome = if is_new {
+            IssueOutcome::Created
+        } else {
+            IssueOutcome::Kept
+        };
         Ok((Authority::new(key), outcome))
     }
 
     fn issue(
         &self,
-        authority: &Authority,
+        ca: &Authority,
         subject: &Subject<'_>,
         name: &str,
         days: u32,
-    ) -> Result<Outcome> {
+    ) -> Result<IssueOutcome> {
         let file = self.certificate(name);
-        let (key, _) = self.key_of(name, file.exists())?;
+        let (key, _) = self.load_or_create_key(name, file.exists())?;
         if file.exists() {
-            return Ok(Outcome::Kept);
+            return Ok(IssueOutcome::Kept);
         }
-        let certificate = authority.issue(subject, &key, days_from_now(days));
+        let certificate = ca.issue(subject, &key, days_from_now(days));
         let certificate = certificate.with_context(|| format!("no certificate for {name}"))?;
         write(&file, &certificate, 0o644)?;
-        Ok(Outcome::Made)
+        Ok(IssueOutcome::Created)
     }
 
     /// The key of `name`, and whether it is new.
-    fn key_of(&self, name: &str, has_certificate: bool) -> Result<(KeyPair, bool)> {
+    fn load_or_create_key(&self, name: &str, has_certificate: bool) -> Result<(KeyPair, bool)> {
         let file = self.key(name);
         if file.exists() {
             let text = fs::read_to_string(&file);
@@ -222,7 +225,7 @@ mod tests {
                 .map(|&name| name.to_owned())
                 .collect::<Vec<_>>()
         };
-        files.complete(&names(&["node1"]), &[], 30).unwrap();
+        files.create_missing(&names(&["node1"]), &[], 30).unwrap();
         let before = ["ca", "node1", "operator"].map(|name| {
             let mode = fs::metadata(files.key(name)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{name}");
@@ -232,13 +235,13 @@ mod tests {
             )
         });
         let outcomes = files
-            .complete(&names(&["node1", "node2"]), &[], 30)
+            .create_missing(&names(&["node1", "node2"]), &[], 30)
             .unwrap();
         let expected = [
-            ("ca", Outcome::Kept),
-            ("node1", Outcome::Kept),
-            ("node2", Outcome::Made),
-            ("operator", Outcome::Kept),
+            ("ca", IssueOutcome::Kept),
+            ("node1", IssueOutcome::Kept),
+            ("node2", IssueOutcome::Created),
+            ("operator", IssueOutcome::Kept),
         ];
         assert_eq!(
             outcomes,
@@ -258,12 +261,14 @@ mod tests {
             (&["node3", "node4"], &["node4"]),
         ] {
             files
-                .complete(&names(nodes), &names(hosts), 30)
+                .create_missing(&names(nodes), &names(hosts), 30)
                 .unwrap_err();
         }
         // The authority's key is kept elsewhere: nothing can be issued, and no other takes its place.
         fs::rename(files.key("ca"), dir.path().join("safe")).unwrap();
-        let error = files.complete(&names(&["node3"]), &[], 30).unwrap_err();
+        let error = files
+            .create_missing(&names(&["node3"]), &[], 30)
+            .unwrap_err();
         assert!(error.to_string().contains("ca.key is missing"), "{error}");
     }
 }

@@ -13,49 +13,49 @@ use switchyard_registry::cluster_api::{
     AddRequest, DrainRequest, PromoteRequest, RemoveRequest, UndrainRequest,
 };
 
-use super::api_client::{ApiClient, Change, block_on};
+use super::api_client::{ApiClient, ClusterChange, block_on};
 use super::api_target;
 use super::args::{ApiArgs, CaArgs, ClusterCommand, NodeArgs};
-use super::exit::Failure;
+use super::exit::CommandError;
 use super::output::{print, print_json_line};
 use crate::config;
 use crate::config::read_secret_file;
 use crate::tls::{ClusterCa, ClusterSecret};
 
 /// Looks at or changes the cluster.
-pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &ClusterCommand) -> Result<(), CommandError> {
     match command {
         ClusterCommand::Add(args) => {
             let node = args.node.clone();
             let address = args.address.to_string();
-            change(&args.api, Change::Add(AddRequest { node, address }))
+            change(&args.api, ClusterChange::Add(AddRequest { node, address }))
         }
         ClusterCommand::Ca(args) => print_ca(args),
         ClusterCommand::Certs(args) => Ok(certs::run(args)?),
         ClusterCommand::Drain(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, Change::Drain(DrainRequest { node }))
+            change(api, ClusterChange::Drain(DrainRequest { node }))
         }
         ClusterCommand::Promote(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, Change::Promote(PromoteRequest { node }))
+            change(api, ClusterChange::Promote(PromoteRequest { node }))
         }
         ClusterCommand::Recover(args) => recover::run(args),
         ClusterCommand::Remove(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, Change::Remove(RemoveRequest { node }))
+            change(api, ClusterChange::Remove(RemoveRequest { node }))
         }
         ClusterCommand::Secret => Ok(print_secret()?),
         ClusterCommand::Status(args) => status::run(args),
         ClusterCommand::Undrain(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, Change::Undrain(UndrainRequest { node }))
+            change(api, ClusterChange::Undrain(UndrainRequest { node }))
         }
     }
 }
 
 /// Has a node make a change, and prints how it goes as it goes.
-fn change(args: &ApiArgs, change: Change) -> Result<(), Failure> {
+fn change(args: &ApiArgs, change: ClusterChange) -> Result<(), CommandError> {
     let target = api_target::resolve(args)?;
     Ok(block_on(async {
         let client = ApiClient::connect(target).await?;
@@ -76,24 +76,24 @@ fn print_secret() -> anyhow::Result<()> {
 }
 
 /// Prints the CA of each secret.
-fn print_ca(args: &CaArgs) -> Result<(), Failure> {
+fn print_ca(args: &CaArgs) -> Result<(), CommandError> {
     let pem = match &args.config {
         Some(file) => ca_of_config(file)?,
         None => {
             let all = args.secret_files.iter().map(|file| ca_of_secret(file));
             let all = all.collect::<anyhow::Result<String>>();
             // The path is not shown, because it may be the secret by mistake.
-            all.context("--secret-file").map_err(Failure::Option)?
+            all.context("--secret-file").map_err(CommandError::Option)?
         }
     };
     Ok(print(&pem)?)
 }
 
-fn ca_of_config(file: &Path) -> Result<String, Failure> {
+fn ca_of_config(file: &Path) -> Result<String, CommandError> {
     let config = config::load(file)?.config;
     match config.cluster_ca() {
         Some(ca) => Ok(ca.pem().to_owned()),
-        None => Err(Failure::Option(anyhow!(
+        None => Err(CommandError::Option(anyhow!(
             "{} has no cluster.secret_file or cluster.secret_env (with [cluster.tls], the CA is its cacertfile)",
             file.display()
         ))),

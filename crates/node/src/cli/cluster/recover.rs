@@ -10,13 +10,13 @@ use switchyard_registry::Recovery;
 
 use crate::cli::api_client::block_on;
 use crate::cli::args::RecoverArgs;
-use crate::cli::exit::Failure;
+use crate::cli::exit::CommandError;
 use crate::cli::output::{paragraph, print};
 use crate::tls::expiry::CertificateFile;
 use crate::{config, serve};
 
 /// Makes the node of a configuration file the first of a new cluster.
-pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let config = config::load(&args.config)?.config;
     check_certificates(&config.certificates)?;
     let settings = serve::registry_settings(&config);

@@ -6,12 +6,12 @@ use switchyard_registry::cluster_api::{Node, StatusResponse};
 use crate::cli::api_client::{ApiClient, block_on};
 use crate::cli::api_target;
 use crate::cli::args::ApiArgs;
-use crate::cli::exit::Failure;
+use crate::cli::exit::CommandError;
 use crate::cli::health::uplink_warnings;
-use crate::cli::output::{COLUMNS, Table, paragraph, print, print_json};
+use crate::cli::output::{COLUMNS, TextTable, paragraph, print, print_json};
 
 /// Shows the cluster; fails if something is wrong with it.
-pub(super) fn run(args: &ApiArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &ApiArgs) -> Result<(), CommandError> {
     let target = api_target::resolve(args)?;
     let mut status = block_on(async {
         let client = ApiClient::connect(target).await?;
@@ -22,7 +22,7 @@ pub(super) fn run(args: &ApiArgs) -> Result<(), Failure> {
         })
     })?;
     if status.problems.is_empty() && status.nodes.iter().all(|node| node.version.is_empty()) {
-        judge_for_earlier_version(&mut status);
+        add_problems_for_older_node(&mut status);
     }
     match args.json {
         true => print_json(&status)?,
@@ -36,7 +36,7 @@ pub(super) fn run(args: &ApiArgs) -> Result<(), Failure> {
 }
 
 /// A node of an earlier version names no problems, which must not pass for there being none.
-fn judge_for_earlier_version(status: &mut StatusResponse) {
+fn add_problems_for_older_node(status: &mut StatusResponse) {
     let asked = &status.answered_by;
     if status.leader.is_empty() {
         status.problems.push(format!("{asked} knows no leader"));
@@ -79,9 +79,9 @@ fn describe(status: &StatusResponse) -> String {
 
 /// Addresses that are too long for a column get a table of their own.
 fn table(nodes: &[Node]) -> String {
-    let mut whole = Table::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED", "ADDRESS"]);
-    let mut states = Table::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED"]);
-    let mut addresses = Table::new(["NODE", "ADDRESS"]);
+    let mut whole = TextTable::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED", "ADDRESS"]);
+    let mut states = TextTable::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED"]);
+    let mut addresses = TextTable::new(["NODE", "ADDRESS"]);
     for node in nodes {
         let applied = node.applied.to_string();
         let row = [
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_a_table_and_what_is_wrong_in_80_columns() {
+    fn text_output_fits_the_table_and_problems_in_80_columns() {
         let mut status = status();
         status.nodes[0].version = "0.1.0".to_owned();
         let expected = "cluster demo, leader node1, revision 9 on node1, cluster version 3\n\
@@ -184,9 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_an_earlier_version_does_not_make_a_dead_one_look_well() {
+    fn a_dead_node_is_reported_when_an_older_node_is_queried() {
         let mut status = status();
-        judge_for_earlier_version(&mut status);
+        add_problems_for_older_node(&mut status);
         assert_eq!(status.problems, ["node2 is down or cut off"]);
     }
 }

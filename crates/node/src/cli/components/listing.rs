@@ -6,12 +6,12 @@ use std::time::Duration;
 use switchyard_registry::registry_api::Component;
 
 use crate::admin::traffic::proto::Connection;
-use crate::cli::api_client::Listing;
-use crate::cli::output::Table;
+use crate::cli::api_client::ComponentListing;
+use crate::cli::output::TextTable;
 use crate::units::{bytes, count, duration};
 
 /// So many that are in trouble are explained.
-const EXPLAINED: usize = 10;
+const MAX_EXPLAINED: usize = 10;
 
 /// Finds the connection of a listed component.
 fn connection_of<'a>(
@@ -33,9 +33,9 @@ fn connection_of<'a>(
 }
 
 /// A row for each connected component, and how many there are. Figures that its node has not told are question marks.
-pub(super) fn table(listing: &Listing, connections: &[Connection]) -> String {
+pub(super) fn table(listing: &ComponentListing, connections: &[Connection]) -> String {
     let connection_of = connection_of(connections);
-    let mut table = Table::new([
+    let mut table = TextTable::new([
         "DOMAIN", "NODE", "STATE", "UP", "IN/S", "OUT/S", "WAITING", "ERRORS", "KIND",
     ]);
     for component in &listing.components {
@@ -62,7 +62,7 @@ pub(super) fn table(listing: &Listing, connections: &[Connection]) -> String {
 
 /// The instances that are replicated, awaited or have resumed, or all of them if `is_detailed`.
 pub(super) fn instances(
-    listing: &Listing,
+    listing: &ComponentListing,
     connections: &[Connection],
     is_detailed: bool,
 ) -> String {
@@ -86,12 +86,12 @@ pub(super) fn instances(
         [&*it.domain, &it.instance, &it.policy, &it.role, address].map(str::to_owned)
     };
     if !shown.iter().copied().any(has_moved) {
-        let mut table = Table::new(["DOMAIN", "INSTANCE", "POLICY", "ROLE", "ADDRESS"]);
+        let mut table = TextTable::new(["DOMAIN", "INSTANCE", "POLICY", "ROLE", "ADDRESS"]);
         shown.into_iter().for_each(|it| table.push(cells(it)));
         return format!("\n{table}");
     }
     // The id names only the first node of an instance.
-    let mut table = Table::new([
+    let mut table = TextTable::new([
         "DOMAIN", "INSTANCE", "POLICY", "ROLE", "ADDRESS", "NODE", "RESUMED",
     ]);
     for it in shown {
@@ -120,16 +120,20 @@ fn kind(component: &Component) -> String {
 }
 
 /// What is wrong with whom, the worst first; nothing if all is well.
-pub(super) fn troubles(connections: &[Connection]) -> String {
-    let mut troubled = connections.iter().filter(|it| !it.why.is_empty());
-    let said: String = troubled.by_ref().take(EXPLAINED).map(verdict).collect();
-    match troubled.count() {
-        0 => said,
-        more => format!("{said}\nand {more} more: see \"switchyard top\"\n"),
+pub(super) fn problems(connections: &[Connection]) -> String {
+    let mut with_problems = connections.iter().filter(|it| !it.why.is_empty());
+    let text: String = with_problems
+        .by_ref()
+        .take(MAX_EXPLAINED)
+        .map(describe_state)
+        .collect();
+    match with_problems.count() {
+        0 => text,
+        more => format!("{text}\nand {more} more: see \"switchyard top\"\n"),
     }
 }
 
-fn verdict(it: &Connection) -> String {
+fn describe_state(it: &Connection) -> String {
     let Connection {
         name,
         node,
@@ -180,7 +184,7 @@ pub(super) fn details(it: &Connection) -> String {
         .into_iter()
         .filter(|_| it.kind != "domain")
         .chain(of_domain);
-    verdict(it)
+    describe_state(it)
         + &lines
             .map(|(what, value)| format!("    {what:<21}{value}\n"))
             .collect::<String>()

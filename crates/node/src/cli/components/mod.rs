@@ -16,18 +16,18 @@ use switchyard_registry::cluster_api::StatusResponse;
 use switchyard_registry::registry_api::{Component, ListRequest};
 use tokio::time::{Instant, sleep};
 
-use super::api_client::{ApiClient, Listing, block_on};
+use super::api_client::{ApiClient, ComponentListing, block_on};
 use super::api_target;
 use super::args::{ComponentsArgs, ComponentsCommand, DisconnectArgs, DrainInstanceArgs};
-use super::exit::Failure;
-use super::output::{Table, print, print_json};
+use super::exit::CommandError;
+use super::output::{TextTable, print, print_json};
 use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DrainInstanceRequest,
     Queue, WaitingResponse,
 };
 
 /// Lists the registered components of the cluster, or disconnects one.
-pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
     match &args.command {
         Some(ComponentsCommand::Disconnect(args)) => return disconnect(args),
         Some(ComponentsCommand::Drain(args)) => return drain(args),
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), Failure> {
     let table = table + &listing::instances(&listing, &connections, args.domain.is_some());
     let more = match args.domain {
         Some(_) => connections.iter().map(listing::details).collect(),
-        None => listing::troubles(&connections),
+        None => listing::problems(&connections),
     };
     Ok(print(&(table + &more + &describe_waiting(&waiting)))?)
 }
@@ -124,7 +124,7 @@ struct ComponentsJson<'a> {
 
 impl<'a> ComponentsJson<'a> {
     fn new(
-        listing: &'a Listing,
+        listing: &'a ComponentListing,
         waiting: &'a WaitingResponse,
         traffic: &'a ConnectionsResponse,
     ) -> Self {
@@ -154,7 +154,7 @@ fn describe_none(args: &ComponentsArgs, revision: u64) -> String {
 fn describe_waiting(waiting: &WaitingResponse) -> String {
     let mut shown = String::new();
     if !waiting.queues.is_empty() {
-        let mut table = Table::new(["WAITING FOR", "AT", "STANZAS", "BYTES", "SECONDS"]);
+        let mut table = TextTable::new(["WAITING FOR", "AT", "STANZAS", "BYTES", "SECONDS"]);
         for queue in &waiting.queues {
             table.push([
                 queue.domain.clone(),
@@ -181,7 +181,7 @@ fn describe_waiting(waiting: &WaitingResponse) -> String {
 }
 
 /// Ends the connections and the awaited instances of a component. Fails if there was none, or if one may be left.
-fn disconnect(args: &DisconnectArgs) -> Result<(), Failure> {
+fn disconnect(args: &DisconnectArgs) -> Result<(), CommandError> {
     let (target, domain) = (api_target::resolve(&args.api)?, &args.domain);
     Ok(block_on(async {
         let client = ApiClient::connect(target).await?;
@@ -213,13 +213,16 @@ fn disconnect(args: &DisconnectArgs) -> Result<(), Failure> {
             done.silent.join(", ")
         );
         if done.nodes.is_empty() && done.dismissed.is_empty() {
-            bail!(not_there(&client, args).await?);
+            bail!(not_connected_message(&client, args).await?);
         }
         Ok(())
     })?)
 }
 
-async fn not_there(client: &ApiClient, args: &DisconnectArgs) -> anyhow::Result<String> {
+async fn not_connected_message(
+    client: &ApiClient,
+    args: &DisconnectArgs,
+) -> anyhow::Result<String> {
     let domain = &args.domain;
     let request = ListRequest {
         domain: Some(domain.to_string()),
@@ -231,13 +234,13 @@ async fn not_there(client: &ApiClient, args: &DisconnectArgs) -> anyhow::Result<
         .components
         .into_iter()
         .map(|it| it.node);
-    let elsewhere: Vec<_> = listed
+    let other_nodes: Vec<_> = listed
         .filter(|node| Some(node) != args.node.as_ref())
         .collect();
     Ok(match &args.node {
-        Some(node) if !elsewhere.is_empty() => format!(
+        Some(node) if !other_nodes.is_empty() => format!(
             "{domain} is not connected to {node}, but to {}",
-            elsewhere.join(", ")
+            other_nodes.join(", ")
         ),
         _ => {
             format!("{domain} is not connected to a reachable node: see \"switchyard components\"")
@@ -250,7 +253,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Drains an instance and waits until it has disconnected.
-fn drain(args: &DrainInstanceArgs) -> Result<(), Failure> {
+fn drain(args: &DrainInstanceArgs) -> Result<(), CommandError> {
     let (target, domain, instance) = (
         api_target::resolve(&args.api)?,
         args.domain.as_str(),
@@ -305,9 +308,9 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::args::{Args, Command};
+    use crate::cli::args::{Args, CliCommand};
 
-    fn listing() -> Listing {
+    fn listing() -> ComponentListing {
         let component = Component {
             domain: "a.example".to_owned(),
             node: "node1".to_owned(),
@@ -322,7 +325,7 @@ mod tests {
             role: "active".to_owned(),
             resumptions: 0,
         };
-        Listing {
+        ComponentListing {
             revision: 42,
             components: vec![component],
             awaited: Vec::new(),
@@ -344,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_what_waits_if_anything_does() {
+    fn text_output_lists_pending_queues_if_there_are_any() {
         let expected = "\n\
                         WAITING FOR  AT     STANZAS  BYTES  SECONDS\n\
                         b.example    node2  3        600    1.2\n\
@@ -371,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_a_table_or_that_there_is_nothing() {
+    fn text_output_is_a_table_or_says_that_none_is_connected() {
         let expected = "DOMAIN     NODE   STATE  UP  IN/S  OUT/S  WAITING  ERRORS  KIND\n\
                         a.example  node1  ?      ?   ?     ?      ?        ?       subdomain, exclusive\n\
                         1 component (revision 42)\n";
@@ -391,7 +394,7 @@ mod tests {
             ),
         ] {
             let line = ["switchyard", "components"].iter().chain(options);
-            let Command::Components(args) = Args::parse_from(line).command else {
+            let CliCommand::Components(args) = Args::parse_from(line).command else {
                 panic!("{options:?}")
             };
             assert_eq!(describe_none(&args, 9), expected);

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::helper::Helper;
 use self::process_group::ProcessGroup;
-use super::exit::Failure;
+use super::exit::CommandError;
 use crate::config::{HostPort, read_secret_file};
 use crate::serve::{Signals, raise_file_limit};
 use crate::tls::CaFile;
@@ -61,7 +61,7 @@ fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
 }
 
 /// Serves components until SIGTERM or SIGINT.
-pub(crate) fn run(args: &ConnectArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ConnectArgs) -> Result<(), CommandError> {
     logging::init_default().context("cannot start logging")?;
     match Helper::of_this_process().zip(args.domain.as_ref()) {
         Some((Helper::Exec, domain)) => {
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &ConnectArgs) -> Result<(), Failure> {
         }
         None => {}
     }
-    let config = configure(args).map_err(Failure::Option)?;
+    let config = configure(args).map_err(CommandError::Option)?;
     // A command would inherit the limit.
     if args.domain.is_none() {
         raise_file_limit();
@@ -87,7 +87,7 @@ pub(crate) fn run(args: &ConnectArgs) -> Result<(), Failure> {
     block_on(serve(config, args))
 }
 
-fn block_on(task: impl Future<Output = anyhow::Result<()>>) -> Result<(), Failure> {
+fn block_on(task: impl Future<Output = anyhow::Result<()>>) -> Result<(), CommandError> {
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
     let served = runtime.block_on(task);

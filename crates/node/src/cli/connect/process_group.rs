@@ -16,7 +16,7 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::helper::Helper;
-use super::watchdog::{Orders, Watchdog};
+use super::watchdog::{KillOrder, Watchdog};
 
 /// No signal reports the end of a process that is not the connector's child.
 const POLL: Duration = Duration::from_millis(20);
@@ -25,15 +25,15 @@ const AFTER_KILL: Duration = Duration::from_secs(1);
 
 pub(super) struct ProcessGroup {
     command: Vec<OsString>,
-    run: Option<Run>,
+    run: Option<RunningGroup>,
     /// `None` after it has died, until the next start.
     watchdog: Option<Watchdog>,
-    orders: Orders,
+    order: KillOrder,
     children: unix::Signal,
     ticks: Interval,
 }
 
-struct Run {
+struct RunningGroup {
     /// The first process, and the id of the group.
     leader: Pid,
     has_exited: bool,
@@ -53,7 +53,7 @@ impl ProcessGroup {
             run: None,
             children: unix::signal(SignalKind::child())?,
             watchdog: Some(Watchdog::start()?),
-            orders: Orders::default(),
+            order: KillOrder::default(),
             ticks,
         })
     }
@@ -65,13 +65,13 @@ impl ProcessGroup {
     }
 
     fn set_group(&mut self, group: Option<Pid>) {
-        self.orders.group = group;
-        self.send_orders();
+        self.order.group = group;
+        self.send_order();
     }
 
-    fn send_orders(&mut self) {
+    fn send_order(&mut self) {
         if let Some(watchdog) = &mut self.watchdog {
-            watchdog.send(&self.orders);
+            watchdog.send(&self.order);
         }
     }
 
@@ -85,7 +85,7 @@ impl ProcessGroup {
             }
             if self.watchdog.take_if(|it| it.pid == pid).is_some() && self.run.is_some() {
                 self.watchdog = Watchdog::start().ok();
-                self.send_orders();
+                self.send_order();
             }
         }
         found
@@ -99,7 +99,7 @@ impl Program for ProcessGroup {
         }
         let child = Helper::Exec.command(&self.command)?.spawn()?;
         let leader = Pid::from_child(&child);
-        self.run = Some(Run {
+        self.run = Some(RunningGroup {
             leader,
             has_exited: false,
             killed_at: None,
@@ -141,9 +141,9 @@ impl Program for ProcessGroup {
     }
 
     fn guard(&mut self, token: Option<&str>, kill_at: Option<Instant>) {
-        if (self.orders.token.as_deref(), self.orders.kill_at) != (token, kill_at) {
-            (self.orders.token, self.orders.kill_at) = (token.map(str::to_owned), kill_at);
-            self.send_orders();
+        if (self.order.token.as_deref(), self.order.kill_at) != (token, kill_at) {
+            (self.order.token, self.order.kill_at) = (token.map(str::to_owned), kill_at);
+            self.send_order();
         }
     }
 }

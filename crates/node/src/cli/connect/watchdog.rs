@@ -1,6 +1,6 @@
 //! A process that kills the command if the connector dies or hangs, and then releases its instance.
 //!
-//! It reads the connector's [`Orders`] from a pipe, one line each. The end of the pipe means that the connector is dead.
+//! It reads the connector's [`KillOrder`] from a pipe, one line each. The end of the pipe means that the connector is dead.
 
 use std::io::{self, PipeWriter, Write};
 use std::os::fd::AsFd;
@@ -22,7 +22,7 @@ const REAP_TIMEOUT: Duration = Duration::from_millis(300);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(super) struct Orders {
+pub(super) struct KillOrder {
     pub(super) group: Option<Pid>,
     pub(super) token: Option<String>,
     pub(super) kill_at: Option<Instant>,
@@ -34,7 +34,7 @@ pub(super) struct Watchdog {
     pipe: PipeWriter,
 }
 
-impl Orders {
+impl KillOrder {
     fn to_line(&self, now: Instant) -> String {
         let left = self.kill_at.map(|at| (at - now).as_millis().to_string());
         let (group, token) = (Pid::as_raw(self.group), self.token.as_deref());
@@ -69,9 +69,9 @@ impl Watchdog {
         Ok(Self { pid, pipe })
     }
 
-    pub(super) fn send(&mut self, orders: &Orders) {
+    pub(super) fn send(&mut self, order: &KillOrder) {
         // A watchdog that has stopped reading must not block the connector. A line is written whole or not at all.
-        let _best_effort = self.pipe.write(orders.to_line(Instant::now()).as_bytes());
+        let _best_effort = self.pipe.write(order.to_line(Instant::now()).as_bytes());
     }
 
     pub(super) fn stop(self) {
@@ -89,31 +89,31 @@ pub(super) async fn run(
     // A service manager may signal all processes of the service.
     let _ignored = Signals::install()?;
     let input = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
-    let (mut lines, mut orders) = (BufReader::new(input).lines(), Orders::default());
+    let (mut lines, mut order) = (BufReader::new(input).lines(), KillOrder::default());
     loop {
-        let kill_at = orders.kill_at.filter(|_| orders.group.is_some());
+        let kill_at = order.kill_at.filter(|_| order.group.is_some());
         let line = tokio::select! {
             biased;
             line = lines.next_line() => line,
             () = sleep_until(kill_at.unwrap_or_else(Instant::now)), if kill_at.is_some() => {
-                carry_out(std::mem::take(&mut orders), domain, &configure).await;
+                execute(std::mem::take(&mut order), domain, &configure).await;
                 continue;
             }
         };
         let Ok(Some(line)) = line else {
-            carry_out(orders, domain, &configure).await;
+            execute(order, domain, &configure).await;
             return Ok(());
         };
-        orders = Orders::from_line(&line, Instant::now()).unwrap_or(orders);
+        order = KillOrder::from_line(&line, Instant::now()).unwrap_or(order);
     }
 }
 
-async fn carry_out(
-    orders: Orders,
+async fn execute(
+    order: KillOrder,
     domain: &Domain,
     configure: impl Fn() -> Option<ConnectorConfig>,
 ) {
-    if let Some(group) = orders.group {
+    if let Some(group) = order.group {
         let _already_gone = kill_process_group(group, Signal::KILL);
         tracing::warn!(
             event = "command_orphaned",
@@ -125,7 +125,7 @@ async fn carry_out(
             sleep(REAP_TIMEOUT / 30).await;
         }
     }
-    if let Some(token) = orders.token
+    if let Some(token) = order.token
         && let Some(config) = configure()
     {
         let _lease_runs_out = timeout(RELEASE_TIMEOUT, config.release(domain, token)).await;

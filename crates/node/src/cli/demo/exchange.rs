@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::component::{Incoming, connect};
-use super::lane::Lane;
+use super::flow::MessageFlow;
 use super::nodes::{NodePlan, PASSWORD};
 
 /// Domain of the one example component.
@@ -19,52 +19,52 @@ pub(crate) const BETA: &str = "beta.example";
 
 /// Two components that send each other numbered messages.
 #[derive(Debug)]
-pub(crate) struct Exchange {
+pub(crate) struct DemoTraffic {
     /// The one direction and the other.
-    pub(crate) lanes: [Arc<Lane>; 2],
+    pub(crate) flows: [Arc<MessageFlow>; 2],
     /// The tasks of both components; dropping them disconnects.
     _tasks: JoinSet<()>,
 }
 
-impl Exchange {
+impl DemoTraffic {
     /// Connects the components, each through a connector, to the first and second node, and starts.
     pub(crate) async fn start(plan: &[NodePlan]) -> anyhow::Result<Self> {
-        let lanes = [Lane::new(ALPHA, BETA), Lane::new(BETA, ALPHA)].map(Arc::new);
-        let [forth, back] = &lanes;
+        let flows = [MessageFlow::new(ALPHA, BETA), MessageFlow::new(BETA, ALPHA)].map(Arc::new);
+        let [forward, reverse] = &flows;
         let mut tasks = JoinSet::new();
         let alpha = start_connector(plan, 0, &mut tasks)?;
         let beta = start_connector(plan, 1, &mut tasks)?;
         let (alpha_in, alpha_out) = connect(alpha, ALPHA, PASSWORD).await?;
         let (beta_in, beta_out) = connect(beta, BETA, PASSWORD).await?;
-        tasks.spawn(receive(alpha_in, Arc::clone(back), Arc::clone(forth)));
-        tasks.spawn(receive(beta_in, Arc::clone(forth), Arc::clone(back)));
-        tasks.spawn(send(alpha_out, Arc::clone(forth)));
-        tasks.spawn(send(beta_out, Arc::clone(back)));
+        tasks.spawn(receive(alpha_in, Arc::clone(reverse), Arc::clone(forward)));
+        tasks.spawn(receive(beta_in, Arc::clone(forward), Arc::clone(reverse)));
+        tasks.spawn(send(alpha_out, Arc::clone(forward)));
+        tasks.spawn(send(beta_out, Arc::clone(reverse)));
         Ok(Self {
-            lanes,
+            flows,
             _tasks: tasks,
         })
     }
 
     /// How many messages have arrived, both ways.
     pub(crate) fn received(&self) -> u64 {
-        self.lanes.iter().map(|lane| lane.received()).sum()
+        self.flows.iter().map(|flow| flow.received()).sum()
     }
 
     /// Ready when something has gone wrong.
     pub(crate) async fn failed(&self) -> String {
-        let [forth, back] = &self.lanes;
+        let [forward, reverse] = &self.flows;
         tokio::select! {
-            fault = forth.failed() => fault,
-            fault = back.failed() => fault,
+            fault = forward.failed() => fault,
+            fault = reverse.failed() => fault,
         }
     }
 
     /// Stops sending; ready when everything that was sent has arrived or bounced.
     pub(crate) async fn drain(&self) {
-        self.lanes.iter().for_each(|lane| lane.stop());
-        for lane in &self.lanes {
-            lane.drained().await;
+        self.flows.iter().for_each(|flow| flow.stop());
+        for flow in &self.flows {
+            flow.drained().await;
         }
     }
 }
@@ -89,39 +89,39 @@ fn start_connector(
     Ok(address)
 }
 
-async fn send(mut stream: OwnedWriteHalf, lane: Arc<Lane>) {
-    while let Some(messages) = lane.next_messages().await {
+async fn send(mut stream: OwnedWriteHalf, flow: Arc<MessageFlow>) {
+    while let Some(messages) = flow.next_messages().await {
         if let Err(error) = stream.write_all(messages.as_bytes()).await {
-            return lane.fault(format!("cannot send: {error}"));
+            return flow.fault(format!("cannot send: {error}"));
         }
     }
     // Dropping the stream here would close it while messages for this component are under way.
     std::future::pending().await
 }
 
-/// Counts what arrives on `lane`; errors are about what was sent on `sent`.
-async fn receive(mut incoming: Incoming, lane: Arc<Lane>, sent: Arc<Lane>) {
+/// Counts what arrives on `flow`; errors are about what was sent on `sent`.
+async fn receive(mut incoming: Incoming, flow: Arc<MessageFlow>, sent: Arc<MessageFlow>) {
     let mut stanzas = Vec::new();
     let mut numbers = Vec::new();
     loop {
         let bytes = match incoming.stanzas(&mut stanzas).await {
             Ok(bytes) => bytes,
-            Err(error) => return lane.fault(format!("{error:#}")),
+            Err(error) => return flow.fault(format!("{error:#}")),
         };
         numbers.clear();
         for stanza in &stanzas {
             // Other stanzas come from a component that has joined the demo.
-            match (number(stanza, bytes, lane.from), &*stanza.type_in(bytes)) {
+            match (number(stanza, bytes, flow.from), &*stanza.type_in(bytes)) {
                 (Some(number), "") => numbers.push(number),
                 (Some(number), "error") => sent.bounced(number),
                 _ if stanza.is_stream_error() => {
                     let error = String::from_utf8_lossy(stanza.span.of(bytes));
-                    lane.fault(format!("{} was disconnected: {error}", lane.to));
+                    flow.fault(format!("{} was disconnected: {error}", flow.to));
                 }
                 _ => {}
             }
         }
-        lane.arrived(&numbers);
+        flow.arrived(&numbers);
     }
 }
 

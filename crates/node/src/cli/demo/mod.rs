@@ -6,7 +6,7 @@
 
 mod component;
 mod exchange;
-mod lane;
+mod flow;
 mod nodes;
 mod screen;
 
@@ -19,15 +19,15 @@ use tokio::time::{Instant, interval_at, sleep_until, timeout};
 
 use super::api_client::{ApiClient, ApiTarget};
 use super::args::DemoArgs;
-use super::exit::Failure;
+use super::exit::CommandError;
 use super::output::print;
 use crate::serve::Signals;
-use exchange::{ALPHA, Exchange};
-use nodes::{NodePlan, Nodes, plan, ready};
-use screen::{Screen, Standing};
+use exchange::{ALPHA, DemoTraffic};
+use nodes::{DemoCluster, NodePlan, plan, ready};
+use screen::{DemoStatus, Screen};
 
 /// How long messages that are under way at the end may take.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(20);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// When a node is killed, unless a third of `--seconds` is earlier.
 const KILL_AFTER: Duration = Duration::from_secs(3);
@@ -37,7 +37,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 
 /// How far the failure of the first node has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum DemoStage {
     Healthy,
     Killed,
     Restarting,
@@ -45,12 +45,12 @@ enum Stage {
 }
 
 /// Runs three nodes on this machine and two components that exchange messages, and kills a node.
-pub(crate) fn run(args: &DemoArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &DemoArgs) -> Result<(), CommandError> {
     let runtime = Builder::new_multi_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    Ok(runtime.block_on(play(args.seconds))?)
+    Ok(runtime.block_on(run_demo(args.seconds))?)
 }
 
 /// Plays the demo for `seconds`, or until a signal ends it.
@@ -58,11 +58,11 @@ pub(crate) fn run(args: &DemoArgs) -> Result<(), Failure> {
 /// # Errors
 ///
 /// When a node dies by itself, a component is disconnected, or a message is lost, repeated or out of order.
-async fn play(seconds: Option<u64>) -> anyhow::Result<()> {
+async fn run_demo(seconds: Option<u64>) -> anyhow::Result<()> {
     let mut signals = Signals::install().context("cannot catch signals")?;
     let plan = plan().context("cannot find free ports")?;
     print("Starting three nodes ...\n")?;
-    let mut nodes = Nodes::start(&plan)?;
+    let mut nodes = DemoCluster::start(&plan)?;
     let outcome = exchange(&plan, &mut nodes, seconds, &mut signals).await;
     let stopped = nodes.stop().await;
     // Why it failed matters more than how the nodes ended.
@@ -71,12 +71,12 @@ async fn play(seconds: Option<u64>) -> anyhow::Result<()> {
 
 async fn exchange(
     plan: &[NodePlan],
-    nodes: &mut Nodes,
+    nodes: &mut DemoCluster,
     seconds: Option<u64>,
     signals: &mut Signals,
 ) -> anyhow::Result<()> {
     let exchange = tokio::select! {
-        started = async { ready(plan).await?; Exchange::start(plan).await } => started?,
+        started = async { ready(plan).await?; DemoTraffic::start(plan).await } => started?,
         death = nodes.died() => return Err(death),
         () = signals.received() => bail!("interrupted before the cluster was ready"),
     };
@@ -86,15 +86,15 @@ async fn exchange(
         () = signals.received() => print("\n")?,
     }
     // Whatever is still missing after that is what the verdict is about.
-    let _ = timeout(DRAIN_PATIENCE, exchange.drain()).await;
-    conclude(&exchange)
+    let _ = timeout(DRAIN_TIMEOUT, exchange.drain()).await;
+    print_summary(&exchange)
 }
 
 /// Shows how things stand for `duration`, or for ever. Meanwhile it kills the first node and restarts it.
 async fn show(
     plan: &[NodePlan],
-    nodes: &mut Nodes,
-    exchange: &Exchange,
+    nodes: &mut DemoCluster,
+    exchange: &DemoTraffic,
     duration: Option<Duration>,
 ) -> anyhow::Result<()> {
     let [victim, _, third] = plan else {
@@ -107,53 +107,53 @@ async fn show(
         linearizable: true,
         ..ListRequest::default()
     };
-    screen.introduce(plan, &api.list(current).await?)?;
+    screen.print_intro(plan, &api.list(current).await?)?;
     let start = Instant::now();
     let kill_at = start + duration.map_or(KILL_AFTER, |it| KILL_AFTER.min(it / 3));
     let end_at = start + duration.unwrap_or_default();
     let mut ticks = interval_at(start + REFRESH, REFRESH);
-    let (mut stage, mut received_before, name) = (Stage::Healthy, 0, &victim.name);
+    let (mut stage, mut received_before, name) = (DemoStage::Healthy, 0, &victim.name);
     loop {
         tokio::select! {
             biased;
             death = nodes.died() => return Err(death),
-            () = sleep_until(kill_at), if stage == Stage::Healthy => {
-                exchange.lanes.iter().for_each(|lane| lane.allow_bounces());
+            () = sleep_until(kill_at), if stage == DemoStage::Healthy => {
+                exchange.flows.iter().for_each(|flow| flow.allow_bounces());
                 nodes.kill_first().await?;
                 screen.note(&format!("Killed {name}, the node of {ALPHA}, with SIGKILL."))?;
-                stage = Stage::Killed;
+                stage = DemoStage::Killed;
                 continue;
             }
             () = sleep_until(end_at), if duration.is_some() => return Ok(()),
             _ = ticks.tick() => {}
         }
         let received = exchange.received();
-        let standing = Standing {
+        let status = DemoStatus {
             listing: api.list(ListRequest::default()).await?,
             received,
             rate: received - received_before,
             seconds: start.elapsed().as_secs(),
         };
-        let mut components = standing.listing.components.iter();
+        let mut components = status.listing.components.iter();
         let moved = components.find(|it| it.domain == ALPHA && it.node != *name);
-        if let Some(moved) = moved.filter(|_| stage == Stage::Killed) {
+        if let Some(moved) = moved.filter(|_| stage == DemoStage::Killed) {
             screen.note(&format!("{ALPHA} has resumed on {}.", moved.node))?;
-            stage = Stage::Restarting;
+            stage = DemoStage::Restarting;
         }
-        if stage == Stage::Restarting && nodes.restart(victim, plan).await? {
+        if stage == DemoStage::Restarting && nodes.restart(victim, plan).await? {
             screen.note(&format!("Restarted {name}."))?;
-            stage = Stage::Restarted;
+            stage = DemoStage::Restarted;
         }
-        screen.show(&standing)?;
+        screen.show(&status)?;
         received_before = received;
     }
 }
 
-fn conclude(exchange: &Exchange) -> anyhow::Result<()> {
+fn print_summary(exchange: &DemoTraffic) -> anyhow::Result<()> {
     let mut pause = Duration::ZERO;
-    for lane in &exchange.lanes {
-        print(&lane.verdict().map_err(anyhow::Error::msg)?)?;
-        pause = pause.max(lane.longest_pause());
+    for flow in &exchange.flows {
+        print(&flow.result().map_err(anyhow::Error::msg)?)?;
+        pause = pause.max(flow.longest_pause());
     }
     print(&format!(
         "Both components stayed connected. The longest pause between deliveries was {:.2} s.\n",

@@ -15,21 +15,21 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cli::http_client;
 
 /// How long the cluster may take to form.
-const READY_PATIENCE: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a node is asked whether it is ready.
 const READY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The nodes of the demo, running.
 #[derive(Debug)]
-pub(crate) struct Nodes {
+pub(crate) struct DemoCluster {
     processes: Vec<NodeProcess>,
     /// The killed node, from its restart until it is ready.
     restarting: Option<NodeProcess>,
     directory: TempDir,
 }
 
-impl Nodes {
+impl DemoCluster {
     /// Starts the nodes of `plan` in a temporary directory.
     pub(crate) fn start(plan: &[NodePlan]) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new()
@@ -86,12 +86,12 @@ impl Nodes {
 
 /// Waits until every node of `plan` is ready.
 pub(crate) async fn ready(plan: &[NodePlan]) -> anyhow::Result<()> {
-    let deadline = Instant::now() + READY_PATIENCE;
+    let deadline = Instant::now() + READY_TIMEOUT;
     for node in plan {
         while !is_ready(node.ports.http).await {
             if Instant::now() >= deadline {
-                let patience = READY_PATIENCE.as_secs();
-                bail!("{} is not ready after {patience} s", node.name);
+                let seconds = READY_TIMEOUT.as_secs();
+                bail!("{} is not ready after {seconds} s", node.name);
             }
             sleep(READY_INTERVAL).await;
         }
@@ -100,12 +100,12 @@ pub(crate) async fn ready(plan: &[NodePlan]) -> anyhow::Result<()> {
 }
 
 async fn is_ready(address: SocketAddr) -> bool {
-    let answer = http_client::get(address, "/readyz").await;
-    answer.is_ok_and(|answer| answer.status == 200)
+    let response = http_client::get(address, "/readyz").await;
+    response.is_ok_and(|response| response.status == 200)
 }
 
 /// How long a node may take to stop before it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many lines of a log are shown of a node that died.
 const TAIL_LINES: usize = 15;
@@ -179,12 +179,12 @@ impl NodeProcess {
 
     /// Waits until the node has stopped; kills it if that takes too long.
     async fn stopped(&mut self) -> anyhow::Result<()> {
-        let Ok(status) = timeout(STOP_PATIENCE, self.child.wait()).await else {
+        let Ok(status) = timeout(STOP_TIMEOUT, self.child.wait()).await else {
             self.kill().await?;
             return Err(anyhow!(
                 "{} did not stop within {} s and was killed; the end of its log:\n{}",
                 self.name,
-                STOP_PATIENCE.as_secs(),
+                STOP_TIMEOUT.as_secs(),
                 self.log_tail()
             ));
         };
@@ -216,7 +216,7 @@ pub(crate) const PASSWORD: &str = "demo";
 const NODES: usize = 3;
 
 /// Ports that the first node has if all that the demo needs are free; the others follow.
-const USUAL: Ports<u16> = Ports {
+const DEFAULT_PORTS: NodePorts<u16> = NodePorts {
     peers: 7371,
     api: 7381,
     http: 7391,
@@ -229,12 +229,12 @@ pub(crate) struct NodePlan {
     /// `node.name`
     pub(crate) name: String,
     /// Where it listens.
-    pub(crate) ports: Ports<SocketAddr>,
+    pub(crate) ports: NodePorts<SocketAddr>,
 }
 
 /// What a node listens on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ports<T> {
+pub(crate) struct NodePorts<T> {
     /// `cluster.listen`
     pub(crate) peers: T,
     /// `api.listen`
@@ -263,11 +263,11 @@ fn plan_with(port: impl Fn(u16, u16) -> u16) -> io::Result<Vec<NodePlan>> {
     let mut node = |index| -> io::Result<NodePlan> {
         Ok(NodePlan {
             name: format!("node{}", index + 1),
-            ports: Ports {
-                peers: take(port(USUAL.peers, index))?,
-                api: take(port(USUAL.api, index))?,
-                http: take(port(USUAL.http, index))?,
-                components: take(port(USUAL.components, index))?,
+            ports: NodePorts {
+                peers: take(port(DEFAULT_PORTS.peers, index))?,
+                api: take(port(DEFAULT_PORTS.api, index))?,
+                http: take(port(DEFAULT_PORTS.http, index))?,
+                components: take(port(DEFAULT_PORTS.components, index))?,
             },
         })
     };
@@ -279,7 +279,7 @@ impl NodePlan {
     pub(crate) fn config(&self, all: &[Self], data_dir: &Path) -> String {
         let member = |node: &Self| format!("\"{}={}\"", node.name, node.ports.peers);
         let members: Vec<String> = all.iter().map(member).collect();
-        let Ports {
+        let NodePorts {
             peers,
             api,
             http,
@@ -331,7 +331,7 @@ mod tests {
             let text = node.config(&plan, Path::new("/tmp/a \"quoted\" directory"));
             let loaded = parse(Path::new("demo.toml"), &text).unwrap();
             assert_eq!(loaded.warnings, [""; 0]);
-            let Ports {
+            let NodePorts {
                 peers,
                 api,
                 http,

@@ -3,9 +3,9 @@ use std::io::IsTerminal;
 
 use rustix::termios::tcgetwinsize;
 
-use super::nodes::{NodePlan, PASSWORD, Ports};
-use crate::cli::api_client::Listing;
-use crate::cli::output::{Table, print};
+use super::nodes::{NodePlan, NodePorts, PASSWORD};
+use crate::cli::api_client::ComponentListing;
+use crate::cli::output::{TextTable, print};
 
 /// Shows how the demo goes: a picture that is drawn anew on a terminal, a line at a time
 /// elsewhere.
@@ -18,9 +18,9 @@ pub(crate) struct Screen {
 
 /// How things stand.
 #[derive(Debug)]
-pub(crate) struct Standing {
+pub(crate) struct DemoStatus {
     /// The component table.
-    pub(crate) listing: Listing,
+    pub(crate) listing: ComponentListing,
     /// Messages that have arrived.
     pub(crate) received: u64,
     /// How many of them in the last second.
@@ -30,8 +30,8 @@ pub(crate) struct Standing {
 }
 
 /// Who is connected where.
-fn describe_listing(listing: &Listing) -> String {
-    let mut table = Table::new(["DOMAIN", "NODE"]);
+fn describe_listing(listing: &ComponentListing) -> String {
+    let mut table = TextTable::new(["DOMAIN", "NODE"]);
     for component in &listing.components {
         table.push([component.domain.clone(), component.node.clone()]);
     }
@@ -48,7 +48,11 @@ impl Screen {
     }
 
     /// Says what stays on the screen: the nodes, and how to join them.
-    pub(crate) fn introduce(&self, plan: &[NodePlan], listing: &Listing) -> anyhow::Result<()> {
+    pub(crate) fn print_intro(
+        &self,
+        plan: &[NodePlan],
+        listing: &ComponentListing,
+    ) -> anyhow::Result<()> {
         let mut text = introduction(plan);
         if !self.is_terminal {
             text += &describe_listing(listing);
@@ -57,24 +61,24 @@ impl Screen {
     }
 
     /// Shows how things stand.
-    pub(crate) fn show(&mut self, standing: &Standing) -> anyhow::Result<()> {
-        let line = standing.line();
+    pub(crate) fn show(&mut self, status: &DemoStatus) -> anyhow::Result<()> {
+        let line = status.line();
         if !self.is_terminal {
             return print(&line);
         }
-        let picture = format!("{}{line}", describe_listing(&standing.listing));
-        let picture = fit(&picture, size());
-        self.replace_picture(&picture)?;
-        self.drawn_lines = picture.lines().count();
+        let frame = format!("{}{line}", describe_listing(&status.listing));
+        let frame = fit(&frame, size());
+        self.replace_frame(&frame)?;
+        self.drawn_lines = frame.lines().count();
         Ok(())
     }
 
     /// Prints a line that stays on the screen.
     pub(crate) fn note(&mut self, line: &str) -> anyhow::Result<()> {
-        self.replace_picture(&format!("{line}\n"))
+        self.replace_frame(&format!("{line}\n"))
     }
 
-    fn replace_picture(&mut self, text: &str) -> anyhow::Result<()> {
+    fn replace_frame(&mut self, text: &str) -> anyhow::Result<()> {
         match std::mem::take(&mut self.drawn_lines) {
             0 => print(text),
             lines => print(&format!("\x1b[{lines}A\x1b[J{text}")),
@@ -82,7 +86,7 @@ impl Screen {
     }
 }
 
-impl Standing {
+impl DemoStatus {
     fn line(&self) -> String {
         format!(
             "{:>4} s  {} messages, {} in the last second\n",
@@ -99,19 +103,19 @@ fn size() -> (usize, usize) {
     }
 }
 
-/// What of `picture` a terminal has room for. A line that is too long would take two, and what scrolls away
+/// What of `frame` a terminal has room for. A line that is too long would take two, and what scrolls away
 /// cannot be drawn anew.
-fn fit(picture: &str, (columns, rows): (usize, usize)) -> String {
-    let lines: Vec<&str> = picture.lines().collect();
+fn fit(frame: &str, (columns, rows): (usize, usize)) -> String {
+    let lines: Vec<&str> = frame.lines().collect();
     let last = &lines[lines.len().saturating_sub(rows - 1)..];
     let cut = |line: &&str| line.chars().take(columns).chain(['\n']).collect::<String>();
     last.iter().map(cut).collect()
 }
 
 fn introduction(plan: &[NodePlan]) -> String {
-    let mut nodes = Table::new(["NODE", "COMPONENTS", "API", "HTTP"]);
+    let mut nodes = TextTable::new(["NODE", "COMPONENTS", "API", "HTTP"]);
     for NodePlan { name, ports } in plan {
-        let Ports {
+        let NodePorts {
             components,
             api,
             http,
@@ -125,7 +129,7 @@ fn introduction(plan: &[NodePlan]) -> String {
     let program = std::env::args().next();
     let program = program.as_deref().unwrap_or("switchyard");
     if let Some(node) = plan.last() {
-        let Ports {
+        let NodePorts {
             components,
             api,
             http,
@@ -156,9 +160,9 @@ mod tests {
     use super::fit;
 
     #[test]
-    fn a_picture_takes_no_more_than_the_terminal_has() {
-        let picture = "heading\nbücher.example\nlast\n";
-        assert_eq!(fit(picture, (80, 24)), picture);
-        assert_eq!(fit(picture, (6, 3)), "bücher\nlast\n");
+    fn a_frame_is_cropped_to_the_terminal() {
+        let frame = "heading\nbücher.example\nlast\n";
+        assert_eq!(fit(frame, (80, 24)), frame);
+        assert_eq!(fit(frame, (6, 3)), "bücher\nlast\n");
     }
 }

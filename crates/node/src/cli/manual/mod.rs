@@ -12,21 +12,21 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use super::args::Args;
-use super::exit::Failure;
+use super::exit::CommandError;
 use super::output::print;
 
 /// The sections with which every page ends.
 const LAST_SECTIONS: &str = include_str!("last_sections.roff");
 
 /// Prints the script by which `shell` completes commands and options.
-pub(crate) fn print_completions(shell: Shell) -> Result<(), Failure> {
+pub(crate) fn print_completions(shell: Shell) -> Result<(), CommandError> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), "switchyard", &mut script);
     Ok(print(&String::from_utf8_lossy(&script))?)
 }
 
 /// Writes a man page for each command into `dir`.
-pub(crate) fn write_pages(dir: &Path) -> Result<(), Failure> {
+pub(crate) fn write_pages(dir: &Path) -> Result<(), CommandError> {
     let mut command = Args::command().disable_help_subcommand(true);
     command.build();
     let written = fs::create_dir_all(dir).and_then(|()| write_with_subcommands(&command, dir));

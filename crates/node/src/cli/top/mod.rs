@@ -25,18 +25,18 @@ use tokio::time::{sleep, timeout};
 use super::api_client::{ApiClient, ApiTarget, block_on};
 use super::api_target;
 use super::args::TopArgs;
-use super::exit::Failure;
+use super::exit::CommandError;
 use super::output::{print, print_json};
 use crate::admin::overview::{Selection, Snapshot};
 use crate::serve::Signals;
-use view::View;
+use view::TopView;
 
 /// The screen is drawn so often at least, since it tells the age of stale figures.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Shows the cluster until the operator has seen enough; or prints it once.
-pub(crate) fn run(args: &TopArgs) -> Result<(), Failure> {
-    let mut feed = Feed::new(api_target::resolve(&args.api)?);
+pub(crate) fn run(args: &TopArgs) -> Result<(), CommandError> {
+    let mut poller = SnapshotPoller::new(api_target::resolve(&args.api)?);
     let selection = Selection {
         search: args.search.clone().unwrap_or_default(),
         sort: args.sort,
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &TopArgs) -> Result<(), Failure> {
     };
     Ok(block_on(async {
         // A wrong address or token is reported as by every other command.
-        let snapshot = feed.next().await?;
+        let snapshot = poller.next().await?;
         if args.api.json {
             return print_json(&selected(snapshot, &selection));
         }
@@ -54,7 +54,9 @@ pub(crate) fn run(args: &TopArgs) -> Result<(), Failure> {
         let signals = Signals::install()?;
         // This sees to it that a panic restores the terminal, too.
         let outcome = match ratatui::try_init() {
-            Ok(terminal) => watch(terminal, View::new(snapshot, selection), feed, signals).await,
+            Ok(terminal) => {
+                watch(terminal, TopView::new(snapshot, selection), poller, signals).await
+            }
             Err(error) => Err(error),
         };
         let restored = ratatui::try_restore();
@@ -87,14 +89,14 @@ fn width() -> usize {
 
 async fn watch(
     mut terminal: DefaultTerminal,
-    mut view: View,
-    feed: Feed,
+    mut view: TopView,
+    poller: SnapshotPoller,
     mut signals: Signals,
 ) -> io::Result<()> {
     let has_colour = env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
     let mut events = events()?;
-    let (sender, mut news) = mpsc::channel(1);
-    let mut feeding = pin!(feed.run(sender));
+    let (sender, mut updates) = mpsc::channel(1);
+    let mut polling = pin!(poller.run(sender));
     loop {
         // Keys that come faster than the screen is drawn do not pile up.
         if events.is_empty() {
@@ -107,8 +109,8 @@ async fn watch(
             })?;
         }
         tokio::select! {
-            never = &mut feeding => match never {},
-            Some(next) = news.recv() => view.update(next),
+            never = &mut polling => match never {},
+            Some(next) = updates.recv() => view.update(next),
             Some(event) = events.recv() => {
                 if let Event::Key(key) = event? && view.press(key).is_break() {
                     return Ok(());
@@ -128,19 +130,19 @@ fn events() -> io::Result<mpsc::Receiver<io::Result<Event>>> {
 }
 
 /// How long a node may take to answer. It waits for nodes that hang itself.
-const PATIENCE: Duration = Duration::from_secs(6);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause after a failure.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Asks a node for snapshots, and another one when that fails.
-struct Feed {
+struct SnapshotPoller {
     target: ApiTarget,
     client: Option<ApiClient>,
     /// Looks for a better node while this one knows no leader: it may be the one that is cut off.
     search: JoinSet<anyhow::Result<ApiClient>>,
 }
 
-impl Feed {
+impl SnapshotPoller {
     fn new(target: ApiTarget) -> Self {
         Self {
             target,
@@ -164,11 +166,11 @@ impl Feed {
             Some(client) => client,
             None => ApiClient::connect(self.target.clone()).await?,
         };
-        let asking =
+        let request =
             async { tokio::join!(client.status(), client.connections(Snapshot::request())) };
-        let (address, seconds) = (client.address(), PATIENCE.as_secs());
-        let late = |_| anyhow!("the node at {address} did not answer within {seconds} s");
-        let (status, traffic) = timeout(PATIENCE, asking).await.map_err(late)?;
+        let (address, seconds) = (client.address(), REQUEST_TIMEOUT.as_secs());
+        let timed_out = |_| anyhow!("the node at {address} did not answer within {seconds} s");
+        let (status, traffic) = timeout(REQUEST_TIMEOUT, request).await.map_err(timed_out)?;
         let snapshot = Snapshot::new(status?, traffic);
         if snapshot.status.leader.is_empty()
             && self.target.nodes.len() > 1
@@ -181,14 +183,14 @@ impl Feed {
     }
 
     /// Sends one snapshot after the other, or why there is none.
-    async fn run(mut self, news: mpsc::Sender<anyhow::Result<Snapshot>>) -> Infallible {
-        let mut pause = RETRY;
+    async fn run(mut self, updates: mpsc::Sender<anyhow::Result<Snapshot>>) -> Infallible {
+        let mut pause = RETRY_DELAY;
         loop {
             sleep(pause).await;
             let next = self.next().await;
-            pause = next.as_ref().map_or(RETRY, Snapshot::lifetime);
+            pause = next.as_ref().map_or(RETRY_DELAY, Snapshot::lifetime);
             // The receiver lives as long as this is polled.
-            let _ = news.send(next).await;
+            let _ = updates.send(next).await;
         }
     }
 }

@@ -7,15 +7,15 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Widget;
 
-use super::table::Table;
+use super::table::ConnectionTable;
 use super::text::{Lines, cut, cut_middle, pad, style, width_of, wrap};
-use super::view::{Mode, View};
+use super::view::{Mode, TopView};
 use crate::admin::overview::{self, Column, Finding, Level, NodeRow, Selection, Snapshot, title};
 use crate::admin::traffic::proto::Connection;
 use crate::units;
 
 /// Draws `view` into all of `buffer`.
-pub(super) fn draw(view: &mut View, buffer: &mut Buffer) {
+pub(super) fn draw(view: &mut TopView, buffer: &mut Buffer) {
     let area = buffer.area;
     let (width, height) = (usize::from(area.width), usize::from(area.height));
     let mut lines = head(view, width);
@@ -23,7 +23,7 @@ pub(super) fn draw(view: &mut View, buffer: &mut Buffer) {
     let room = height.saturating_sub(lines.len() + 1);
     let mut body = match view.mode {
         Mode::Table | Mode::Search => overview(view, width, room),
-        Mode::Details => scrolled(chosen(view, width), view, room),
+        Mode::Details => scrolled(selected_details(view, width), view, room),
         Mode::Nodes => scrolled(cluster(&view.snapshot, width), view, room),
         Mode::Help => scrolled(help(width), view, room),
     };
@@ -42,7 +42,7 @@ pub(super) fn draw(view: &mut View, buffer: &mut Buffer) {
 /// All nodes and connections as plain text of `width`.
 pub(super) fn once(snapshot: &Snapshot, selection: &Selection, width: usize) -> String {
     let rows = selection.of(&snapshot.traffic.connections);
-    let table = Table::new(&rows, selection.sort, width);
+    let table = ConnectionTable::new(&rows, selection.sort, width);
     let mut lines = cluster(snapshot, width);
     lines.extend([Line::default(), table.headings(selection)]);
     lines.extend(rows.iter().map(|it| table.row(it)));
@@ -58,7 +58,7 @@ pub(super) fn once(snapshot: &Snapshot, selection: &Selection, width: usize) -> 
 }
 
 /// Old figures never stand under "all is well".
-fn head(view: &View, width: usize) -> Lines {
+fn head(view: &TopView, width: usize) -> Lines {
     let age = units::duration(view.taken.elapsed());
     let old = |level, word| Finding {
         level,
@@ -83,7 +83,7 @@ fn cluster(snapshot: &Snapshot, width: usize) -> Lines {
     lines
 }
 
-fn chosen(view: &View, width: usize) -> Lines {
+fn selected_details(view: &TopView, width: usize) -> Lines {
     let all: Vec<_> = view.snapshot.traffic.connections.iter().collect();
     let mut lines = vec![Line::default()];
     match view.cursor(&all) {
@@ -96,13 +96,13 @@ fn chosen(view: &View, width: usize) -> Lines {
     lines
 }
 
-fn scrolled(mut lines: Lines, view: &mut View, height: usize) -> Lines {
+fn scrolled(mut lines: Lines, view: &mut TopView, height: usize) -> Lines {
     view.page = height;
     view.scroll = view.scroll.min(lines.len().saturating_sub(height));
     lines.split_off(view.scroll)
 }
 
-fn overview(view: &mut View, width: usize, height: usize) -> Lines {
+fn overview(view: &mut TopView, width: usize, height: usize) -> Lines {
     let mut lines = findings(&view.snapshot, width, height * 3 / 7);
     if height >= 16 {
         lines.extend(nodes(&view.snapshot, width, height / 5));
@@ -117,19 +117,19 @@ fn overview(view: &mut View, width: usize, height: usize) -> Lines {
 }
 
 /// A page of the table with the cursor in it, and below it the details of that row.
-fn connections(view: &mut View, width: usize) -> Lines {
+fn connections(view: &mut TopView, width: usize) -> Lines {
     let rows = view.selection.of(&view.snapshot.traffic.connections);
     let cursor = view.cursor(&rows).unwrap_or(0);
     let scroll = view.scroll.min(rows.len().saturating_sub(view.page));
     view.scroll = scroll.clamp((cursor + 1).saturating_sub(view.page), cursor);
     let shown = &rows[view.scroll..rows.len().min(view.scroll + view.page)];
-    let table = Table::new(shown, view.selection.sort, width);
+    let table = ConnectionTable::new(shown, view.selection.sort, width);
     let mut lines = vec![table.headings(&view.selection)];
     let search = match view.selection.search.as_str() {
         "" => String::new(),
         search => format!(" with \"{search}\" (Esc: all)"),
     };
-    let Some(chosen) = rows.get(cursor) else {
+    let Some(selected) = rows.get(cursor) else {
         lines.push(cut(&format!("No connections{search}."), width).into());
         return lines;
     };
@@ -144,8 +144,8 @@ fn connections(view: &mut View, width: usize) -> Lines {
     );
     lines.resize(view.page + 1, Line::default());
     let place = format!(" {} of {}{search}", cursor + 1, rows.len());
-    lines.push(rule(&title(chosen), &place, width));
-    lines.extend(details(chosen, width));
+    lines.push(rule(&title(selected), &place, width));
+    lines.extend(details(selected, width));
     lines
 }
 
@@ -157,7 +157,7 @@ fn rule(left: &str, right: &str, width: usize) -> Line<'static> {
 }
 
 /// The last line: what can be pressed now.
-fn keys(view: &View, width: usize) -> Line<'static> {
+fn keys(view: &TopView, width: usize) -> Line<'static> {
     let mut line = Line::default();
     let keys: &[_] = match view.mode {
         Mode::Table => &[
@@ -281,8 +281,8 @@ fn findings(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
     all.concat()
 }
 
-/// The table of nodes, with `most` lines under its headings.
-fn nodes(snapshot: &Snapshot, width: usize, most: usize) -> Lines {
+/// The table of nodes, with `max_rows` lines under its headings.
+fn nodes(snapshot: &Snapshot, width: usize, max_rows: usize) -> Lines {
     let rows = snapshot.nodes();
     let mut left = width.saturating_add(2);
     let columns =
@@ -309,17 +309,17 @@ fn nodes(snapshot: &Snapshot, width: usize, most: usize) -> Lines {
     };
     let headings = NodeRow::HEADINGS.map(|(heading, _)| heading.to_owned());
     let mut lines = vec![line(&headings).bold().underlined()];
-    let shown = if rows.len() > most {
-        most.saturating_sub(1)
+    let shown = if rows.len() > max_rows {
+        max_rows.saturating_sub(1)
     } else {
-        most
+        max_rows
     };
     lines.extend(
         rows.iter()
             .take(shown)
             .map(|row| line(&row.cells).style(style(row.level))),
     );
-    if rows.len() > most {
+    if rows.len() > max_rows {
         lines.push(format!("press n for all {} nodes", rows.len()).dim().into());
     }
     lines

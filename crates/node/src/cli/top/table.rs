@@ -37,15 +37,15 @@ const LOAD: [Column; 5] = [
     Column::Oldest,
 ];
 /// The least room for reasons. They get what the other columns leave.
-const WHY: usize = 36;
+const MIN_WHY_WIDTH: usize = 36;
 
 /// The columns of the table of connections that fit into a width.
-pub(super) struct Table {
+pub(super) struct ConnectionTable {
     /// From left to right, each with its width.
     columns: Vec<(Column, usize)>,
 }
 
-impl Table {
+impl ConnectionTable {
     /// For `rows`, sorted by `sort`, in `width` cells.
     pub(super) fn new(rows: &[&Connection], sort: Column, width: usize) -> Self {
         let (mut columns, mut left) = (Vec::new(), width.saturating_add(1));
@@ -62,22 +62,24 @@ impl Table {
             if is_displaced || columns.iter().any(|(it, _)| *it == column) {
                 continue;
             }
-            let least = match column {
-                Column::Name | Column::Address => wanted(column, rows).min(width / 3),
-                Column::Node => wanted(column, rows).min((width / 8).max(5)),
-                Column::Why => (width / 4).clamp(WHY, 2 * WHY),
-                _ => wanted(column, rows),
+            let min_width = match column {
+                Column::Name | Column::Address => natural_width(column, rows).min(width / 3),
+                Column::Node => natural_width(column, rows).min((width / 8).max(5)),
+                Column::Why => (width / 4).clamp(MIN_WHY_WIDTH, 2 * MIN_WHY_WIDTH),
+                _ => natural_width(column, rows),
             };
-            if least < left {
-                columns.push((column, least));
-                left -= least + 1;
+            if min_width < left {
+                columns.push((column, min_width));
+                left -= min_width + 1;
             } else {
                 lacks_load |= LOAD.contains(&column);
             }
         }
         columns.sort_by_key(|(column, _)| *column as usize);
         for (column, width) in &mut columns {
-            let more = wanted(*column, rows).saturating_sub(*width).min(left);
+            let more = natural_width(*column, rows)
+                .saturating_sub(*width)
+                .min(left);
             *width += more;
             left -= more;
         }
@@ -121,7 +123,7 @@ impl Table {
 }
 
 /// The width in which nothing is cut. That of figures does not depend on them, so that columns stand still.
-fn wanted(column: Column, rows: &[&Connection]) -> usize {
+fn natural_width(column: Column, rows: &[&Connection]) -> usize {
     let widest = |text: &dyn Fn(&Connection) -> String| {
         rows.iter().map(|it| width_of(&text(it))).max().unwrap_or(0)
     };

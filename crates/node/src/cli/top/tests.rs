@@ -6,7 +6,7 @@ use ratatui::layout::Rect;
 use switchyard_registry::cluster_api::Node;
 
 use super::screen;
-use super::view::{Mode, View};
+use super::view::{Mode, TopView};
 use crate::admin::overview::{Column, Selection, Snapshot};
 use crate::admin::traffic::proto::Connection;
 
@@ -30,7 +30,7 @@ fn snapshot() -> Snapshot {
     snapshot
 }
 
-fn drawn(view: &mut View, width: u16, height: u16) -> String {
+fn drawn(view: &mut TopView, width: u16, height: u16) -> String {
     let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
     screen::draw(view, &mut buffer);
     let line = |y| {
@@ -42,7 +42,7 @@ fn drawn(view: &mut View, width: u16, height: u16) -> String {
     (0..height).map(line).collect()
 }
 
-fn press(view: &mut View, keys: &str) {
+fn press(view: &mut TopView, keys: &str) {
     for key in keys.chars() {
         assert!(view.press(KeyCode::Char(key).into()).is_continue());
     }
@@ -50,7 +50,7 @@ fn press(view: &mut View, keys: &str) {
 
 #[test]
 fn contract_a5_trouble_comes_first_and_every_column_can_be_sorted_by_in_80_columns() {
-    let mut view = View::new(snapshot(), Selection::default());
+    let mut view = TopView::new(snapshot(), Selection::default());
     let screen = drawn(&mut view, 80, 24);
     for wanted in [
         "a certificate has expired",
@@ -77,7 +77,7 @@ fn contract_a5_trouble_comes_first_and_every_column_can_be_sorted_by_in_80_colum
 
 #[test]
 fn the_cursor_follows_its_connection_and_details_never_turn_into_those_of_another() {
-    let mut view = View::new(snapshot(), Selection::default());
+    let mut view = TopView::new(snapshot(), Selection::default());
     press(&mut view, "ij");
     let mut next = snapshot();
     next.traffic.connections[48].stanzas_in_rate = 1.0;
@@ -94,7 +94,7 @@ fn the_cursor_follows_its_connection_and_details_never_turn_into_those_of_anothe
 }
 
 #[test]
-fn no_text_commands_the_terminal_and_no_size_is_too_small() {
+fn control_characters_are_replaced_and_any_size_can_be_drawn() {
     let evil = || "日本\x1b]0;x\x07\u{9b}2J\r\u{202e}".repeat(9);
     let mut snapshot = snapshot();
     let it = &mut snapshot.traffic.connections[0];
@@ -102,7 +102,7 @@ fn no_text_commands_the_terminal_and_no_size_is_too_small() {
     let status = &mut snapshot.status;
     (status.leader, status.problems[0], status.nodes[0].version) = (evil(), evil(), evil());
     let mut shown = screen::once(&snapshot, &Selection::default(), usize::MAX);
-    let mut view = View::new(snapshot, Selection::default());
+    let mut view = TopView::new(snapshot, Selection::default());
     press(&mut view, "g");
     view.update(Err(anyhow::anyhow!(evil())));
     for mode in [Mode::Table, Mode::Details, Mode::Nodes, Mode::Help] {
@@ -124,7 +124,7 @@ fn replicas_leave_the_backlog_and_the_rates_their_room_in_80_columns() {
             (it.instance, it.tls) = ("node1/1700000000".to_owned(), "1.3".to_owned());
             (it.policy, it.role) = ("standby".to_owned(), "standby".to_owned());
         }
-        let mut view = View::new(snapshot, Selection::default());
+        let mut view = TopView::new(snapshot, Selection::default());
         let mut headings = |width| {
             let screen = drawn(&mut view, width, 24);
             let line = screen.lines().find(|it| it.starts_with("NAME"));

@@ -24,10 +24,10 @@ pub(super) fn width_of(text: &str) -> usize {
 
 /// `text` in `width` cells at most.
 pub(super) fn cut(text: &str, width: usize) -> String {
-    let text = harmless(text);
+    let text = sanitize(text);
     match width_of(&text) <= width {
         true => text,
-        false => format!("{}…", beginning(&text, width.saturating_sub(1))),
+        false => format!("{}…", prefix(&text, width.saturating_sub(1))),
     }
 }
 
@@ -36,8 +36,8 @@ pub(super) fn cut_middle(text: &str, width: usize) -> String {
     if width_of(text) <= width {
         return cut(text, width);
     }
-    let backwards: String = harmless(text).chars().rev().collect();
-    let end: String = beginning(&backwards, width / 3).chars().rev().collect();
+    let backwards: String = sanitize(text).chars().rev().collect();
+    let end: String = prefix(&backwards, width / 3).chars().rev().collect();
     cut(text, width.saturating_sub(width_of(&end))) + &end
 }
 
@@ -55,10 +55,10 @@ pub(super) fn wrap(label: Span<'static>, text: &str, width: usize) -> Lines {
     let indent = label.width();
     // Any character fits, so that each line takes something.
     let room = width.saturating_sub(indent).max(4);
-    let text = harmless(&text.split_whitespace().collect::<Vec<_>>().join(" "));
+    let text = sanitize(&text.split_whitespace().collect::<Vec<_>>().join(" "));
     let (mut rest, mut label, mut lines) = (text.as_str(), label, Vec::new());
     while !rest.is_empty() {
-        let fits = beginning(rest, room);
+        let fits = prefix(rest, room);
         let ends_word = rest[fits.len()..]
             .chars()
             .next()
@@ -70,7 +70,7 @@ pub(super) fn wrap(label: Span<'static>, text: &str, width: usize) -> Lines {
     lines
 }
 
-fn beginning(text: &str, width: usize) -> &str {
+fn prefix(text: &str, width: usize) -> &str {
     let mut used = 0;
     let end = text.char_indices().find(|(_, character)| {
         used += width_of(character.encode_utf8(&mut [0; 4]));
@@ -80,9 +80,9 @@ fn beginning(text: &str, width: usize) -> &str {
 }
 
 /// Other servers have a say in the reasons that are shown. They must not command the terminal, or turn a line around.
-fn harmless(text: &str) -> String {
-    let commands = |it: char| {
+fn sanitize(text: &str) -> String {
+    let is_unsafe = |it: char| {
         it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    text.replace(commands, "\u{fffd}")
+    text.replace(is_unsafe, "\u{fffd}")
 }

@@ -8,10 +8,10 @@ use crate::admin::overview::{Column, Selection, Snapshot, identity};
 use crate::admin::traffic::proto::Connection;
 
 /// A snapshot is stale when the next one is so late.
-const LATE: Duration = Duration::from_secs(3);
+const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// What the operator looks at, and what the keys do to that.
-pub(super) struct View {
+pub(super) struct TopView {
     pub(super) snapshot: Snapshot,
     /// When the snapshot came.
     pub(super) taken: Instant,
@@ -21,7 +21,7 @@ pub(super) struct View {
     pub(super) mode: Mode,
     pub(super) is_paused: bool,
     /// The identity of the connection that the cursor follows. Without one it stays in the first row.
-    chosen: Option<String>,
+    selected: Option<String>,
     /// The first row or line that is shown. Drawing keeps it within bounds.
     pub(super) scroll: usize,
     /// How many were shown last.
@@ -39,7 +39,7 @@ pub(super) enum Mode {
     Help,
 }
 
-impl View {
+impl TopView {
     pub(super) fn new(snapshot: Snapshot, selection: Selection) -> Self {
         Self {
             snapshot,
@@ -48,7 +48,7 @@ impl View {
             selection,
             mode: Mode::Table,
             is_paused: false,
-            chosen: None,
+            selected: None,
             scroll: 0,
             page: 1,
         }
@@ -64,7 +64,8 @@ impl View {
 
     /// Why the snapshot is not current, unless it is or the operator wants it so.
     pub(super) fn staleness(&self) -> Option<String> {
-        let is_late = !self.is_paused && self.taken.elapsed() > self.snapshot.lifetime() + LATE;
+        let is_late =
+            !self.is_paused && self.taken.elapsed() > self.snapshot.lifetime() + STALE_AFTER;
         let waiting = || format!("waiting for {} to answer", self.snapshot.status.answered_by);
         self.failure.clone().or_else(|| is_late.then(waiting))
     }
@@ -76,8 +77,8 @@ impl View {
 
     /// Where the chosen connection is among `rows`.
     pub(super) fn cursor(&self, rows: &[&Connection]) -> Option<usize> {
-        let chosen = self.chosen.as_ref()?;
-        rows.iter().position(|it| identity(it) == *chosen)
+        let selected = self.selected.as_ref()?;
+        rows.iter().position(|it| identity(it) == *selected)
     }
 
     /// Does what `key` says; breaks if that is to quit.
@@ -89,10 +90,10 @@ impl View {
             (KeyCode::Char('h'), true) => return self.press(KeyCode::Backspace.into()),
             (KeyCode::Char('j'), true) => return self.press(KeyCode::Enter.into()),
             (_, true) => {}
-            (KeyCode::Up, _) => self.go(-1),
-            (KeyCode::Down, _) => self.go(1),
-            (KeyCode::PageUp, _) => self.go(-page),
-            (KeyCode::PageDown, _) => self.go(page),
+            (KeyCode::Up, _) => self.move_by(-1),
+            (KeyCode::Down, _) => self.move_by(1),
+            (KeyCode::PageUp, _) => self.move_by(-page),
+            (KeyCode::PageDown, _) => self.move_by(page),
             (code, _) if self.mode == Mode::Search => self.type_in(code),
             (KeyCode::Char('q' | 'Q'), _) => return ControlFlow::Break(()),
             (code, _) => self.command(code),
@@ -102,12 +103,12 @@ impl View {
 
     fn command(&mut self, code: KeyCode) {
         match code {
-            KeyCode::Char('k') => self.go(-1),
-            KeyCode::Char('j') => self.go(1),
-            KeyCode::Home | KeyCode::Char('g') => self.go(isize::MIN),
-            KeyCode::End | KeyCode::Char('G') => self.go(isize::MAX),
-            KeyCode::Left | KeyCode::Char('<') => self.sort_further(Column::all().len() - 1),
-            KeyCode::Right | KeyCode::Char('>' | 's') => self.sort_further(1),
+            KeyCode::Char('k') => self.move_by(-1),
+            KeyCode::Char('j') => self.move_by(1),
+            KeyCode::Home | KeyCode::Char('g') => self.move_by(isize::MIN),
+            KeyCode::End | KeyCode::Char('G') => self.move_by(isize::MAX),
+            KeyCode::Left | KeyCode::Char('<') => self.cycle_sort(Column::all().len() - 1),
+            KeyCode::Right | KeyCode::Char('>' | 's') => self.cycle_sort(1),
             KeyCode::Char('r') => self.sort(self.selection.sort, !self.selection.reverse),
             KeyCode::Char('t') => self.sort(Column::State, false),
             KeyCode::Char('i') => self.sort(Column::In, false),
@@ -120,7 +121,7 @@ impl View {
             KeyCode::Char('?' | 'h') | KeyCode::F(1) => self.toggle(Mode::Help),
             KeyCode::Enter | KeyCode::Esc if self.mode != Mode::Table => self.toggle(self.mode),
             KeyCode::Enter if !self.rows().is_empty() => {
-                self.go(0);
+                self.move_by(0);
                 self.toggle(Mode::Details);
             }
             KeyCode::Esc => self.type_in(code),
@@ -135,7 +136,7 @@ impl View {
             KeyCode::Enter => self.mode = Mode::Table,
             KeyCode::Esc => {
                 self.selection.search.clear();
-                (self.mode, self.chosen) = (Mode::Table, None);
+                (self.mode, self.selected) = (Mode::Table, None);
             }
             _ => {}
         }
@@ -147,17 +148,17 @@ impl View {
     }
 
     /// Moves the cursor of the table, or scrolls what is shown in its place.
-    fn go(&mut self, by: isize) {
+    fn move_by(&mut self, by: isize) {
         if let Mode::Table | Mode::Search = self.mode {
             let rows = self.rows();
             let to = self.cursor(&rows).unwrap_or(0).saturating_add_signed(by);
-            self.chosen = rows.get(to).or_else(|| rows.last()).map(|it| identity(it));
+            self.selected = rows.get(to).or_else(|| rows.last()).map(|it| identity(it));
         } else {
             self.scroll = self.scroll.saturating_add_signed(by);
         }
     }
 
-    fn sort_further(&mut self, columns: usize) {
+    fn cycle_sort(&mut self, columns: usize) {
         let all = Column::all();
         self.sort(
             all[(self.selection.sort as usize + columns) % all.len()],
@@ -167,6 +168,6 @@ impl View {
 
     fn sort(&mut self, column: Column, reverse: bool) {
         (self.selection.sort, self.selection.reverse) = (column, reverse);
-        (self.mode, self.chosen) = (Mode::Table, None);
+        (self.mode, self.selected) = (Mode::Table, None);
     }
 }

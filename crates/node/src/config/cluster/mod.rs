@@ -10,8 +10,8 @@ use switchyard_registry::{DEFAULT_VOTERS, OnNoQuorum, Timings};
 
 use super::node::is_name;
 use super::parser::{
-    Parsed, Section, Value, boolean, host_port, integer, one_of, refuse_plaintext, socket_address,
-    string,
+    ConfigValue, Parsed, Section, boolean, host_port, integer, one_of, reject_plaintext,
+    socket_address, string,
 };
 use crate::config::HostPort;
 use crate::config::node::name;
@@ -42,13 +42,13 @@ pub(crate) struct Cluster {
 pub(crate) enum Entry {
     /// It forms the cluster with these, in the order that every founder's file has them in; this
     /// node is among them.
-    Members(Vec<Member>),
+    Members(Vec<MemberAddress>),
     /// It asks these to be taken in. None: it waits until an operator adds it.
     Seeds(Vec<HostPort>),
 }
 
 /// More would make every registration slower and nothing safer.
-const MOST_VOTERS: u64 = 9;
+const MAX_VOTERS: u64 = 9;
 
 impl Cluster {
     /// Reads the section of the node called `node_name`, if that is known. The file `is_shared` by several nodes
@@ -68,20 +68,20 @@ impl Cluster {
         let timings = read_timings(&mut section);
         let insecure = section.optional("insecure", boolean).unwrap_or(false);
         let advertise = advertise.or_else(|| listen.map(HostPort::from));
-        let is_plain = !ClusterTls::is_wanted(&section);
+        let is_plain = !ClusterTls::is_configured(&section);
         let hosts = advertise.iter().cloned().chain(listen.map(HostPort::from));
         let hosts = hosts.filter(|it| !it.is_unspecified()).map(|it| it.host());
         let tls = ClusterTls::read(&mut section, running.or(node_name), hosts.collect());
         if let (Some(listen), Some(advertise)) = (listen, &advertise) {
             check_addresses(&section, listen, advertise, insecure || !is_plain);
         }
-        let founders = members.as_ref().map_or(0, Vec::len);
-        let is_founder = members
+        let member_count = members.as_ref().map_or(0, Vec::len);
+        let is_initial_member = members
             .iter()
             .flatten()
             .any(|(_, member)| node_name == Some(&member.name));
         let entry = match (members, seeds) {
-            (Some(_), Some(seeds)) if is_shared && !is_founder => Some(Entry::Seeds(seeds)),
+            (Some(_), Some(seeds)) if is_shared && !is_initial_member => Some(Entry::Seeds(seeds)),
             (Some(members), seeds) if seeds.is_none() || is_shared => {
                 let members = check_members(&section, members, node_name, advertise.as_ref());
                 Some(Entry::Members(members))
@@ -100,7 +100,7 @@ impl Cluster {
         };
         let voters = entry
             .as_ref()
-            .map(|_| check_voters(&section, founders, voters));
+            .map(|_| check_voters(&section, member_count, voters));
         section.finish();
         Some(Self {
             name: name?,
@@ -115,20 +115,20 @@ impl Cluster {
 }
 
 /// Reads one element of `cluster.seeds`.
-fn seed(value: Value<'_>) -> Parsed<HostPort> {
+fn seed(value: ConfigValue<'_>) -> Parsed<HostPort> {
     let address = host_port(value)?;
     match address.is_unspecified() {
-        true => value.complain("0.0.0.0 and [::] are not reachable addresses: use the node's own"),
+        true => value.reject("0.0.0.0 and [::] are not reachable addresses: use the node's own"),
         false => Ok(address),
     }
 }
 
 /// An even number of voters tolerates no more failures than one less.
-fn voters(value: Value<'_>) -> Parsed<usize> {
-    let voters = integer(1..=MOST_VOTERS)(value)?;
+fn voters(value: ConfigValue<'_>) -> Parsed<usize> {
+    let voters = integer(1..=MAX_VOTERS)(value)?;
     match usize::try_from(voters) {
         Ok(voters) if !voters.is_multiple_of(2) => Ok(voters),
-        _ => value.complain("must be odd, such as 3: an even number adds no fault tolerance"),
+        _ => value.reject("must be odd, such as 3: an even number adds no fault tolerance"),
     }
 }
 
@@ -141,13 +141,13 @@ fn require_entry(section: &Section<'_>) {
 }
 
 /// All founders vote; by default as many voters are kept up, and not fewer than three.
-fn check_voters(section: &Section<'_>, founders: usize, voters: Option<usize>) -> usize {
+fn check_voters(section: &Section<'_>, member_count: usize, voters: Option<usize>) -> usize {
     let Some(voters) = voters else {
-        return DEFAULT_VOTERS.max(founders | 1);
+        return DEFAULT_VOTERS.max(member_count | 1);
     };
-    if voters < founders {
+    if voters < member_count {
         let message = format!(
-            "the {founders} initial members all vote: set at least that many, or leave nodes out of \
+            "the {member_count} initial members all vote: set at least that many, or leave nodes out of \
              cluster.members and give them cluster.seeds"
         );
         section.error_at_key("voters", &message);
@@ -159,26 +159,26 @@ fn check_addresses(
     section: &Section<'_>,
     listen: SocketAddr,
     advertise: &HostPort,
-    may_be_reached: bool,
+    may_be_exposed: bool,
 ) {
     if advertise.is_unspecified() {
         let message = "other nodes cannot connect to 0.0.0.0 or [::]: set the address at which they reach this node";
         section.error_at_key("advertise", message);
     }
     let local = listen.ip().is_loopback() && advertise.is_loopback();
-    if !local && !may_be_reached {
-        refuse_plaintext(section, "listen", "cluster");
+    if !local && !may_be_exposed {
+        reject_plaintext(section, "listen", "cluster");
     }
 }
 
 /// Checks the founders against each other and against this node.
 fn check_members(
     section: &Section<'_>,
-    members: Vec<(usize, Member)>,
+    members: Vec<(usize, MemberAddress)>,
     node_name: Option<&str>,
     advertise: Option<&HostPort>,
-) -> Vec<Member> {
-    let mut checked: Vec<Member> = Vec::with_capacity(members.len());
+) -> Vec<MemberAddress> {
+    let mut checked: Vec<MemberAddress> = Vec::with_capacity(members.len());
     for (at, member) in members {
         if checked.iter().any(|other| other.name == member.name) {
             section.error(at, "members", "this name is in the list twice");
@@ -207,7 +207,7 @@ fn check_members(
 
 /// A founder of the cluster: `NAME=HOST:PORT` in `cluster.members`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Member {
+pub(crate) struct MemberAddress {
     /// Its `node.name`.
     pub(crate) name: String,
     /// Its `cluster.advertise`.
@@ -215,25 +215,25 @@ pub(crate) struct Member {
 }
 
 /// Reads one element of `cluster.members`.
-fn member(value: Value<'_>) -> Parsed<Member> {
+fn member(value: ConfigValue<'_>) -> Parsed<MemberAddress> {
     let text = string(value)?;
     let Some((name, address)) = text.split_once('=') else {
-        return value.complain("expected NAME=HOST:PORT, such as \"node1=192.0.2.1:7371\"");
+        return value.reject("expected NAME=HOST:PORT, such as \"node1=192.0.2.1:7371\"");
     };
     if !is_name(name) {
-        return value.complain("the name before = must be the node.name of a node");
+        return value.reject("the name before = must be the node.name of a node");
     }
-    let address: HostPort = address.parse().or_else(|error| value.complain(error))?;
+    let address: HostPort = address.parse().or_else(|error| value.reject(error))?;
     if address.is_unspecified() {
-        return value.complain("0.0.0.0 and [::] are not reachable addresses: use the node's own");
+        return value.reject("0.0.0.0 and [::] are not reachable addresses: use the node's own");
     }
-    Ok(Member {
+    Ok(MemberAddress {
         name: name.to_owned(),
         address,
     })
 }
 
-impl fmt::Display for Member {
+impl fmt::Display for MemberAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.name, self.address)
     }
@@ -246,19 +246,19 @@ fn read_timings(section: &mut Section<'_>) -> Timings {
     let mut get = |key, default| section.optional(key, millis).unwrap_or(default);
     let lease = get("lease", default.lease);
     let heartbeat = get("heartbeat", default.heartbeat);
-    let shortest = get(
+    let min_timeout = get(
         "election_timeout_min",
         default.election_max + default.election_min,
     );
-    let longest = get("election_timeout_max", 2 * default.election_max);
-    check_election(section, heartbeat, shortest, longest);
-    check_lease(section, lease, longest);
+    let max_timeout = get("election_timeout_max", 2 * default.election_max);
+    check_election(section, heartbeat, min_timeout, max_timeout);
+    check_lease(section, lease, max_timeout);
     // Raft is silent for its longest timeout first, and then for a random time between the two.
-    let election_max = longest / 2;
+    let election_max = max_timeout / 2;
     Timings {
         lease,
         heartbeat,
-        election_min: shortest.saturating_sub(election_max),
+        election_min: min_timeout.saturating_sub(election_max),
         election_max,
         ..default
     }
@@ -267,56 +267,56 @@ fn read_timings(section: &mut Section<'_>) -> Timings {
 fn check_election(
     section: &Section<'_>,
     heartbeat: Duration,
-    shortest: Duration,
-    longest: Duration,
+    min_timeout: Duration,
+    max_timeout: Duration,
 ) {
     // That random time must have room for two heartbeats.
-    let least = longest / 2 + 2 * heartbeat;
-    if shortest >= longest {
+    let min = max_timeout / 2 + 2 * heartbeat;
+    if min_timeout >= max_timeout {
         let message = format!(
             "must be shorter than cluster.election_timeout_max, {} ms: simultaneous elections split the vote",
-            longest.as_millis()
+            max_timeout.as_millis()
         );
         section.error_at_key("election_timeout_min", &message);
-    } else if shortest < least {
+    } else if min_timeout < min {
         let message = format!(
             "must be at least {} ms: half of cluster.election_timeout_max plus twice \
              cluster.heartbeat, so that one lost heartbeat starts no election; \
              or shorten cluster.heartbeat",
-            least.as_millis()
+            min.as_millis()
         );
         section.error_at_key("election_timeout_min", &message);
     }
 }
 
-fn check_lease(section: &Section<'_>, lease: Duration, longest: Duration) {
+fn check_lease(section: &Section<'_>, lease: Duration, max_timeout: Duration) {
     // A node renews after a third; each attempt takes a sixth, and a twentieth passes between
     // two. What is left must be longer than an election.
-    let least = longest * 5 / 2;
-    if lease < least {
+    let min = max_timeout * 5 / 2;
+    if lease < min {
         let message = format!(
             "must be at least {} ms, two and a half times cluster.election_timeout_max, or \
              live nodes are declared dead during an election; or shorten \
              cluster.election_timeout_max",
-            least.as_millis()
+            min.as_millis()
         );
         section.error_at_key("lease", &message);
     }
 }
 
 /// Milliseconds, from 10 to ten minutes.
-fn millis(value: Value<'_>) -> Parsed<Duration> {
+fn millis(value: ConfigValue<'_>) -> Parsed<Duration> {
     Ok(Duration::from_millis(integer(10..=600_000)(value)?))
 }
 
 /// `[registry]`: how names are registered in the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Registry {
+pub(crate) struct RegistrySection {
     /// What happens to components that connect while there is no quorum (contract R6).
     pub(crate) on_no_quorum: OnNoQuorum,
 }
 
-impl Registry {
+impl RegistrySection {
     pub(crate) fn read(mut section: Section<'_>) -> Self {
         let on_no_quorum = section.optional("on_no_quorum", one_of);
         section.finish();

@@ -7,8 +7,10 @@ use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_registry::carries;
 use toml::de::DeValue;
 
-use crate::config::parser::{FromFiles, Parsed, Section, Value, secret_env, secret_file, string};
-use crate::config::tls::{AcceptVersion1, read_authorities, read_identity};
+use crate::config::parser::{
+    ConfigValue, FromFiles, Parsed, Section, secret_env, secret_file, string,
+};
+use crate::config::tls::{AcceptVersion1, read_cas, read_identity};
 use crate::tls::{ClusterCa, ClusterSecret, NodeCertificate, PeerFiles, PeerTls};
 
 /// Mutual TLS between nodes (contract A2): from a secret, from `[cluster.tls]`, or from both while a cluster moves
@@ -22,7 +24,7 @@ pub(crate) struct ClusterTls {
 
 impl ClusterTls {
     /// Whether `cluster` asks for TLS, validly or not.
-    pub(super) fn is_wanted(cluster: &Section<'_>) -> bool {
+    pub(super) fn is_configured(cluster: &Section<'_>) -> bool {
         cluster.has("tls") || has_secret(cluster)
     }
 
@@ -35,12 +37,12 @@ impl ClusterTls {
     ) -> Option<Self> {
         let from_secret = read_certificate(cluster, node_name, hosts);
         if has_secret(cluster) {
-            let shared = cluster.problems().cluster_certificate();
+            let shared = cluster.diagnostics().cluster_certificate();
             shared.get_or_init(|| from_secret.clone());
         }
         let files = cluster
             .section("tls")
-            .and_then(|tls| FromFiles::read(tls, |tls, inputs| read_keys(tls, inputs, node_name)));
+            .and_then(|tls| FromFiles::read(tls, |tls, digest| read_keys(tls, digest, node_name)));
         if files.is_none() && from_secret.is_none() {
             return None;
         }
@@ -69,12 +71,12 @@ impl Eq for ClusterTls {}
 /// Reads `[cluster.tls]`.
 fn read_keys(
     section: &mut Section<'_>,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
     node_name: Option<&str>,
 ) -> Option<PeerFiles> {
-    let own = read_identity(section, AcceptVersion1::Never, inputs);
+    let own = read_identity(section, AcceptVersion1::Never, digest);
     section.require("cacertfile");
-    let authorities = read_authorities(section, inputs);
+    let cas = read_cas(section, digest);
     let identity = own?;
     let names = identity.dns_names();
     if let Some(node_name) = node_name
@@ -90,7 +92,7 @@ fn read_keys(
         );
         section.error_at_key("certfile", &message);
     }
-    let (anchors, revoked) = authorities?;
+    let (anchors, revoked) = cas?;
     let tls = PeerFiles::new(identity, &anchors, &revoked);
     let tls = tls.map_err(|error| section.error_at_key("certfile", &error.to_string()));
     let tls = tls.ok()?;
@@ -142,28 +144,28 @@ fn read_certificate(
     Some(Arc::new(certificate))
 }
 
-fn secrets(section: &Section<'_>, key: &str, value: Value<'_>) -> Parsed<Vec<ClusterSecret>> {
-    let read = |value: Value<'_>| {
+fn secrets(section: &Section<'_>, key: &str, value: ConfigValue<'_>) -> Parsed<Vec<ClusterSecret>> {
+    let read = |value: ConfigValue<'_>| {
         let secret = match key {
             FILE => secret_file(key, section, value),
             _ => secret_env(value),
         };
-        ClusterSecret::new(&secret?).or_else(|error| value.complain(error))
+        ClusterSecret::new(&secret?).or_else(|error| value.reject(error))
     };
     match value.get() {
         DeValue::Array(elements) if (1..=2).contains(&elements.len()) => {
             elements.iter().map(|it| read(value.part(it))).collect()
         }
-        DeValue::Array(_) => value.complain("expected one secret, or two during a rotation"),
+        DeValue::Array(_) => value.reject("expected one secret, or two during a rotation"),
         _ => Ok(vec![read(value)?]),
     }
 }
 
-fn certificate_name(value: Value<'_>) -> Parsed<String> {
+fn certificate_name(value: ConfigValue<'_>) -> Parsed<String> {
     let name = string(value)?;
     let name = name.trim_start_matches('[').trim_end_matches(']');
     match ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)) {
         Ok(_) => Ok(name.to_owned()),
-        Err(_) => value.complain("expected a DNS name or an IP address, without a port"),
+        Err(_) => value.reject("expected a DNS name or an IP address, without a port"),
     }
 }

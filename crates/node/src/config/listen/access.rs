@@ -10,7 +10,7 @@ use switchyard_listener::{
 use toml::de::DeValue;
 
 use crate::config::parser::{
-    Parsed, Problems, Section, Value, nearest, one_of, string, suggestion, text,
+    ConfigValue, Diagnostics, Parsed, Section, nearest, one_of, string, suggestion, text,
 };
 
 /// `[access]`: rules by name (contract L2).
@@ -22,7 +22,7 @@ use crate::config::parser::{
 pub(crate) struct AccessRules<'a> {
     rules: BTreeMap<&'a str, Vec<Clause>>,
     acl: &'a Acl<'a>,
-    problems: &'a Problems,
+    diagnostics: &'a Diagnostics,
 }
 
 /// One clause as written.
@@ -46,7 +46,7 @@ impl<'a> AccessRules<'a> {
     pub(crate) fn read(
         section: Option<Section<'a>>,
         acl: &'a Acl<'a>,
-        problems: &'a Problems,
+        diagnostics: &'a Diagnostics,
     ) -> Self {
         let mut rules = BTreeMap::new();
         if let Some(mut section) = section {
@@ -64,13 +64,13 @@ impl<'a> AccessRules<'a> {
         Self {
             rules,
             acl,
-            problems,
+            diagnostics,
         }
     }
 
     /// The rule that a component listener names. What is wrong with a rule that is there is noted
     /// where the rule stands.
-    pub(crate) fn rule(&self, name: Value<'_>) -> Parsed<AccessRule> {
+    pub(crate) fn rule(&self, name: ConfigValue<'_>) -> Parsed<AccessRule> {
         let given = string(name)?;
         if given == "all" {
             return Ok(AccessRule::all());
@@ -81,7 +81,7 @@ impl<'a> AccessRules<'a> {
         let Some(clauses) = self.rules.get(given) else {
             let names = BUILT_IN.into_iter().chain(self.rules.keys().copied());
             let nearest = suggestion(given, names);
-            return name.complain(format_args!("[access] has no such rule: {nearest}"));
+            return name.reject(format_args!("[access] has no such rule: {nearest}"));
         };
         let clauses = clauses
             .iter()
@@ -112,16 +112,16 @@ impl<'a> AccessRules<'a> {
     }
 
     /// The rule called `name` in words: `helpdesk (staff allow, otherwise deny)`.
-    pub(crate) fn shown(&self, name: &str) -> String {
+    pub(crate) fn describe(&self, name: &str) -> String {
         let Some(clauses) = self.rules.get(name) else {
             return name.to_owned();
         };
-        let say = |clause: &Clause| match clause.decision {
+        let describe_clause = |clause: &Clause| match clause.decision {
             Some(Decision::Allow) => format!("{} allow, ", clause.acl),
             _ => format!("{} deny, ", clause.acl),
         };
-        let said: String = clauses.iter().map(say).collect();
-        format!("{name} ({said}otherwise deny)")
+        let clauses: String = clauses.iter().map(describe_clause).collect();
+        format!("{name} ({clauses}otherwise deny)")
     }
 
     fn clause(&self, rule: &str, clause: &Clause) -> Option<AccessClause> {
@@ -131,7 +131,7 @@ impl<'a> AccessRules<'a> {
                 "\"access.{rule}.value\": a component listener uses this rule: the value must be \
                  \"allow\" or \"deny\""
             );
-            self.problems.error(Some(clause.value_at), message);
+            self.diagnostics.error(Some(clause.value_at), message);
         }
         Some(AccessClause {
             class: class?,
@@ -148,7 +148,7 @@ impl<'a> AccessRules<'a> {
         let Some(found) = self.acl.get(&clause.acl) else {
             return self.undefined(rule, clause);
         };
-        found.refuse_what_is_left_out(self.problems);
+        found.reject_unsupported_regexps(self.diagnostics);
         if found.has_current_domain_alone {
             let message = format!(
                 "every sender is in class \"{}\": as in MongooseIM, \"current_domain\" restricts \
@@ -156,7 +156,7 @@ impl<'a> AccessRules<'a> {
                  intended, otherwise match = \"any_hosted_domain\" or server",
                 clause.acl
             );
-            self.problems.warning(Some(clause.acl_at), message);
+            self.diagnostics.warning(Some(clause.acl_at), message);
         }
         Some(found.class.clone())
     }
@@ -170,14 +170,14 @@ impl<'a> AccessRules<'a> {
                 "\"access.{rule}.acl\": [acl] has no such class: did you mean \"{name}\"? (A class without members is \
                  written [].)"
             );
-            self.problems.error(at, message);
+            self.diagnostics.error(at, message);
             return None;
         }
         let message = format!(
             "the class \"{}\" is not defined: as in MongooseIM, it matches no sender",
             clause.acl
         );
-        self.problems.warning(at, message);
+        self.diagnostics.warning(at, message);
         Some(AccessClass::None)
     }
 }
@@ -201,7 +201,7 @@ impl Clause {
     }
 }
 
-fn decision(value: Value<'_>) -> Parsed<Option<Decision>> {
+fn decision(value: ConfigValue<'_>) -> Parsed<Option<Decision>> {
     match value.get() {
         DeValue::Integer(_) => Ok(None),
         DeValue::String(_) => Ok(match string(value)? {
@@ -227,14 +227,14 @@ struct Class {
     /// One of its patterns has no condition but `current_domain`.
     has_current_domain_alone: bool,
     /// What its regular expressions ask for that there is not here.
-    left_out: Vec<LeftOut>,
+    unsupported: Vec<UnsupportedRegexp>,
     /// A rule of a component listener has asked for it.
     is_used: Cell<bool>,
 }
 
 /// A regular expression that cannot be used: an error in a class that is.
 #[derive(Debug)]
-struct LeftOut {
+struct UnsupportedRegexp {
     /// Byte offset of the expression.
     at: usize,
     /// The key, and why.
@@ -245,7 +245,7 @@ struct LeftOut {
 struct Pattern {
     scope: Match,
     tests: Vec<(JidPart, PartTest)>,
-    left_out: Vec<LeftOut>,
+    unsupported: Vec<UnsupportedRegexp>,
 }
 
 /// What to do about an expression that cannot be used.
@@ -325,11 +325,11 @@ impl<'a> Acl<'a> {
     }
 
     /// Notes as warnings the expressions of the classes that no component listener uses.
-    pub(crate) fn warn_of_what_is_left_out(&self, problems: &Problems) {
+    pub(crate) fn warn_unsupported_regexps(&self, diagnostics: &Diagnostics) {
         let unused = self.classes.values().filter(|class| !class.is_used.get());
-        for LeftOut { at, reason } in unused.flat_map(|class| &class.left_out) {
+        for UnsupportedRegexp { at, reason } in unused.flat_map(|class| &class.unsupported) {
             let message = format!("{reason}; no component listener uses this class");
-            problems.warning(Some(*at), message);
+            diagnostics.warning(Some(*at), message);
         }
     }
 
@@ -344,32 +344,32 @@ impl<'a> Acl<'a> {
 impl Class {
     fn read(patterns: Vec<Section<'_>>, hosts: &Arc<[Domain]>) -> Self {
         let mut has_current_domain_alone = false;
-        let mut all_left_out = Vec::new();
+        let mut all_unsupported = Vec::new();
         let mut class = Vec::with_capacity(patterns.len());
         for pattern in patterns {
             let Pattern {
                 scope,
                 tests,
-                left_out,
+                unsupported,
             } = Pattern::read(pattern);
-            all_left_out.extend(left_out);
+            all_unsupported.extend(unsupported);
             has_current_domain_alone |= scope == Match::CurrentDomain && tests.is_empty();
-            class.push(AccessPattern::new(scope.among(hosts), tests));
+            class.push(AccessPattern::new(scope.to_scope(hosts), tests));
         }
         Self {
             class: AccessClass::Patterns(class.into()),
             has_current_domain_alone,
-            left_out: all_left_out,
+            unsupported: all_unsupported,
             is_used: Cell::new(false),
         }
     }
 
     /// Notes as errors the expressions of a class that a component listener uses.
-    fn refuse_what_is_left_out(&self, problems: &Problems) {
+    fn reject_unsupported_regexps(&self, diagnostics: &Diagnostics) {
         self.is_used.set(true);
-        for LeftOut { at, reason } in &self.left_out {
+        for UnsupportedRegexp { at, reason } in &self.unsupported {
             let message = format!("{reason}; a component listener uses this class: {REMEDY}");
-            problems.error(Some(*at), message);
+            diagnostics.error(Some(*at), message);
         }
     }
 }
@@ -382,7 +382,7 @@ impl Pattern {
         let mut pattern = Self {
             scope: scope.unwrap_or(Match::CurrentDomain),
             tests: Vec::new(),
-            left_out: Vec::new(),
+            unsupported: Vec::new(),
         };
         for keys in &PARTS {
             pattern.read_part(&mut section, keys);
@@ -394,19 +394,19 @@ impl Pattern {
     fn read_part(&mut self, section: &mut Section<'_>, keys: &PartKeys) {
         let part = keys.part;
         let is = section.optional(keys.is, |value| {
-            said(value, PartTest::is(part, string(value)?))
+            or_reject(value, PartTest::is(part, string(value)?))
         });
         let regexp = section.optional(keys.regexp, |value| {
             Ok((value.at(), PartTest::regexp(string(value)?)))
         });
         let glob = section.optional(keys.glob, |value| {
-            said(value, PartTest::glob(part, string(value)?))
+            or_reject(value, PartTest::glob(part, string(value)?))
         });
         let regexp = regexp.and_then(|(at, test)| match test {
             Ok(test) => Some(test),
             Err(error) => {
-                let reason = section.about(keys.regexp, &error);
-                self.left_out.push(LeftOut { at, reason });
+                let reason = section.keyed_message(keys.regexp, &error);
+                self.unsupported.push(UnsupportedRegexp { at, reason });
                 None
             }
         });
@@ -415,14 +415,14 @@ impl Pattern {
     }
 }
 
-fn said<T>(value: Value<'_>, test: Result<T, impl std::error::Error>) -> Parsed<T> {
-    test.or_else(|error| value.complain(error))
+fn or_reject<T>(value: ConfigValue<'_>, test: Result<T, impl std::error::Error>) -> Parsed<T> {
+    test.or_else(|error| value.reject(error))
 }
 
 // === impl Match ===
 
 impl Match {
-    fn among(self, hosts: &Arc<[Domain]>) -> AccessScope {
+    fn to_scope(self, hosts: &Arc<[Domain]>) -> AccessScope {
         match self {
             Self::All | Self::CurrentDomain => AccessScope::All,
             Self::AnyHostedDomain => AccessScope::Hosted(Arc::clone(hosts)),

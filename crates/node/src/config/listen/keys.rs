@@ -12,30 +12,31 @@ use switchyard_listener::{
 };
 
 use crate::config::parser::{
-    Key, Keys, Parsed, Section, Value, boolean, integer, key, list, one_of, positive_or_infinity,
-    set, string, whole_or_infinity,
+    ConfigKey, ConfigValue, KeyTable, Parsed, Section, boolean, integer, key, list, one_of,
+    positive_or_infinity, set, string, unsigned_or_infinity,
 };
 
-type Target = ListenerConfig;
+type KeyTarget = ListenerConfig;
 
-pub(crate) const COMPONENT_KEYS: Keys<Target> = Keys(&[COMPONENT_ONLY, COMMON]);
-pub(crate) const SERVER_KEYS: Keys<Target> = Keys(&[COMMON]);
+pub(crate) const COMPONENT_KEYS: KeyTable<KeyTarget> = KeyTable(&[COMPONENT_ONLY, COMMON]);
+pub(crate) const SERVER_KEYS: KeyTable<KeyTarget> = KeyTable(&[COMMON]);
 
-const COMPONENT_ONLY: &[Key<Target>] = &[
-    Key::resolved("password", |it: &Target| {
+const COMPONENT_ONLY: &[ConfigKey<KeyTarget>] = &[
+    ConfigKey::resolved("password", |it: &KeyTarget| {
         list(it.secrets.shared().map(secrets_text))
     })
     .external()
     .cluster_wide_secret(),
-    Key::resolved("passwords", passwords_text)
+    ConfigKey::resolved("passwords", passwords_text)
         .external()
         .cluster_wide_secret(),
-    Key::resolved("access", |it: &Target| it.access.canonical_text()).cluster_wide_secret(),
+    ConfigKey::resolved("access", |it: &KeyTarget| it.access.canonical_text())
+        .cluster_wide_secret(),
     key!("disconnect_revoked", disconnect_revoked, boolean),
     key!("check_from", check_from, boolean).cluster_wide(),
     key!("strict", strict, boolean),
     key!("hidden_components", hidden_components, boolean).cluster_wide(),
-    Key::new("conflict_behaviour", read_conflict, conflict_text)
+    ConfigKey::new("conflict_behaviour", read_conflict, conflict_text)
         .cluster_wide()
         .always_shown(""),
     key!("conflict_scope", conflict_scope, one_of)
@@ -46,15 +47,15 @@ const COMPONENT_ONLY: &[Key<Target>] = &[
         .cluster_wide()
         .always_shown(" ms"),
     key!("s2s", s2s, boolean).cluster_wide(),
-    Key::new("domains", read_domains, domains_text).cluster_wide(),
+    ConfigKey::new("domains", read_domains, domains_text).cluster_wide(),
 ];
 
-const COMMON: &[Key<Target>] = &[
-    Key::resolved("shaper", |it: &Target| {
+const COMMON: &[ConfigKey<KeyTarget>] = &[
+    ConfigKey::resolved("shaper", |it: &KeyTarget| {
         list(it.max_rate.map(|rate| format!("max_rate {rate}")))
     })
     .cluster_wide(),
-    Key::resolved("tls", |it: &Target| {
+    ConfigKey::resolved("tls", |it: &KeyTarget| {
         list(it.tls.as_ref().map(|tls| tls_mode(tls.mode)))
     })
     .external()
@@ -96,7 +97,7 @@ enum OnConflict {
     Share,
 }
 
-fn read_conflict(section: &mut Section<'_>, key: &'static str, config: &mut Target) {
+fn read_conflict(section: &mut Section<'_>, key: &'static str, config: &mut KeyTarget) {
     match section.optional(key, one_of) {
         None | Some(OnConflict::Disconnect) => {}
         Some(OnConflict::KickOld) => config.conflict = ConflictBehaviour::KickOld,
@@ -104,7 +105,7 @@ fn read_conflict(section: &mut Section<'_>, key: &'static str, config: &mut Targ
     }
 }
 
-fn conflict_text(config: &Target) -> String {
+fn conflict_text(config: &KeyTarget) -> String {
     if config.share {
         "share".to_owned()
     } else {
@@ -112,7 +113,7 @@ fn conflict_text(config: &Target) -> String {
     }
 }
 
-fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut Target) {
+fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut KeyTarget) {
     let Some(given) = section.list(key, string) else {
         return;
     };
@@ -126,50 +127,50 @@ fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut Targe
 }
 
 /// A size from 4 GiB up is as good as infinite.
-fn size(value: Value<'_>) -> Parsed<u32> {
+fn size(value: ConfigValue<'_>) -> Parsed<u32> {
     let size = positive_or_infinity(value)?;
     Ok(size
         .and_then(|size| u32::try_from(size).ok())
         .unwrap_or(u32::MAX))
 }
 
-fn count(value: Value<'_>) -> Parsed<Option<usize>> {
+fn count(value: ConfigValue<'_>) -> Parsed<Option<usize>> {
     let count = positive_or_infinity(value)?;
     Ok(count.map(|count| usize::try_from(count).unwrap_or(usize::MAX)))
 }
 
-fn millis(range: RangeInclusive<u64>) -> impl Fn(Value<'_>) -> Parsed<Duration> {
+fn millis(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<Duration> {
     move |value| integer(range.clone())(value).map(Duration::from_millis)
 }
 
-pub(crate) fn timeout(value: Value<'_>) -> Parsed<Duration> {
+pub(crate) fn timeout(value: ConfigValue<'_>) -> Parsed<Duration> {
     let millis = positive_or_infinity(value)?;
     Ok(millis.map_or(ListenerConfig::NO_TIMEOUT, Duration::from_millis))
 }
 
-fn state_timeout(value: Value<'_>) -> Parsed<Duration> {
-    if whole_or_infinity(value) == Ok(Some(0)) {
+fn state_timeout(value: ConfigValue<'_>) -> Parsed<Duration> {
+    if unsigned_or_infinity(value) == Ok(Some(0)) {
         return value
-            .complain("0 would time out every connection: use a positive number, or \"infinity\"");
+            .reject("0 would time out every connection: use a positive number, or \"infinity\"");
     }
     timeout(value)
 }
 
 /// As with MongooseIM, the system makes what it can of any number: 0 is the least that it does, and
 /// `net.core.somaxconn` the most.
-fn backlog(value: Value<'_>) -> Parsed<u32> {
+fn backlog(value: ConfigValue<'_>) -> Parsed<u32> {
     let backlog = integer(0..=u64::MAX)(value)?;
     Ok(u32::try_from(backlog).unwrap_or(u32::MAX))
 }
 
-fn domains_text(config: &Target) -> String {
+fn domains_text(config: &KeyTarget) -> String {
     config
         .domains
         .as_ref()
         .map_or_else(|| "*".to_owned(), |it| set(it.texts()))
 }
 
-fn passwords_text(config: &Target) -> String {
+fn passwords_text(config: &KeyTarget) -> String {
     let entries = config.secrets.by_name().iter();
     list(entries.map(|(name, secrets)| format!("{name}={}", secrets_text(secrets))))
 }
@@ -199,9 +200,9 @@ pub(crate) const fn tls_mode(mode: TlsMode) -> &'static str {
     }
 }
 
-pub(crate) const INSTANCE_KEYS: Keys<InstanceOptions> = {
-    type Target = InstanceOptions;
-    Keys(&[&[
+pub(crate) const INSTANCE_KEYS: KeyTable<InstanceOptions> = {
+    type KeyTarget = InstanceOptions;
+    KeyTable(&[&[
         key!(
             "ping_timeout",
             ping_timeout,
@@ -214,7 +215,7 @@ pub(crate) const INSTANCE_KEYS: Keys<InstanceOptions> = {
     ]])
 };
 
-fn ping_timeout(value: Value<'_>) -> Parsed<Option<Duration>> {
+fn ping_timeout(value: ConfigValue<'_>) -> Parsed<Option<Duration>> {
     timeout(value).map(|it| (it < ListenerConfig::NO_TIMEOUT).then_some(it))
 }
 

@@ -15,7 +15,7 @@ use switchyard_listener::{
 
 use super::ComponentTls;
 use super::parser::{
-    FromFiles, Parsed, Section, Value, integer, one_of, port, string, whole_or_infinity,
+    ConfigValue, FromFiles, Parsed, Section, integer, one_of, port, string, unsigned_or_infinity,
 };
 
 pub(super) use access::{AccessRules, Acl};
@@ -25,7 +25,7 @@ pub(crate) use secrets::{ListenerSecrets, read_inline_secret, read_secret};
 pub(super) use shaper::Shapers;
 
 /// Default of `access`: the rule that admits everybody.
-const ALL: &str = "all";
+const DEFAULT_ACCESS: &str = "all";
 
 /// `[[listen.component]]`: a port for components (contract L).
 #[derive(Debug, Clone)]
@@ -36,7 +36,7 @@ pub(crate) struct ComponentListener {
     /// What components prove to know, and where that comes from.
     pub(crate) secrets: ListenerSecrets,
     /// The name of its access rule, and what that says, for people.
-    pub(crate) access_shown: String,
+    pub(crate) access_description: String,
     /// The shaper that gives `max_rate`, for people.
     pub(crate) shaper_name: String,
     /// TLS; `None`: plain text.
@@ -52,15 +52,15 @@ impl ComponentListener {
     ) -> Option<Self> {
         let secrets = ListenerSecrets::read(&mut section);
         let access = section.optional("access", |name| {
-            Ok((rules.rule(name)?, rules.shown(string(name)?)))
+            Ok((rules.rule(name)?, rules.describe(string(name)?)))
         });
-        let (access, access_shown) =
-            access.unwrap_or_else(|| (AccessRule::default(), ALL.to_owned()));
+        let (access, access_description) =
+            access.unwrap_or_else(|| (AccessRule::default(), DEFAULT_ACCESS.to_owned()));
         let (max_rate, shaper_name) = shapers.of_listener(&mut section);
         // An operator hears of every mistake at once: the other keys are read whether the address and the
         // secrets are right or not.
-        let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let mut config = ListenerConfig::new(nowhere, Secrets::default());
+        let placeholder = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let mut config = ListenerConfig::new(placeholder, Secrets::default());
         config.access = Arc::new(access);
         config.max_rate = max_rate;
         COMPONENT_KEYS.read(&mut section, &mut config);
@@ -76,7 +76,7 @@ impl ComponentListener {
             }
         }
         let tls = section.section("tls").map(ComponentTls::read);
-        skip_what_means_nothing(&mut section);
+        skip_erlang_options(&mut section);
         section.finish();
         let tls = match tls {
             Some(tls) => Some(tls?),
@@ -90,7 +90,7 @@ impl ComponentListener {
             config,
             instances,
             secrets,
-            access_shown,
+            access_description,
             shaper_name,
             tls,
         })
@@ -107,10 +107,10 @@ impl ComponentListener {
 }
 
 /// What MongooseIM knows of any port, and has no meaning here.
-pub(in crate::config) fn skip_what_means_nothing(section: &mut Section<'_>) {
+pub(in crate::config) fn skip_erlang_options(section: &mut Section<'_>) {
     section.optional("proto", one_of::<Proto>);
     section.optional("num_acceptors", integer(1..=u64::MAX));
-    section.optional("hibernate_after", whole_or_infinity);
+    section.optional("hibernate_after", unsigned_or_infinity);
     let without_meaning = ["num_acceptors", "hibernate_after", "max_fsm_queue"];
     section.skip_unused(&without_meaning, "it tunes the Erlang runtime");
 }
@@ -151,8 +151,8 @@ fn read_ip(section: &mut Section<'_>) -> Option<IpAddr> {
     Some(address)
 }
 
-pub(in crate::config) fn ip_address(value: Value<'_>) -> Parsed<IpAddr> {
+pub(in crate::config) fn ip_address(value: ConfigValue<'_>) -> Parsed<IpAddr> {
     let text = string(value)?;
     text.parse()
-        .or_else(|_| value.complain("expected an IP address, such as \"127.0.0.1\""))
+        .or_else(|_| value.reject("expected an IP address, such as \"127.0.0.1\""))
 }

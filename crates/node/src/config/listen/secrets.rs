@@ -5,30 +5,32 @@ use std::fmt;
 use switchyard_listener::{Domain, Secret, SecretSet, Secrets};
 use toml::de::DeValue;
 
-use crate::config::parser::{Parsed, Section, Value, check_secret, secret_env, secret_file, text};
+use crate::config::parser::{
+    ConfigValue, Parsed, Section, check_secret, secret_env, secret_file, text,
+};
 
 /// The secrets of one listener, and where they come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ListenerSecrets {
     /// For the names without an entry of their own; `None`: those cannot connect.
-    shared: Option<(SecretSource, SecretSet)>,
+    shared: Option<(SecretOrigin, SecretSet)>,
     /// `[listen.component.passwords]`
     by_name: BTreeMap<Domain, SecretSet>,
 }
 
 /// Where the shared secret of a listener comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SecretSource {
+pub(crate) enum SecretOrigin {
     Environment,
     File,
     Literal,
 }
 
 /// The keys of which a listener has one at most.
-const SOURCES: [SecretSource; 3] = [
-    SecretSource::Literal,
-    SecretSource::File,
-    SecretSource::Environment,
+const SOURCES: [SecretOrigin; 3] = [
+    SecretOrigin::Literal,
+    SecretOrigin::File,
+    SecretOrigin::Environment,
 ];
 
 /// Names and their own secrets.
@@ -53,7 +55,7 @@ pub(crate) fn read_secret(section: &mut Section<'_>) -> Option<Secret> {
 /// The secret that `key` holds in the file itself.
 pub(crate) fn read_inline_secret(section: &mut Section<'_>, key: &'static str) -> Option<Secret> {
     let value = section.value(key)?;
-    section.accept(key, SecretSource::Literal.read_one(key, section, value))
+    section.accept(key, SecretOrigin::Literal.read_one(key, section, value))
 }
 
 // === impl ListenerSecrets ===
@@ -142,7 +144,7 @@ impl fmt::Display for ListenerSecrets {
 
 // === impl SecretSource ===
 
-impl SecretSource {
+impl SecretOrigin {
     const fn key(self) -> &'static str {
         match self {
             Self::Environment => "password_env",
@@ -151,7 +153,7 @@ impl SecretSource {
         }
     }
 
-    fn read(self, section: &Section<'_>, value: Value<'_>) -> Parsed<SecretSet> {
+    fn read(self, section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<SecretSet> {
         one_or_two(value, |value| self.read_one(self.key(), section, value))
     }
 
@@ -160,7 +162,7 @@ impl SecretSource {
         self,
         key: &'static str,
         section: &Section<'_>,
-        value: Value<'_>,
+        value: ConfigValue<'_>,
     ) -> Parsed<Secret> {
         let secret = match self {
             Self::Environment => secret_env(value),
@@ -178,41 +180,41 @@ impl SecretSource {
 fn read_table(section: &mut Section<'_>) -> Option<BTreeMap<Domain, SecretSet>> {
     let table = section.section(TABLE)?;
     let mut secrets = BTreeMap::new();
-    let mut is_right = true;
+    let mut is_valid = true;
     for (key, at, value) in table.entries() {
         // No message quotes the key: where the two sides are mixed up, it is the secret.
-        let name = Domain::prepare(key).or_else(|error| value.complain(error));
+        let name = Domain::prepare(key).or_else(|error| value.reject(error));
         let secret = one_or_two(value, |value| read_entry(section, value));
         let Some((name, secret)) = section
             .accept(TABLE, name)
             .zip(section.accept(TABLE, secret))
         else {
-            is_right = false;
+            is_valid = false;
             continue;
         };
         match secrets.entry(name) {
             Entry::Vacant(vacant) => drop(vacant.insert(secret)),
             Entry::Occupied(_) => {
                 section.error(at, TABLE, "this name is in the table twice");
-                is_right = false;
+                is_valid = false;
             }
         }
     }
-    is_right.then_some(secrets)
+    is_valid.then_some(secrets)
 }
 
 /// A secret, `{ file = "PATH" }` or `{ env = "NAME" }`.
-fn read_entry(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
+fn read_entry(section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<Secret> {
     const EXPECTED: &str = "a secret, { file = \"PATH\" } or { env = \"NAME\" }";
     let DeValue::Table(table) = value.get() else {
         return match value.get() {
-            DeValue::String(_) => SecretSource::Literal.read_one(TABLE, section, value),
+            DeValue::String(_) => SecretOrigin::Literal.read_one(TABLE, section, value),
             _ => value.expected(EXPECTED),
         };
     };
     let source = match (table.get("file"), table.get("env"), table.len()) {
-        (Some(path), None, 1) => (SecretSource::File, path),
-        (None, Some(name), 1) => (SecretSource::Environment, name),
+        (Some(path), None, 1) => (SecretOrigin::File, path),
+        (None, Some(name), 1) => (SecretOrigin::Environment, name),
         _ => return value.expected(EXPECTED),
     };
     source.0.read_one(TABLE, section, value.part(source.1))
@@ -220,8 +222,8 @@ fn read_entry(section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
 
 /// One secret, or an array of two: the new one and the one before.
 fn one_or_two<'a>(
-    value: Value<'a>,
-    read: impl Fn(Value<'a>) -> Parsed<Secret>,
+    value: ConfigValue<'a>,
+    read: impl Fn(ConfigValue<'a>) -> Parsed<Secret>,
 ) -> Parsed<SecretSet> {
     let DeValue::Array(elements) = value.get() else {
         return read(value).map(SecretSet::new);
@@ -232,6 +234,6 @@ fn one_or_two<'a>(
         (Some(newest), Some(previous), None) => {
             Ok(SecretSet::rotating(read(newest)?, read(previous)?))
         }
-        _ => value.complain("expected one secret, or two during a rotation"),
+        _ => value.reject("expected one secret, or two during a rotation"),
     }
 }

@@ -10,7 +10,7 @@ use crate::tls::expiry::CertificateFile;
 
 /// Something to say about one place of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Problem {
+pub(crate) struct Diagnostic {
     /// Counted from 1; `None`: the file as a whole.
     pub(crate) line: Option<usize>,
     /// What is wrong and how to mend it; never quotes a value, which could be a secret.
@@ -22,17 +22,17 @@ pub(crate) type UnusedKeys = BTreeMap<String, String>;
 
 /// Collects what is wrong with a file, so that all of it can be said at once.
 #[derive(Debug)]
-pub(crate) struct Problems {
+pub(crate) struct Diagnostics {
     file: PathBuf,
     /// Byte offsets of the file's line ends.
     line_ends: Vec<usize>,
-    errors: RefCell<Vec<Problem>>,
-    warnings: RefCell<Vec<Problem>>,
+    errors: RefCell<Vec<Diagnostic>>,
+    warnings: RefCell<Vec<Diagnostic>>,
     unused: RefCell<UnusedKeys>,
     /// Information that only `check-config` prints.
-    notes: RefCell<BTreeSet<Problem>>,
+    notes: RefCell<BTreeSet<Diagnostic>>,
     /// Keys that were dropped because of a syntax error.
-    unreadable_keys: RefCell<Vec<String>>,
+    dropped_keys: RefCell<Vec<String>>,
     /// Each of them will be wrong one day.
     certificates: RefCell<BTreeSet<CertificateFile>>,
     snapshot: RefCell<Snapshot>,
@@ -46,7 +46,7 @@ pub(crate) struct ConfigError {
     /// The file as the operator named it.
     pub(crate) file: PathBuf,
     /// At least one, in the order of lines.
-    pub(crate) problems: Vec<Problem>,
+    pub(crate) problems: Vec<Diagnostic>,
     /// The warnings about the same file, as `FILE:LINE: message`.
     pub(crate) warnings: Vec<String>,
     /// Those of the warnings that need no action.
@@ -55,7 +55,7 @@ pub(crate) struct ConfigError {
 
 // === impl Problems ===
 
-impl Problems {
+impl Diagnostics {
     /// Nothing wrong yet with `file`, whose text is in `snapshot`.
     pub(crate) fn new(file: &Path, snapshot: Snapshot) -> Self {
         Self {
@@ -66,7 +66,7 @@ impl Problems {
             warnings: RefCell::default(),
             unused: RefCell::default(),
             notes: RefCell::default(),
-            unreadable_keys: RefCell::default(),
+            dropped_keys: RefCell::default(),
             certificates: RefCell::default(),
             cluster_certificate: OnceCell::new(),
         }
@@ -86,9 +86,9 @@ impl Problems {
     }
 
     /// Records that the line of `key` was dropped, so that the key is not also reported as missing.
-    pub(super) fn unreadable_key(&self, key: &str) {
+    pub(super) fn record_dropped_key(&self, key: &str) {
         let name = key.rsplit('.').next().unwrap_or(key);
-        self.unreadable_keys.borrow_mut().push(name.to_owned());
+        self.dropped_keys.borrow_mut().push(name.to_owned());
     }
 
     fn follows_from_syntax_error(&self, message: &str) -> bool {
@@ -96,12 +96,7 @@ impl Problems {
             let mut words = message.split(|c: char| !c.is_alphanumeric() && c != '_');
             words.any(|each| each == word)
         };
-        has_word("missing")
-            && self
-                .unreadable_keys
-                .borrow()
-                .iter()
-                .any(|key| has_word(key))
+        has_word("missing") && self.dropped_keys.borrow().iter().any(|key| has_word(key))
     }
 
     /// Adds information for `check-config` at byte `offset`.
@@ -150,7 +145,7 @@ impl Problems {
     }
 
     /// Notes when a certificate expires.
-    pub(crate) fn expires(&self, certificate: CertificateFile) {
+    pub(crate) fn record_certificate(&self, certificate: CertificateFile) {
         self.certificates.borrow_mut().insert(certificate);
     }
 
@@ -187,9 +182,9 @@ impl Problems {
         })
     }
 
-    fn problem(&self, offset: Option<usize>, message: impl Into<String>) -> Problem {
+    fn problem(&self, offset: Option<usize>, message: impl Into<String>) -> Diagnostic {
         let line = offset.map(|at| self.line(at));
-        Problem {
+        Diagnostic {
             line,
             message: message.into(),
         }
@@ -201,7 +196,7 @@ fn line_ends(text: &str) -> Vec<usize> {
 }
 
 /// `FILE:LINE: message`.
-fn located(file: &Path, problem: &Problem) -> String {
+fn located(file: &Path, problem: &Diagnostic) -> String {
     let file = file.display();
     match problem.line {
         Some(line) => format!("{file}:{line}: {}", problem.message),
@@ -224,14 +219,14 @@ impl fmt::Display for ConfigError {
 }
 
 /// Beyond this the nearest name is no likelier than any other.
-const LEAST_SIMILARITY: f64 = 0.75;
+const MIN_SIMILARITY: f64 = 0.75;
 
 /// The name that `given` was probably meant to be, if it is near one.
 pub(crate) fn nearest<'a>(given: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let given = given.to_lowercase();
     let rated = names.map(|name| (strsim::jaro_winkler(&given, name), name));
     let best = rated.max_by(|(a, _), (b, _)| a.total_cmp(b));
-    best.filter(|(similarity, _)| *similarity >= LEAST_SIMILARITY)
+    best.filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
         .map(|(_, name)| name)
 }
 
@@ -275,14 +270,14 @@ mod tests {
             ("checkfrom", "check_from"),
             ("hidden_component", "hidden_components"),
         ] {
-            let said = suggestion(given, names.into_iter());
-            assert_eq!(said, format!("did you mean \"{nearest}\"?"));
+            let message = suggestion(given, names.into_iter());
+            assert_eq!(message, format!("did you mean \"{nearest}\"?"));
         }
     }
 
     #[test]
-    fn without_a_near_one_all_are_named() {
-        let said = suggestion("zzz", ["port", "proto"].into_iter());
-        assert_eq!(said, "expected one of: port, proto");
+    fn all_names_are_listed_if_none_is_similar() {
+        let message = suggestion("zzz", ["port", "proto"].into_iter());
+        assert_eq!(message, "expected one of: port, proto");
     }
 }

@@ -15,7 +15,7 @@ use switchyard_listener::tls::rustls::pki_types::UnixTime;
 use super::section::Section;
 use super::snapshot::FileContents;
 use super::syntax::invisible;
-use super::value::{Parsed, Value, string, text};
+use super::value::{ConfigValue, Parsed, string, text};
 use crate::tls::expiry::{CertificateFile, notice};
 
 /// What was made of a section and of the files that it names. Two are equal if the options are, and the contents of
@@ -24,7 +24,7 @@ use crate::tls::expiry::{CertificateFile, notice};
 pub(crate) struct FromFiles<T> {
     pub(crate) value: T,
     /// A digest of all that it was made of.
-    inputs: u64,
+    digest: u64,
 }
 
 impl<T> FromFiles<T> {
@@ -34,19 +34,19 @@ impl<T> FromFiles<T> {
         mut section: Section<'a>,
         read: impl FnOnce(&mut Section<'a>, &mut DefaultHasher) -> Option<T>,
     ) -> Option<Self> {
-        let mut inputs = DefaultHasher::new();
-        let value = read(&mut section, &mut inputs);
+        let mut digest = DefaultHasher::new();
+        let value = read(&mut section, &mut digest);
         section.finish();
         Some(Self {
             value: value?,
-            inputs: inputs.finish(),
+            digest: digest.finish(),
         })
     }
 }
 
 impl<T> PartialEq for FromFiles<T> {
     fn eq(&self, other: &Self) -> bool {
-        self.inputs == other.inputs
+        self.digest == other.digest
     }
 }
 
@@ -60,7 +60,7 @@ impl<T> fmt::Debug for FromFiles<T> {
 }
 
 /// A file that the value of a key names. Its contents are never quoted: they may be a secret.
-pub(crate) struct FileOfKey {
+pub(crate) struct ReferencedFile {
     key: &'static str,
     /// Byte offset of its name.
     at: usize,
@@ -72,28 +72,28 @@ pub(crate) struct FileOfKey {
 
 // === impl FileOfKey ===
 
-impl FileOfKey {
+impl ReferencedFile {
     /// Reads the file that `key` names, if the key is there. Notes an error if the file is not.
     pub(crate) fn read(
         section: &mut Section<'_>,
         key: &'static str,
-        inputs: &mut impl Hasher,
+        digest: &mut impl Hasher,
     ) -> Option<Self> {
         let at = section.value(key)?.at();
         let name = section.optional(key, text)?;
-        Self::open(section, key, at, &name, inputs)
+        Self::open(section, key, at, &name, digest)
     }
 
     /// Reads the files that the array `key` names.
     pub(crate) fn read_all(
         section: &mut Section<'_>,
         key: &'static str,
-        inputs: &mut impl Hasher,
+        digest: &mut impl Hasher,
     ) -> Vec<Self> {
-        let names = section.list(key, |name: Value<'_>| text(name));
+        let names = section.list(key, |name: ConfigValue<'_>| text(name));
         let names = names.unwrap_or_default().into_iter();
         names
-            .filter_map(|(at, name)| Self::open(section, key, at, &name, inputs))
+            .filter_map(|(at, name)| Self::open(section, key, at, &name, digest))
             .collect()
     }
 
@@ -102,9 +102,9 @@ impl FileOfKey {
     pub(crate) fn read_pairs(
         section: &mut Section<'_>,
         key: &'static str,
-        inputs: &mut impl Hasher,
+        digest: &mut impl Hasher,
     ) -> Option<Vec<(Self, Option<Self>)>> {
-        let patterns = section.list(key, |pattern: Value<'_>| text(pattern))?;
+        let patterns = section.list(key, |pattern: ConfigValue<'_>| text(pattern))?;
         // Every file is read before the result is decided, so that all errors are reported.
         let mut files = Vec::new();
         for (at, pattern) in patterns {
@@ -113,14 +113,14 @@ impl FileOfKey {
                 true => pattern,
                 false => format!("{base}/{pattern}"),
             };
-            let found = section.problems().snapshot().matches(&pattern);
+            let found = section.diagnostics().snapshot().matches(&pattern);
             let Ok(found) = found.map_err(|error| section.error(at, key, &error)) else {
                 files.push(None);
                 continue;
             };
             for (chain, mut pair) in found {
                 let mut open =
-                    |(path, contents)| Self::new(section, key, at, path, contents, inputs);
+                    |(path, contents)| Self::new(section, key, at, path, contents, digest);
                 let chain = open(pair.files.remove_entry(&chain)?);
                 let private_key = match pair.files.pop_first() {
                     Some(file) => open(file).map(Some),
@@ -149,7 +149,7 @@ impl FileOfKey {
     }
 
     /// Records which of the file's `certificates` expires first, and warns about each that expires soon.
-    pub(crate) fn note_expiry(&self, section: &Section<'_>, certificates: &CertificateChain) {
+    pub(crate) fn record_expiry(&self, section: &Section<'_>, certificates: &CertificateChain) {
         let mut all: Vec<_> = certificates.validities().collect();
         all.sort_by_key(|(_, validity)| validity.not_after());
         for (subject, validity) in &all {
@@ -168,7 +168,7 @@ impl FileOfKey {
             }
         }
         if let Some((subject, validity)) = all.into_iter().next() {
-            section.problems().expires(CertificateFile {
+            section.diagnostics().record_certificate(CertificateFile {
                 key: section.path_of(self.key),
                 file: std::path::absolute(&self.path).unwrap_or_else(|_| self.path.clone()),
                 subject,
@@ -184,11 +184,14 @@ impl FileOfKey {
         key: &'static str,
         at: usize,
         name: &str,
-        inputs: &mut impl Hasher,
+        digest: &mut impl Hasher,
     ) -> Option<Self> {
         let path = section.directory_for(name).join(name);
-        let contents = section.problems().snapshot().file(section.place(), &path);
-        Self::new(section, key, at, path, contents, inputs)
+        let contents = section
+            .diagnostics()
+            .snapshot()
+            .file(section.offset(), &path);
+        Self::new(section, key, at, path, contents, digest)
     }
 
     fn new(
@@ -197,7 +200,7 @@ impl FileOfKey {
         at: usize,
         path: PathBuf,
         contents: FileContents,
-        inputs: &mut impl Hasher,
+        digest: &mut impl Hasher,
     ) -> Option<Self> {
         let mut file = Self {
             key,
@@ -208,7 +211,7 @@ impl FileOfKey {
         };
         match contents {
             Ok(contents) => {
-                (key, &contents).hash(inputs);
+                (key, &contents).hash(digest);
                 file.contents = contents.to_vec();
                 Some(file)
             }
@@ -244,33 +247,37 @@ pub(crate) enum SecretFileError {
 
 /// The secret in the file that `value` names, which belongs to `key`. Warns if others than its owner and group can
 /// read or write the file.
-pub(crate) fn secret_file(key: &str, section: &Section<'_>, value: Value<'_>) -> Parsed<Secret> {
-    if let Some(secret) = section.problems().snapshot().secret(value.at()) {
+pub(crate) fn secret_file(
+    key: &str,
+    section: &Section<'_>,
+    value: ConfigValue<'_>,
+) -> Parsed<Secret> {
+    if let Some(secret) = section.diagnostics().snapshot().secret(value.at()) {
         return Ok(secret);
     }
     let name = string(value)?;
     let path = section.directory_for(name).join(name);
-    let (secret, mode) = read_secret_file(&path).or_else(|error| value.complain(error))?;
+    let (secret, mode) = read_secret_file(&path).or_else(|error| value.reject(error))?;
     if mode & 0o006 != 0 {
         let message = "the file is world-readable or world-writable: run chmod o-rw";
         section.warn(value.at(), key, message);
     }
     section
-        .problems()
+        .diagnostics()
         .snapshot()
         .keep_secret(value.at(), &secret);
     Ok(secret)
 }
 
 /// The secret in the environment variable that `value` names.
-pub(crate) fn secret_env(value: Value<'_>) -> Parsed<Secret> {
+pub(crate) fn secret_env(value: ConfigValue<'_>) -> Parsed<Secret> {
     let fault = match std::env::var(string(value)?) {
         Ok(secret) if !secret.is_empty() => return Ok(Secret::new(&secret)),
         Ok(_) => "empty",
         Err(VarError::NotPresent) => "not set",
         Err(VarError::NotUnicode(_)) => "not UTF-8",
     };
-    value.complain(format_args!(
+    value.reject(format_args!(
         "the environment variable that it names is {fault}"
     ))
 }
@@ -294,7 +301,7 @@ pub(crate) fn read_secret_file(path: &Path) -> Result<(Secret, u32), SecretFileE
 
 /// Reports why `secret` may not be what the operator intended, without printing it. `value` is the secret as written,
 /// or the name of its file or variable.
-pub(crate) fn check_secret(key: &str, section: &Section<'_>, value: Value<'_>, secret: &str) {
+pub(crate) fn check_secret(key: &str, section: &Section<'_>, value: ConfigValue<'_>, secret: &str) {
     let warn = |message: &str| section.warn(value.at(), key, message);
     if secret.trim() != secret {
         warn(

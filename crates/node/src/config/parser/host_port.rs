@@ -5,12 +5,12 @@ use std::str::FromStr;
 /// Where something can be reached: an IP address or a DNS name, and a port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct HostPort {
-    host: Host,
+    host: HostPart,
     port: u16,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Host {
+enum HostPart {
     Ip(IpAddr),
     Name(String),
 }
@@ -32,16 +32,16 @@ impl HostPort {
         let host = text
             .parse()
             .ok()
-            .map(Host::Ip)
-            .or_else(|| Host::parse(text));
+            .map(HostPart::Ip)
+            .or_else(|| HostPart::parse(text));
         host.map_or_else(|| text.parse(), |host| Ok(Self { host, port }))
     }
 
     /// The host, as in a certificate: without brackets or port.
     pub(crate) fn host(&self) -> String {
         match &self.host {
-            Host::Ip(ip) => ip.to_string(),
-            Host::Name(name) => name.clone(),
+            HostPart::Ip(ip) => ip.to_string(),
+            HostPart::Name(name) => name.clone(),
         }
     }
 
@@ -50,20 +50,20 @@ impl HostPort {
     }
 
     /// Whether who connects there meets what listens at `address` on this machine, as far as that can be seen.
-    pub(crate) fn meets(&self, address: SocketAddr) -> bool {
-        let is_there = match &self.host {
-            Host::Ip(ip) => *ip == address.ip(),
-            Host::Name(_) => self.is_loopback() && address.ip().is_loopback(),
+    pub(crate) fn reaches(&self, address: SocketAddr) -> bool {
+        let is_same_host = match &self.host {
+            HostPart::Ip(ip) => *ip == address.ip(),
+            HostPart::Name(_) => self.is_loopback() && address.ip().is_loopback(),
         };
         self.port == address.port()
-            && (is_there || self.is_loopback() && address.ip().is_unspecified())
+            && (is_same_host || self.is_loopback() && address.ip().is_unspecified())
     }
 
     /// True if only this machine can reach it.
     pub(crate) fn is_loopback(&self) -> bool {
         match &self.host {
-            Host::Ip(ip) => ip.is_loopback(),
-            Host::Name(name) => {
+            HostPart::Ip(ip) => ip.is_loopback(),
+            HostPart::Name(name) => {
                 let name = name.strip_suffix('.').unwrap_or(name);
                 name.eq_ignore_ascii_case("localhost")
             }
@@ -73,8 +73,8 @@ impl HostPort {
     /// True for `0.0.0.0` and `[::]`, which one can listen on but not connect to.
     pub(crate) const fn is_unspecified(&self) -> bool {
         match &self.host {
-            Host::Ip(ip) => ip.is_unspecified(),
-            Host::Name(_) => false,
+            HostPart::Ip(ip) => ip.is_unspecified(),
+            HostPart::Name(_) => false,
         }
     }
 }
@@ -82,7 +82,7 @@ impl HostPort {
 impl From<SocketAddr> for HostPort {
     fn from(address: SocketAddr) -> Self {
         Self {
-            host: Host::Ip(address.ip()),
+            host: HostPart::Ip(address.ip()),
             port: address.port(),
         }
     }
@@ -97,7 +97,7 @@ impl FromStr for HostPort {
             Ok(0) | Err(_) => return Err(HostPortError::Port),
             Ok(port) => port,
         };
-        let host = Host::parse(host).ok_or(HostPortError::Shape)?;
+        let host = HostPart::parse(host).ok_or(HostPortError::Shape)?;
         Ok(Self { host, port })
     }
 }
@@ -105,16 +105,16 @@ impl FromStr for HostPort {
 impl fmt::Display for HostPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.host {
-            Host::Ip(IpAddr::V4(ip)) => write!(f, "{ip}:{}", self.port),
-            Host::Ip(IpAddr::V6(ip)) => write!(f, "[{ip}]:{}", self.port),
-            Host::Name(name) => write!(f, "{name}:{}", self.port),
+            HostPart::Ip(IpAddr::V4(ip)) => write!(f, "{ip}:{}", self.port),
+            HostPart::Ip(IpAddr::V6(ip)) => write!(f, "[{ip}]:{}", self.port),
+            HostPart::Name(name) => write!(f, "{name}:{}", self.port),
         }
     }
 }
 
 // === impl Host ===
 
-impl Host {
+impl HostPart {
     fn parse(host: &str) -> Option<Self> {
         if let Some(inner) = host.strip_prefix('[') {
             let ip: Ipv6Addr = inner.strip_suffix(']')?.parse().ok()?;
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_names_are_told_from_mistakes() {
+    fn valid_addresses_parse_and_invalid_ones_do_not() {
         for good in [
             "127.0.0.1:7371",
             "[::1]:7371",

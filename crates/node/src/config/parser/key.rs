@@ -9,14 +9,14 @@ use super::section::Section;
 
 /// A configuration key whose value is stored in a `T`. By default a reload applies it, nodes may differ in it, and
 /// `check-config` prints it if it is not the default.
-pub(crate) struct Key<T> {
+pub(crate) struct ConfigKey<T> {
     name: &'static str,
     read: fn(&mut Section<'_>, &'static str, &mut T),
     /// The canonical text of the value. Released nodes compare it for cluster-wide keys, so its form must not change.
     text: fn(&T) -> String,
     reload: Reload<T>,
     setting: Option<fn(&str, &str) -> Setting>,
-    summary: Summary,
+    summary: SummaryPolicy,
     unit: &'static str,
 }
 
@@ -28,23 +28,23 @@ enum Reload<T> {
     External,
 }
 
-enum Summary {
+enum SummaryPolicy {
     Always,
     UnlessDefault,
     Never,
 }
 
 /// The keys of one section, in groups that sections can share.
-pub(crate) struct Keys<T: 'static>(pub(crate) &'static [&'static [Key<T>]]);
+pub(crate) struct KeyTable<T: 'static>(pub(crate) &'static [&'static [ConfigKey<T>]]);
 
 /// Declares a key stored in one field: name, field, parser and, if not `Display`, the function that formats it.
-/// The calling module names the struct `Target`.
+/// The calling module names the struct `KeyTarget`.
 macro_rules! key {
     ($name:literal, $field:ident, $parse:expr) => {
         key!($name, $field, $parse, |value| format!("{value}"))
     };
     ($name:literal, $field:ident, $parse:expr, $text:expr) => {
-        Key::<Target>::new(
+        ConfigKey::<KeyTarget>::new(
             $name,
             |section, name, target| section.assign(name, &mut target.$field, $parse),
             |target| $text(target.$field),
@@ -53,7 +53,7 @@ macro_rules! key {
 }
 pub(crate) use key;
 
-impl<T> Key<T> {
+impl<T> ConfigKey<T> {
     pub(crate) const fn new(
         name: &'static str,
         read: fn(&mut Section<'_>, &'static str, &mut T),
@@ -65,7 +65,7 @@ impl<T> Key<T> {
             text,
             reload: Reload::Live,
             setting: None,
-            summary: Summary::UnlessDefault,
+            summary: SummaryPolicy::UnlessDefault,
             unit: "",
         }
     }
@@ -73,7 +73,7 @@ impl<T> Key<T> {
     /// A key that refers to other sections or to files. Its section resolves and prints it.
     pub(crate) const fn resolved(name: &'static str, text: fn(&T) -> String) -> Self {
         Self {
-            summary: Summary::Never,
+            summary: SummaryPolicy::Never,
             ..Self::new(name, |_, _, _| {}, text)
         }
     }
@@ -90,7 +90,7 @@ impl<T> Key<T> {
     pub(crate) const fn cluster_wide_secret(self) -> Self {
         Self {
             setting: Some(Setting::hidden),
-            summary: Summary::Never,
+            summary: SummaryPolicy::Never,
             ..self
         }
     }
@@ -114,7 +114,7 @@ impl<T> Key<T> {
     /// `check-config` prints the default value too. `unit` follows a number.
     pub(crate) const fn always_shown(self, unit: &'static str) -> Self {
         Self {
-            summary: Summary::Always,
+            summary: SummaryPolicy::Always,
             unit,
             ..self
         }
@@ -130,8 +130,8 @@ impl<T> Key<T> {
     }
 }
 
-impl<T> Keys<T> {
-    fn iter(&self) -> impl Iterator<Item = &'static Key<T>> {
+impl<T> KeyTable<T> {
+    fn iter(&self) -> impl Iterator<Item = &'static ConfigKey<T>> {
         self.0.iter().copied().flatten()
     }
 
@@ -175,7 +175,7 @@ impl<T> Keys<T> {
 
     /// The values that nodes compare. Each name starts with `prefix`.
     pub(crate) fn settings(&self, prefix: &str, target: &T) -> Vec<Setting> {
-        let setting = |key: &Key<T>| {
+        let setting = |key: &ConfigKey<T>| {
             Some(key.setting?(
                 &format!("{prefix}{}", key.name),
                 &(key.text)(target),
@@ -187,11 +187,11 @@ impl<T> Keys<T> {
     /// The names and values that `check-config` prints.
     pub(crate) fn summary(&self, target: &T, default: &T) -> Vec<(&'static str, String)> {
         let shown = self.iter().filter(|key| match key.summary {
-            Summary::Always => true,
-            Summary::UnlessDefault => key.differs(target, default),
-            Summary::Never => false,
+            SummaryPolicy::Always => true,
+            SummaryPolicy::UnlessDefault => key.differs(target, default),
+            SummaryPolicy::Never => false,
         });
-        let line = |key: &Key<T>| {
+        let line = |key: &ConfigKey<T>| {
             let text = (key.text)(target);
             let unit = if text == "infinity" { "" } else { key.unit };
             (key.name, text + unit)

@@ -10,20 +10,20 @@ mod syntax;
 mod value;
 mod variables;
 
-pub(super) use diagnostics::Problems;
+pub(super) use diagnostics::Diagnostics;
 pub(crate) use diagnostics::{ConfigError, UnusedKeys};
 pub(super) use diagnostics::{misspelling_of, nearest, suggestion};
-pub(super) use files::FileOfKey;
+pub(super) use files::ReferencedFile;
 pub(crate) use files::{FromFiles, read_secret_file};
 pub(super) use files::{check_secret, secret_env, secret_file};
 pub(crate) use host_port::HostPort;
 pub(super) use key::key;
-pub(crate) use key::{Key, Keys, list, set};
-pub(crate) use section::{Section, refuse_plaintext};
+pub(crate) use key::{ConfigKey, KeyTable, list, set};
+pub(crate) use section::{Section, reject_plaintext};
 pub(crate) use snapshot::{FileChange, Snapshot};
 pub(super) use syntax::{check_syntax, decode};
 pub(super) use value::{
-    Parsed, Value, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,
-    socket_address, string, text, whole_or_infinity,
+    ConfigValue, Parsed, boolean, domain, host_port, integer, one_of, port, positive_or_infinity,
+    socket_address, string, text, unsigned_or_infinity,
 };
-pub(super) use variables::{Environment, Variables, quote_variables};
+pub(super) use variables::{EnvLookup, Variables, quote_variables};

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::diagnostics::{Problems, suggestion};
-use super::value::{Parsed, Value};
+use super::diagnostics::{Diagnostics, suggestion};
+use super::value::{ConfigValue, Parsed};
 use super::variables::Variables;
 
 /// A table of a configuration file that is being read. Every key must be asked for, one way or
@@ -21,7 +21,7 @@ pub(crate) struct Section<'a> {
     /// Keys asked for.
     known: Vec<&'a str>,
     variables: &'a Variables,
-    problems: &'a Problems,
+    diagnostics: &'a Diagnostics,
 }
 
 impl<'a> Section<'a> {
@@ -29,7 +29,7 @@ impl<'a> Section<'a> {
     pub(crate) const fn root(
         table: &'a DeTable<'a>,
         variables: &'a Variables,
-        problems: &'a Problems,
+        diagnostics: &'a Diagnostics,
     ) -> Self {
         Self {
             path: String::new(),
@@ -37,7 +37,7 @@ impl<'a> Section<'a> {
             table,
             known: Vec::new(),
             variables,
-            problems,
+            diagnostics,
         }
     }
 
@@ -48,32 +48,32 @@ impl<'a> Section<'a> {
     }
 
     /// The value of `key`, which is known from here on.
-    pub(crate) fn value(&mut self, key: &'a str) -> Option<Value<'a>> {
+    pub(crate) fn value(&mut self, key: &'a str) -> Option<ConfigValue<'a>> {
         if !self.known.contains(&key) {
             self.known.push(key);
         }
-        Some(Value::new(self.table.get(key)?, self.variables))
+        Some(ConfigValue::new(self.table.get(key)?, self.variables))
     }
 
     /// The value of `key`, if it is there and right.
     pub(crate) fn optional<T>(
         &mut self,
         key: &'a str,
-        parse: impl FnOnce(Value<'a>) -> Parsed<T>,
+        parse: impl FnOnce(ConfigValue<'a>) -> Parsed<T>,
     ) -> Option<T> {
         let value = self.value(key)?;
         self.accept(key, parse(value))
     }
 
-    /// Puts the value of `key` into `place`, if it is there and right.
+    /// Puts the value of `key` into `target`, if it is there and right.
     pub(crate) fn assign<T>(
         &mut self,
         key: &'a str,
-        place: &mut T,
-        parse: impl FnOnce(Value<'a>) -> Parsed<T>,
+        target: &mut T,
+        parse: impl FnOnce(ConfigValue<'a>) -> Parsed<T>,
     ) {
         if let Some(value) = self.optional(key, parse) {
-            *place = value;
+            *target = value;
         }
     }
 
@@ -81,7 +81,7 @@ impl<'a> Section<'a> {
     pub(crate) fn required<T>(
         &mut self,
         key: &'a str,
-        parse: impl FnOnce(Value<'a>) -> Parsed<T>,
+        parse: impl FnOnce(ConfigValue<'a>) -> Parsed<T>,
     ) -> Option<T> {
         self.require(key);
         self.optional(key, parse)
@@ -94,14 +94,14 @@ impl<'a> Section<'a> {
 
     /// Notes an error of the section as a whole.
     pub(crate) fn error_here(&self, message: &str) {
-        self.problems.error(self.at, message);
+        self.diagnostics.error(self.at, message);
     }
 
     /// Notes an error if there is no `key`.
     pub(crate) fn require(&self, key: &str) {
         if !self.table.contains_key(key) {
             let message = format!("missing key \"{}\"", self.path_of(key));
-            self.problems.error(self.at, message);
+            self.diagnostics.error(self.at, message);
         }
     }
 
@@ -109,7 +109,7 @@ impl<'a> Section<'a> {
     pub(crate) fn list<T>(
         &mut self,
         key: &'a str,
-        parse: impl Fn(Value<'a>) -> Parsed<T>,
+        parse: impl Fn(ConfigValue<'a>) -> Parsed<T>,
     ) -> Option<Vec<(usize, T)>> {
         let value = self.value(key)?;
         let DeValue::Array(elements) = value.get() else {
@@ -128,7 +128,7 @@ impl<'a> Section<'a> {
     pub(crate) fn set<T: PartialEq>(
         &mut self,
         key: &'a str,
-        parse: impl Fn(Value<'a>) -> Parsed<T>,
+        parse: impl Fn(ConfigValue<'a>) -> Parsed<T>,
     ) -> Option<Vec<T>> {
         let mut set = Vec::new();
         for (at, element) in self.list(key, parse)? {
@@ -163,7 +163,7 @@ impl<'a> Section<'a> {
     }
 
     /// Whether the former key `old` is set. If so, warns that `current` replaces it.
-    pub(crate) fn has_former(&mut self, old: &'a str, current: &str) -> bool {
+    pub(crate) fn has_legacy_key(&mut self, old: &'a str, current: &str) -> bool {
         let is_set = self.value(old).is_some();
         if is_set {
             self.warn_at_key(
@@ -177,7 +177,7 @@ impl<'a> Section<'a> {
     /// The name under which a renamed key is set. Setting both names is an error.
     pub(crate) fn renamed(&mut self, old: &'a str, current: &'a str) -> &'a str {
         let has_current = self.value(current).is_some();
-        if !self.has_former(old, current) {
+        if !self.has_legacy_key(old, current) {
             return current;
         }
         if has_current {
@@ -191,7 +191,7 @@ impl<'a> Section<'a> {
 
     /// Adds information for `check-config` about a part, at byte `at`, of the value of `key`.
     pub(super) fn note(&self, at: usize, key: &str, message: &str) {
-        self.problems.note(at, self.about(key, &message));
+        self.diagnostics.note(at, self.keyed_message(key, &message));
     }
 
     /// The tables of the array `key`.
@@ -214,14 +214,14 @@ impl<'a> Section<'a> {
 
     /// All entries, in place of [`Self::finish`], in the order of the file: key, its byte offset,
     /// value. For a table whose keys are names that the operator chooses.
-    pub(crate) fn entries(self) -> Vec<(&'a str, usize, Value<'a>)> {
+    pub(crate) fn entries(self) -> Vec<(&'a str, usize, ConfigValue<'a>)> {
         let entries = self.table.iter();
         let mut entries: Vec<(&str, _, _)> = entries
             .map(|(key, value)| {
                 (
                     &**key.get_ref(),
                     key.span().start,
-                    Value::new(value, self.variables),
+                    ConfigValue::new(value, self.variables),
                 )
             })
             .collect();
@@ -231,7 +231,7 @@ impl<'a> Section<'a> {
 
     /// Where files are looked for that the section refers to.
     pub(crate) fn directory(&self) -> &'a Path {
-        self.problems.directory()
+        self.diagnostics.directory()
     }
 
     /// The directory in which the relative path or pattern `name` starts: that of the configuration file or, if it
@@ -258,7 +258,7 @@ impl<'a> Section<'a> {
         for key in keys {
             if self.value(key).is_some() {
                 let message = format!("\"{}\" is skipped: {why}", self.path_of(key));
-                self.problems.warning(self.place_of(key), message);
+                self.diagnostics.warning(self.offset_of(key), message);
             }
         }
     }
@@ -269,13 +269,14 @@ impl<'a> Section<'a> {
             if self.value(key).is_some() {
                 let path = self.path_of(key);
                 let message = format!("\"{path}\" is skipped: {why}");
-                self.problems.unused_key(self.place_of(key), path, message);
+                self.diagnostics
+                    .unused_key(self.offset_of(key), path, message);
             }
         }
     }
 
     /// Refuses `key`, and says why.
-    pub(crate) fn refuse_with(&mut self, key: &'static str, why: &str) {
+    pub(crate) fn reject_key(&mut self, key: &'static str, why: &str) {
         if self.value(key).is_some() {
             self.error_at_key(key, why);
         }
@@ -284,7 +285,7 @@ impl<'a> Section<'a> {
     /// Notes an error about the value of `key`.
     pub(crate) fn error_at_key(&self, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
-        self.problems.error(self.place_of(key), message);
+        self.diagnostics.error(self.offset_of(key), message);
     }
 
     /// The value of `outcome`, or notes its error about the value of `key`.
@@ -300,32 +301,32 @@ impl<'a> Section<'a> {
     /// Notes an error about a part, at byte `at`, of the value of `key`.
     pub(crate) fn error(&self, at: usize, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
-        self.problems.error(Some(at), message);
+        self.diagnostics.error(Some(at), message);
     }
 
     /// Notes a warning about a part, at byte `at`, of the value of `key`.
     pub(crate) fn warn(&self, at: usize, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
-        self.problems.warning(Some(at), message);
+        self.diagnostics.warning(Some(at), message);
     }
 
     /// Notes a warning about the value of `key`.
     pub(crate) fn warn_at_key(&self, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
-        self.problems.warning(self.place_of(key), message);
+        self.diagnostics.warning(self.offset_of(key), message);
     }
 
-    pub(crate) const fn problems(&self) -> &'a Problems {
-        self.problems
+    pub(crate) const fn diagnostics(&self) -> &'a Diagnostics {
+        self.diagnostics
     }
 
     /// Byte offset of its header.
-    pub(super) const fn place(&self) -> Option<usize> {
+    pub(super) const fn offset(&self) -> Option<usize> {
         self.at
     }
 
     /// What is said about the value of `key`.
-    pub(crate) fn about(&self, key: &str, message: &impl fmt::Display) -> String {
+    pub(crate) fn keyed_message(&self, key: &str, message: &impl fmt::Display) -> String {
         format!("\"{}\": {message}", self.path_of(key))
     }
 
@@ -336,7 +337,7 @@ impl<'a> Section<'a> {
             if !self.known.contains(&name) {
                 let nearest = suggestion(name, self.known.iter().copied());
                 let message = format!("unknown key \"{}\": {nearest}", self.path_of(name));
-                self.problems.error(Some(key.span().start), message);
+                self.diagnostics.error(Some(key.span().start), message);
             }
         }
     }
@@ -348,19 +349,19 @@ impl<'a> Section<'a> {
     }
 
     /// Byte offset of `key` if it is there, else of the section.
-    pub(crate) fn place_of(&self, key: &str) -> Option<usize> {
+    pub(crate) fn offset_of(&self, key: &str) -> Option<usize> {
         let entry = self.table.get_key_value(key);
         entry.map(|(key, _)| key.span().start).or(self.at)
     }
 
-    fn child(&self, key: &str, value: Value<'a>, table: &'a DeTable<'a>) -> Self {
+    fn child(&self, key: &str, value: ConfigValue<'a>, table: &'a DeTable<'a>) -> Self {
         Self {
             path: self.path_of(key),
             at: Some(value.at()),
             table,
             known: Vec::new(),
             variables: self.variables,
-            problems: self.problems,
+            diagnostics: self.diagnostics,
         }
     }
 
@@ -368,8 +369,8 @@ impl<'a> Section<'a> {
     pub(crate) fn accept<T>(&self, key: &str, parsed: Parsed<T>) -> Option<T> {
         match parsed {
             Ok(value) => Some(value),
-            Err(complaint) => {
-                self.error(complaint.at, key, &complaint.message);
+            Err(error) => {
+                self.error(error.at, key, &error.message);
                 None
             }
         }
@@ -385,7 +386,7 @@ impl<'a> Section<'a> {
 
 /// Refuses an address off loopback where neither TLS nor the operator's word protects it
 /// (contract A2).
-pub(crate) fn refuse_plaintext(section: &Section<'_>, key: &'static str, name: &str) {
+pub(crate) fn reject_plaintext(section: &Section<'_>, key: &'static str, name: &str) {
     let secret = match name {
         "cluster" => "cluster.secret_file or ",
         _ => "",

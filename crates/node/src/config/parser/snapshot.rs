@@ -18,7 +18,7 @@ use switchyard_listener::tls::rustls::pki_types::CertificateDer;
 #[derive(Clone, Default)]
 pub(crate) struct Snapshot {
     text: Arc<str>,
-    groups: BTreeMap<Group, Contents>,
+    groups: BTreeMap<FileGroup, GroupContents>,
     /// The patterns of `s2s.certfiles`, and whether each has to match a chain.
     patterns: BTreeMap<String, bool>,
     /// Secrets from files, by the byte offset of the file's name.
@@ -28,9 +28,9 @@ pub(crate) struct Snapshot {
 /// A group of TLS files that differs on disk from a [`Snapshot`].
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FileChange {
-    group: Group,
+    group: FileGroup,
     /// `None`: the pattern no longer matches the chain.
-    contents: Option<Contents>,
+    contents: Option<GroupContents>,
 }
 
 // === reading ===
@@ -50,13 +50,16 @@ impl Snapshot {
 
     /// A file of the TLS section at byte offset `section`.
     pub(super) fn file(&mut self, section: Option<usize>, path: &Path) -> FileContents {
-        let group = self.groups.entry(Group::Section(section)).or_default();
+        let group = self.groups.entry(FileGroup::Section(section)).or_default();
         let file = group.files.entry(path.to_owned());
         file.or_insert_with(|| read_file(path)).clone()
     }
 
     /// The chains that match `pattern`, in alphabetical order.
-    pub(super) fn matches(&mut self, pattern: &str) -> Result<Vec<(PathBuf, Contents)>, String> {
+    pub(super) fn matches(
+        &mut self,
+        pattern: &str,
+    ) -> Result<Vec<(PathBuf, GroupContents)>, String> {
         if !self.patterns.contains_key(pattern) {
             let found = read_matches(pattern)
                 .map_err(|error| format!("{pattern} is not a valid file pattern: {error}"))?;
@@ -69,7 +72,7 @@ impl Snapshot {
             .groups
             .iter()
             .filter_map(|(group, contents)| match group {
-                Group::Match {
+                FileGroup::Match {
                     pattern: own,
                     chain,
                 } if own == pattern => Some((chain.clone(), contents.clone())),
@@ -84,9 +87,9 @@ impl Snapshot {
 
     /// The certificates in the system trust store.
     pub(crate) fn system_roots(&mut self) -> Vec<CertificateDer<'static>> {
-        let group = self.groups.entry(Group::SystemRoots);
+        let group = self.groups.entry(FileGroup::SystemRoots);
         group
-            .or_insert_with(Contents::of_system_roots)
+            .or_insert_with(GroupContents::of_system_roots)
             .roots
             .to_vec()
     }
@@ -110,14 +113,16 @@ impl Snapshot {
         let mut on_disk = BTreeMap::new();
         for (group, old) in &self.groups {
             let contents = match group {
-                Group::Section(_) => Some(Contents::of_files(old.files.keys().cloned())),
+                FileGroup::Section(_) => Some(GroupContents::of_files(old.files.keys().cloned())),
                 // Filled in below if the pattern still matches.
-                Group::Match { .. } => None,
-                Group::SystemRoots => match with_system_roots.then(Contents::of_system_roots) {
-                    Some(store) if !store.roots.is_empty() => Some(store),
-                    // An empty store is being rewritten.
-                    _ => continue,
-                },
+                FileGroup::Match { .. } => None,
+                FileGroup::SystemRoots => {
+                    match with_system_roots.then(GroupContents::of_system_roots) {
+                        Some(store) if !store.roots.is_empty() => Some(store),
+                        // An empty store is being rewritten.
+                        _ => continue,
+                    }
+                }
             };
             on_disk.insert(group.clone(), contents);
         }
@@ -160,8 +165,8 @@ impl fmt::Debug for Snapshot {
 impl fmt::Display for FileChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.group, &self.contents) {
-            (Group::SystemRoots, _) => f.write_str("system trust store"),
-            (Group::Match { chain, .. }, None) => write!(f, "{} (removed)", chain.display()),
+            (FileGroup::SystemRoots, _) => f.write_str("system trust store"),
+            (FileGroup::Match { chain, .. }, None) => write!(f, "{} (removed)", chain.display()),
             (_, contents) => {
                 let paths = contents.iter().flat_map(|contents| contents.files.keys());
                 let names: Vec<_> = paths.map(|path| path.to_string_lossy()).collect();
@@ -180,7 +185,7 @@ const PARTS: [&str; 2] = ["cert.pem", "chain.pem"];
 
 /// Files that only make sense together, such as a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Group {
+enum FileGroup {
     /// The files of the TLS section at this byte offset of the configuration.
     Section(Option<usize>),
     /// A chain that matches a pattern in `s2s.certfiles`, and its key.
@@ -194,13 +199,13 @@ pub(super) type FileContents = Result<Arc<[u8]>, String>;
 
 /// What a group held when it was read. Not `Debug`: it includes private keys.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Contents {
+pub(super) struct GroupContents {
     pub(super) files: BTreeMap<PathBuf, FileContents>,
-    /// Only for [`Group::SystemRoots`].
+    /// Only for [`FileGroup::SystemRoots`].
     pub(super) roots: Arc<[CertificateDer<'static>]>,
 }
 
-impl Contents {
+impl GroupContents {
     fn of_files(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let files = paths
             .into_iter()
@@ -220,13 +225,14 @@ impl Contents {
 }
 
 /// Reads each chain that matches `pattern`, with its key file if it has one.
-fn read_matches(pattern: &str) -> Result<Vec<(Group, Contents)>, PatternError> {
+fn read_matches(pattern: &str) -> Result<Vec<(FileGroup, GroupContents)>, PatternError> {
     let paths = glob::glob(pattern)?.filter_map(Result::ok);
     let chains = paths.filter(|path| !accompanies_chain(path));
     let groups = chains.map(|chain| {
-        let contents = Contents::of_files(key_beside(&chain).into_iter().chain([chain.clone()]));
+        let contents =
+            GroupContents::of_files(key_beside(&chain).into_iter().chain([chain.clone()]));
         let pattern = pattern.to_owned();
-        (Group::Match { pattern, chain }, contents)
+        (FileGroup::Match { pattern, chain }, contents)
     });
     Ok(groups.collect())
 }

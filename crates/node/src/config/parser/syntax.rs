@@ -7,7 +7,7 @@ use toml::de::DeTable;
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-use super::diagnostics::Problems;
+use super::diagnostics::Diagnostics;
 
 /// The text of a configuration file.
 pub(crate) fn decode(contents: Vec<u8>) -> io::Result<String> {
@@ -40,25 +40,25 @@ pub(super) fn invisible(character: char) -> Option<String> {
 
 /// Reports the syntax errors of `text`. Returns valid TOML with the same byte offsets, in which the faulty lines are
 /// blank. `None` if an error affects more than one `key = value` line: further checks would then mislead.
-pub(crate) fn check_syntax(text: &str, problems: &Problems) -> Option<String> {
-    let text = replace_invisible(text, problems);
+pub(crate) fn check_syntax(text: &str, diagnostics: &Diagnostics) -> Option<String> {
+    let text = replace_invisible(text, diagnostics);
     let mut repaired = text.clone();
     let (_, errors) = DeTable::parse_recoverable(&text);
     for error in &errors {
         let Some(span) = error.span() else {
-            problems.error(
+            diagnostics.error(
                 None,
                 format!("the TOML cannot be read: {}", error.message()),
             );
             continue;
         };
-        problems.error(Some(span.start), syntax_error(error, &text, span.clone()));
+        diagnostics.error(Some(span.start), syntax_error(error, &text, span.clone()));
         let start = text.get(..span.start)?.rfind('\n').map_or(0, |end| end + 1);
         let line = text[start..].lines().next().unwrap_or_default();
         if let Some((key, _)) = line.split_once('=')
             && !key.contains(['[', '{'])
         {
-            problems.unreadable_key(key.trim());
+            diagnostics.record_dropped_key(key.trim());
             repaired.replace_range(start..start + line.len(), &" ".repeat(line.len()));
         }
     }
@@ -67,7 +67,7 @@ pub(crate) fn check_syntax(text: &str, problems: &Problems) -> Option<String> {
 }
 
 /// Reports invisible characters outside strings and comments, and replaces them with spaces.
-fn replace_invisible(text: &str, problems: &Problems) -> String {
+fn replace_invisible(text: &str, diagnostics: &Diagnostics) -> String {
     let mut repaired = text.to_owned();
     for token in Source::new(text)
         .lex()
@@ -77,7 +77,7 @@ fn replace_invisible(text: &str, problems: &Problems) -> String {
         for (offset, character) in text.get(start..end).unwrap_or_default().char_indices() {
             if let Some(name) = invisible(character) {
                 let (at, length) = (start + offset, character.len_utf8());
-                problems.error(
+                diagnostics.error(
                     Some(at),
                     format!("the line contains {name}: replace it with an ordinary space"),
                 );
@@ -106,7 +106,7 @@ fn syntax_error(error: &toml::de::Error, text: &str, span: Range<usize>) -> Stri
     ];
     if guesses.iter().any(|guess| message.starts_with(guess))
         && let Some(before) = text.get(..span.start)
-        && let Some((key, behind)) = before.lines().last().and_then(|line| line.split_once('='))
+        && let Some((key, after)) = before.lines().last().and_then(|line| line.split_once('='))
     {
         let key = key.trim();
         if text[span.start..]
@@ -116,7 +116,7 @@ fn syntax_error(error: &toml::de::Error, text: &str, span: Range<usize>) -> Stri
         {
             return format!("{key} has no value");
         }
-        if !behind.trim().is_empty() {
+        if !after.trim().is_empty() {
             return format!(
                 "a value in {key} is neither a number nor true or false: text needs quotes"
             );

@@ -15,14 +15,14 @@ use crate::config::HostPort;
 
 /// A value of a configuration file, and where it stands.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Value<'a> {
-    written: &'a Spanned<DeValue<'a>>,
+pub(crate) struct ConfigValue<'a> {
+    raw: &'a Spanned<DeValue<'a>>,
     variables: &'a Variables,
 }
 
 /// Why a value is refused. Never quotes the value: it could be a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Complaint {
+pub(crate) struct ValueError {
     /// Byte offset of the value.
     pub(crate) at: usize,
     /// What was expected.
@@ -30,18 +30,18 @@ pub(crate) struct Complaint {
 }
 
 /// What a parser of one value returns.
-pub(crate) type Parsed<T> = Result<T, Complaint>;
+pub(crate) type Parsed<T> = Result<T, ValueError>;
 
 // === impl Value ===
 
-impl<'a> Value<'a> {
-    pub(super) const fn new(written: &'a Spanned<DeValue<'a>>, variables: &'a Variables) -> Self {
-        Self { written, variables }
+impl<'a> ConfigValue<'a> {
+    pub(super) const fn new(raw: &'a Spanned<DeValue<'a>>, variables: &'a Variables) -> Self {
+        Self { raw, variables }
     }
 
     /// An element or an entry of it.
-    pub(crate) const fn part(self, written: &'a Spanned<DeValue<'a>>) -> Self {
-        Self::new(written, self.variables)
+    pub(crate) const fn part(self, raw: &'a Spanned<DeValue<'a>>) -> Self {
+        Self::new(raw, self.variables)
     }
 
     /// True if the environment has a say in it.
@@ -56,16 +56,16 @@ impl<'a> Value<'a> {
 
     /// Byte offset of its first character.
     pub(crate) fn at(self) -> usize {
-        self.written.span().start
+        self.raw.span().start
     }
 
     /// The value as it is written. The text of a string is to be had from [`string`], which puts variables in.
     pub(crate) fn get(self) -> &'a DeValue<'a> {
-        self.written.get_ref()
+        self.raw.get_ref()
     }
 
     /// Refuses the value.
-    pub(crate) fn complain<T>(self, message: impl fmt::Display) -> Parsed<T> {
+    pub(crate) fn reject<T>(self, message: impl fmt::Display) -> Parsed<T> {
         let mut message = match self.variables.at(self.at()) {
             Some(Ok(Expanded { names, .. })) if !names.is_empty() => format!(
                 "{message} (with the environment variable {})",
@@ -78,7 +78,7 @@ impl<'a> Value<'a> {
         {
             message = format!("{message}; the value contains {name}");
         }
-        Err(Complaint {
+        Err(ValueError {
             at: self.at(),
             message,
         })
@@ -95,14 +95,14 @@ impl<'a> Value<'a> {
             DeValue::Array(_) => "an array",
             DeValue::Table(_) => "a table",
         };
-        self.complain(format_args!("expected {what}, found {found}"))
+        self.reject(format_args!("expected {what}, found {found}"))
     }
 
     /// Its text with variables put in, if it has any.
     fn expanded(self) -> Parsed<Option<&'a str>> {
         match self.variables.at(self.at()) {
             Some(Ok(expanded)) => Ok(Some(&expanded.text)),
-            Some(Err(error)) => self.complain(error),
+            Some(Err(error)) => self.reject(error),
             None => Ok(None),
         }
     }
@@ -121,18 +121,18 @@ impl<'a> Value<'a> {
 // === parsers ===
 
 /// `true` or `false`.
-pub(crate) fn boolean(value: Value<'_>) -> Parsed<bool> {
+pub(crate) fn boolean(value: ConfigValue<'_>) -> Parsed<bool> {
     match (value.get(), value.expanded()?) {
         (DeValue::Boolean(boolean), _) => Ok(*boolean),
         (_, Some(text)) => text
             .parse()
-            .or_else(|_| value.complain("expected true or false")),
+            .or_else(|_| value.reject("expected true or false")),
         _ => value.expected("a boolean"),
     }
 }
 
 /// A string.
-pub(crate) fn string(value: Value<'_>) -> Parsed<&str> {
+pub(crate) fn string(value: ConfigValue<'_>) -> Parsed<&str> {
     match value.get() {
         DeValue::String(string) => Ok(value.expanded()?.unwrap_or(string)),
         _ => value.expected("a string"),
@@ -140,15 +140,15 @@ pub(crate) fn string(value: Value<'_>) -> Parsed<&str> {
 }
 
 /// A string with something in it.
-pub(crate) fn text(value: Value<'_>) -> Parsed<String> {
+pub(crate) fn text(value: ConfigValue<'_>) -> Parsed<String> {
     match string(value)? {
-        "" => value.complain("must not be empty"),
+        "" => value.reject("must not be empty"),
         text => Ok(text.to_owned()),
     }
 }
 
 /// An integer of `range`.
-pub(crate) fn integer(range: RangeInclusive<u64>) -> impl Fn(Value<'_>) -> Parsed<u64> {
+pub(crate) fn integer(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<u64> {
     move |value| match value.number()? {
         Some(number) => in_range(value, number, &range),
         None => value.expected("an integer"),
@@ -156,67 +156,67 @@ pub(crate) fn integer(range: RangeInclusive<u64>) -> impl Fn(Value<'_>) -> Parse
 }
 
 /// A positive integer, or the string `"infinity"`, which is `None`.
-pub(crate) fn positive_or_infinity(value: Value<'_>) -> Parsed<Option<u64>> {
+pub(crate) fn positive_or_infinity(value: ConfigValue<'_>) -> Parsed<Option<u64>> {
     or_infinity(value, 1, "a positive integer")
 }
 
 /// An integer that is not negative, or the string `"infinity"`, which is `None`.
-pub(crate) fn whole_or_infinity(value: Value<'_>) -> Parsed<Option<u64>> {
+pub(crate) fn unsigned_or_infinity(value: ConfigValue<'_>) -> Parsed<Option<u64>> {
     or_infinity(value, 0, "an integer from 0")
 }
 
 /// A TCP port; not 0, which would leave the choice to the system and nobody the wiser.
-pub(crate) fn port(value: Value<'_>) -> Parsed<u16> {
+pub(crate) fn port(value: ConfigValue<'_>) -> Parsed<u16> {
     let port = integer(1..=u64::from(u16::MAX))(value)?;
-    u16::try_from(port).or_else(|_| value.complain("expected a port"))
+    u16::try_from(port).or_else(|_| value.reject("expected a port"))
 }
 
 /// An IP address and a port.
-pub(crate) fn socket_address(value: Value<'_>) -> Parsed<SocketAddr> {
+pub(crate) fn socket_address(value: ConfigValue<'_>) -> Parsed<SocketAddr> {
     match string(value)?.parse::<SocketAddr>() {
         Ok(address) if address.port() != 0 => Ok(address),
-        Ok(_) => value.complain("the port must be a number from 1 to 65535"),
-        Err(_) => value.complain("expected an IP address and a port, such as \"127.0.0.1:7371\""),
+        Ok(_) => value.reject("the port must be a number from 1 to 65535"),
+        Err(_) => value.reject("expected an IP address and a port, such as \"127.0.0.1:7371\""),
     }
 }
 
 /// An IP address or a DNS name, and a port.
-pub(crate) fn host_port(value: Value<'_>) -> Parsed<HostPort> {
+pub(crate) fn host_port(value: ConfigValue<'_>) -> Parsed<HostPort> {
     let text = string(value)?;
-    text.parse().or_else(|error| value.complain(error))
+    text.parse().or_else(|error| value.reject(error))
 }
 
 /// A domain, prepared.
-pub(crate) fn domain(value: Value<'_>) -> Parsed<Domain> {
+pub(crate) fn domain(value: ConfigValue<'_>) -> Parsed<Domain> {
     let text = string(value)?;
-    Domain::prepare(text).or_else(|error| value.complain(error))
+    Domain::prepare(text).or_else(|error| value.reject(error))
 }
 
 /// One of the variants of `T`, by its name.
-pub(crate) fn one_of<T: FromStr + VariantNames>(value: Value<'_>) -> Parsed<T> {
+pub(crate) fn one_of<T: FromStr + VariantNames>(value: ConfigValue<'_>) -> Parsed<T> {
     let given = string(value)?;
     given.parse().or_else(|_| {
         let names = T::VARIANTS.iter().copied();
-        value.complain(format_args!("no such value: {}", suggestion(given, names)))
+        value.reject(format_args!("no such value: {}", suggestion(given, names)))
     })
 }
 
-fn or_infinity(value: Value<'_>, least: u64, what: &str) -> Parsed<Option<u64>> {
+fn or_infinity(value: ConfigValue<'_>, min: u64, what: &str) -> Parsed<Option<u64>> {
     match (value.number()?, string(value)) {
-        (Some(number), _) => in_range(value, number, &(least..=u64::MAX)).map(Some),
+        (Some(number), _) => in_range(value, number, &(min..=u64::MAX)).map(Some),
         (None, Ok("infinity")) => Ok(None),
-        (None, Ok(_)) => value.complain(format_args!("expected {what} or \"infinity\"")),
+        (None, Ok(_)) => value.reject(format_args!("expected {what} or \"infinity\"")),
         (None, Err(_)) => value.expected(format_args!("{what} or \"infinity\"")),
     }
 }
 
-fn in_range(value: Value<'_>, number: i128, range: &RangeInclusive<u64>) -> Parsed<u64> {
+fn in_range(value: ConfigValue<'_>, number: i128, range: &RangeInclusive<u64>) -> Parsed<u64> {
     match u64::try_from(number) {
         Ok(number) if range.contains(&number) => Ok(number),
         _ if *range.end() == u64::MAX => {
-            value.complain(format_args!("must be at least {}", range.start()))
+            value.reject(format_args!("must be at least {}", range.start()))
         }
-        _ => value.complain(format_args!(
+        _ => value.reject(format_args!(
             "must be from {} to {}",
             range.start(),
             range.end()

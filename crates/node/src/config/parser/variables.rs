@@ -16,7 +16,7 @@ use toml_parser::lexer::TokenKind;
 const SECRET_KEYS: [&str; 3] = ["password", "passwords", "shared"];
 
 /// Gives the value of a variable, if it is set.
-pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
+pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 /// What has become of the values of a file that contain `${`, by their byte offsets. A mistake is reported when
 /// its value is read: sections that are skipped may hold anything.
@@ -56,7 +56,7 @@ pub(super) enum VariableError {
 
 impl Variables {
     /// Looks up the variables of `table`, which was parsed from what [`quote_variables`] made of `text`.
-    pub(crate) fn new(table: &DeTable<'_>, text: &str, environment: Environment<'_>) -> Self {
+    pub(crate) fn new(table: &DeTable<'_>, text: &str, environment: EnvLookup<'_>) -> Self {
         let mut expanded = BTreeMap::new();
         let mut values: Vec<_> = values_of(table, false).collect();
         while let Some((value, is_secret)) = values.pop() {
@@ -130,25 +130,25 @@ fn values_of<'a>(
 fn expand(
     written: &str,
     is_secret: bool,
-    environment: Environment<'_>,
+    environment: EnvLookup<'_>,
 ) -> Result<Expanded, VariableError> {
     let mut expanded = Expanded::default();
     let mut rest = written;
-    while let Some((before, behind)) = rest.split_once("${") {
+    while let Some((before, after)) = rest.split_once("${") {
         expanded.text.push_str(before);
         if before.ends_with('$') {
             expanded.text.push('{');
             expanded.has_escape = true;
-            rest = behind;
+            rest = after;
             continue;
         }
-        let reference = behind
+        let reference = after
             .split_once('}')
-            .and_then(|(inside, after)| Some((inside, name_and_default(inside)?, after)));
-        let Some((inside, (name, default), behind)) = reference else {
+            .and_then(|(inside, tail)| Some((inside, name_and_default(inside)?, tail)));
+        let Some((inside, (name, default), after)) = reference else {
             expanded.text.push_str("${");
             expanded.has_literal = true;
-            rest = behind;
+            rest = after;
             continue;
         };
         if inside.contains("${") {
@@ -171,7 +171,7 @@ fn expand(
         };
         expanded.text.push_str(value);
         expanded.names.push(shown);
-        rest = behind;
+        rest = after;
     }
     expanded.text.push_str(rest);
     Ok(expanded)

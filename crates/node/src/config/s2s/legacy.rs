@@ -5,21 +5,21 @@ use std::hash::DefaultHasher;
 use strum::{EnumString, VariantNames};
 use switchyard_listener::tls::{CipherSuites, Identity, TlsMode};
 
-use crate::config::parser::{FileOfKey, Section, boolean, one_of, text};
+use crate::config::parser::{ReferencedFile, Section, boolean, one_of, text};
 use crate::config::tls::{AcceptVersion1, VerifyMode, identity_of, read_ciphers, read_verify_mode};
 
 /// Defaults for the `tls` tables.
 #[derive(Debug, Clone, Default)]
 pub(in crate::config) struct LegacyTls {
     /// `use_starttls`, for both directions.
-    pub(super) minimum: Option<Security>,
+    pub(super) minimum: Option<TlsSecurity>,
     /// `ciphers`, for outgoing connections.
     pub(super) ciphers: Option<CipherSuites>,
 }
 
 /// When TLS starts, and how peers are verified.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Security {
+pub(super) struct TlsSecurity {
     pub(super) mode: TlsMode,
     pub(super) verify: VerifyMode,
 }
@@ -33,7 +33,7 @@ enum UseStarttls {
     RequiredTrusted,
 }
 
-impl Security {
+impl TlsSecurity {
     /// Whether this is at least as strict as `required`.
     pub(super) fn satisfies(self, required: Self) -> bool {
         (self.mode != TlsMode::StartTls || required.mode == TlsMode::StartTls)
@@ -43,8 +43,8 @@ impl Security {
 
 impl LegacyTls {
     pub(super) fn read(section: &mut Section<'_>) -> Self {
-        section.has_former("ciphers", "s2s.outgoing.tls.ciphers");
-        section.has_former(
+        section.has_legacy_key("ciphers", "s2s.outgoing.tls.ciphers");
+        section.has_legacy_key(
             "use_starttls",
             "s2s.outgoing.tls.mode and listen.s2s.tls.mode, each with verify_mode",
         );
@@ -59,7 +59,7 @@ impl LegacyTls {
                 UseStarttls::Required => (TlsMode::StartTlsRequired, VerifyMode::None),
                 UseStarttls::RequiredTrusted => (TlsMode::StartTlsRequired, VerifyMode::Peer),
             };
-            Ok(Security { mode, verify })
+            Ok(TlsSecurity { mode, verify })
         });
         Self {
             minimum,
@@ -68,8 +68,8 @@ impl LegacyTls {
     }
 
     /// Reads `mode` and `verify_mode` of a `tls` table. If the file has no such table, TLS is required by default.
-    pub(super) fn read_security(&self, tls: &mut Section<'_>, has_table: bool) -> Security {
-        let default = self.minimum.unwrap_or(Security {
+    pub(super) fn read_security(&self, tls: &mut Section<'_>, has_table: bool) -> TlsSecurity {
+        let default = self.minimum.unwrap_or(TlsSecurity {
             mode: if has_table {
                 TlsMode::StartTls
             } else {
@@ -77,7 +77,7 @@ impl LegacyTls {
             },
             verify: VerifyMode::Peer,
         });
-        let security = Security {
+        let security = TlsSecurity {
             mode: tls.optional("mode", one_of).unwrap_or(default.mode),
             verify: read_verify_mode(tls).unwrap_or(default.verify),
         };
@@ -103,23 +103,23 @@ impl LegacyTls {
 pub(super) fn read_certificates<'a>(
     s2s: &mut Section<'a>,
     general: &mut Section<'a>,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<Vec<Identity>> {
     let mut identities = Vec::new();
-    if s2s.has_former(
+    if s2s.has_legacy_key(
         "certfile",
         "s2s.outgoing.tls.certfile and listen.s2s.tls.certfile, or s2s.certfiles for both",
     ) {
-        identities.push(read_certfile(s2s, inputs));
+        identities.push(read_certfile(s2s, digest));
     }
     for section in [s2s, general] {
-        section.has_former("domain_certfile", "s2s.certfiles");
+        section.has_legacy_key("domain_certfile", "s2s.certfiles");
         for mut entry in section.sections("domain_certfile") {
             entry.required("domain", text);
             // These entries also serve MongooseIM's clients, so their files may not be on this machine.
             match entry.required("certfile", text) {
                 Some(name) if entry.directory_for(&name).join(&name).exists() => {
-                    identities.push(read_certfile(&mut entry, inputs));
+                    identities.push(read_certfile(&mut entry, digest));
                 }
                 _ => entry.skip(&["certfile"], "the file does not exist"),
             }
@@ -129,7 +129,7 @@ pub(super) fn read_certificates<'a>(
     identities.into_iter().collect()
 }
 
-fn read_certfile(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Identity> {
-    let file = FileOfKey::read(section, "certfile", inputs)?;
+fn read_certfile(section: &mut Section<'_>, digest: &mut DefaultHasher) -> Option<Identity> {
+    let file = ReferencedFile::read(section, "certfile", digest)?;
     identity_of(section, &file, &file, None, AcceptVersion1::WithWarning)
 }

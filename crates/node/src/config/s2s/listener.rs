@@ -7,12 +7,13 @@ use switchyard_listener::tls::{
 };
 use switchyard_listener::{ListenerConfig, Secrets, ServerRules};
 
-use super::legacy::{LegacyTls, Security};
-use super::outgoing::read_proof;
-use crate::config::listen::{SERVER_KEYS, Shapers, skip_what_means_nothing};
+use super::legacy::{LegacyTls, TlsSecurity};
+use super::outgoing::read_server_proof;
+use crate::config::listen::{SERVER_KEYS, Shapers, skip_erlang_options};
 use crate::config::parser::{FromFiles, Section, boolean};
 use crate::config::tls::{
-    AcceptVersion1, VerifyMode, read_ciphers, read_identity, read_versions, warn_of_server_options,
+    AcceptVersion1, VerifyMode, read_ciphers, read_identity, read_versions,
+    warn_about_server_options,
 };
 
 /// `[[listen.s2s]]`: a port for servers of elsewhere.
@@ -42,8 +43,8 @@ impl ServerListener {
         certificates: Option<&Certificates>,
         legacy: &LegacyTls,
     ) -> Option<Self> {
-        let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let mut config = ListenerConfig::new(nowhere, Secrets::default());
+        let placeholder = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let mut config = ListenerConfig::new(placeholder, Secrets::default());
         let (max_rate, shaper_name) = shapers.of_listener(&mut section);
         config.max_rate = max_rate;
         SERVER_KEYS.read(&mut section, &mut config);
@@ -60,10 +61,10 @@ impl ServerListener {
             );
             section.warn_at_key("port", &message);
         }
-        let tls = FromFiles::read(tls, |tls, inputs| {
-            read_tls(tls, security, certificates, inputs)
+        let tls = FromFiles::read(tls, |tls, digest| {
+            read_tls(tls, security, certificates, digest)
         });
-        skip_what_means_nothing(&mut section);
+        skip_erlang_options(&mut section);
         section.finish();
         let tls = tls?;
         config.address = address?;
@@ -83,9 +84,9 @@ impl ServerListener {
         changes
     }
 
-    pub(super) const fn security(&self) -> Security {
+    pub(super) const fn security(&self) -> TlsSecurity {
         let ServerPort { tls, rules } = &self.tls.value;
-        Security {
+        TlsSecurity {
             mode: tls.mode,
             verify: if rules.dialback {
                 VerifyMode::None
@@ -114,12 +115,12 @@ impl fmt::Display for ServerListener {
 
 fn read_tls(
     section: &mut Section<'_>,
-    Security { mode, verify }: Security,
+    TlsSecurity { mode, verify }: TlsSecurity,
     certificates: Option<&Certificates>,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<ServerPort> {
     let own = if section.value("certfile").is_some() {
-        Some(read_identity(section, AcceptVersion1::WithWarning, inputs))
+        Some(read_identity(section, AcceptVersion1::WithWarning, digest))
     } else {
         section.skip(
             &["keyfile", "password"],
@@ -128,19 +129,19 @@ fn read_tls(
         None
     };
     let dialback = section.optional("dialback", boolean).unwrap_or(false);
-    let proof = read_proof(section, inputs);
+    let proof = read_server_proof(section, digest);
     let suites = read_ciphers(section);
     let versions = read_versions(section, suites.as_ref());
     let keep_secrets = section.optional("keep_secrets", boolean).unwrap_or(false);
-    warn_of_server_options(section, keep_secrets);
+    warn_about_server_options(section, keep_secrets);
     section.optional("disconnect_on_failure", boolean);
     section.skip(
         &["disconnect_on_failure"],
         "verify_mode and dialback decide which servers are accepted",
     );
     section.skip(&["session_tickets"], "s2s sessions are never resumed");
-    (mode as u8, verify as u8, dialback).hash(inputs);
-    format!("{:?}", (&versions, &suites)).hash(inputs);
+    (mode as u8, verify as u8, dialback).hash(digest);
+    format!("{:?}", (&versions, &suites)).hash(digest);
     let own = match own {
         Some(own) => Some(own?),
         None => None,

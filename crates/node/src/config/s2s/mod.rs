@@ -16,7 +16,7 @@ use switchyard_listener::tls::{CertificateChain, Certificates};
 use switchyard_listener::{DialbackSecret, Secret};
 
 use super::listen::read_inline_secret;
-use super::parser::{FileOfKey, FromFiles, Section};
+use super::parser::{FromFiles, ReferencedFile, Section};
 use super::tls::{AcceptVersion1, identity_of};
 use crate::federation::{Policy, Settings};
 
@@ -24,11 +24,11 @@ pub(super) use legacy::LegacyTls;
 pub(crate) use listener::ServerListener;
 pub(crate) use outgoing::OUTGOING_KEYS;
 pub(super) use outgoing::read_tls;
-pub(super) use policy::Global;
+pub(super) use policy::GlobalS2s;
 
 /// The contents of `[s2s]`.
 #[derive(Debug, Default)]
-pub(super) struct Read {
+pub(super) struct S2sSection {
     /// `None`: federation is off, or an error was reported.
     pub(super) settings: Option<FromFiles<Settings>>,
     /// The certificates for both directions; `None` as above.
@@ -37,20 +37,20 @@ pub(super) struct Read {
 }
 
 /// Reads `[s2s]`. A `[[listen.s2s]]` without it enables federation with the defaults.
-pub(super) fn read(root: &mut Section<'_>) -> Read {
-    let mut read = Read::default();
+pub(super) fn read(root: &mut Section<'_>) -> S2sSection {
+    let mut read = S2sSection::default();
     let mut general = root.section_or_empty("general");
     if root.value("s2s").is_none() && !root.section_or_empty("listen").has("s2s") {
         general.skip(&["domain_certfile"], "federation is off");
         return read;
     }
-    read.settings = FromFiles::read(root.section_or_empty("s2s"), |section, inputs| {
+    read.settings = FromFiles::read(root.section_or_empty("s2s"), |section, digest| {
         let policy = policy::read(section, &Policy::default());
         let shared = read_inline_secret(section, "shared");
-        shared.as_ref().map(Secret::expose).hash(inputs);
+        shared.as_ref().map(Secret::expose).hash(digest);
         read.legacy = LegacyTls::read(section);
-        let former = legacy::read_certificates(section, &mut general, inputs);
-        read.certificates = read_certfiles(section, inputs)
+        let former = legacy::read_certificates(section, &mut general, digest);
+        read.certificates = read_certfiles(section, digest)
             .zip(former)
             .map(|(current, former)| {
                 former
@@ -60,7 +60,7 @@ pub(super) fn read(root: &mut Section<'_>) -> Read {
         Some(Settings {
             policy,
             shared: shared.map(|shared| DialbackSecret::new(shared.expose().as_bytes())),
-            ..outgoing::read(section, read.certificates.as_ref(), &read.legacy, inputs)?
+            ..outgoing::read(section, read.certificates.as_ref(), &read.legacy, digest)?
         })
     });
     read
@@ -68,11 +68,11 @@ pub(super) fn read(root: &mut Section<'_>) -> Read {
 
 /// Reads `certfiles`: shell patterns of files with a chain and its key in each, or with the key beside it. `None` if
 /// anything is wrong with one.
-fn read_certfiles(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Option<Certificates> {
+fn read_certfiles(section: &mut Section<'_>, digest: &mut DefaultHasher) -> Option<Certificates> {
     if section.value("certfiles").is_none() {
         return Some(Certificates::default());
     }
-    let mut pairs = FileOfKey::read_pairs(section, "certfiles", inputs)?;
+    let mut pairs = ReferencedFile::read_pairs(section, "certfiles", digest)?;
     mark_superseded(pairs.iter_mut().map(|(chain, _)| chain));
     let identities = pairs.iter().map(|(chain, key)| {
         let key = key.as_ref().unwrap_or(chain);
@@ -88,7 +88,7 @@ fn read_certfiles(section: &mut Section<'_>, inputs: &mut DefaultHasher) -> Opti
 
 /// Marks each certificate whose names are all covered by valid certificates that last longer, such as the `live/NAME`
 /// that certbot leaves beside `live/NAME-0001`.
-fn mark_superseded<'a>(files: impl Iterator<Item = &'a mut FileOfKey>) {
+fn mark_superseded<'a>(files: impl Iterator<Item = &'a mut ReferencedFile>) {
     let parsed = files.filter_map(|file| {
         let chain = CertificateChain::from_pem(&file.contents).ok()?;
         let (_, validity) = chain.validities().next()?;

@@ -7,26 +7,26 @@ use switchyard_listener::tls::{
     TrustAnchors, Wanted,
 };
 
-use super::legacy::{LegacyTls, Security};
+use super::legacy::{LegacyTls, TlsSecurity};
 use crate::config::listen::{ip_address, millis_text, timeout, tls_mode};
 use crate::config::parser::{
-    Key, Keys, Parsed, Section, Value, boolean, domain, integer, key, list, port, set, string,
-    text, whole_or_infinity,
+    ConfigKey, ConfigValue, KeyTable, Parsed, Section, boolean, domain, integer, key, list, port,
+    set, string, text, unsigned_or_infinity,
 };
 use crate::config::tls::{
-    AcceptVersion1, VerifyMode, read_authorities, read_ciphers, read_identity, read_versions,
+    AcceptVersion1, VerifyMode, read_cas, read_ciphers, read_identity, read_versions,
     skip_library_options,
 };
 use crate::federation::{Address, Policy, Reach, Settings};
 
-type Target = Settings;
+type KeyTarget = Settings;
 
 /// The keys of `[s2s.outgoing]`.
-pub(crate) const OUTGOING_KEYS: Keys<Target> = Keys(&[KEYS, MOVED_KEYS]);
+pub(crate) const OUTGOING_KEYS: KeyTable<KeyTarget> = KeyTable(&[KEYS, MOVED_KEYS]);
 
-const KEYS: &[Key<Target>] = &[
+const KEYS: &[ConfigKey<KeyTarget>] = &[
     key!("port", port, port).cluster_wide(),
-    Key::new("ip_versions", read_ip_versions, |it| list(&it.ip_versions)),
+    ConfigKey::new("ip_versions", read_ip_versions, |it| list(&it.ip_versions)),
     key!(
         "connection_timeout",
         connection_timeout,
@@ -36,18 +36,18 @@ const KEYS: &[Key<Target>] = &[
     key!("state_timeout", state_timeout, timeout, millis_text),
     key!("stream_timeout", stream_timeout, timeout, millis_text),
     key!("max_stanza_size", max_stanza_size, stanza_size, list).cluster_wide(),
-    Key::resolved("tls.mode", |it: &Target| tls_mode(it.mode).to_owned()).cluster_wide(),
-    Key::resolved("tls.verify_mode", |it| security(it).verify.to_string()).cluster_wide(),
+    ConfigKey::resolved("tls.mode", |it: &KeyTarget| tls_mode(it.mode).to_owned()).cluster_wide(),
+    ConfigKey::resolved("tls.verify_mode", |it| security(it).verify.to_string()).cluster_wide(),
 ];
 
 /// Keys that were directly in `[s2s]` before MongooseIM 6.4.
-const MOVED_KEYS: &[Key<Target>] = &[
+const MOVED_KEYS: &[ConfigKey<KeyTarget>] = &[
     key!("max_retry_delay", max_retry_delay, seconds, millis_text),
-    Key::new("dns", read_dns, |it| {
+    ConfigKey::new("dns", read_dns, |it| {
         format!("{:?}, {}", it.dns_timeout, it.dns_retries)
     }),
     // Nodes compare only the domains: each may reach a server at a different address.
-    Key::new("address", read_addresses, |it| set(it.addresses.keys())).cluster_wide(),
+    ConfigKey::new("address", read_addresses, |it| set(it.addresses.keys())).cluster_wide(),
 ];
 
 /// Reads `[s2s.outgoing]`. Missing keys have their defaults.
@@ -55,10 +55,10 @@ pub(super) fn read(
     parent: &mut Section<'_>,
     certificates: Option<&Certificates>,
     legacy: &LegacyTls,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<Settings> {
     let mut section = parent.section_or_empty("outgoing");
-    let tls = read_tls(&mut section, legacy, inputs);
+    let tls = read_tls(&mut section, legacy, digest);
     let mut settings = Settings {
         policy: Policy::default(),
         shared: None,
@@ -82,10 +82,10 @@ pub(super) fn read(
         reach: Reach::default(),
     };
     OUTGOING_KEYS.read(&mut section, &mut settings);
-    let moved = Keys(&[MOVED_KEYS]);
+    let moved = KeyTable(&[MOVED_KEYS]);
     for key in moved.names() {
         let current = format!("s2s.outgoing.{key}");
-        if parent.has_former(key, &current) && section.has(key) {
+        if parent.has_legacy_key(key, &current) && section.has(key) {
             parent.error_at_key(
                 key,
                 &format!("{current} is also set: keep only one of them"),
@@ -101,21 +101,21 @@ pub(super) fn read(
     section.finish();
     let mut addresses: Vec<_> = settings.addresses.iter().collect();
     addresses.sort_by_key(|(domain, _)| *domain);
-    addresses.hash(inputs);
-    let Tls { mode, dial, own } = tls?;
+    addresses.hash(digest);
+    let OutgoingTls { mode, dial, own } = tls?;
     settings.mode = mode;
     settings.tls = dial;
     settings.certificates = certificates?.with(own);
     Some(settings)
 }
 
-fn seconds(value: Value<'_>) -> Parsed<Duration> {
+fn seconds(value: ConfigValue<'_>) -> Parsed<Duration> {
     integer(1..=86_400)(value).map(Duration::from_secs)
 }
 
-fn stanza_size(value: Value<'_>) -> Parsed<Option<usize>> {
+fn stanza_size(value: ConfigValue<'_>) -> Parsed<Option<usize>> {
     // MongooseIM uses 0 for "no limit".
-    let bytes = whole_or_infinity(value)?.filter(|bytes| *bytes > 0);
+    let bytes = unsigned_or_infinity(value)?.filter(|bytes| *bytes > 0);
     Ok(bytes
         .and_then(|bytes| bytes.try_into().ok())
         .or(Some(usize::MAX)))
@@ -160,20 +160,20 @@ fn read_addresses(section: &mut Section<'_>, key: &'static str, settings: &mut S
 }
 
 /// The TLS requirements of outgoing connections.
-pub(super) const fn security(settings: &Settings) -> Security {
+pub(super) const fn security(settings: &Settings) -> TlsSecurity {
     let verify = match settings.tls.wanted {
         Wanted::Proof(_) => VerifyMode::Peer,
         Wanted::ProofOrSelfSigned(_) => VerifyMode::SelfsignedPeer,
         Wanted::Any => VerifyMode::None,
     };
-    Security {
+    TlsSecurity {
         mode: settings.mode,
         verify,
     }
 }
 
 /// `[s2s.outgoing.tls]`
-pub(in crate::config) struct Tls {
+pub(in crate::config) struct OutgoingTls {
     mode: TlsMode,
     pub(in crate::config) dial: DialTls,
     /// What is shown to the server.
@@ -184,10 +184,10 @@ pub(in crate::config) struct Tls {
 pub(in crate::config) fn read_tls(
     parent: &mut Section<'_>,
     legacy: &LegacyTls,
-    inputs: &mut DefaultHasher,
-) -> Option<Tls> {
+    digest: &mut DefaultHasher,
+) -> Option<OutgoingTls> {
     let mut section = parent.section_or_empty("tls");
-    let Security { mode, verify } = legacy.read_security(&mut section, parent.has("tls"));
+    let TlsSecurity { mode, verify } = legacy.read_security(&mut section, parent.has("tls"));
     if legacy.ciphers.is_some() && section.has("ciphers") {
         section.error_at_key("ciphers", "s2s.ciphers is also set: keep only one of them");
     }
@@ -195,7 +195,7 @@ pub(in crate::config) fn read_tls(
         true => Some(read_identity(
             &mut section,
             AcceptVersion1::WithWarning,
-            inputs,
+            digest,
         )),
         false => {
             section.skip(
@@ -211,12 +211,12 @@ pub(in crate::config) fn read_tls(
             section.skip(&["cacertfile", "crl_files"], no_effect);
             None
         }
-        _ => Some(read_proof(&mut section, inputs)),
+        _ => Some(read_server_proof(&mut section, digest)),
     };
     let suites = read_ciphers(&mut section).or_else(|| legacy.ciphers.clone());
     let versions = read_versions(&mut section, suites.as_ref());
-    (mode as u8, verify as u8).hash(inputs);
-    format!("{:?}", (&versions, &suites)).hash(inputs);
+    (mode as u8, verify as u8).hash(digest);
+    format!("{:?}", (&versions, &suites)).hash(digest);
     section.optional("disconnect_on_failure", boolean);
     section.optional("keep_secrets", boolean);
     if let Some(mut name) = section.section("server_name_indication") {
@@ -244,7 +244,7 @@ pub(in crate::config) fn read_tls(
         (VerifyMode::SelfsignedPeer, Some(proof)) => Wanted::ProofOrSelfSigned(proof?),
         _ => Wanted::Any,
     };
-    Some(Tls {
+    Some(OutgoingTls {
         mode,
         dial: DialTls {
             wanted,
@@ -259,16 +259,16 @@ pub(in crate::config) fn read_tls(
 }
 
 /// Which certificates prove a domain: those of `cacertfile`, or of the authorities that the system trusts.
-pub(super) fn read_proof(
+pub(super) fn read_server_proof(
     section: &mut Section<'_>,
-    inputs: &mut DefaultHasher,
+    digest: &mut DefaultHasher,
 ) -> Option<ServerProof> {
     if section.value("cacertfile").is_some() {
-        let (anchors, revoked) = read_authorities(section, inputs)?;
+        let (anchors, revoked) = read_cas(section, digest)?;
         let proof = ServerProof::new(anchors, &revoked);
         return section.accept_at_key("cacertfile", proof);
     }
-    let revoked = crate::config::tls::read_revoked(section, inputs);
+    let revoked = crate::config::tls::read_revoked(section, digest);
     system_proof(section, "cacertfile", &revoked)
 }
 
@@ -277,7 +277,7 @@ pub(super) fn system_proof(
     key: &'static str,
     revoked: &RevocationLists,
 ) -> Option<ServerProof> {
-    let found = section.problems().snapshot().system_roots();
+    let found = section.diagnostics().snapshot().system_roots();
     let anchors = TrustAnchors::from_system(found);
     if anchors.is_empty() {
         let message = "the system trust store is empty, so no remote certificate can be verified: \

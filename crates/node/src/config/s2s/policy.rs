@@ -6,7 +6,7 @@ use toml::de::DeValue;
 use super::legacy::LegacyTls;
 use super::listener::ServerListener;
 use super::outgoing::security;
-use crate::config::parser::{Section, Value, domain, one_of, string};
+use crate::config::parser::{ConfigValue, Section, domain, one_of, string};
 use crate::federation::{Policy, Settings};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, EnumString, VariantNames)]
@@ -44,7 +44,7 @@ pub(super) fn read(section: &mut Section<'_>, inherited: &Policy) -> Policy {
 const GLOBAL_ONLY: &str = "the value in [s2s] applies to all hosts";
 
 /// The federation settings that apply to all hosts.
-pub(in crate::config) struct Global<'a, 'b> {
+pub(in crate::config) struct GlobalS2s<'a, 'b> {
     /// `[s2s]`
     pub(in crate::config) section: Section<'a>,
     /// `None`: federation is off, or `[s2s]` is invalid.
@@ -52,7 +52,7 @@ pub(in crate::config) struct Global<'a, 'b> {
     pub(in crate::config) listeners: &'b [ServerListener],
 }
 
-impl Global<'_, '_> {
+impl GlobalS2s<'_, '_> {
     /// The policy of the host with this `section`. TLS settings are global, so a host that requires stricter ones does
     /// not federate.
     pub(in crate::config) fn read_host(&mut self, mut section: Section<'_>) -> Policy {
@@ -155,7 +155,7 @@ impl Global<'_, '_> {
 }
 
 /// The text of a string, or of each string in an array.
-fn strings(value: Value<'_>) -> Vec<Option<&str>> {
+fn strings(value: ConfigValue<'_>) -> Vec<Option<&str>> {
     match value.get() {
         DeValue::Array(items) => items
             .iter()

@@ -44,7 +44,7 @@ const MONGOOSEIM: &str = r#"
 "#;
 
 #[test]
-fn contract_l1_rules_for_other_parts_of_mongooseim_are_no_matter() {
+fn contract_l1_rules_for_other_parts_of_mongooseim_are_ignored() {
     let loaded = load(&file("access = \"all\", shaper = \"fast\"", MONGOOSEIM));
     assert_eq!(loaded.warnings, [""; 0]);
     let listener = &loaded.config.listeners[0].config;
@@ -104,7 +104,7 @@ fn contract_l2_rules_and_classes_mean_what_they_mean_in_mongooseim() {
 }
 
 #[test]
-fn contract_l2_a_class_that_restricts_nothing_is_pointed_out() {
+fn contract_l2_a_class_that_restricts_nothing_is_a_warning() {
     let rules = "acl.local = [{}]\naccess.component = [{acl = \"local\", value = \"allow\"}]";
     let warnings = load(&file("access = \"component\"", rules))
         .warnings
@@ -133,7 +133,7 @@ fn contract_l1_a_class_that_is_defined_nowhere_matches_nobody() {
 }
 
 #[test]
-fn contract_l1_a_regular_expression_that_no_listener_uses_may_be_one_of_mongooseims_alone() {
+fn contract_l1_an_unsupported_regexp_in_an_unused_class_is_a_warning() {
     let rules = "[acl]\nx = [{user_regexp = '(?=a)'}]\ny = [{server_regexp = '(a)\\1'}]\n\
                  [access]\nc2s = [{acl = \"x\", value = \"deny\"}]";
     let warnings = load(&file("", rules)).warnings;
@@ -151,7 +151,7 @@ fn contract_l1_a_regular_expression_that_no_listener_uses_may_be_one_of_mongoose
 }
 
 #[test]
-fn contract_l1_mistakes_in_rules_are_named_with_their_place() {
+fn contract_l1_errors_in_rules_have_line_numbers() {
     let component = "access = \"component\"";
     for (listener, rules, expected) in [
         (

@@ -2,7 +2,7 @@ use super::{NODE1, errors};
 
 /// Each case replaces the first text by the second in [`NODE1`] and expects this error.
 #[test]
-fn contract_l1_mistakes_are_named_with_their_place() {
+fn contract_l1_errors_have_line_numbers() {
     let cases = [
         // unknown keys
         (
@@ -280,7 +280,7 @@ fn contract_l1_mistakes_are_named_with_their_place() {
 }
 
 #[test]
-fn all_mistakes_are_said_at_once_in_the_order_of_lines() {
+fn all_errors_are_reported_together_in_line_order() {
     let text = NODE1
         .replace("name = \"node1\"", "nam = \"node1\"")
         .replace("port = 8888", "port = true")
@@ -305,7 +305,7 @@ fn single_brackets_around_a_listener_are_explained() {
 }
 
 #[test]
-fn a_file_that_the_parser_gives_up_on_is_said_to_be_no_toml() {
+fn an_unparsable_file_is_reported_as_invalid_toml() {
     let nested = format!("[{}a]", "a.".repeat(200));
     let shown = errors(&nested);
     assert!(

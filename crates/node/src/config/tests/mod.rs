@@ -116,7 +116,7 @@ fn every_key_has_its_effect() {
 }
 
 #[test]
-fn what_is_left_out_has_a_default() {
+fn omitted_keys_have_defaults() {
     let Loaded {
         config, warnings, ..
     } = load("[node]\nname = \"solo\"");
@@ -131,7 +131,7 @@ fn what_is_left_out_has_a_default() {
 }
 
 #[test]
-fn contract_l1_a_node_on_its_own_has_a_name_in_a_cluster_it_needs_one() {
+fn contract_l1_only_a_standalone_node_has_a_default_name() {
     // An empty file may be one that is being written: no reload must close every port for it.
     assert!(errors("").contains("\"node.name\": missing"));
     for text in ["", "[node]\ndata_dir = \"/srv\""] {
@@ -140,11 +140,11 @@ fn contract_l1_a_node_on_its_own_has_a_name_in_a_cluster_it_needs_one() {
             config, warnings, ..
         } = load(&format!("{listen}{text}"));
         assert_eq!(config.node.name, "node1");
-        let said = "\"node.name\"";
-        let said = warnings
+        let key = "\"node.name\"";
+        let matching = warnings
             .iter()
-            .filter(|warning| warning.contains(said) && warning.ends_with("is called \"node1\""));
-        assert_eq!(said.count(), 1, "{warnings:?}");
+            .filter(|warning| warning.contains(key) && warning.ends_with("is called \"node1\""));
+        assert_eq!(matching.count(), 1, "{warnings:?}");
     }
     let clustered = NODE1.replace(
         "[node]\nname = \"node1\"\ndata_dir = \"/var/lib/switchyard\"",
@@ -155,7 +155,7 @@ fn contract_l1_a_node_on_its_own_has_a_name_in_a_cluster_it_needs_one() {
 }
 
 #[test]
-fn a_data_directory_is_looked_for_beside_the_file() {
+fn a_data_directory_is_relative_to_the_file() {
     let text = "node = {name = \"n\", data_dir = \"data/n\"}";
     for (file, data_dir) in [
         ("/etc/switchyard/n.toml", "/etc/switchyard/data/n"),
@@ -199,7 +199,7 @@ fn contract_r3_r6_where_names_are_unique_and_what_happens_without_quorum() {
         ConflictScope::Cluster
     );
     assert_eq!(config.registry.on_no_quorum, OnNoQuorum::AcceptLocal);
-    for (wrong, complaint) in [
+    for (wrong, error) in [
         (
             text("", "conflict_scope = \"clusters\""),
             "did you mean \"cluster\"?",
@@ -214,12 +214,12 @@ fn contract_r3_r6_where_names_are_unique_and_what_happens_without_quorum() {
         ),
     ] {
         let shown = errors(&wrong);
-        assert!(shown.contains(complaint), "{shown}");
+        assert!(shown.contains(error), "{shown}");
     }
 }
 
 #[test]
-fn contract_l_what_mongooseim_says_by_default_is_accepted_without_a_word() {
+fn contract_l_mongooseim_defaults_are_accepted_without_warnings() {
     for backlog in [0, 100_000] {
         let text =
             format!("listen.component = [{{port = 1, password = \"x\", backlog = {backlog}}}]");
@@ -282,7 +282,7 @@ fn contract_l_options_of_sockets_and_connections() {
 }
 
 #[test]
-fn contract_a2_plaintext_off_loopback_needs_the_operators_word() {
+fn contract_a2_plaintext_off_loopback_needs_the_insecure_key() {
     let cases = [
         (
             "[cluster]\n",
@@ -321,7 +321,7 @@ fn contract_a2_plaintext_off_loopback_needs_the_operators_word() {
 }
 
 #[test]
-fn contract_l1_a_file_of_mongooseim_works_with_a_warning_for_what_has_no_use() {
+fn contract_l1_a_mongooseim_file_loads_with_warnings_for_unused_keys() {
     let text = include_str!("../../../testdata/mongooseim.toml");
     let Loaded {
         config, warnings, ..

@@ -339,7 +339,7 @@ fn contract_a4_changed_s2s_keys_are_applied_or_need_a_restart() {
             [changes.live.concat(), changes.pending.concat()],
             [live, pending]
         );
-        new.keep_what_needs_a_restart(&old);
+        new.keep_restart_only_settings(&old);
         assert!(!new.servers[0].config.reuse_port);
     }
 }

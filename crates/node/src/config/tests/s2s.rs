@@ -17,7 +17,7 @@ fn load(text: &str) -> Loaded {
 }
 
 #[test]
-fn contract_f1_there_is_federation_if_the_file_speaks_of_it() {
+fn contract_f1_any_s2s_section_enables_federation() {
     assert!(load("").config.federation().is_none());
     let loaded = load(
         "[s2s]\ndefault_policy = \"deny\"\nhost_policy = [{host = \"A.test\", policy = \"allow\"}]",
@@ -31,7 +31,7 @@ fn contract_f1_there_is_federation_if_the_file_speaks_of_it() {
 }
 
 #[test]
-fn contract_f1_mistakes_are_named_with_their_place() {
+fn contract_f1_errors_have_line_numbers() {
     let directory = format!("{}/", file().parent().unwrap().display());
     for (text, expected) in [
         (
@@ -61,7 +61,7 @@ fn contract_f1_mistakes_are_named_with_their_place() {
 }
 
 #[test]
-fn contract_f5_certificates_may_lie_as_they_were_given() {
+fn contract_f5_certbot_and_manual_file_layouts_are_accepted() {
     let scratch = tempfile::tempdir().unwrap();
     let copy = |from: &str, to: &str| {
         let to = scratch.path().join(to);
@@ -88,7 +88,7 @@ fn contract_f5_certificates_may_lie_as_they_were_given() {
 }
 
 #[test]
-fn contract_r1_f1_a_chain_that_leads_nowhere_is_warned_of() {
+fn contract_r1_f1_federation_without_its_routing_module_is_a_warning() {
     let is_warned = |more: &str| {
         let chain = "[general]\nrouting_modules = [\"mongoose_router_external\"]\n";
         let warnings = load(&format!("{chain}{more}")).warnings;

@@ -80,7 +80,7 @@ fn every_source_gives_one_secret_or_two() {
 }
 
 #[test]
-fn a_table_gives_names_their_own() {
+fn the_passwords_table_sets_secrets_per_name() {
     let directory = tempfile::tempdir().unwrap();
     let path = file(directory.path(), "c", "charlie\n");
     let keys = format!(
@@ -102,7 +102,7 @@ fn a_table_gives_names_their_own() {
 }
 
 #[test]
-fn a_file_is_looked_for_beside_the_configuration_and_should_be_the_operators_alone() {
+fn a_secret_file_is_relative_to_the_configuration_and_should_be_private() {
     let directory = tempfile::tempdir().unwrap();
     let path = file(directory.path(), "secret", "hunter2");
     let config = directory.path().join("node1.toml");

@@ -83,7 +83,7 @@ fn contract_l_a_certificate_of_x509_version_1_is_served_with_a_warning() {
 }
 
 #[test]
-fn contract_g3_an_rsa_key_that_costs_much_is_served_with_a_warning_on_every_port() {
+fn contract_g3_a_large_rsa_key_is_served_with_a_warning_on_every_port() {
     let files = "certfile = \"rsa-4096.pem\"\nkeyfile = \"rsa-4096.key\"\n";
     let listener = "[[listen.component]]\nport = 8888\npassword = \"x\"\n";
     for text in [
@@ -132,7 +132,7 @@ fn contract_l_a_misspelt_key_of_tls_is_named_whatever_else_is_missing() {
 }
 
 #[test]
-fn contract_l_an_option_of_no_use_is_said_once() {
+fn contract_l_an_ineffective_option_gets_one_warning() {
     for (original, replacement, expected) in [
         ("early_data = false", "early_data = true", "can be replayed"),
         (

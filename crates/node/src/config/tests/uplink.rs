@@ -28,7 +28,7 @@ fn contract_u1_p1_an_uplink_is_read_and_its_component_expected() {
 }
 
 #[test]
-fn contract_u1_mistakes_are_named_with_their_place() {
+fn contract_u1_errors_have_line_numbers() {
     let uplink = "[[uplink]]\nserver = \"a:1\"\ndomains = [\"b.test\"]\npassword = \"x\"";
     for (text, expected) in [
         (

@@ -21,7 +21,7 @@ fn with_password(written: &str, value: &str) -> Result<Config, String> {
 }
 
 #[test]
-fn a_variable_is_what_its_key_needs_with_quotes_and_without() {
+fn a_variable_takes_the_type_of_its_key_quoted_or_not() {
     let text = r#"
         # A comment's ${UNSET} is not looked at, nor is what is skipped.
         auth.ldap.filter = "${UNSET} ${"
@@ -76,7 +76,7 @@ fn contract_l1_other_dollars_stay_and_what_a_variable_holds_is_never_toml() {
 
 #[test]
 fn contract_l4_a_mistake_names_line_key_and_variable_and_no_value() {
-    for (written, said) in [
+    for (written, expected) in [
         ("${UNSET}", "the environment variable UNSET is not set"),
         (
             "'a${hunter}'",
@@ -90,7 +90,7 @@ fn contract_l4_a_mistake_names_line_key_and_variable_and_no_value() {
         ("'${V:-${hunter}}'", "a variable is written"),
     ] {
         let error = with_password(written, "").unwrap_err();
-        let expected = format!("all.toml:3: \"listen.component.password\": {said}");
+        let expected = format!("all.toml:3: \"listen.component.password\": {expected}");
         assert!(
             error.starts_with(&expected) && !error.contains("hunter"),
             "{error}"
@@ -109,7 +109,7 @@ fn contract_l4_a_mistake_names_line_key_and_variable_and_no_value() {
 }
 
 #[test]
-fn one_file_serves_the_founders_and_those_that_join_them() {
+fn one_file_serves_initial_members_and_joining_nodes() {
     let text = r#"
         node.name = "node${N}"
         [cluster]

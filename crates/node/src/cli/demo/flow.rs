@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// Messages from one component to the other, at most [`WINDOW`] of them under way.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct MessageFlow {
     /// Domain of the sender.
     pub(crate) from: &'static str,
     /// Domain of the receiver.
@@ -23,7 +23,7 @@ pub(crate) struct Lane {
 struct State {
     /// No more messages are to be sent.
     stopped: bool,
-    tally: Tally,
+    tracker: DeliveryTracker,
     last_arrival: Option<Instant>,
     longest_pause: Duration,
 }
@@ -31,7 +31,7 @@ struct State {
 /// How many messages may be under way.
 const WINDOW: usize = 256;
 
-impl Lane {
+impl MessageFlow {
     /// Nothing sent yet.
     pub(crate) fn new(from: &'static str, to: &'static str) -> Self {
         Self {
@@ -49,8 +49,8 @@ impl Lane {
             if state.stopped {
                 return Some(None);
             }
-            let room = WINDOW - state.tally.open();
-            (room > 0).then(|| Some(self.messages((0..room).map(|_| state.tally.send()))))
+            let room = WINDOW - state.tracker.open();
+            (room > 0).then(|| Some(self.messages((0..room).map(|_| state.tracker.send()))))
         })
         .await
     }
@@ -71,36 +71,36 @@ impl Lane {
             state.longest_pause = state.longest_pause.max(pause);
             numbers
                 .iter()
-                .for_each(|&number| state.tally.arrived(number))
+                .for_each(|&number| state.tracker.arrived(number))
         });
     }
 
     /// Notes that a message came back as an error.
     pub(crate) fn bounced(&self, number: u64) {
-        self.change(|state| state.tally.bounced(number));
+        self.change(|state| state.tracker.bounced(number));
     }
 
     /// A node is about to be killed.
     pub(crate) fn allow_bounces(&self) {
-        self.change(|state| state.tally.allow_bounces());
+        self.change(|state| state.tracker.allow_bounces());
     }
 
     /// Notes that something went wrong.
     pub(crate) fn fault(&self, what: String) {
-        self.change(|state| state.tally.fault(what));
+        self.change(|state| state.tracker.fault(what));
     }
 
     /// Ready when everything sent has arrived or bounced, or something has gone wrong.
     pub(crate) async fn drained(&self) {
         self.wait_for(|state| {
-            (state.tally.open() == 0 || state.tally.first_fault().is_some()).then_some(())
+            (state.tracker.open() == 0 || state.tracker.first_fault().is_some()).then_some(())
         })
         .await;
     }
 
     /// Ready when something has gone wrong.
     pub(crate) async fn failed(&self) -> String {
-        let fault = self.wait_for(|state| state.tally.first_fault().map(str::to_owned));
+        let fault = self.wait_for(|state| state.tracker.first_fault().map(str::to_owned));
         format!("{} to {}: {}", self.from, self.to, fault.await)
     }
 
@@ -111,14 +111,14 @@ impl Lane {
 
     /// How many arrived.
     pub(crate) fn received(&self) -> u64 {
-        self.state.lock().tally.received()
+        self.state.lock().tracker.received()
     }
 
     /// What became of the messages, or what went wrong.
-    pub(crate) fn verdict(&self) -> Result<String, String> {
-        let (tally, Self { from, to, .. }) = (&self.state.lock().tally, self);
-        match tally.verdict() {
-            Ok(()) => Ok(format!("{from} to {to}: {tally}")),
+    pub(crate) fn result(&self) -> Result<String, String> {
+        let (tracker, Self { from, to, .. }) = (&self.state.lock().tracker, self);
+        match tracker.result() {
+            Ok(()) => Ok(format!("{from} to {to}: {tracker}")),
             Err(fault) => Err(format!("{from} to {to}: {fault}")),
         }
     }
@@ -128,13 +128,13 @@ impl Lane {
         self.progress.notify_waiters();
     }
 
-    /// Waits until `look` sees in the state what it looks for.
-    async fn wait_for<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
+    /// Waits until `check` sees in the state what it looks for.
+    async fn wait_for<T>(&self, mut check: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             // Made before the look: a change right after it is not missed.
             let progress = self.progress.notified();
-            if let Some(seen) = look(&mut self.state.lock()) {
-                return seen;
+            if let Some(value) = check(&mut self.state.lock()) {
+                return value;
             }
             progress.await;
         }
@@ -157,7 +157,7 @@ impl Lane {
 
 /// Accounts for numbered messages: each arrives once and in order, or bounces. The first is number 1.
 #[derive(Debug, Default)]
-struct Tally {
+struct DeliveryTracker {
     sent: u64,
     /// Messages that have neither arrived nor bounced.
     open: BTreeSet<u64>,
@@ -173,7 +173,7 @@ struct Tally {
     fault: Option<String>,
 }
 
-impl Tally {
+impl DeliveryTracker {
     /// Takes the number of the next message.
     fn send(&mut self) -> u64 {
         self.sent += 1;
@@ -233,7 +233,7 @@ impl Tally {
     }
 
     /// Whether every message has an outcome; if not, why.
-    fn verdict(&self) -> Result<(), String> {
+    fn result(&self) -> Result<(), String> {
         match (&self.fault, self.open()) {
             (Some(fault), _) => Err(fault.clone()),
             (None, 0) if self.arrived == 0 => Err("no message arrived".to_owned()),
@@ -243,7 +243,7 @@ impl Tally {
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for DeliveryTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (arrived, lost) = (self.arrived, self.open());
         let bounced = self.only_bounced.len() as u64;
@@ -261,7 +261,7 @@ impl fmt::Display for Tally {
 
 #[cfg(test)]
 mod tests {
-    use super::{Tally, *};
+    use super::{DeliveryTracker, *};
 
     /// What `future` gives without waiting.
     fn now<T>(future: impl Future<Output = T>) -> Option<T> {
@@ -269,48 +269,48 @@ mod tests {
     }
 
     #[test]
-    fn at_most_a_window_is_under_way_and_nothing_follows_a_stop() {
-        let lane = Lane::new("a", "b");
+    fn at_most_a_window_is_in_flight_and_stop_ends_sending() {
+        let flow = MessageFlow::new("a", "b");
         let count = |messages: Option<String>| messages.unwrap().matches("<message ").count();
-        assert_eq!(now(lane.next_messages()).map(count), Some(WINDOW));
-        assert_eq!(now(lane.next_messages()), None);
-        assert_eq!(now(lane.drained()), None);
-        lane.arrived(&[1, 2, 3]);
-        assert_eq!(now(lane.next_messages()).map(count), Some(3));
-        lane.arrived(&(4..=WINDOW as u64 + 3).collect::<Vec<u64>>());
-        lane.stop();
-        assert_eq!(now(lane.next_messages()), Some(None));
-        assert_eq!(now(lane.drained()), Some(()));
-        assert!(lane.verdict().unwrap().starts_with("a to b: 259 messages"));
+        assert_eq!(now(flow.next_messages()).map(count), Some(WINDOW));
+        assert_eq!(now(flow.next_messages()), None);
+        assert_eq!(now(flow.drained()), None);
+        flow.arrived(&[1, 2, 3]);
+        assert_eq!(now(flow.next_messages()).map(count), Some(3));
+        flow.arrived(&(4..=WINDOW as u64 + 3).collect::<Vec<u64>>());
+        flow.stop();
+        assert_eq!(now(flow.next_messages()), Some(None));
+        assert_eq!(now(flow.drained()), Some(()));
+        assert!(flow.result().unwrap().starts_with("a to b: 259 messages"));
     }
 
     #[test]
     fn a_fault_ends_the_wait() {
-        let lane = Lane::new("a", "b");
-        assert!(now(lane.next_messages()).is_some());
-        assert_eq!(now(lane.failed()), None);
-        lane.fault("broken".to_owned());
-        assert_eq!(now(lane.failed()), Some("a to b: broken".to_owned()));
-        assert_eq!(now(lane.drained()), Some(()));
+        let flow = MessageFlow::new("a", "b");
+        assert!(now(flow.next_messages()).is_some());
+        assert_eq!(now(flow.failed()), None);
+        flow.fault("broken".to_owned());
+        assert_eq!(now(flow.failed()), Some("a to b: broken".to_owned()));
+        assert_eq!(now(flow.drained()), Some(()));
     }
 
     /// A negative number is a bounce, and 0 is the kill.
-    fn tally(events: &[i64]) -> Tally {
-        let mut tally = Tally::default();
-        assert_eq!([(); 3].map(|()| tally.send()), [1, 2, 3]);
+    fn tracker(events: &[i64]) -> DeliveryTracker {
+        let mut tracker = DeliveryTracker::default();
+        assert_eq!([(); 3].map(|()| tracker.send()), [1, 2, 3]);
         for event in events {
             match event {
-                0 => tally.allow_bounces(),
-                1.. => tally.arrived(event.unsigned_abs()),
-                _ => tally.bounced(event.unsigned_abs()),
+                0 => tracker.allow_bounces(),
+                1.. => tracker.arrived(event.unsigned_abs()),
+                _ => tracker.bounced(event.unsigned_abs()),
             }
         }
-        tally
+        tracker
     }
 
     #[test]
     fn contract_d1_d2_only_once_and_in_order_or_a_bounce_after_the_kill_is_right() {
-        assert_eq!(tally(&[1, 2, 3]).verdict(), Ok(()));
+        assert_eq!(tracker(&[1, 2, 3]).result(), Ok(()));
         for (events, fault) in [
             (&[1, 2][..], "1 of 3 messages are missing"),
             (&[1, 3, 2], "message 2 arrived again or late, after 3"),
@@ -318,15 +318,15 @@ mod tests {
             (&[1, -2, 3], "message 2 bounced while all nodes ran"),
             (&[1, 0, -2, -2, 3], "message 2 bounced twice"),
         ] {
-            assert_eq!(tally(events).verdict(), Err(fault.to_owned()));
+            assert_eq!(tracker(events).result(), Err(fault.to_owned()));
         }
     }
 
     #[test]
     fn the_summary_counts_each_outcome() {
-        let tally = tally(&[1, 0, -1, -2, 2, -3]);
-        assert_eq!(tally.verdict(), Ok(()));
-        let text = tally.to_string();
+        let tracker = tracker(&[1, 0, -1, -2, 2, -3]);
+        assert_eq!(tracker.result(), Ok(()));
+        let text = tracker.to_string();
         let counts = text.lines().flat_map(|it| it.split_whitespace().next());
         assert_eq!(counts.collect::<Vec<_>>(), ["3", "2", "2", "1", "0"]);
     }
