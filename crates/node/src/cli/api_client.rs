@@ -1,4 +1,4 @@
-//! The API of a node (contract A1), as the command line uses it.
+//! The command line's client for the gRPC API (contract A1), and the runtime that drives it.
 
 use std::error::Error;
 use std::fmt;
@@ -37,34 +37,33 @@ use crate::admin::traffic::proto::{
 use crate::api_access::BEARER;
 use crate::config::HostPort;
 
-/// How long a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a node may take to say whether it is ready, if there are others to ask.
+/// The timeout for connecting and checking readiness, when there are other nodes to try.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long one answer may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Rows asked for at once: the most that a node gives.
+/// Rows per request. This is the maximum that a node returns.
 const PAGE_SIZE: u32 = 10_000;
 
 /// A connection to the API of one node.
+///
+/// A call fails with a message for the operator if the node rejects it or does not respond.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiClient {
     address: ApiAddress,
     channel: InterceptedService<Channel, Bearer>,
 }
 
-/// Where the API of a node is.
+/// The address of a node's API or HTTP port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ApiAddress {
     pub(crate) host: HostPort,
-    /// It is served in TLS.
     pub(crate) is_tls: bool,
 }
 
-/// Whom to ask, and as whom.
+/// The nodes to try, and the token to present.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiTarget {
     /// In the order in which they are tried.
@@ -72,18 +71,18 @@ pub(crate) struct ApiTarget {
     pub(crate) token: Option<Secret>,
 }
 
-/// Where the API of a node is, and how to get there.
+/// A node's API address, and the dialer that connects to it.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiNode {
     pub(crate) address: ApiAddress,
     pub(crate) dialer: Arc<dyn Dialer>,
 }
 
-/// Shows a token with every call, if there is one.
+/// Adds the bearer token, if there is one, to every request.
 #[derive(Debug, Clone)]
 struct Bearer(Option<AsciiMetadataValue>);
 
-/// What to change in the cluster.
+/// A request that changes the membership or the drain state of a node.
 #[derive(Debug)]
 pub(crate) enum ClusterChange {
     Add(AddRequest),
@@ -93,7 +92,7 @@ pub(crate) enum ClusterChange {
     Undrain(UndrainRequest),
 }
 
-/// A change under way.
+/// The progress stream of a [`ClusterChange`].
 #[derive(Debug)]
 pub(crate) struct ChangeSteps {
     address: ApiAddress,
@@ -104,8 +103,8 @@ pub(crate) struct ChangeSteps {
 /// Rows of the component table.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ComponentListing {
-    /// The Raft log index that the rows reflect. Of a listing that took several pages, during
-    /// which the table may have changed: the lowest.
+    /// The Raft log index that the rows reflect. The table may change between pages, so this is the
+    /// lowest revision of all pages.
     pub(crate) revision: u64,
     /// Sorted by domain, then node.
     pub(crate) components: Vec<Component>,
@@ -114,12 +113,12 @@ pub(crate) struct ComponentListing {
 }
 
 impl ApiClient {
-    /// Connects to the first node of `target` that is ready, or else to the first that answers: one that is cut off
-    /// from the cluster knows less than the others.
+    /// Connects to the first ready node of `target`, or else to the first that responds. Ready
+    /// nodes are preferred, because a partitioned node has stale data.
     ///
     /// # Errors
     ///
-    /// When none answers; says why of each.
+    /// Fails if no node responds, with the reason for each.
     pub(crate) async fn connect(target: ApiTarget) -> anyhow::Result<Self> {
         let bearer = Bearer::new(target.token.as_ref())?;
         if let [node] = &target.nodes[..] {
@@ -138,7 +137,8 @@ impl ApiClient {
         not_ready.ok_or_else(|| anyhow!("no node in --api is reachable:{reasons}"))
     }
 
-    /// Connects, and asks whether the node is ready: the system accepts connections for a process that hangs, too.
+    /// Connects and checks readiness. Connecting alone proves little, because the kernel also
+    /// accepts connections for a hung process.
     async fn probe(node: ApiNode, bearer: Bearer) -> anyhow::Result<(Self, bool)> {
         let (address, seconds) = (node.address.clone(), PROBE_TIMEOUT.as_secs());
         let probing = timeout(PROBE_TIMEOUT, async {
@@ -161,7 +161,7 @@ impl ApiClient {
         };
         let connecting = endpoint.connect_with_connector(Connector::new(dialer, server));
         let channel = connecting.await.map_err(|error| {
-            // The layers above the innermost reason add nothing for an operator.
+            // Only the root cause is useful to an operator.
             let error = anyhow::Error::from(error);
             let reason = error.root_cause();
             anyhow!("cannot reach the API at {address}: {reason}")
@@ -172,16 +172,11 @@ impl ApiClient {
         })
     }
 
-    /// Where the node is.
     pub(crate) const fn address(&self) -> &ApiAddress {
         &self.address
     }
 
-    /// The rows that match the filters of `request`, whose paging is seen to here.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Fetches all pages of the rows that match the filters of `request`.
     pub(crate) async fn list(&self, mut request: ListRequest) -> anyhow::Result<ComponentListing> {
         let mut client = RegistryClient::new(self.channel.clone());
         request.page_size = PAGE_SIZE;
@@ -205,11 +200,8 @@ impl ApiClient {
         }
     }
 
-    /// What waits in the cluster for components that cannot take it now: all, or for `domain`, and `at` a node.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Lists the pending queues of the cluster, optionally only those for `domain` or `at` one
+    /// node.
     pub(crate) async fn waiting(
         &self,
         domain: Option<String>,
@@ -223,17 +215,13 @@ impl ApiClient {
         };
         match client.waiting(request).await {
             Ok(response) => Ok(response.into_inner()),
-            // An earlier version.
+            // Older nodes do not have this call.
             Err(status) if status.code() == Code::Unimplemented => Ok(WaitingResponse::default()),
             Err(status) => Err(self.status_error(&status)),
         }
     }
 
-    /// The connections of the cluster, and how each is doing.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Lists the connections of the cluster, with their statistics.
     pub(crate) async fn connections(
         &self,
         request: ConnectionsRequest,
@@ -243,11 +231,7 @@ impl ApiClient {
         self.response_body(client.connections(request).await)
     }
 
-    /// Ends the connections of a component.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Closes the connections of a component.
     pub(crate) async fn disconnect(
         &self,
         request: DisconnectRequest,
@@ -260,21 +244,13 @@ impl ApiClient {
     }
 
     /// Starts to drain an instance.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
     pub(crate) async fn drain_instance(&self, request: DrainInstanceRequest) -> anyhow::Result<()> {
         let mut client = TrafficClient::new(self.channel.clone());
         self.response_body(client.drain_instance(request).await)
             .map(drop)
     }
 
-    /// Begins a trace.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Starts a trace.
     pub(crate) async fn trace(
         &self,
         request: TraceRequest,
@@ -293,21 +269,14 @@ impl ApiClient {
             .map_err(|status| self.status_error(&status))
     }
 
-    /// The streams to and from servers of elsewhere.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Lists the streams to and from remote servers.
     pub(crate) async fn remotes(&self, request: RemotesRequest) -> anyhow::Result<RemotesResponse> {
         let mut client = TrafficClient::new(self.channel.clone());
         self.response_body(client.remotes(request).await)
     }
 
-    /// Has the node reach the server of a domain of elsewhere; `on_step` gets each step.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Makes the node test federation with a remote domain, and calls `on_step` for each step.
+    /// Returns whether the last step succeeded.
     pub(crate) async fn test(
         &self,
         request: TestRequest,
@@ -331,10 +300,6 @@ impl ApiClient {
     }
 
     /// The cluster as the node sees it.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
     pub(crate) async fn status(&self) -> anyhow::Result<StatusResponse> {
         let mut client = ClusterClient::new(self.channel.clone());
         let response = client.status(StatusRequest {}).await;
@@ -343,11 +308,7 @@ impl ApiClient {
             .into_inner())
     }
 
-    /// Whether components may be sent to the node.
-    ///
-    /// # Errors
-    ///
-    /// When the node refuses or does not answer.
+    /// Whether the node is ready for components.
     pub(crate) async fn is_serving(&self) -> anyhow::Result<bool> {
         let mut client = HealthClient::new(self.channel.clone());
         let response = client.check(HealthCheckRequest::default()).await;
@@ -355,11 +316,7 @@ impl ApiClient {
         Ok(response.into_inner().status() == ServingStatus::Serving)
     }
 
-    /// Begins a change of the cluster.
-    ///
-    /// # Errors
-    ///
-    /// When the node does not answer.
+    /// Starts a cluster change.
     pub(crate) async fn change(&self, change: ClusterChange) -> anyhow::Result<ChangeSteps> {
         let mut client = ClusterClient::new(self.channel.clone());
         let response = match change {
@@ -398,7 +355,7 @@ impl ApiClient {
             "" => status.code().description(),
             message => message,
         };
-        // What has a cause comes from the connection, not from the node.
+        // A status with a source is a transport error. One without comes from the node.
         if status.source().is_none() && status.code() == Code::Unavailable {
             return anyhow!("the node at {} is unavailable: {reason}", self.address);
         }
@@ -416,11 +373,11 @@ impl ApiClient {
 }
 
 impl ChangeSteps {
-    /// What was done next, or is waited for; none after the change is done.
+    /// Returns the next progress report, or `None` after the change is done.
     ///
     /// # Errors
     ///
-    /// When it is refused, or the node goes away before it is done.
+    /// Fails if the change is rejected, or the node disconnects before it is done.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<ChangeProgress>> {
         if self.is_done {
             return Ok(None);
@@ -430,7 +387,7 @@ impl ChangeSteps {
                 self.is_done = step.done;
                 Ok(Some(step))
             }
-            // What has a cause comes from the connection, not from the node.
+            // A status with a source is a transport error. One without comes from the node.
             Err(status) if status.source().is_none() => Err(anyhow!("{}", status.message())),
             Ok(None) | Err(_) => Err(anyhow!(
                 "the node at {} disconnected before the change finished: repeat the command \
@@ -442,7 +399,7 @@ impl ChangeSteps {
 }
 
 impl ApiTarget {
-    /// In plain text, as nobody.
+    /// One node, in plain text and without a token.
     pub(crate) fn plain(host: HostPort) -> Self {
         let address = ApiAddress {
             host,
@@ -477,7 +434,7 @@ impl Bearer {
         let Some(token) = token else {
             return Ok(Self(None));
         };
-        // The error would quote nothing, and the value must not be shown either.
+        // The parse error does not quote the token. Mark the value, so that `Debug` hides it too.
         let mut value: AsciiMetadataValue = format!("{BEARER}{}", token.expose()).parse()?;
         value.set_sensitive(true);
         Ok(Self(Some(value)))
@@ -515,7 +472,8 @@ pub(crate) fn parse_address(text: &str, default_port: u16) -> Result<ApiAddress,
     Ok(ApiAddress { host, is_tls })
 }
 
-/// Runs a command that waits for the network.
+/// Runs `work` on a single-threaded runtime. Used by the commands that call the API or wait for
+/// other I/O.
 pub(super) fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = Builder::new_current_thread()
         .enable_all()

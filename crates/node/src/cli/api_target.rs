@@ -1,3 +1,5 @@
+//! Resolves the API options of a command into addresses, TLS settings and a token.
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -14,15 +16,15 @@ use crate::api_access::Role;
 use crate::config::{self, Api, DEFAULT_API_LISTEN, HostPort};
 use crate::tls::{ApiDialer, ServerTrust};
 
-/// The environment variable that holds a token, so that no command line shows it.
+/// The environment variable for the token, which keeps it out of the process list.
 const TOKEN: &str = "SWITCHYARD_TOKEN";
 
-/// Where to ask, and as whom: from the arguments, else from the configuration of a node on this
-/// machine if one is named, else what a node does by default.
+/// Takes each address and credential from the arguments, else from the `--config` file, else from
+/// the defaults.
 ///
 /// # Errors
 ///
-/// When the configuration cannot be used, or a certificate or a token cannot.
+/// Fails if the configuration, a certificate or the token is unusable.
 pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, CommandError> {
     let local = match &args.config {
         Some(file) => Some(config::load(file)?.config.api),
@@ -48,7 +50,7 @@ pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, CommandError> {
     Ok(ApiTarget { nodes, token })
 }
 
-/// The node with this configuration, with the credentials that the file holds.
+/// The local node with this `[api]` section, using the credentials in it.
 pub(super) fn local(api: &Api) -> anyhow::Result<ApiTarget> {
     let address = local_address(api);
     let dialer = dialer(&ApiArgs::default(), &address, Some(api))?;
@@ -122,14 +124,14 @@ fn token(args: &ApiArgs) -> anyhow::Result<Option<Secret>> {
     Ok(Some(Secret::new(text)))
 }
 
-/// The most that the configuration has to give.
+/// The most privileged token in the configuration.
 fn configured_token(api: &Api) -> Option<Secret> {
     let tokens = api.access.tokens.iter();
     let best = tokens.max_by_key(|(_, role)| *role == Role::Admin);
     best.map(|(token, _)| token.clone())
 }
 
-/// Where a node with this configuration is reached on its own machine.
+/// The API address of a node with this configuration, as seen from its own machine.
 fn local_address(api: &Api) -> ApiAddress {
     ApiAddress {
         host: connect_address(api.listen).into(),
@@ -137,7 +139,8 @@ fn local_address(api: &Api) -> ApiAddress {
     }
 }
 
-/// Where this machine reaches what listens on `address`.
+/// The address for connecting to a local socket bound to `address`. An unspecified IP becomes
+/// loopback.
 pub(super) fn connect_address(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),

@@ -1,3 +1,6 @@
+//! The commands and their options. The doc comments on these types are the `--help` text, the man
+//! pages and `docs/reference/commands.md`.
+
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};

@@ -1,3 +1,5 @@
+//! `switchyard check-config`: validates a file and prints the settings that result from it.
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fmt::Display;
@@ -32,7 +34,7 @@ pub(crate) fn run(args: &CheckConfigArgs) -> Result<(), CommandError> {
         eprintln!("{note}");
     }
     let config = &loaded.config;
-    // No error: the node may run as another user, on another machine.
+    // Only a warning: the node may run as another user, or on another machine.
     if let Some(why) = why_not_writable(&config.node.data_dir) {
         eprintln!("{}: \"node.data_dir\": {why}", file.display());
     }
@@ -63,7 +65,7 @@ fn summarise(file: &Path, warnings: &[String], unused: &UnusedKeys) -> String {
     text
 }
 
-/// What a configuration means, in words; no secrets.
+/// A readable summary of a configuration, without secrets.
 struct ConfigSummary<'a> {
     file: &'a Path,
     config: &'a Config,
@@ -248,7 +250,7 @@ fn or_none(text: &str) -> &str {
     if text.is_empty() { "none" } else { text }
 }
 
-/// What a listener does, a line for each matter: the first has its address. No secrets.
+/// A summary of a component listener, without secrets: its address, then one line per option.
 struct ListenerSummary<'a>(&'a ComponentListener);
 
 impl Display for ListenerSummary<'_> {
@@ -269,7 +271,7 @@ impl Display for ListenerSummary<'_> {
     }
 }
 
-/// The same for an s2s listener.
+/// As [`ListenerSummary`], for an s2s listener.
 struct ServerSummary<'a>(&'a ServerListener);
 
 impl Display for ServerSummary<'_> {
@@ -299,8 +301,8 @@ fn option_line(f: &mut fmt::Formatter<'_>, name: &str, value: impl Display) -> f
     write!(f, "\n    {name:<19} {value}")
 }
 
-/// Why this user cannot keep data in `directory`, which may be still to be made; `None`: it can,
-/// as far as can be told without writing.
+/// Why this user cannot store data in `directory`, which may not exist yet. `None` if it looks
+/// writable. Writes nothing.
 fn why_not_writable(directory: &Path) -> Option<String> {
     let here = Path::new(".");
     let mut ancestors = directory.ancestors().map(|path| match path {
@@ -407,7 +409,7 @@ mod tests {
 
     #[test]
     fn a_read_only_directory_is_not_writable() {
-        // Nothing is forbidden to root, so root runs this test again as another user.
+        // Root bypasses permissions, so it runs this test again as another user.
         if rustix::process::geteuid().is_root() {
             let thread = std::thread::current();
             // That user may have no access to the path of the executable.

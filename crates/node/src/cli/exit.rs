@@ -1,3 +1,5 @@
+//! The error type of all commands, and its exit codes.
+
 use std::process::ExitCode;
 
 use switchyard_listener::escape_bidi;
@@ -6,14 +8,14 @@ use crate::config::LoadError;
 use crate::logging::last_words;
 use crate::serve::Removed;
 
-/// Exit code for a configuration that cannot be used (`EX_USAGE` of sysexits.h). A service manager is to
-/// leave it at that.
+/// The exit code for an unusable configuration, from sysexits.h. A service manager should not
+/// restart the process after it.
 const EX_USAGE: u8 = 64;
 
-/// Why a command failed; decides the exit code (contract A3).
+/// Why a command failed. Determines the exit code (contract A3).
 #[derive(Debug)]
 pub(crate) enum CommandError {
-    /// The configuration is wrong: 64.
+    /// The configuration is invalid: 64.
     Configuration(LoadError),
     /// An option names a file or an address that cannot be used: 64.
     Option(anyhow::Error),
@@ -22,7 +24,7 @@ pub(crate) enum CommandError {
 }
 
 impl CommandError {
-    /// Tells the operator, on standard error, and gives the exit code.
+    /// Prints the error to standard error, and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Configuration(error) => {
@@ -56,7 +58,7 @@ impl From<anyhow::Error> for CommandError {
     }
 }
 
-/// An error and its causes, without those that it has quoted already.
+/// Joins an error and its causes, omitting any cause that the text already contains.
 fn one_line(error: &anyhow::Error) -> String {
     let mut line = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {

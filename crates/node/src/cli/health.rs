@@ -1,4 +1,4 @@
-//! Finds dead uplinks in the streams that the API lists.
+//! `switchyard health`, and the uplink check that it shares with `cluster status`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::config;
 use crate::config::Config;
 use crate::uplink::LOSS;
 
-/// Asks a node whether it is ready, or whether a domain is reachable; for health checks.
+/// Checks whether a node is ready, or whether a domain is reachable.
 pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
     let domain = args.domain.as_ref();
     let Some(file) = &args.config else {
@@ -32,7 +32,7 @@ pub(crate) fn run(args: &HealthArgs) -> Result<(), CommandError> {
     }?)
 }
 
-/// Asks a node without `[http]`, whose API says the same.
+/// Checks a node that has no `[http]` section through its gRPC API.
 async fn check_api(config: &Config, domain: Option<&Domain>) -> anyhow::Result<()> {
     let api = &config.api;
     if !api.access.is_open() && api.access.tokens.is_empty() {
@@ -149,11 +149,11 @@ fn reasons(body: &str) -> Option<String> {
     Some(reasons.join("; "))
 }
 
-/// A first attempt to connect is no fault within this time, in milliseconds.
+/// The grace period for a first connection attempt, in milliseconds.
 const CONNECTING_MS: u64 = 2000;
 const UPLINKS_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The warnings of `cluster status`. None if the node does not list its streams.
+/// The uplink warnings for `cluster status`. Empty if the node does not list its streams.
 pub(super) async fn uplink_warnings(client: &ApiClient) -> Vec<String> {
     match timeout(UPLINKS_TIMEOUT, client.remotes(RemotesRequest::default())).await {
         Ok(Ok(remotes)) => uplink_faults(&remotes.streams),

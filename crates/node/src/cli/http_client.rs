@@ -1,4 +1,4 @@
-//! Just enough of an HTTP client to ask a node for a page.
+//! A minimal HTTP/1.1 client for a node's health endpoints.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -14,26 +14,23 @@ use tokio_rustls::rustls::ClientConfig;
 use super::api_client::ApiAddress;
 use crate::config::HostPort;
 
-/// How long a page may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Longest answer, in bytes.
+/// In bytes.
 const MAX_RESPONSE_LEN: u64 = 1 << 20;
 
-/// An answer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Response {
-    /// Its status code.
     pub(crate) status: u16,
-    /// Its body as written: correct for what is not chunked, as all our pages are.
+    /// The raw body. Chunked encoding is not decoded, because nodes do not use it.
     pub(crate) body: String,
 }
 
-/// Gets `path` from `address`.
+/// Sends a GET request for `path` to `address`.
 ///
 /// # Errors
 ///
-/// When there is no answer in time, or none that is HTTP.
+/// Fails on a timeout or an I/O error, or if the response is not HTTP.
 pub(crate) async fn get(address: impl Into<ApiAddress>, path: &str) -> io::Result<Response> {
     let response = timeout(REQUEST_TIMEOUT, fetch(address.into(), path));
     let response = response.await.map_err(|_| ErrorKind::TimedOut)??;

@@ -1,4 +1,9 @@
-//! The command line (contract A3): one file for each command.
+//! The command line (contract A3), with one module per command.
+//!
+//! Owns argument parsing, the API client, terminal output and exit codes. Calls `config` to load
+//! files, `serve` to run a node, and `admin` for the API's types and views; also `allocator`,
+//! `api_access`, `logging`, `telemetry`, `tls`, `units`, `uplink` and `version`. Start at [`main`],
+//! then read `args.rs`, whose doc comments are the `--help` text.
 
 mod api_client;
 mod api_target;

@@ -1,3 +1,5 @@
+//! Printing to standard output: text, JSON, wrapped paragraphs and tables.
+
 use std::fmt;
 use std::io::{ErrorKind, Write};
 
@@ -5,10 +7,11 @@ use anyhow::Context;
 use serde::Serialize;
 use switchyard_listener::escape_bidi;
 
-/// The width of the narrowest terminal.
+/// The terminal width that text is wrapped to.
 pub(crate) const COLUMNS: usize = 80;
 
-/// Writes `text` to standard output, with bidirectional controls escaped. A reader that has gone, such as `head`, is no failure.
+/// Writes `text` to standard output, with bidirectional controls escaped. A closed pipe, such as
+/// after `head`, is not an error.
 pub(crate) fn print(text: &str) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     match stdout
@@ -28,16 +31,17 @@ pub(crate) fn print_json_line(value: &impl Serialize) -> anyhow::Result<()> {
     print(&(json + "\n"))
 }
 
-/// Writes `value` to standard output as JSON.
+/// Writes `value` to standard output as indented JSON.
 pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     let json = serde_json::to_string_pretty(value).context("cannot write JSON")?;
     print(&(json + "\n"))
 }
 
-/// `text` behind `label`, in lines of [`COLUMNS`] as far as its words allow; further lines begin below its first word.
+/// Wraps `text` to [`COLUMNS`] after `label`, without breaking words. Continuation lines are
+/// indented by the width of the label.
 pub(crate) fn paragraph(label: &str, text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
-    // A command in quotes stays on one line, to be copied.
+    // A quoted command stays on one line, so that it can be copied.
     let (are_paired, mut is_quoted) = (text.matches('"').count().is_multiple_of(2), false);
     let words = text.split(|char: char| {
         is_quoted ^= are_paired && char == '"';
@@ -55,21 +59,20 @@ pub(crate) fn paragraph(label: &str, text: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Rows of text in aligned columns, for people.
+/// Rows of text in aligned columns.
 #[derive(Debug)]
 pub(crate) struct TextTable<const N: usize> {
     rows: Vec<[String; N]>,
 }
 
 impl<const N: usize> TextTable<N> {
-    /// No rows under `headings`.
+    /// An empty table with `headings`.
     pub(crate) fn new(headings: [&str; N]) -> Self {
         Self {
             rows: vec![headings.map(str::to_owned)],
         }
     }
 
-    /// Adds a row.
     pub(crate) fn push(&mut self, row: [String; N]) {
         self.rows.push(row);
     }

@@ -1,3 +1,5 @@
+//! `switchyard s2s status` and `switchyard s2s test`.
+
 use anyhow::anyhow;
 use serde::Serialize;
 use switchyard_listener::Domain;
@@ -12,7 +14,7 @@ use crate::admin::traffic::proto::{
 };
 use crate::uplink::LOSS;
 
-/// Looks at federation.
+/// Runs a subcommand of `s2s`.
 pub(crate) fn run(command: &S2sCommand) -> Result<(), CommandError> {
     match command {
         S2sCommand::Status(args) => status(args),
@@ -42,9 +44,9 @@ fn status(args: &S2sStatusArgs) -> Result<(), CommandError> {
 #[derive(Debug, Serialize)]
 struct StatusJson<'a> {
     streams: &'a [Remote],
-    /// Nodes that did not say what streams they have.
+    /// Nodes that did not report their streams.
     silent: &'a [String],
-    /// How many there are beside those in `streams`.
+    /// The number of streams omitted from `streams`.
     omitted: u64,
 }
 
@@ -58,7 +60,7 @@ impl<'a> StatusJson<'a> {
     }
 }
 
-/// What people see: a row for each stream, and below why some failed.
+/// The text output: one row per stream, followed by the reasons for failures.
 fn describe(remotes: &RemotesResponse) -> String {
     let mut shown = match remotes.streams.is_empty() {
         true => "no streams to or from other servers: the first stanza opens one\n".to_owned(),

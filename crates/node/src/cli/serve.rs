@@ -1,3 +1,5 @@
+//! `switchyard serve`: sets up the runtime, signals and logging, and runs a node.
+
 use std::io::Read;
 
 use anyhow::Context;
@@ -9,11 +11,11 @@ use super::exit::CommandError;
 use crate::serve::{self, Signals, Start};
 use crate::{allocator, config, logging};
 
-/// So many turns of tasks a thread looks what has arrived. With tokio's 61, somebody whose stanza comes while
-/// others are busy would wait for that many turns, of up to a quarter of a millisecond.
+/// The number of task polls between checks for I/O. With tokio's default of 61, a stanza that
+/// arrives at a busy thread would wait for that many polls of up to 250 µs each.
 const EVENT_INTERVAL: u32 = 13;
 
-/// Runs a node until it is told to stop.
+/// Runs a node until a signal stops it.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
     let runtime = Builder::new_multi_thread()
         .event_interval(EVENT_INTERVAL)
@@ -48,11 +50,11 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), CommandError> {
     Ok(served?)
 }
 
-/// Ready when standard input has ended.
+/// Completes when standard input is closed.
 async fn parent_gone() {
     let (gone, wait) = oneshot::channel();
-    // A thread of its own: it stays in the read when the process ends, which a thread of the
-    // runtime must not.
+    // A dedicated thread, because it may still be blocked in the read at exit, and the runtime
+    // would wait for one of its own.
     std::thread::spawn(move || {
         let mut ignored = [0; 64];
         while matches!(std::io::stdin().read(&mut ignored), Ok(1..)) {}

@@ -1,5 +1,5 @@
-//! `switchyard trace`: where stanzas go (contract A5). Steps go to standard output, and words about the trace itself to
-//! standard error.
+//! `switchyard trace`: follows stanzas through the cluster (contract A5). Steps go to standard
+//! output, and messages about the trace itself to standard error.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -16,14 +16,14 @@ use super::exit::CommandError;
 use crate::admin::traffic::proto::{TraceRequest, TraceResponse, TraceStep};
 use crate::units;
 
-/// A node that traces says something in each second.
+/// A tracing node sends a message every second, so this much silence means that it is gone.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A trace as the operator sees it, over whichever nodes it is asked of.
+/// The state of one trace, which continues across reconnections to other nodes.
 struct TraceViewer<'a> {
     args: &'a TraceArgs,
     formatter: StepFormatter,
-    /// The nodes that look and those that do not, as it was said last.
+    /// The tracing nodes and the silent nodes, as last printed.
     nodes: Option<(Vec<String>, Vec<String>)>,
     steps: usize,
     omitted: u64,
@@ -59,7 +59,8 @@ pub(crate) fn run(args: &TraceArgs) -> Result<(), CommandError> {
 }
 
 impl TraceViewer<'_> {
-    /// False: the node has gone before the end.
+    /// Prints the steps from one node's stream. Returns false if the connection was lost before the
+    /// end.
     async fn follow(&mut self, target: ApiTarget, seconds: u32) -> anyhow::Result<bool> {
         let TraceArgs {
             from, to, id, both, ..
@@ -80,19 +81,19 @@ impl TraceViewer<'_> {
             let message = match timeout(IDLE_TIMEOUT, messages.message()).await {
                 Ok(Ok(Some(message))) => message,
                 Ok(Ok(None)) => return Ok(true),
-                // What has a cause comes from the connection, not from the node.
+                // A status with a source is a transport error. One without comes from the node.
                 Ok(Err(status)) if status.source().is_none() => bail!("{}", status.message()),
                 Ok(Err(_)) | Err(_) => return Ok(false),
             };
             match std::io::stdout().write_all(self.show(message)?.as_bytes()) {
-                // `head` has seen enough.
+                // The reader, such as `head`, has closed the pipe.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(true),
                 written => written.context("cannot write to standard output")?,
             }
         }
     }
 
-    /// Says what has changed about the trace, and gives the lines of its steps.
+    /// Prints changes in the state of the trace, and returns the formatted steps.
     fn show(&mut self, message: TraceResponse) -> serde_json::Result<String> {
         let nodes = (message.nodes, message.silent);
         if self.nodes.as_ref() != Some(&nodes) {
@@ -124,7 +125,8 @@ impl TraceViewer<'_> {
     }
 }
 
-/// JSON lets characters pass that command a terminal.
+/// Escapes all non-ASCII characters and DEL. JSON leaves some of them unescaped that can control a
+/// terminal.
 fn escape_non_ascii(json: &str) -> String {
     let mut ascii = String::new();
     for unit in json.encode_utf16() {
@@ -136,22 +138,23 @@ fn escape_non_ascii(json: &str) -> String {
     ascii
 }
 
-/// Of so many stanzas it is remembered when they were received.
+/// The maximum number of stanzas whose receive time is kept.
 const MAX_TRACKED_STANZAS: usize = 100_000;
 
-/// Tells steps to people: below a line for each stanza, with the time since it was received.
+/// Formats steps under one heading per stanza, with the time since it was received.
 #[derive(Debug, Default)]
 struct StepFormatter {
-    /// By heading, until the outcome. `None`: several stanzas look alike.
+    /// Receive times by heading, kept until the final step. `None`: several stanzas have this
+    /// heading.
     received: HashMap<String, Option<u64>>,
     last_heading: String,
 }
 
 impl StepFormatter {
-    /// Lines for `steps`, which are in the order of time.
+    /// Formats `steps`, which are in time order.
     fn format(&mut self, steps: &[TraceStep]) -> String {
         let mut steps: Vec<_> = steps.iter().map(|step| (heading(step), step)).collect();
-        // Stanzas travel in runs: the steps of each are put together.
+        // Stanzas travel in batches, so their steps interleave. Group them by stanza.
         let firsts: HashMap<_, _> = steps
             .iter()
             .enumerate()
@@ -192,7 +195,7 @@ impl StepFormatter {
         lines.iter().map(|line| sanitize(line) + "\n").collect()
     }
 
-    /// In microseconds.
+    /// The time since the stanza was received, in microseconds.
     fn since_received(&mut self, heading: &str, step: &TraceStep) -> Option<u64> {
         if step.step == "received" {
             if self.received.len() >= MAX_TRACKED_STANZAS {
@@ -247,7 +250,8 @@ fn elapsed(micros: u64) -> String {
     }
 }
 
-/// Whoever sends a stanza must not command the operator's terminal, or forge a line.
+/// Escapes control characters, so that the sender of a stanza cannot control the operator's
+/// terminal or forge a line.
 fn sanitize(line: &str) -> String {
     let mut shown = String::new();
     for character in line.chars() {

@@ -1,3 +1,5 @@
+//! `[api]`: the address, TLS and credentials of the gRPC API.
+
 use std::hash::{DefaultHasher, Hash};
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -11,21 +13,20 @@ use super::tls::{AcceptVersion1, PortCertificate, read_cas};
 use crate::api_access::{ApiAccess, CertificateRoles, Role};
 use crate::tls::{PortTls, ServerTrust, api_server};
 
-/// Where the API is served when the file does not say, and where the command line looks for it.
+/// The default of `api.listen`, and the default address that the command line connects to.
 pub(crate) const DEFAULT_API_LISTEN: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7381);
 
 /// Shorter tokens can be guessed.
 const MIN_TOKEN_LEN: usize = 16;
 
-/// `[api]`: gRPC for operators and programs. Left out: served on [`DEFAULT_API_LISTEN`].
+/// `[api]`: the gRPC API. Without the section, it is served on [`DEFAULT_API_LISTEN`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Api {
-    /// Where it listens.
     pub(crate) listen: SocketAddr,
-    /// TLS; `None`: it speaks plain text.
+    /// `None`: plain text.
     pub(crate) tls: Option<FromFiles<ApiTls>>,
-    /// Who may ask what.
+    /// The roles that tokens and client certificates grant.
     pub(crate) access: ApiAccess,
 }
 
@@ -40,7 +41,8 @@ impl Default for Api {
 }
 
 impl Api {
-    /// Whether the port is the same, so that the rest can change while it is open.
+    /// Whether the address and the use of TLS are the same. If so, a reload can apply the rest
+    /// without rebinding.
     pub(crate) fn has_same_port(&self, other: &Self) -> bool {
         self.listen == other.listen && self.tls.is_some() == other.tls.is_some()
     }
@@ -81,7 +83,7 @@ impl Api {
 const UNAUTHENTICATED_API: &str = "the API is open to other machines without authentication. Set \
                          api.tls.cacertfile or [[api.tokens]], or insecure = true on a trusted network";
 
-/// One of `[[api.tokens]]`.
+/// Reads one entry of `[[api.tokens]]`.
 fn read_token(mut section: Section<'_>) -> Option<(Secret, Role)> {
     let role = section.required("role", one_of);
     section.require("token_file");
@@ -115,16 +117,16 @@ fn token(section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<Secret> {
 /// `[api.tls]`.
 #[derive(Clone)]
 pub(crate) struct ApiTls {
-    /// What the port needs.
+    /// The server side of TLS.
     pub(crate) port: PortTls,
-    /// How clients that can read this configuration recognise the port.
+    /// How a client that can read this configuration verifies the server.
     pub(crate) trust: ServerTrust,
-    /// What client certificates are good for; `None`: clients are not asked for one.
+    /// The roles of client certificates. `None`: no client certificate is requested.
     pub(crate) roles: Option<CertificateRoles>,
 }
 
 impl ApiTls {
-    /// Reads the section and the files that it names; `None` if anything is wrong with them.
+    /// Reads the section and the files that it names. `None` if an error was reported.
     pub(crate) fn read(section: Section<'_>) -> Option<FromFiles<Self>> {
         FromFiles::read(section, Self::read_keys)
     }

@@ -1,3 +1,5 @@
+//! Compares two configurations, to report what a reload applies and what needs a restart.
+
 use switchyard_listener::ListenerConfig;
 
 use super::parser::FromFiles;
@@ -6,20 +8,20 @@ use super::{
     OUTGOING_KEYS, SERVER_KEYS, ServerListener, Uplink,
 };
 
-/// What differs between the configuration that a node runs with and a new one: names of keys,
-/// never values.
+/// The differences between the running configuration and a new one. Holds key names only, because
+/// values may be secrets.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// What can change while a node runs.
+    /// Changes that a reload applies.
     pub(crate) live: Vec<String>,
-    /// What needs a restart.
+    /// Changes that need a restart.
     pub(crate) pending: Vec<String>,
 }
 
 impl Changes {
-    /// Compares `old` to `new`.
     pub(crate) fn between(old: &Config, new: &Config) -> Self {
-        // Whoever adds a section has to say here whether it can change while a node runs.
+        // No `..` here: a new section must not compile until it is classified as live or
+        // restart-only.
         let Config {
             general,
             log,
@@ -149,7 +151,7 @@ fn changed<const N: usize>(keys: [(&str, bool); N]) -> impl Iterator<Item = Stri
     keys.into_iter().filter(|it| it.1).map(|it| it.0.to_owned())
 }
 
-/// Whether all is the same but the certificates, if there are any in both.
+/// Whether the sections are equal apart from certificates, and both or neither use TLS.
 fn is_same_cluster(new: Option<&Cluster>, old: Option<&Cluster>) -> bool {
     let without_tls = |cluster: &Cluster| Cluster {
         tls: None,
@@ -174,7 +176,7 @@ mod tests {
         parse(Path::new("n.toml"), text).unwrap().config
     }
 
-    /// What a replacement of `what` by `with` changes.
+    /// The live and pending changes after replacing `what` with `with`.
     fn replaced(what: &str, with: &str) -> (String, String) {
         assert!(OLD.contains(what), "{what}");
         let new = config(&OLD.replacen(what, with, 1));

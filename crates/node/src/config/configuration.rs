@@ -1,3 +1,5 @@
+//! The validated configuration, and the settings that other modules derive from it.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use crate::federation::{Reach, Settings};
 use crate::tls::ClusterCa;
 use crate::tls::expiry::CertificateFile;
 
-/// A whole configuration, validated.
+/// A complete, validated configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     /// `[general]`
@@ -23,7 +25,7 @@ pub(crate) struct Config {
     pub(crate) log: Log,
     /// `[node]`
     pub(crate) node: NodeSection,
-    /// `[cluster]`; `None`: a cluster of one.
+    /// `[cluster]`; `None`: a standalone node.
     pub(crate) cluster: Option<Cluster>,
     /// `[registry]`
     pub(crate) registry: RegistrySection,
@@ -43,9 +45,9 @@ pub(crate) struct Config {
     pub(crate) uplinks: Vec<FromFiles<Uplink>>,
     /// `[modules.mod_disco]`
     pub(crate) disco: Disco,
-    /// The certificates that all of these sections name.
+    /// The certificate files of all sections, for expiry checks.
     pub(crate) certificates: Vec<CertificateFile>,
-    /// The text and the files that it was made from.
+    /// The text and file contents that this configuration was parsed from.
     pub(crate) snapshot: Arc<Snapshot>,
 }
 
@@ -60,7 +62,7 @@ impl Config {
         self.cluster_tls()?.ca()
     }
 
-    /// What the listener crate needs to serve each of the listeners.
+    /// The settings of every component and s2s listener, with `general.hosts` filled in.
     pub(crate) fn listener_configs(&self) -> impl Iterator<Item = ListenerConfig> {
         let hosts: Arc<[_]> = self.general.hosts.clone().into();
         self.ports().map(move |config| ListenerConfig {
@@ -69,7 +71,7 @@ impl Config {
         })
     }
 
-    /// Gives `listener` the options for instances that are configured for its address.
+    /// Applies the instance options that are configured for the address of `listener`.
     pub(crate) fn set_instance_options(&self, listener: &ListenerHandle) {
         let mut listeners = self.listeners.iter();
         if let Some(found) = listeners.find(|it| it.config.address == listener.address()) {
@@ -77,13 +79,13 @@ impl Config {
         }
     }
 
-    /// The ports for components, and those for servers.
+    /// The component listeners, followed by the s2s listeners.
     pub(crate) fn ports(&self) -> impl Iterator<Item = &ListenerConfig> {
         let components = self.listeners.iter().map(|listener| &listener.config);
         components.chain(self.servers.iter().map(|listener| &listener.config))
     }
 
-    /// How servers of elsewhere are dealt with, if there is any federation.
+    /// The federation settings, or `None` if federation is off.
     pub(crate) fn federation(&self) -> Option<Settings> {
         let settings = self.s2s.as_ref()?.value.clone();
         let own = self
@@ -94,7 +96,8 @@ impl Config {
         Some(Settings { reach, ..settings })
     }
 
-    /// The names that the configuration mentions one by one: their components are expected, for so many milliseconds
+    /// The component names that the configuration lists explicitly, each with its `hold` in
+    /// milliseconds. Stanzas for these names are queued even before the component connects
     /// (contract P1).
     pub(crate) fn expected(&self) -> impl Iterator<Item = (Name, u32)> {
         let hold = |hold: Duration| u32::try_from(hold.as_millis()).unwrap_or(u32::MAX);
@@ -103,7 +106,7 @@ impl Config {
             let name = Name::of_domain(DomainKey::prepared(domain.clone()));
             (name, hold(ListenerConfig::HOLD))
         });
-        // Behind them: where a listener says for how long, that counts.
+        // Listeners come last, so that their `hold` overrides the default used for uplinks.
         let listeners = self.listeners.iter().flat_map(move |listener| {
             let hold = hold(listener.config.hold);
             let declared = listener.config.domains.iter();
@@ -117,9 +120,10 @@ impl Config {
         uplinks.chain(listeners)
     }
 
-    /// Takes what cannot change while a node runs from `running`.
+    /// Resets every setting that needs a restart to its value in `running`.
     pub(crate) fn keep_restart_only_settings(&mut self, running: &Self) {
-        // Whoever adds a section has to say here whether it can change while a node runs.
+        // No `..` here: a new section must not compile until it is classified as live or
+        // restart-only.
         let Self {
             general,
             log: _,

@@ -1,16 +1,18 @@
+//! `[modules.mod_disco]`: service discovery on served hosts.
+
 use switchyard_listener::Domain;
 use toml::de::DeValue;
 
 use super::parser::{ConfigValue, Parsed, Section, boolean, domain, string, text};
 
-/// `[modules.mod_disco]`: what the router's own entity tells about the cluster (contract H2).
+/// `[modules.mod_disco]`: what a served host returns to service discovery (contract H2).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Disco {
-    /// Whether a user, a JID with a localpart, is shown hidden components.
+    /// Whether hidden components are listed to users, that is, to JIDs with a localpart.
     pub(crate) users_can_see_hidden_services: bool,
-    /// Listed besides the registered components.
+    /// Domains listed in addition to the registered components.
     pub(crate) extra_domains: Vec<Domain>,
-    /// Contact addresses in disco#info (XEP-0157), as far as they are meant for the host itself.
+    /// The contact addresses in disco#info (XEP-0157) that apply to the host itself.
     pub(crate) server_info: Vec<ServerInfo>,
 }
 
@@ -19,7 +21,6 @@ pub(crate) struct Disco {
 pub(crate) struct ServerInfo {
     /// The field's name, such as `abuse-addresses`.
     pub(crate) name: String,
-    /// Its values.
     pub(crate) urls: Vec<String>,
 }
 
@@ -52,7 +53,8 @@ impl Disco {
     }
 }
 
-/// The entries that are for all modules or for `mod_disco`, which answers for the host.
+/// Reads the `server_info` entries that apply to all modules or to `mod_disco`, which responds for
+/// the host.
 fn server_infos(section: &mut Section<'_>) -> Vec<ServerInfo> {
     let entries = section.sections("server_info");
     entries.into_iter().filter_map(server_info).collect()
@@ -74,7 +76,7 @@ fn server_info(mut section: Section<'_>) -> Option<ServerInfo> {
     })
 }
 
-/// A list of modules; `"all"`, which MongooseIM knows too, is the same as none given.
+/// Parses a list of module names. As in MongooseIM, `"all"` is the same as omitting the key.
 fn modules<'a>(value: ConfigValue<'a>) -> Parsed<Vec<&'a str>> {
     match value.get() {
         DeValue::Array(names) => names.iter().map(|name| string(value.part(name))).collect(),

@@ -1,3 +1,5 @@
+//! `[general]`: served hosts, the log level and the routing chain.
+
 use strum::{Display, EnumString, VariantNames};
 use switchyard_listener::Domain;
 
@@ -6,16 +8,15 @@ use super::parser::{
     ConfigKey, KeyTable, Section, domain, key, list, misspelling_of, one_of, set, string,
 };
 
-/// `[general]`: what the router serves and how it routes.
+/// `[general]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct General {
-    /// The router's own domains (contract H); may be empty.
+    /// The served hosts (contract H). May be empty.
     pub(crate) hosts: Vec<Domain>,
-    /// How much is logged.
     pub(crate) loglevel: LogLevel,
     /// The routing chain, in order (contract R1).
     pub(crate) routing_modules: Vec<RoutingModule>,
-    /// Whether subdomains of `hosts` may be those of other servers (contract F7).
+    /// Whether stanzas for subdomains of `hosts` may be routed to remote servers (contract F7).
     pub(crate) route_subdomains: bool,
 }
 
@@ -46,7 +47,7 @@ pub(crate) const GENERAL_KEYS: KeyTable<KeyTarget> = KeyTable(&[&[
     .needs_restart(|it, running| it.route_subdomains = running.route_subdomains),
 ]]);
 
-/// Keys that MongooseIM has, or had in its 4, 5 and 6 lines.
+/// Keys of MongooseIM 4, 5 and 6 that Switchyard does not use.
 const SKIPPED: &[&str] = &[
     "all_metrics_are_global",
     "component_backend",
@@ -68,7 +69,7 @@ const SKIPPED: &[&str] = &[
     "sm_backend",
 ];
 
-/// `route_subdomains`, of which there is one kind.
+/// The only value of `route_subdomains`.
 #[derive(EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 enum RouteSubdomains {
@@ -108,7 +109,8 @@ impl General {
     }
 }
 
-/// Reads the routing chain. A name that resembles no known module is the operator's own Erlang module.
+/// Reads the routing chain. A name that resembles no known module is the operator's own Erlang
+/// module.
 fn read_chain(section: &mut Section<'_>, key: &'static str, general: &mut General) {
     let modules = section.set(key, |value| {
         let name = string(value)?;
@@ -135,13 +137,13 @@ fn read_chain(section: &mut Section<'_>, key: &'static str, general: &mut Genera
     }
 }
 
-/// A link of the routing chain, with MongooseIM's names (contract R1).
+/// A step of the routing chain, with MongooseIM's name (contract R1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display, EnumString, VariantNames)]
 pub(crate) enum RoutingModule {
     /// Filters.
     #[strum(serialize = "mongoose_router_global")]
     Global,
-    /// The router's own entity on `general.hosts` (contract H).
+    /// Responds for the served hosts in `general.hosts` (contract H).
     #[strum(serialize = "mongoose_router_localdomain")]
     Localdomain,
     /// A component of that domain on this node.
@@ -153,13 +155,13 @@ pub(crate) enum RoutingModule {
     /// `prefix.HOST` of `is_subdomain` components (contract R4).
     #[strum(serialize = "mongoose_router_dynamic_domains")]
     DynamicDomains,
-    /// Servers of elsewhere (contract F), for domains that nobody in the cluster has.
+    /// A remote server (contract F), for domains that no component serves.
     #[strum(serialize = "ejabberd_s2s")]
     S2s,
 }
 
 impl RoutingModule {
-    /// The chain when `general.routing_modules` is absent: MongooseIM's.
+    /// MongooseIM's default chain, used when `general.routing_modules` is absent.
     pub(crate) const DEFAULT_CHAIN: [Self; 6] = [
         Self::Global,
         Self::Localdomain,

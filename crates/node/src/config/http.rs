@@ -1,34 +1,35 @@
+//! `[http]`: the port for health checks, metrics and the status page.
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use strum::{EnumString, VariantNames};
 
 use super::parser::{ConfigValue, Parsed, Section, one_of, socket_address, text};
 
-/// Where `[http]` listens when it does not say.
+/// The default of `http.listen`.
 pub(crate) const DEFAULT_HTTP_LISTEN: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7391);
 
-/// `[http]`: the page, `/healthz`, `/readyz`, `/metrics`. Left out: not served.
+/// `[http]`: the status page, `/healthz`, `/readyz` and `/metrics`. Without the section, none of
+/// them is served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Http {
-    /// Where it listens.
     pub(crate) listen: SocketAddr,
-    /// Who may see the page.
     pub(crate) page: PageAccess,
-    /// The names under which the page is served, besides `localhost` and IP addresses.
+    /// Host names accepted for the status page, in addition to `localhost` and IP addresses.
     pub(crate) page_hosts: Vec<String>,
 }
 
-/// `http.page`
+/// `http.page`: which clients may load the status page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum PageAccess {
-    /// Whoever connects over loopback.
+    /// Loopback clients only.
     #[default]
     Local,
-    /// Whoever reaches the port.
+    /// All clients.
     Public,
-    /// Nobody.
+    /// The page is disabled.
     Off,
 }
 
@@ -46,7 +47,7 @@ impl Http {
         }
     }
 
-    /// Who sees the page, in words.
+    /// Describes the access to the status page, for `check-config`.
     pub(crate) const fn page_access_text(&self) -> &'static str {
         let address = self.listen.ip().to_canonical();
         match self.page {

@@ -1,3 +1,5 @@
+//! The entry points that load or reload a file, and the order in which its sections are read.
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -15,31 +17,29 @@ use super::{
     NodeSection, RegistrySection, RoutingModule, ServerListener, Uplink, mongooseim, s2s,
 };
 
-/// A configuration and what should be said about it.
+/// A valid configuration with its warnings.
 #[derive(Debug)]
 pub(crate) struct Loaded {
-    /// The configuration.
     pub(crate) config: Config,
-    /// `FILE:LINE: message`, in the order of lines.
+    /// `FILE:LINE: message`, in line order.
     pub(crate) warnings: Vec<String>,
-    /// Those of the warnings that need no action.
+    /// The subset of `warnings` that needs no action.
     pub(crate) unused: UnusedKeys,
     /// Information that only `check-config` prints, in the same form.
     pub(crate) notes: Vec<String>,
 }
 
-/// Why there is no configuration.
+/// Why a configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
     /// The file cannot be read.
     #[error("cannot read {}: {error}", file.display())]
     Unreadable {
-        /// The file as the operator named it.
+        /// The path as the operator gave it.
         file: PathBuf,
-        /// Why.
         error: std::io::Error,
     },
-    /// The file is wrong.
+    /// The file has errors.
     #[error(transparent)]
     Invalid(#[from] ConfigError),
 }
@@ -48,12 +48,13 @@ pub(crate) enum LoadError {
 ///
 /// # Errors
 ///
-/// When it cannot be read, or with everything that is wrong with it.
+/// Fails if the file cannot be read, or with all errors found in it.
 pub(crate) fn load(file: &Path) -> Result<Loaded, LoadError> {
     load_for(file, None)
 }
 
-/// As [`load`], for a node that runs: what needs a restart is as in `running`. Says what differs.
+/// As [`load`], for a running node. Settings that need a restart keep their `running` values. Also
+/// returns the differences.
 pub(crate) fn reload(file: &Path, running: &Config) -> Result<(Loaded, Changes), LoadError> {
     let mut loaded = load_for(file, Some(running))?;
     let changes = Changes::between(running, &loaded.config);
@@ -61,7 +62,8 @@ pub(crate) fn reload(file: &Path, running: &Config) -> Result<(Loaded, Changes),
     Ok((loaded, changes))
 }
 
-/// `running` with `changes` to its TLS files. Neither `file` nor any secret file is read again.
+/// Returns `running` with `changes` applied to its TLS files. Neither `file` nor any secret file is
+/// read again.
 pub(crate) fn renew(
     file: &Path,
     running: &Config,
@@ -75,7 +77,8 @@ pub(crate) fn renew(
     Ok(loaded.config)
 }
 
-/// Rules about hosted domains, and the name in the certificate, follow the `running` node, whatever the file says by now.
+/// If `running` is given, its served hosts are used for access rules and its node name for the
+/// certificate, even if the file has changed them.
 fn load_for(file: &Path, running: Option<&Config>) -> Result<Loaded, LoadError> {
     let unreadable = |error| LoadError::Unreadable {
         file: file.to_owned(),
@@ -87,7 +90,7 @@ fn load_for(file: &Path, running: Option<&Config>) -> Result<Loaded, LoadError> 
     })?)
 }
 
-/// Validates `text`, the text of `file`.
+/// Validates `text` as the contents of `file`.
 pub(crate) fn parse(file: &Path, text: &str) -> Result<Loaded, ConfigError> {
     parse_with(file, text, None, &|name| std::env::var_os(name))
 }
@@ -137,7 +140,7 @@ fn read(
 ) -> Option<Config> {
     let mut addresses = ListenAddresses::default();
     let general = root.section("general").map(General::read);
-    // A file that is empty, as one that is being written may be for a moment, is no configuration:
+    // A file can be empty for a moment while it is rewritten. It must not be accepted then, because
     // a reload would close every port.
     let is_complete =
         root.has("listen") || (running.is_none() && mongooseim::is_mongooseim_file(&mut root));
@@ -224,14 +227,14 @@ fn read(
     })
 }
 
-/// What the sections of listeners refer to.
+/// The other sections that listeners refer to.
 struct ListenerContext<'a> {
     rules: &'a AccessRules<'a>,
     shapers: &'a Shapers<'a>,
     s2s: &'a s2s::S2sSection,
 }
 
-/// `[listen]`. A listener that is wrong has been reported and is left out.
+/// Reads `[listen]`. An invalid listener is reported and omitted.
 fn read_listeners(
     root: &mut Section<'_>,
     context: &ListenerContext<'_>,
@@ -281,7 +284,8 @@ fn read_listeners(
             &s2s.legacy,
         ));
     }
-    // As MongooseIM on Linux, `[::]` takes IPv4 as well, unless that belongs to something else.
+    // As in MongooseIM on Linux, `[::]` also accepts IPv4, unless another section uses that port
+    // for IPv4.
     let components = listeners.iter_mut().map(|listener| &mut listener.config);
     for config in components.chain(servers.iter_mut().map(|listener| &mut listener.config)) {
         config.ipv6_only = addresses.has_ipv4_on(config.address.port());
@@ -291,27 +295,25 @@ fn read_listeners(
     (listeners, servers)
 }
 
-/// The addresses that a file asks to listen on: no two of them may be the same.
+/// All addresses that the file listens on, collected to detect conflicts.
 #[derive(Debug, Default)]
 struct ListenAddresses(Vec<ListenAddress>);
 
-/// An address to listen on.
 #[derive(Debug)]
 struct ListenAddress {
     address: SocketAddr,
-    /// The section that wants it.
     section: &'static str,
     reuse_port: bool,
-    /// Where it says so; `None`: nowhere, it is the default.
+    /// Byte offset in the file. `None`: the address is a default.
     at: Option<usize>,
 }
 
 impl ListenAddresses {
-    /// Adds an address of the section `name`, which stands at byte `at`.
+    /// Adds an address of the section `name`, at byte `at`, and reports any conflict.
     ///
-    /// With `reuse_port` it may overlap with another such, as `0.0.0.0` does with `127.0.0.1`, and the system
-    /// prefers the one that is more specific. The same address twice in one file is a mistake nevertheless, and
-    /// one in MongooseIM: which of the two listeners a connection gets would be left to chance.
+    /// Two addresses with `reuse_port` may overlap, as `0.0.0.0` and `127.0.0.1` do, and the kernel
+    /// prefers the more specific one. An exact duplicate is still an error, as in MongooseIM,
+    /// because the kernel would pick one of the listeners at random.
     fn add(
         &mut self,
         address: SocketAddr,
@@ -341,7 +343,7 @@ impl ListenAddresses {
         self.0.push(new);
     }
 
-    /// Whether anything listens on `port` by IPv4.
+    /// Whether any IPv4 address uses `port`.
     fn has_ipv4_on(&self, port: u16) -> bool {
         let mut addresses = self.0.iter().map(|it| it.address);
         addresses.any(|address| address.is_ipv4() && address.port() == port)

@@ -1,3 +1,5 @@
+//! `[log]` and `general.loglevel`.
+
 use strum::{EnumString, VariantNames};
 use tracing_subscriber::filter::LevelFilter;
 
@@ -9,20 +11,20 @@ pub(crate) struct Log {
     pub(crate) format: LogFormat,
 }
 
-/// How the lines of the log are written.
+/// `log.format`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum LogFormat {
-    /// For people.
+    /// Human-readable lines.
     #[default]
     Text,
-    /// One object on each line.
+    /// One JSON object per line.
     Json,
-    /// Pairs of key and value.
+    /// `key=value` pairs.
     Logfmt,
 }
 
-/// How much is logged: MongooseIM's names (`general.loglevel`).
+/// `general.loglevel`, with MongooseIM's level names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum LogLevel {
@@ -49,7 +51,7 @@ impl Log {
 }
 
 impl LogLevel {
-    /// The nearest of our own levels: there is nothing above `error`, nothing between `info` and
+    /// The nearest `tracing` level. There is none above `error`, and none between `info` and
     /// `warn`.
     pub(crate) const fn filter(self) -> LevelFilter {
         match self {

@@ -1,8 +1,12 @@
-//! Configuration: TOML in MongooseIM's syntax for what MongooseIM has, in ours for the rest.
+//! The configuration file: TOML, with MongooseIM's keys wherever MongooseIM has the feature.
 //!
-//! Two stages: the text is parsed with the places of its keys ([`reading::Section`] over them),
-//! and each part reads its section into a validated type. Everything wrong with a file is said at
-//! once, with file and line; nothing is bound or written before all of it is right.
+//! Owns parsing and validation, the comparison of two configurations on a reload, and the settings
+//! that nodes compare with each other. Calls `api_access`, `federation` and `tls` to build their
+//! settings, and `version`. Start at [`Config`] in `configuration.rs`, then read `load.rs`.
+//!
+//! `parser` keeps the position of every key, and each other module reads its section into a
+//! validated type. All errors are reported together, with file and line. Nothing is bound or
+//! written until the whole file is valid.
 
 mod api;
 mod changes;

@@ -1,5 +1,6 @@
-//! The sections of a MongooseIM file that mostly concern users and databases (contract L1). Restrictions in them that
-//! affect components or federation are applied, and the rest is skipped with a warning.
+//! The sections of a MongooseIM file that mostly concern users and databases (contract L1).
+//! Restrictions in them that affect components or federation are applied, and the rest is skipped
+//! with a warning.
 
 use switchyard_listener::Domain;
 use toml::de::DeValue;
@@ -9,10 +10,10 @@ use super::s2s::GlobalS2s;
 use super::{Disco, ServerListener};
 use crate::federation::Settings;
 
-/// Why they are skipped.
+/// The reason given for a skipped setting.
 pub(super) const SKIPPED: &str = "Switchyard does not use this MongooseIM setting";
 
-/// Sections.
+/// The top-level sections that only MongooseIM uses.
 pub(super) const SECTIONS: &[&str] = &[
     "auth",
     "instrumentation",
@@ -164,7 +165,8 @@ fn read_host_disco(host: &mut Section<'_>, disco: &mut Disco) {
     finish_leniently(section);
 }
 
-/// Released versions accept any key in `host_config`, so only a misspelt or misplaced restriction is an error.
+/// Released versions accept any key in `host_config`, so only a misspelt or misplaced restriction
+/// is an error.
 fn finish_leniently(mut section: Section<'_>) {
     let restrictions = [
         "s2s",

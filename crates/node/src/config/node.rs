@@ -1,3 +1,5 @@
+//! `[node]` and `[waiting]`: this node's name, data directory and memory limits.
+
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -5,34 +7,33 @@ use switchyard_listener::OutboxAccount;
 
 use super::parser::{ConfigValue, Parsed, Section, integer, string, text};
 
-/// The name of a node on its own that is given none. The same on every machine: the data directory
-/// remembers it, and host names change.
+/// The default name of a standalone node. It is not the host name, because the data directory
+/// records the name and host names change.
 const DEFAULT_NAME: &str = "node1";
 
-/// Where a node keeps its data unless told otherwise.
 const DEFAULT_DATA_DIR: &str = "/var/lib/switchyard";
 
-/// Longest name of a node or cluster.
+/// The maximum length of a node or cluster name.
 const MAX_NAME_LEN: usize = 63;
 
 /// The smallest budget holds a few stanzas of the default maximum size.
 const OUTBOX_BYTES: RangeInclusive<u64> = 4 * 1024 * 1024..=1 << 40;
 
-/// `[node]`: who this node is.
+/// `[node]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeSection {
-    /// Its name, unique in the cluster.
+    /// Unique in the cluster.
     pub(crate) name: String,
-    /// Where the Raft log, snapshots and the node's identity are kept; one that is given as a
-    /// relative path is found from the directory of the file.
+    /// Holds the Raft log, snapshots and the node's identity. A relative path is resolved against
+    /// the directory of the configuration file.
     pub(crate) data_dir: PathBuf,
     /// The memory budget shared by component, s2s and uplink outboxes.
     pub(crate) max_outbox_bytes: usize,
 }
 
 impl NodeSection {
-    /// Reads the section of `root`, if there is one. A node that `may_lack_name`, as those of
-    /// MongooseIM's files do, has a default name.
+    /// Reads `[node]` from `root`. With `may_lack_name`, the name has a default, because MongooseIM
+    /// files do not set one.
     pub(crate) fn read(root: &mut Section<'_>, may_lack_name: bool) -> Option<Self> {
         let Some(mut section) = root.section("node") else {
             if root.has("node") {
@@ -76,7 +77,7 @@ fn no_name() -> String {
     format!("not set: this standalone node is called \"{DEFAULT_NAME}\"")
 }
 
-/// The name of a node or a cluster.
+/// Parses the name of a node or a cluster.
 pub(crate) fn name(value: ConfigValue<'_>) -> Parsed<String> {
     let name = string(value)?;
     if is_name(name) {
@@ -85,7 +86,7 @@ pub(crate) fn name(value: ConfigValue<'_>) -> Parsed<String> {
     value.reject("a name is 1 to 63 letters, digits, hyphens, underscores and dots")
 }
 
-/// Fit for tables, labels of metrics and `NAME=ADDRESS`.
+/// Whether `name` is safe to use in tables, metric labels and `NAME=ADDRESS`.
 pub(crate) fn is_name(name: &str) -> bool {
     (1..=MAX_NAME_LEN).contains(&name.len())
         && name
@@ -93,14 +94,14 @@ pub(crate) fn is_name(name: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 
-/// How much may wait, in bytes of stanzas.
+/// `[waiting]`: the limits of the pending queues, in stanza bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WaitingLimits {
-    /// On this node.
+    /// The total on this node.
     pub(crate) node: usize,
-    /// For one domain.
+    /// Per destination domain.
     pub(crate) domain: usize,
-    /// Of what one connection has sent.
+    /// Per sending connection.
     pub(crate) sender: usize,
 }
 
@@ -114,10 +115,10 @@ impl Default for WaitingLimits {
     }
 }
 
-/// Less than this could not hold one stanza of the default length.
+/// A smaller limit could not hold one stanza of the default maximum size.
 const MIN_WAITING_BYTES: u64 = 1024 * 1024;
 
-/// Reads `[waiting]`: how many bytes of stanzas may wait for components that cannot take them now.
+/// Reads `[waiting]`.
 pub(super) fn read_waiting(mut section: Section<'_>) -> WaitingLimits {
     let default = WaitingLimits::default();
     let mut limit = |key, default| {

@@ -1,9 +1,5 @@
-//! What a node says of itself in the status of the cluster (contract A6).
-//!
-//! The keys of the configuration that must be the same on all nodes: those by which a component, or a stanza, would fare
-//! differently from one node to the next. Addresses, files and what fits a node to its machine are its own.
-//!
-//! Nodes of other versions compare these texts: a key keeps its form, or gets another name.
+//! What a node reports about itself for the cluster status (contract A6): its version, warnings and
+//! cluster-wide settings.
 
 use switchyard_listener::DialbackSecret;
 use switchyard_registry::{Findings, OnNoQuorum, Profile, Setting};
@@ -17,19 +13,20 @@ use crate::federation::{Policy, Settings};
 use crate::tls::expiry::{self, CertificateFile};
 use crate::version::VERSION_AND_COMMIT;
 
-/// A node with the configuration that it runs with.
+/// The status report for the configuration that a node is running.
 #[derive(Debug)]
 pub(crate) struct NodeProfile {
     settings: Vec<Setting>,
     certificates: Vec<CertificateFile>,
-    /// Why that configuration is not the one in the file.
+    /// Why the running configuration differs from the file, if it does.
     stale: Option<String>,
-    /// A change of credentials that is half done.
+    /// The warning for an unfinished rotation of credentials.
     transition: Option<&'static str>,
 }
 
 impl NodeProfile {
-    /// Of a node that runs with all that its file says, but for the keys that are `pending`.
+    /// The profile of a node that has applied its file, except for the `pending` keys, which need a
+    /// restart.
     pub(crate) fn new(running: &Config, pending: &[&str]) -> Self {
         let keys = pending.join(", ");
         Self {
@@ -41,7 +38,7 @@ impl NodeProfile {
         }
     }
 
-    /// Of a node that has refused what its file says by now.
+    /// The profile of a node whose last reload failed.
     pub(crate) fn not_reloaded(running: &Config) -> Self {
         let stale =
             "its last reload was refused, so it uses the previous configuration: see its log";
@@ -82,7 +79,11 @@ impl Profile for NodeProfile {
     }
 }
 
-/// All of them.
+/// The settings that must be equal on all nodes, because a component or a stanza would otherwise be
+/// treated differently from node to node. Addresses, files and machine-specific tuning are
+/// excluded.
+///
+/// Nodes of other versions compare these texts, so a key must keep its format or get a new name.
 fn cluster_wide_settings(config: &Config) -> Vec<Setting> {
     let on_no_quorum = match config.registry.on_no_quorum {
         OnNoQuorum::Refuse => "refuse",
@@ -127,7 +128,8 @@ fn cluster(cluster: &Cluster) -> Vec<Setting> {
         Setting::shown("cluster.election_timeout_min", min_timeout.as_millis()),
         Setting::shown("cluster.election_timeout_max", max_timeout.as_millis()),
     ];
-    // With a second credential, nodes whose new secrets differ still connect until that one is removed.
+    // While a second credential is configured, nodes with different new secrets still connect. The
+    // mismatch would show only after that credential is removed.
     if let Some(tls) = &cluster.tls
         && let Some(ca) = tls.ca()
     {

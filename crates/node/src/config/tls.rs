@@ -1,4 +1,5 @@
-//! Maps MongooseIM's TLS options, written for OpenSSL or Erlang, to rustls. Restrictions are kept.
+//! `[listen.component.tls]`, and the keys that all TLS sections share. MongooseIM's options,
+//! written for OpenSSL or Erlang, are mapped to rustls without losing their restrictions.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
@@ -21,7 +22,6 @@ use crate::tls::NodeCertificate;
 /// `[listen.component.tls]` (contract L).
 #[derive(Clone)]
 pub(crate) struct ComponentTls {
-    /// What the listener needs.
     pub(crate) tls: ListenerTls,
     versions: Vec<TlsVersion>,
     verify: VerifyMode,
@@ -35,30 +35,28 @@ pub(super) enum PortCertificate {
     Cluster(Arc<NodeCertificate>),
 }
 
-/// Whether an own certificate of X.509 version 1 will do, which OpenSSL takes and rustls does not.
+/// Whether a local certificate may be X.509 version 1, which OpenSSL accepts and rustls does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AcceptVersion1 {
-    /// The operator hears that not everybody takes it.
+    /// Accept it, and warn that some clients do not.
     WithWarning,
-    /// Whoever verifies it does so by rustls.
+    /// Reject it, because the peer verifies with rustls.
     Never,
 }
 
-/// A file with more authorities than this is a public bundle. Some in it have always expired, and are not the operator's
-/// to renew.
+/// A file with more CAs than this is treated as a public bundle and not checked for expiry. Such
+/// bundles always hold some expired CAs, which the operator cannot renew.
 const MAX_PRIVATE_CAS: usize = 10;
 
-/// `session_tickets`, of which there is one kind.
+/// The only value of `session_tickets`.
 #[derive(EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 enum SessionTickets {
     Stateless,
 }
 
-// === impl ComponentTls ===
-
 impl ComponentTls {
-    /// Reads the section and the files that it names; `None` if anything is wrong with them.
+    /// Reads the section and the files that it names. `None` if an error was reported.
     pub(crate) fn read(section: Section<'_>) -> Option<FromFiles<Self>> {
         FromFiles::read(section, Self::read_keys)
     }
@@ -121,8 +119,6 @@ impl fmt::Display for ComponentTls {
     }
 }
 
-// === impl PortCertificate ===
-
 impl PortCertificate {
     /// Reads `cluster_certificate`, or else the keys of [`read_identity`].
     pub(super) fn read(
@@ -160,7 +156,8 @@ impl PortCertificate {
         }
     }
 
-    /// `server`, which was built with [`Self::identity`], made to follow renewals.
+    /// Makes `server`, which was built with [`Self::identity`], follow renewals of the cluster
+    /// certificate.
     pub(super) fn serve(&self, server: Arc<ServerConfig>) -> Arc<ServerConfig> {
         match self {
             Self::Files(_) => server,
@@ -169,9 +166,9 @@ impl PortCertificate {
     }
 }
 
-// === parts of the section ===
+// === keys shared by TLS sections ===
 
-/// `certfile`, `keyfile` and `password`. Without `keyfile` the key is in `certfile`.
+/// Reads `certfile`, `keyfile` and `password`. Without `keyfile`, the key is in `certfile`.
 pub(super) fn read_identity(
     section: &mut Section<'_>,
     accept_version_1: AcceptVersion1,
@@ -181,7 +178,7 @@ pub(super) fn read_identity(
     let certificates = ReferencedFile::read(section, "certfile", digest);
     let has_key_file = section.value("keyfile").is_some();
     let key = ReferencedFile::read(section, "keyfile", digest);
-    // An empty one is none: MongooseIM's own sample files have that.
+    // An empty password means none, as in MongooseIM's sample files.
     let password = section.optional("password", string);
     let password = password.filter(|password| !password.is_empty());
     let password = password.map(Secret::new);
@@ -200,7 +197,7 @@ pub(super) fn read_identity(
     )
 }
 
-/// Makes an identity of two files, which may be the same.
+/// Builds an identity from a certificate file and a key file, which may be the same file.
 pub(super) fn identity_of(
     section: &Section<'_>,
     certificates: &ReferencedFile,
@@ -223,7 +220,7 @@ pub(super) fn identity_of(
     Some(identity)
 }
 
-/// Warns of, or refuses, a certificate that rustls itself would not verify.
+/// Warns about or rejects a certificate that rustls would not verify.
 fn is_accepted(
     section: &Section<'_>,
     file: &ReferencedFile,
@@ -241,7 +238,7 @@ fn is_accepted(
     }
 }
 
-/// What `verify_mode` needs. `Some(None)`: clients are not asked for a certificate.
+/// Reads the keys for client verification. `Some(None)`: no client certificate is requested.
 fn read_clients(
     section: &mut Section<'_>,
     verify: VerifyMode,
@@ -278,7 +275,7 @@ fn read_clients(
     }))
 }
 
-/// `cacertfile` and `crl_files`.
+/// Reads `cacertfile` and `crl_files`.
 pub(super) fn read_cas(
     section: &mut Section<'_>,
     digest: &mut DefaultHasher,
@@ -296,7 +293,7 @@ pub(super) fn read_cas(
     Some((anchors?, revoked))
 }
 
-/// `crl_files`
+/// Reads `crl_files`.
 pub(super) fn read_revoked(
     section: &mut Section<'_>,
     digest: &mut DefaultHasher,
@@ -314,10 +311,10 @@ pub(super) fn read_revoked(
 )]
 #[strum(serialize_all = "snake_case")]
 pub(super) enum VerifyMode {
-    /// One issued by a trusted CA.
+    /// A certificate issued by a trusted CA.
     #[default]
     Peer,
-    /// That, or a self-signed one.
+    /// As `Peer`, or a self-signed certificate.
     SelfsignedPeer,
     /// Certificates are not verified.
     None,
@@ -326,7 +323,8 @@ pub(super) enum VerifyMode {
 /// `verify_mode` or the former `verify_peer`, if one is set.
 pub(super) fn read_verify_mode(section: &mut Section<'_>) -> Option<VerifyMode> {
     let mode = section.optional("verify_mode", one_of);
-    // After an invalid value, the keys that the mode would need are not reported as well.
+    // An invalid value counts as `none`, which avoids follow-up errors about the keys that another
+    // mode needs.
     let mode = mode.or_else(|| section.has("verify_mode").then_some(VerifyMode::None));
     section.has_legacy_key("verify_peer", "verify_mode");
     let Some(verifies) = section.optional("verify_peer", boolean) else {
@@ -447,7 +445,7 @@ fn disabled_version(value: ConfigValue<'_>) -> Parsed<Option<TlsVersion>> {
     }
 }
 
-/// Warns of listener options that behave differently from MongooseIM's.
+/// Warns about listener options that behave differently from MongooseIM's.
 pub(super) fn warn_about_server_options(section: &mut Section<'_>, keep_secrets: bool) {
     if section.optional("early_data", boolean) == Some(true) {
         let message =

@@ -1,3 +1,5 @@
+//! `[[uplink]]`: connections on which the cluster acts as a component of an XMPP server.
+
 use std::collections::HashSet;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
@@ -17,18 +19,19 @@ use super::parser::{
 };
 use super::s2s::{LegacyTls, read_tls};
 
-/// `[[uplink]]` (contract U1): a server that takes the cluster for its component. Two that are the same but for `domains`
-/// are equal, so that a reload leaves those alone that stay.
+/// One `[[uplink]]` entry (contract U1). Its [`FromFiles`] digest excludes `domains`, so that a
+/// reload keeps the connections of the domains that remain.
 #[derive(Clone)]
 pub(crate) struct Uplink {
-    /// Its port for components.
+    /// The server's component port.
     pub(crate) server: HostPort,
-    /// Whose component the cluster is there, and how the server writes that; each has a connection of its own.
+    /// The domains to register upstream, one connection each, with the spelling that the server
+    /// expects.
     pub(crate) domains: Vec<(Domain, String)>,
     pub(crate) secret: Secret,
-    /// TLS, and the name that the server is asked for by; `None`: plain text.
+    /// The TLS configuration and server name. `None`: plain text.
     pub(crate) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    /// The longest stanza that the server takes, in bytes (contract U3).
+    /// The largest stanza that the server accepts, in bytes (contract U3).
     pub(crate) max_stanza_size: usize,
     /// Whether the server requires `from` to be at the uplink's domain.
     pub(crate) check_from: bool,
@@ -42,15 +45,16 @@ pub(crate) struct Uplink {
     pub(crate) server_type: Option<ServerType>,
 }
 
-/// What Prosody takes from its own users; of components it takes more.
+/// Prosody's limit for its own users. Its limit for components is higher.
 const DEFAULT_MAX_STANZA_SIZE: u64 = 262_144;
-/// Milliseconds. An uplink moves to another node within a lease (contract U1).
+/// In milliseconds. An uplink moves to another node within a lease (contract U1).
 const DEFAULT_HOLD: u64 = 30_000;
 const MAX_HOLD: u64 = 600_000;
 
 impl Uplink {
-    /// Reads `[[uplink]]`. What is wrong has been reported and is left out. The router itself answers for `hosts`, and has
-    /// components connect at `own`.
+    /// Reads all `[[uplink]]` entries. An invalid entry is reported and omitted. `hosts` are the
+    /// served hosts and `own` the addresses of the component listeners, neither of which an uplink
+    /// may use.
     pub(super) fn read_all(
         root: &mut Section<'_>,
         hosts: &[Domain],
@@ -137,7 +141,8 @@ impl Uplink {
     }
 }
 
-/// A domain, and how a server writes it that has it from the same hand: in ASCII, if that is so.
+/// Parses a domain, and returns it with the spelling that the server's configuration probably uses:
+/// ASCII if the operator wrote it in ASCII.
 fn domain_with_spelling(value: ConfigValue<'_>) -> Parsed<(Domain, String)> {
     let prepared = domain(value)?;
     let written = string(value)?.trim_end_matches('.');

@@ -1,4 +1,4 @@
-//! The files of `switchyard cluster certs`: a CA and the certificates that it issues.
+//! `switchyard cluster certs`: creates a CA and the certificates that it issues.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,12 +14,12 @@ use crate::cli::args::CertsArgs;
 use crate::cli::output::print;
 use crate::tls::authority::{Authority, LOCAL_HOSTS, Subject, days_from_now};
 
-/// Makes the certificates of a cluster, and says what to write into the configuration.
+/// Creates the missing certificates, and prints the configuration that uses them.
 pub(super) fn run(args: &CertsArgs) -> Result<()> {
     let files = CertificateDirectory::open(&args.dir)?;
     let outcomes = files.create_missing(&args.nodes, &args.hosts, args.days)?;
     let mut text = String::new();
-    // Into a string that cannot fail.
+    // Writing to a string cannot fail.
     for (name, outcome) in &outcomes {
         let done = match outcome {
             IssueOutcome::Kept => "kept",
@@ -54,9 +54,9 @@ pub(super) fn run(args: &CertsArgs) -> Result<()> {
     print(&text)
 }
 
-/// The name of the operator's certificate, which no node may have.
+/// The file name of the operator's certificate. Not allowed as a node name.
 const OPERATOR: &str = "operator";
-/// The name of the authority's files, which no node may have.
+/// The file name of the CA. Not allowed as a node name.
 const CA_NAME: &str = "ca";
 
 /// A directory with the certificates of a cluster.
@@ -65,17 +65,16 @@ struct CertificateDirectory {
     path: PathBuf,
 }
 
-/// What became of a certificate.
+/// Whether a certificate had to be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum IssueOutcome {
-    /// It was there, and is as it was.
+    /// It already existed, and is unchanged.
     Kept,
-    /// It is new.
     Created,
 }
 
 impl CertificateDirectory {
-    /// The directory at `path`, which is made, for its owner alone, if it is not there.
+    /// Opens the directory at `path`, and creates it with mode 0700 if necessary.
     fn open(path: &Path) -> Result<Self> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
         created.with_context(|| format!("cannot create {}", path.display()))?;
@@ -85,22 +84,22 @@ impl CertificateDirectory {
         })
     }
 
-    /// The file of a certificate.
+    /// The path of the certificate for `name`.
     fn certificate(&self, name: &str) -> PathBuf {
         self.path.join(format!("{name}.pem"))
     }
 
-    /// The file of a private key.
+    /// The path of the private key for `name`.
     fn key(&self, name: &str) -> PathBuf {
         self.path.join(format!("{name}.key"))
     }
 
-    /// Makes what is missing: the authority, a certificate for each of `nodes` and one for an
-    /// operator. Nothing that is there is changed. Gives each name with what became of it.
+    /// Creates whichever is missing of the CA, a certificate for each of `nodes`, and the
+    /// operator's certificate. Never changes an existing file. Returns the outcome for each name.
     ///
     /// # Errors
     ///
-    /// When names collide, a file belongs to no other, or cannot be read or written.
+    /// Fails if names collide, a certificate has no key, or a file cannot be read or written.
     fn create_missing(
         &self,
         nodes: &[String],
@@ -121,7 +120,8 @@ impl CertificateDirectory {
         Ok(outcomes)
     }
 
-    /// A certificate with the name of another node could speak as that node.
+    /// Rejects reserved names, and any certificate that could impersonate another node by carrying
+    /// its name.
     fn check_names(&self, nodes: &[String], hosts: &[String]) -> Result<()> {
         for node in nodes {
             let is_taken = [CA_NAME, OPERATOR].contains(&&**node) || LOCAL_HOSTS.contains(&&**node);
@@ -171,7 +171,7 @@ impl CertificateDirectory {
         Ok(IssueOutcome::Created)
     }
 
-    /// The key of `name`, and whether it is new.
+    /// Returns the key of `name`, and whether it was created.
     fn load_or_create_key(&self, name: &str, has_certificate: bool) -> Result<(KeyPair, bool)> {
         let file = self.key(name);
         if file.exists() {
@@ -198,7 +198,7 @@ impl CertificateDirectory {
     }
 }
 
-/// Writes a file that is not there yet.
+/// Creates a file with `mode`. Fails if it exists.
 fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let file = OpenOptions::new()
         .write(true)
@@ -254,7 +254,7 @@ mod tests {
             )
         });
         assert_eq!(before, after);
-        // Nobody gets a certificate that could speak as somebody else.
+        // No certificate may be able to impersonate another identity.
         for (nodes, hosts) in [
             (&["node3"][..], &["node2"][..]),
             (&["operator"], &[]),
@@ -264,7 +264,7 @@ mod tests {
                 .create_missing(&names(nodes), &names(hosts), 30)
                 .unwrap_err();
         }
-        // The authority's key is kept elsewhere: nothing can be issued, and no other takes its place.
+        // With the CA key moved away, nothing can be issued and no new key replaces it.
         fs::rename(files.key("ca"), dir.path().join("safe")).unwrap();
         let error = files
             .create_missing(&names(&["node3"]), &[], 30)

@@ -1,6 +1,4 @@
-//! The commands below `cluster`.
-//!
-//! `cluster secret` and `cluster ca`. Neither needs a running node.
+//! The subcommands of `switchyard cluster`. Membership changes, `secret` and `ca` are in this file.
 
 mod certs;
 mod recover;
@@ -22,7 +20,7 @@ use crate::config;
 use crate::config::read_secret_file;
 use crate::tls::{ClusterCa, ClusterSecret};
 
-/// Looks at or changes the cluster.
+/// Runs a subcommand of `cluster`.
 pub(crate) fn run(command: &ClusterCommand) -> Result<(), CommandError> {
     match command {
         ClusterCommand::Add(args) => {
@@ -54,7 +52,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CommandError> {
     }
 }
 
-/// Has a node make a change, and prints how it goes as it goes.
+/// Requests a cluster change, and prints each step of its progress.
 fn change(args: &ApiArgs, change: ClusterChange) -> Result<(), CommandError> {
     let target = api_target::resolve(args)?;
     Ok(block_on(async {
@@ -70,12 +68,12 @@ fn change(args: &ApiArgs, change: ClusterChange) -> Result<(), CommandError> {
     })?)
 }
 
-/// Prints a new secret.
+/// Prints a new secret. Needs no running node.
 fn print_secret() -> anyhow::Result<()> {
     print(&(ClusterSecret::generate()? + "\n"))
 }
 
-/// Prints the CA of each secret.
+/// Prints the CA of each secret. Needs no running node.
 fn print_ca(args: &CaArgs) -> Result<(), CommandError> {
     let pem = match &args.config {
         Some(file) => ca_of_config(file)?,

@@ -1,4 +1,5 @@
-//! `cluster recover`.
+//! `switchyard cluster recover`: starts a new cluster from one node after a permanent loss of
+//! quorum.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +16,7 @@ use crate::cli::output::{paragraph, print};
 use crate::tls::expiry::CertificateFile;
 use crate::{config, serve};
 
-/// Makes the node of a configuration file the first of a new cluster.
+/// Makes the node of a configuration file the only member of a new cluster.
 pub(super) fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let config = config::load(&args.config)?.config;
     check_certificates(&config.certificates)?;
@@ -41,7 +42,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     })?)
 }
 
-/// To a node whose certificate has expired, all others look lost.
+/// Rejects recovery if a cluster certificate has expired, because that alone makes all other nodes
+/// look lost.
 fn check_certificates(files: &[CertificateFile]) -> anyhow::Result<()> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     for it in files.iter().filter(|it| it.key.starts_with("cluster.")) {
@@ -55,7 +57,8 @@ fn check_certificates(files: &[CertificateFile]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The node could not read what another user writes there.
+/// Requires the owner of the data directory, because the node could not read files that another
+/// user writes there.
 fn check_user(data_dir: &Path, config: &Path) -> anyhow::Result<()> {
     let owner = match fs::metadata(data_dir.join("identity")) {
         Ok(identity) if identity.uid() != rustix::process::geteuid().as_raw() => identity.uid(),

@@ -1,4 +1,4 @@
-//! `cluster status`.
+//! `switchyard cluster status`.
 
 use anyhow::anyhow;
 use switchyard_registry::cluster_api::{Node, StatusResponse};
@@ -10,7 +10,7 @@ use crate::cli::exit::CommandError;
 use crate::cli::health::uplink_warnings;
 use crate::cli::output::{COLUMNS, TextTable, paragraph, print, print_json};
 
-/// Shows the cluster; fails if something is wrong with it.
+/// Prints the cluster status. Fails if the cluster has a problem.
 pub(super) fn run(args: &ApiArgs) -> Result<(), CommandError> {
     let target = api_target::resolve(args)?;
     let mut status = block_on(async {
@@ -35,7 +35,8 @@ pub(super) fn run(args: &ApiArgs) -> Result<(), CommandError> {
     }
 }
 
-/// A node of an earlier version names no problems, which must not pass for there being none.
+/// Derives problems on the client. An older node reports none, which must not look like a healthy
+/// cluster.
 fn add_problems_for_older_node(status: &mut StatusResponse) {
     let asked = &status.answered_by;
     if status.leader.is_empty() {
@@ -77,7 +78,7 @@ fn describe(status: &StatusResponse) -> String {
     format!("{}{}{gap}{findings}", paragraph("", &head), table(nodes))
 }
 
-/// Addresses that are too long for a column get a table of their own.
+/// The node table. If it would be too wide, the addresses move to a second table.
 fn table(nodes: &[Node]) -> String {
     let mut whole = TextTable::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED", "ADDRESS"]);
     let mut states = TextTable::new(["NODE", "ROLE", "ALIVE", "VERSION", "APPLIED"]);
@@ -110,7 +111,7 @@ fn alive(node: &Node) -> &'static str {
     match node.alive {
         false if answers => "waiting",
         false => "no",
-        // Its lease has yet to run out.
+        // Its lease has not expired yet.
         true if !answers && !node.problem.is_empty() => "silent",
         true if node.drained => "drained",
         true => "yes",

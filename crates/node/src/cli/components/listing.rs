@@ -1,4 +1,4 @@
-//! Components for people.
+//! The text output of `switchyard components`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::cli::api_client::ComponentListing;
 use crate::cli::output::TextTable;
 use crate::units::{bytes, count, duration};
 
-/// So many that are in trouble are explained.
+/// The maximum number of connections whose problems are explained.
 const MAX_EXPLAINED: usize = 10;
 
 /// Finds the connection of a listed component.
@@ -32,7 +32,8 @@ fn connection_of<'a>(
     }
 }
 
-/// A row for each connected component, and how many there are. Figures that its node has not told are question marks.
+/// One row per connected component, then their count. Statistics that a node did not report are
+/// shown as `?`.
 pub(super) fn table(listing: &ComponentListing, connections: &[Connection]) -> String {
     let connection_of = connection_of(connections);
     let mut table = TextTable::new([
@@ -119,7 +120,7 @@ fn kind(component: &Component) -> String {
     kinds.map(|(_, kind)| kind).collect::<Vec<_>>().join(", ")
 }
 
-/// What is wrong with whom, the worst first; nothing if all is well.
+/// Explains each connection that has a problem, the worst first. Empty if there is none.
 pub(super) fn problems(connections: &[Connection]) -> String {
     let mut with_problems = connections.iter().filter(|it| !it.why.is_empty());
     let text: String = with_problems
@@ -161,7 +162,7 @@ fn describe_state(it: &Connection) -> String {
     format!("\n{heading}\n{why}")
 }
 
-/// All that is known of one.
+/// The state and all statistics of one connection.
 pub(super) fn details(it: &Connection) -> String {
     let tls = match &*it.tls {
         "" => "without TLS".to_owned(),

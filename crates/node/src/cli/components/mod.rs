@@ -1,8 +1,4 @@
-//! `switchyard components`: who is connected where, and how each is doing.
-//!
-//! `switchyard components disconnect`.
-//!
-//! `switchyard components drain`.
+//! `switchyard components`, with its subcommands `disconnect` and `drain`.
 
 mod listing;
 
@@ -26,7 +22,7 @@ use crate::admin::traffic::proto::{
     Queue, WaitingResponse,
 };
 
-/// Lists the registered components of the cluster, or disconnects one.
+/// Lists the registered components of the cluster, or runs a subcommand.
 pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
     match &args.command {
         Some(ComponentsCommand::Disconnect(args)) => return disconnect(args),
@@ -54,7 +50,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
             ..ConnectionsRequest::default()
         });
         let (waiting, traffic) = tokio::join!(waiting, traffic);
-        // The table is worth having without the figures, from a node of an earlier version for one.
+        // The list is still useful without statistics, which an older node does not provide.
         let traffic = traffic.inspect_err(|error| eprintln!("switchyard: no statistics: {error}"));
         Ok((listing, waiting?, traffic.unwrap_or_default()))
     })?;
@@ -83,7 +79,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
     Ok(print(&(table + &more + &describe_waiting(&waiting)))?)
 }
 
-/// A node of a wrong name has no components either.
+/// Rejects an unknown node name, which would otherwise look like a node without components.
 fn check_node(node: &str, status: &StatusResponse) -> anyhow::Result<()> {
     let names: Vec<&str> = status.nodes.iter().map(|node| node.node.as_str()).collect();
     if names.is_empty() || names.contains(&node) {
@@ -110,13 +106,13 @@ struct ComponentsJson<'a> {
     revision: u64,
     components: &'a [Component],
     waiting: &'a [Queue],
-    /// Nodes that did not say what waits there, or how their components are doing.
+    /// Nodes that did not report their pending queues or statistics.
     silent: &'a [String],
-    /// How many smaller queues there are beside those in `waiting`.
+    /// The number of smaller queues omitted from `waiting`.
     waiting_omitted: u64,
-    /// How each component is doing, and domains without one for which stanzas wait or were bounced.
+    /// Statistics for each component, and for unconnected domains with queued or bounced stanzas.
     connections: &'a [Connection],
-    /// How many connections of any kind there are beside those that were told.
+    /// The number of connections, of any kind, that the response omitted.
     connections_omitted: u64,
     /// Instances without a connection that keep their role and share.
     awaited: &'a [Component],
@@ -141,7 +137,7 @@ impl<'a> ComponentsJson<'a> {
     }
 }
 
-/// What people see when there is nothing to list.
+/// The message for an empty list.
 fn describe_none(args: &ComponentsArgs, revision: u64) -> String {
     let of = args.domain.as_ref().map(|domain| format!(" as {domain}"));
     let to = args.node.as_ref().map(|node| format!(" to {node}"));
@@ -149,7 +145,7 @@ fn describe_none(args: &ComponentsArgs, revision: u64) -> String {
     format!("no components are connected{of}{to} (revision {revision})\n")
 }
 
-/// What people see of stanzas that wait for components that are slow, restarting or gone: nothing if there are
+/// The table of pending queues, which hold stanzas for slow or away components. Empty if there are
 /// none.
 fn describe_waiting(waiting: &WaitingResponse) -> String {
     let mut shown = String::new();
@@ -180,7 +176,8 @@ fn describe_waiting(waiting: &WaitingResponse) -> String {
     shown
 }
 
-/// Ends the connections and the awaited instances of a component. Fails if there was none, or if one may be left.
+/// Closes the connections of a component, and dismisses its awaited instances. Fails if there were
+/// none, or if some may remain.
 fn disconnect(args: &DisconnectArgs) -> Result<(), CommandError> {
     let (target, domain) = (api_target::resolve(&args.api)?, &args.domain);
     Ok(block_on(async {

@@ -11,7 +11,8 @@ use rustix::process::{Pid, getpid, getppid};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Helper {
-    /// Becomes the command. Only `unsafe` code could prepare the process between fork and exec instead.
+    /// Prepares the process and then execs the command. Doing that between fork and exec would need
+    /// `unsafe` code.
     Exec,
     Watchdog,
 }
@@ -20,7 +21,7 @@ pub(super) enum Helper {
 const VARIABLE: &str = "SWITCHYARD_CONNECT_HELPER";
 
 impl Helper {
-    /// What this process was started as.
+    /// The helper role of this process, if it has one.
     pub(super) fn of_this_process() -> Option<Self> {
         match std::env::var(VARIABLE).ok()?.split(':').next()? {
             "exec" => Some(Self::Exec),
@@ -54,7 +55,8 @@ impl Helper {
     }
 }
 
-/// Replaces this process with `command`, which the kernel kills when the connector dies. Returns only the error.
+/// Replaces this process with `command`, which the kernel kills when the connector dies. Returns
+/// only the error.
 pub(super) fn exec(command: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
@@ -68,7 +70,8 @@ pub(super) fn exec(command: &[OsString]) -> anyhow::Result<std::convert::Infalli
     Err(error).with_context(|| program.display().to_string())
 }
 
-/// On Linux it is this very file, even after a package upgrade has replaced it.
+/// The path of this executable. On Linux it stays valid after a package upgrade has replaced the
+/// file.
 fn executable() -> io::Result<PathBuf> {
     match cfg!(target_os = "linux") {
         true => Ok("/proc/self/exe".into()),

@@ -18,9 +18,11 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use super::helper::Helper;
 use super::watchdog::{KillOrder, Watchdog};
 
-/// No signal reports the end of a process that is not the connector's child.
+/// The group is polled, because no signal reports the exit of a process that is not the connector's
+/// child.
 const POLL: Duration = Duration::from_millis(20);
-/// What is left this long after SIGKILL runs no code: a zombie of another parent, or a process inside a system call.
+/// A process that remains this long after SIGKILL runs no code: it is a zombie of another parent,
+/// or blocked in a system call.
 const AFTER_KILL: Duration = Duration::from_secs(1);
 
 pub(super) struct ProcessGroup {
@@ -41,9 +43,10 @@ struct RunningGroup {
 }
 
 impl ProcessGroup {
-    /// From now on it reaps all children of this process. Needs a tokio runtime.
+    /// Takes over reaping all children of this process. Needs a tokio runtime.
     pub(super) fn new(command: Vec<OsString>) -> io::Result<Self> {
-        // Otherwise the command's orphans stay in its group as zombies wherever process 1 does not reap.
+        // Otherwise the command's orphans stay in its group as zombies wherever process 1 does not
+        // reap.
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let mut ticks = interval(POLL);
@@ -75,7 +78,8 @@ impl ProcessGroup {
         }
     }
 
-    /// Returns the status of the first process if it was among them.
+    /// Reaps all exited children, and replaces a dead watchdog. Returns the status of the group
+    /// leader if it was among them.
     fn reap(&mut self) -> Option<ExitStatus> {
         let mut found = None;
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {

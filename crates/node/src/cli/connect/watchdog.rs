@@ -1,6 +1,7 @@
 //! A process that kills the command if the connector dies or hangs, and then releases its instance.
 //!
-//! It reads the connector's [`KillOrder`] from a pipe, one line each. The end of the pipe means that the connector is dead.
+//! The connector writes each new [`KillOrder`] to a pipe, as one line. End of file means that the
+//! connector is dead.
 
 use std::io::{self, PipeWriter, Write};
 use std::os::fd::AsFd;
@@ -17,7 +18,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::helper::Helper;
 use crate::serve::Signals;
 
-/// Killed processes stay in their group until they are reaped, and their new parent may never do that.
+/// Killed processes stay in their group until they are reaped, and their new parent may never do
+/// that.
 const REAP_TIMEOUT: Duration = Duration::from_millis(300);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -28,7 +30,7 @@ pub(super) struct KillOrder {
     pub(super) kill_at: Option<Instant>,
 }
 
-/// The connector's handle.
+/// The connector's handle to the watchdog process.
 pub(super) struct Watchdog {
     pub(super) pid: Pid,
     pipe: PipeWriter,
@@ -70,7 +72,8 @@ impl Watchdog {
     }
 
     pub(super) fn send(&mut self, order: &KillOrder) {
-        // A watchdog that has stopped reading must not block the connector. A line is written whole or not at all.
+        // A watchdog that has stopped reading must not block the connector. A line is written whole
+        // or not at all.
         let _best_effort = self.pipe.write(order.to_line(Instant::now()).as_bytes());
     }
 
@@ -81,7 +84,8 @@ impl Watchdog {
     }
 }
 
-/// The watchdog process. Ends after the connector. It needs `configure` to succeed only for a release.
+/// The main loop of the watchdog process, which exits after the connector. `configure` has to
+/// succeed only to release the instance.
 pub(super) async fn run(
     domain: &Domain,
     configure: impl Fn() -> Option<ConnectorConfig>,

@@ -1,3 +1,5 @@
+//! The demo's two components, their connectors, and the tasks that send and receive messages.
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -11,23 +13,24 @@ use super::component::{Incoming, connect};
 use super::flow::MessageFlow;
 use super::nodes::{NodePlan, PASSWORD};
 
-/// Domain of the one example component.
+/// The domain of the first component.
 pub(crate) const ALPHA: &str = "alpha.example";
 
-/// Domain of the other.
+/// The domain of the second component.
 pub(crate) const BETA: &str = "beta.example";
 
 /// Two components that send each other numbered messages.
 #[derive(Debug)]
 pub(crate) struct DemoTraffic {
-    /// The one direction and the other.
+    /// One flow per direction.
     pub(crate) flows: [Arc<MessageFlow>; 2],
-    /// The tasks of both components; dropping them disconnects.
+    /// The tasks of both components. Dropping them closes the connections.
     _tasks: JoinSet<()>,
 }
 
 impl DemoTraffic {
-    /// Connects the components, each through a connector, to the first and second node, and starts.
+    /// Connects the components, each through a connector, to the first and second node, and starts
+    /// sending.
     pub(crate) async fn start(plan: &[NodePlan]) -> anyhow::Result<Self> {
         let flows = [MessageFlow::new(ALPHA, BETA), MessageFlow::new(BETA, ALPHA)].map(Arc::new);
         let [forward, reverse] = &flows;
@@ -46,12 +49,12 @@ impl DemoTraffic {
         })
     }
 
-    /// How many messages have arrived, both ways.
+    /// The number of messages received in both directions.
     pub(crate) fn received(&self) -> u64 {
         self.flows.iter().map(|flow| flow.received()).sum()
     }
 
-    /// Ready when something has gone wrong.
+    /// Completes with the first fault of either flow.
     pub(crate) async fn failed(&self) -> String {
         let [forward, reverse] = &self.flows;
         tokio::select! {
@@ -60,7 +63,7 @@ impl DemoTraffic {
         }
     }
 
-    /// Stops sending; ready when everything that was sent has arrived or bounced.
+    /// Stops sending, and waits until every sent message has arrived or bounced.
     pub(crate) async fn drain(&self) {
         self.flows.iter().for_each(|flow| flow.stop());
         for flow in &self.flows {
@@ -95,11 +98,11 @@ async fn send(mut stream: OwnedWriteHalf, flow: Arc<MessageFlow>) {
             return flow.fault(format!("cannot send: {error}"));
         }
     }
-    // Dropping the stream here would close it while messages for this component are under way.
+    // Dropping the stream here would close it while messages for this component are in flight.
     std::future::pending().await
 }
 
-/// Counts what arrives on `flow`; errors are about what was sent on `sent`.
+/// Records arrivals on `flow`, and bounces on `sent`, the flow in the opposite direction.
 async fn receive(mut incoming: Incoming, flow: Arc<MessageFlow>, sent: Arc<MessageFlow>) {
     let mut stanzas = Vec::new();
     let mut numbers = Vec::new();

@@ -1,3 +1,5 @@
+//! One direction of the demo's traffic, and the check that each message arrives once and in order.
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fmt::Write as _;
@@ -7,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Messages from one component to the other, at most [`WINDOW`] of them under way.
+/// The messages from one component to the other, with at most [`WINDOW`] in flight.
 #[derive(Debug)]
 pub(crate) struct MessageFlow {
     /// Domain of the sender.
@@ -15,7 +17,7 @@ pub(crate) struct MessageFlow {
     /// Domain of the receiver.
     pub(crate) to: &'static str,
     state: Mutex<State>,
-    /// The state has changed.
+    /// Notified on every change of `state`.
     progress: Notify,
 }
 
@@ -28,11 +30,10 @@ struct State {
     longest_pause: Duration,
 }
 
-/// How many messages may be under way.
+/// The maximum number of messages in flight.
 const WINDOW: usize = 256;
 
 impl MessageFlow {
-    /// Nothing sent yet.
     pub(crate) fn new(from: &'static str, to: &'static str) -> Self {
         Self {
             from,
@@ -42,8 +43,8 @@ impl MessageFlow {
         }
     }
 
-    /// The next messages to send, as many as the window has room for; waits for room. `None` once
-    /// the lane is stopped.
+    /// Waits for room in the window, and returns as many messages as fit. `None` once the flow is
+    /// stopped.
     pub(crate) async fn next_messages(&self) -> Option<String> {
         self.wait_for(|state| {
             if state.stopped {
@@ -55,12 +56,12 @@ impl MessageFlow {
         .await
     }
 
-    /// Sends no more: what is counted as sent from here on is final.
+    /// Stops sending, which makes the count of sent messages final.
     pub(crate) fn stop(&self) {
         self.change(|state| state.stopped = true);
     }
 
-    /// Notes the arrival of messages.
+    /// Records the arrival of messages.
     pub(crate) fn arrived(&self, numbers: &[u64]) {
         if numbers.is_empty() {
             return;
@@ -75,22 +76,22 @@ impl MessageFlow {
         });
     }
 
-    /// Notes that a message came back as an error.
+    /// Records a bounce.
     pub(crate) fn bounced(&self, number: u64) {
         self.change(|state| state.tracker.bounced(number));
     }
 
-    /// A node is about to be killed.
+    /// Permits bounces, because a node is about to be killed.
     pub(crate) fn allow_bounces(&self) {
         self.change(|state| state.tracker.allow_bounces());
     }
 
-    /// Notes that something went wrong.
+    /// Records a fault.
     pub(crate) fn fault(&self, what: String) {
         self.change(|state| state.tracker.fault(what));
     }
 
-    /// Ready when everything sent has arrived or bounced, or something has gone wrong.
+    /// Waits until every sent message has arrived or bounced, or a fault occurs.
     pub(crate) async fn drained(&self) {
         self.wait_for(|state| {
             (state.tracker.open() == 0 || state.tracker.first_fault().is_some()).then_some(())
@@ -98,7 +99,7 @@ impl MessageFlow {
         .await;
     }
 
-    /// Ready when something has gone wrong.
+    /// Waits for the first fault.
     pub(crate) async fn failed(&self) -> String {
         let fault = self.wait_for(|state| state.tracker.first_fault().map(str::to_owned));
         format!("{} to {}: {}", self.from, self.to, fault.await)
@@ -109,12 +110,12 @@ impl MessageFlow {
         self.state.lock().longest_pause
     }
 
-    /// How many arrived.
+    /// The number of messages received.
     pub(crate) fn received(&self) -> u64 {
         self.state.lock().tracker.received()
     }
 
-    /// What became of the messages, or what went wrong.
+    /// A summary of the outcomes, or the fault.
     pub(crate) fn result(&self) -> Result<String, String> {
         let (tracker, Self { from, to, .. }) = (&self.state.lock().tracker, self);
         match tracker.result() {
@@ -128,10 +129,10 @@ impl MessageFlow {
         self.progress.notify_waiters();
     }
 
-    /// Waits until `check` sees in the state what it looks for.
+    /// Waits until `check` returns `Some` for the state.
     async fn wait_for<T>(&self, mut check: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
-            // Made before the look: a change right after it is not missed.
+            // Created before the check, so that a change right after it is not missed.
             let progress = self.progress.notified();
             if let Some(value) = check(&mut self.state.lock()) {
                 return value;
@@ -155,7 +156,7 @@ impl MessageFlow {
     }
 }
 
-/// Accounts for numbered messages: each arrives once and in order, or bounces. The first is number 1.
+/// Checks that each numbered message arrives once and in order, or bounces. Numbers start at 1.
 #[derive(Debug, Default)]
 struct DeliveryTracker {
     sent: u64,
@@ -169,19 +170,19 @@ struct DeliveryTracker {
     bounces: u64,
     /// Until a node is killed, a bounce is a fault.
     may_bounce: bool,
-    /// The first thing that went wrong.
+    /// The first fault.
     fault: Option<String>,
 }
 
 impl DeliveryTracker {
-    /// Takes the number of the next message.
+    /// Allocates the number of the next message.
     fn send(&mut self) -> u64 {
         self.sent += 1;
         self.open.insert(self.sent);
         self.sent
     }
 
-    /// Notes the arrival of message `number`.
+    /// Records the arrival of message `number`.
     fn arrived(&mut self, number: u64) {
         let is_expected = self.open.remove(&number) || self.only_bounced.remove(&number);
         if !is_expected || number <= self.highest {
@@ -194,7 +195,7 @@ impl DeliveryTracker {
         self.highest = self.highest.max(number);
     }
 
-    /// Notes that message `number` came back as an error.
+    /// Records a bounce of message `number`.
     fn bounced(&mut self, number: u64) {
         if !self.may_bounce {
             self.fault(format!("message {number} bounced while all nodes ran"));
@@ -212,27 +213,25 @@ impl DeliveryTracker {
         self.may_bounce = true;
     }
 
-    /// Notes something else that must not happen.
+    /// Records a fault, unless there already is one.
     fn fault(&mut self, what: String) {
         self.fault.get_or_insert(what);
     }
 
-    /// How many have arrived.
     const fn received(&self) -> u64 {
         self.arrived
     }
 
-    /// How many have no outcome yet.
+    /// The number of messages without an outcome.
     fn open(&self) -> usize {
         self.open.len()
     }
 
-    /// The first thing that went wrong.
     fn first_fault(&self) -> Option<&str> {
         self.fault.as_deref()
     }
 
-    /// Whether every message has an outcome; if not, why.
+    /// Succeeds if some message arrived, every message has an outcome, and there was no fault.
     fn result(&self) -> Result<(), String> {
         match (&self.fault, self.open()) {
             (Some(fault), _) => Err(fault.clone()),
@@ -263,7 +262,7 @@ impl fmt::Display for DeliveryTracker {
 mod tests {
     use super::{DeliveryTracker, *};
 
-    /// What `future` gives without waiting.
+    /// The output of `future`, if it is ready immediately.
     fn now<T>(future: impl Future<Output = T>) -> Option<T> {
         futures::FutureExt::now_or_never(future)
     }

@@ -1,8 +1,8 @@
 //! `switchyard demo`: a cluster of three nodes on this machine, and two components on different
 //! nodes that exchange numbered messages through connectors while one node is killed.
 //!
-//! The nodes are processes of this very program, in temporary directories; the components speak
-//! XEP-0114 like anybody else's. Each message must arrive once and in order, or bounce after the kill.
+//! The nodes are child processes of this executable, in temporary directories. The components use
+//! plain XEP-0114. Each message must arrive once and in order, or bounce after the kill.
 
 mod component;
 mod exchange;
@@ -26,16 +26,16 @@ use exchange::{ALPHA, DemoTraffic};
 use nodes::{DemoCluster, NodePlan, plan, ready};
 use screen::{DemoStatus, Screen};
 
-/// How long messages that are under way at the end may take.
+/// How long to wait at the end for messages that are still in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// When a node is killed, unless a third of `--seconds` is earlier.
 const KILL_AFTER: Duration = Duration::from_secs(3);
 
-/// How often the screen is renewed.
+/// How often the screen is redrawn.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// How far the failure of the first node has come.
+/// The progress of killing and restarting the first node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DemoStage {
     Healthy,
@@ -53,11 +53,12 @@ pub(crate) fn run(args: &DemoArgs) -> Result<(), CommandError> {
     Ok(runtime.block_on(run_demo(args.seconds))?)
 }
 
-/// Plays the demo for `seconds`, or until a signal ends it.
+/// Runs the demo for `seconds`, or until a signal arrives.
 ///
 /// # Errors
 ///
-/// When a node dies by itself, a component is disconnected, or a message is lost, repeated or out of order.
+/// Fails if a node dies unexpectedly, a component is disconnected, or a message is lost, duplicated
+/// or reordered.
 async fn run_demo(seconds: Option<u64>) -> anyhow::Result<()> {
     let mut signals = Signals::install().context("cannot catch signals")?;
     let plan = plan().context("cannot find free ports")?;
@@ -65,7 +66,7 @@ async fn run_demo(seconds: Option<u64>) -> anyhow::Result<()> {
     let mut nodes = DemoCluster::start(&plan)?;
     let outcome = exchange(&plan, &mut nodes, seconds, &mut signals).await;
     let stopped = nodes.stop().await;
-    // Why it failed matters more than how the nodes ended.
+    // The demo's own error takes precedence over an error from stopping the nodes.
     outcome.and(stopped)
 }
 
@@ -85,12 +86,13 @@ async fn exchange(
         fault = exchange.failed() => return Err(anyhow!(fault)),
         () = signals.received() => print("\n")?,
     }
-    // Whatever is still missing after that is what the verdict is about.
+    // The summary reports anything that is still missing after this timeout.
     let _ = timeout(DRAIN_TIMEOUT, exchange.drain()).await;
     print_summary(&exchange)
 }
 
-/// Shows how things stand for `duration`, or for ever. Meanwhile it kills the first node and restarts it.
+/// Shows the status for `duration`, or indefinitely. Meanwhile kills the first node and restarts
+/// it.
 async fn show(
     plan: &[NodePlan],
     nodes: &mut DemoCluster,
@@ -102,7 +104,7 @@ async fn show(
     };
     let api = ApiClient::connect(ApiTarget::plain(third.ports.api.into())).await?;
     let mut screen = Screen::new();
-    // The node that is asked must have heard of both components.
+    // A quorum read, so that the queried node lists both components.
     let current = ListRequest {
         linearizable: true,
         ..ListRequest::default()

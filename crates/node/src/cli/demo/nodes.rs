@@ -1,3 +1,5 @@
+//! The demo's nodes: their ports, configuration files and processes.
+
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -17,10 +19,10 @@ use crate::cli::http_client;
 /// How long the cluster may take to form.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a node is asked whether it is ready.
+/// How often readiness is polled.
 const READY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The nodes of the demo, running.
+/// The running nodes of the demo.
 #[derive(Debug)]
 pub(crate) struct DemoCluster {
     processes: Vec<NodeProcess>,
@@ -45,7 +47,7 @@ impl DemoCluster {
         })
     }
 
-    /// Ready when a node has died, with the reason.
+    /// Completes when any node dies, with the reason.
     pub(crate) async fn died(&mut self) -> anyhow::Error {
         let nodes = self.processes.iter_mut().chain(&mut self.restarting);
         select_all(nodes.map(|node| Box::pin(node.died()))).await.0
@@ -56,7 +58,8 @@ impl DemoCluster {
         self.processes.remove(0).kill().await
     }
 
-    /// Starts the killed `node` again, or checks on it. True once it is ready.
+    /// Restarts the killed `node`, or polls it if it is already starting. Returns true once it is
+    /// ready.
     pub(crate) async fn restart(
         &mut self,
         node: &NodePlan,
@@ -107,21 +110,21 @@ async fn is_ready(address: SocketAddr) -> bool {
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many lines of a log are shown of a node that died.
+/// The number of log lines shown for a node that died.
 const TAIL_LINES: usize = 15;
 
-/// A node of the demo, running as a process of its own.
+/// The child process of one node.
 #[derive(Debug)]
 struct NodeProcess {
     name: String,
     log: PathBuf,
     child: Child,
-    /// Held open: the node ends when this process does, however that ends.
+    /// Held open, so that the node exits when this process does, for any reason.
     _stdin: Option<ChildStdin>,
 }
 
 impl NodeProcess {
-    /// Starts `node`, one of the cluster of `all`, in `directory`.
+    /// Starts `node` in `directory`, as a member of the cluster `all`.
     fn start(node: &NodePlan, all: &[NodePlan], directory: &Path) -> anyhow::Result<Self> {
         let config = directory.join(format!("{}.toml", node.name));
         let log = directory.join(format!("{}.log", node.name));
@@ -137,7 +140,7 @@ impl NodeProcess {
             .stdin(Stdio::piped())
             .stdout(log_file.try_clone()?)
             .stderr(log_file)
-            // Ctrl-C on the terminal is for the demo alone, which then ends its nodes in order.
+            // Ctrl-C must reach only the demo, which then stops its nodes cleanly.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -150,7 +153,7 @@ impl NodeProcess {
         })
     }
 
-    /// Ready when the node has died, with the end of its log.
+    /// Completes when the node dies. The error includes the end of its log.
     async fn died(&mut self) -> anyhow::Error {
         match self.child.wait().await {
             Ok(status) => anyhow!(
@@ -167,12 +170,12 @@ impl NodeProcess {
         self.child.kill().await.context("cannot kill a node")
     }
 
-    /// Asks the node to stop.
+    /// Sends SIGTERM.
     fn terminate(&self) {
-        // Without an id it has ended and been waited for, and there is nobody to ask.
+        // A child without an id has already been reaped.
         let id = self.child.id().and_then(|id| i32::try_from(id).ok());
         if let Some(pid) = id.and_then(Pid::from_raw) {
-            // It may have died just now, which is what is wanted.
+            // An error means that it has just exited.
             let _ = kill_process(pid, Signal::TERM);
         }
     }
@@ -209,13 +212,12 @@ impl NodeProcess {
     }
 }
 
-/// The password of every component port of the demo, which is on loopback only.
+/// The password of the demo's component ports, which are on loopback only.
 pub(crate) const PASSWORD: &str = "demo";
 
-/// How many nodes the demo has.
 const NODES: usize = 3;
 
-/// Ports that the first node has if all that the demo needs are free; the others follow.
+/// The preferred ports of the first node. The other nodes use the following numbers.
 const DEFAULT_PORTS: NodePorts<u16> = NodePorts {
     peers: 7371,
     api: 7381,
@@ -223,16 +225,15 @@ const DEFAULT_PORTS: NodePorts<u16> = NodePorts {
     components: 8881,
 };
 
-/// One node of the demo: its name and where it listens.
+/// The name and addresses of one node.
 #[derive(Debug, Clone)]
 pub(crate) struct NodePlan {
     /// `node.name`
     pub(crate) name: String,
-    /// Where it listens.
     pub(crate) ports: NodePorts<SocketAddr>,
 }
 
-/// What a node listens on.
+/// The ports, or addresses, of one node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NodePorts<T> {
     /// `cluster.listen`
@@ -245,14 +246,14 @@ pub(crate) struct NodePorts<T> {
     pub(crate) components: T,
 }
 
-/// Chooses ports for all nodes: the usual ones, or any if one of those is taken.
+/// Chooses ports for all nodes: the defaults, or ephemeral ones if any default is in use.
 pub(crate) fn plan() -> io::Result<Vec<NodePlan>> {
     plan_with(|first, index| first + index).or_else(|_| plan_with(|_, _| 0))
 }
 
-/// Gives the node with an index the `port` that follows from that of the first node; 0: any.
+/// `port` maps a default port and a node index to the port to bind. 0 means an ephemeral port.
 fn plan_with(port: impl Fn(u16, u16) -> u16) -> io::Result<Vec<NodePlan>> {
-    // All are held until the last is found, or the system could give one twice.
+    // Keep all ports bound until the end, or the kernel could assign one twice.
     let mut held = Vec::new();
     let mut take = |port: u16| -> io::Result<SocketAddr> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
@@ -275,7 +276,7 @@ fn plan_with(port: impl Fn(u16, u16) -> u16) -> io::Result<Vec<NodePlan>> {
 }
 
 impl NodePlan {
-    /// Its configuration file, as one of the cluster of `all`.
+    /// The configuration file of this node, as a member of the cluster `all`.
     pub(crate) fn config(&self, all: &[Self], data_dir: &Path) -> String {
         let member = |node: &Self| format!("\"{}={}\"", node.name, node.ports.peers);
         let members: Vec<String> = all.iter().map(member).collect();

@@ -1,3 +1,5 @@
+//! The demo's terminal output.
+
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 
@@ -7,29 +9,28 @@ use super::nodes::{NodePlan, NodePorts, PASSWORD};
 use crate::cli::api_client::ComponentListing;
 use crate::cli::output::{TextTable, print};
 
-/// Shows how the demo goes: a picture that is drawn anew on a terminal, a line at a time
-/// elsewhere.
+/// Prints the demo's progress: as a frame that is redrawn on a terminal, otherwise line by line.
 #[derive(Debug)]
 pub(crate) struct Screen {
     is_terminal: bool,
-    /// Height of the picture on the terminal.
+    /// The height of the frame that is currently on the terminal.
     drawn_lines: usize,
 }
 
-/// How things stand.
+/// The data for one frame.
 #[derive(Debug)]
 pub(crate) struct DemoStatus {
     /// The component table.
     pub(crate) listing: ComponentListing,
-    /// Messages that have arrived.
+    /// The total number of messages received.
     pub(crate) received: u64,
-    /// How many of them in the last second.
+    /// Messages received in the last second.
     pub(crate) rate: u64,
-    /// Seconds since the first.
+    /// Seconds since the start.
     pub(crate) seconds: u64,
 }
 
-/// Who is connected where.
+/// A table of the components and their nodes.
 fn describe_listing(listing: &ComponentListing) -> String {
     let mut table = TextTable::new(["DOMAIN", "NODE"]);
     for component in &listing.components {
@@ -39,7 +40,6 @@ fn describe_listing(listing: &ComponentListing) -> String {
 }
 
 impl Screen {
-    /// Nothing drawn yet.
     pub(crate) fn new() -> Self {
         Self {
             is_terminal: std::io::stdout().is_terminal(),
@@ -47,7 +47,7 @@ impl Screen {
         }
     }
 
-    /// Says what stays on the screen: the nodes, and how to join them.
+    /// Prints the introduction, which lists the nodes and explains how to connect to them.
     pub(crate) fn print_intro(
         &self,
         plan: &[NodePlan],
@@ -60,7 +60,7 @@ impl Screen {
         print(&text)
     }
 
-    /// Shows how things stand.
+    /// Redraws the frame, or prints one line if the output is not a terminal.
     pub(crate) fn show(&mut self, status: &DemoStatus) -> anyhow::Result<()> {
         let line = status.line();
         if !self.is_terminal {
@@ -103,8 +103,7 @@ fn size() -> (usize, usize) {
     }
 }
 
-/// What of `frame` a terminal has room for. A line that is too long would take two, and what scrolls away
-/// cannot be drawn anew.
+/// Crops `frame` to the terminal. A line that wraps or scrolls away could not be redrawn.
 fn fit(frame: &str, (columns, rows): (usize, usize)) -> String {
     let lines: Vec<&str> = frame.lines().collect();
     let last = &lines[lines.len().saturating_sub(rows - 1)..];

@@ -1,4 +1,5 @@
-//! Man pages and completions. Both are made of what `--help` is made of, so that no command is left out.
+//! Man pages and shell completions. Both are generated from the definitions behind `--help`, so
+//! that no command is left out.
 
 #[cfg(test)]
 mod reference;
@@ -18,7 +19,7 @@ use super::output::print;
 /// The sections with which every page ends.
 const LAST_SECTIONS: &str = include_str!("last_sections.roff");
 
-/// Prints the script by which `shell` completes commands and options.
+/// Prints the completion script for `shell`.
 pub(crate) fn print_completions(shell: Shell) -> Result<(), CommandError> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), "switchyard", &mut script);

@@ -1,4 +1,5 @@
-//! Generates `docs/reference/commands.md` from the definitions behind `--help`, and checks that the page is current.
+//! Generates `docs/reference/commands.md` from the definitions behind `--help`, and checks that the
+//! page is current.
 
 use std::path::Path;
 use std::{env, fs};

@@ -31,10 +31,10 @@ use crate::admin::overview::{Selection, Snapshot};
 use crate::serve::Signals;
 use view::TopView;
 
-/// The screen is drawn so often at least, since it tells the age of stale figures.
+/// The maximum time between redraws, because the screen shows the age of stale statistics.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Shows the cluster until the operator has seen enough; or prints it once.
+/// Shows the cluster until the operator quits, or prints it once.
 pub(crate) fn run(args: &TopArgs) -> Result<(), CommandError> {
     let mut poller = SnapshotPoller::new(api_target::resolve(&args.api)?);
     let selection = Selection {
@@ -43,7 +43,8 @@ pub(crate) fn run(args: &TopArgs) -> Result<(), CommandError> {
         reverse: args.reverse,
     };
     Ok(block_on(async {
-        // A wrong address or token is reported as by every other command.
+        // The first poll comes before the screen, so that a wrong address or token is reported as
+        // in other commands.
         let snapshot = poller.next().await?;
         if args.api.json {
             return print_json(&selected(snapshot, &selection));
@@ -52,7 +53,7 @@ pub(crate) fn run(args: &TopArgs) -> Result<(), CommandError> {
             return print(&screen::once(&snapshot, &selection, width()));
         }
         let signals = Signals::install()?;
-        // This sees to it that a panic restores the terminal, too.
+        // This also installs a panic hook that restores the terminal.
         let outcome = match ratatui::try_init() {
             Ok(terminal) => {
                 watch(terminal, TopView::new(snapshot, selection), poller, signals).await
@@ -76,7 +77,7 @@ fn has_screen() -> bool {
     io::stdout().is_terminal() && env::var_os("TERM").is_none_or(|it| it != "dumb")
 }
 
-/// The width of the terminal, or `COLUMNS`. A file or a pipe has room for everything.
+/// The width of the terminal, or else `COLUMNS`. Unlimited for a file or a pipe.
 fn width() -> usize {
     let size = io::stdout()
         .is_terminal()
@@ -98,7 +99,7 @@ async fn watch(
     let (sender, mut updates) = mpsc::channel(1);
     let mut polling = pin!(poller.run(sender));
     loop {
-        // Keys that come faster than the screen is drawn do not pile up.
+        // Skip drawing while events are queued, so that fast typing does not build a backlog.
         if events.is_empty() {
             terminal.draw(|frame| {
                 let buffer = frame.buffer_mut();
@@ -122,23 +123,24 @@ async fn watch(
     }
 }
 
-/// Keys and changes of size. Reading them blocks, so a thread does it, which ends with the process.
+/// Returns key and resize events. Reading them blocks, so it runs on a thread that ends with the
+/// process.
 fn events() -> io::Result<mpsc::Receiver<io::Result<Event>>> {
     let (sender, events) = mpsc::channel(64);
     thread::Builder::new().spawn(move || while sender.blocking_send(event::read()).is_ok() {})?;
     Ok(events)
 }
 
-/// How long a node may take to answer. It waits for nodes that hang itself.
+/// Longer than the time for which the queried node itself waits for hung peers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
-/// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Asks a node for snapshots, and another one when that fails.
+/// Polls a node for snapshots, and switches to another node on failure.
 struct SnapshotPoller {
     target: ApiTarget,
     client: Option<ApiClient>,
-    /// Looks for a better node while this one knows no leader: it may be the one that is cut off.
+    /// A background search for a better node, started while the current one knows no leader and may
+    /// be partitioned.
     search: JoinSet<anyhow::Result<ApiClient>>,
 }
 
@@ -151,11 +153,11 @@ impl SnapshotPoller {
         }
     }
 
-    /// The cluster as it is now.
+    /// Fetches one snapshot.
     ///
     /// # Errors
     ///
-    /// When the node does not answer. The next call tries all addresses again.
+    /// Fails if the node does not respond. The next call tries all addresses again.
     async fn next(&mut self) -> anyhow::Result<Snapshot> {
         let found = self
             .search
@@ -182,7 +184,7 @@ impl SnapshotPoller {
         Ok(snapshot)
     }
 
-    /// Sends one snapshot after the other, or why there is none.
+    /// Polls forever, and sends each snapshot or error to `updates`.
     async fn run(mut self, updates: mpsc::Sender<anyhow::Result<Snapshot>>) -> Infallible {
         let mut pause = RETRY_DELAY;
         loop {

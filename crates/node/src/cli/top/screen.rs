@@ -1,6 +1,4 @@
-//! Shares the lines of the screen among the panes and the table.
-//!
-//! The parts of the screen around the table of connections.
+//! Lays out the screen, and renders the panes around the connection table.
 
 use ratatui::buffer::Buffer;
 use ratatui::style::Stylize;
@@ -39,7 +37,7 @@ pub(super) fn draw(view: &mut TopView, buffer: &mut Buffer) {
     }
 }
 
-/// All nodes and connections as plain text of `width`.
+/// Renders all nodes and connections as plain text, `width` cells wide.
 pub(super) fn once(snapshot: &Snapshot, selection: &Selection, width: usize) -> String {
     let rows = selection.of(&snapshot.traffic.connections);
     let table = ConnectionTable::new(&rows, selection.sort, width);
@@ -57,7 +55,8 @@ pub(super) fn once(snapshot: &Snapshot, selection: &Selection, width: usize) -> 
     )
 }
 
-/// Old figures never stand under "all is well".
+/// The header lines. A stale or paused snapshot replaces the verdict, so that old statistics never
+/// appear as healthy.
 fn head(view: &TopView, width: usize) -> Lines {
     let age = units::duration(view.taken.elapsed());
     let old = |level, word| Finding {
@@ -116,7 +115,7 @@ fn overview(view: &mut TopView, width: usize, height: usize) -> Lines {
     lines
 }
 
-/// A page of the table with the cursor in it, and below it the details of that row.
+/// The page of the table that contains the cursor, followed by the details of the selected row.
 fn connections(view: &mut TopView, width: usize) -> Lines {
     let rows = view.selection.of(&view.snapshot.traffic.connections);
     let cursor = view.cursor(&rows).unwrap_or(0);
@@ -156,7 +155,7 @@ fn rule(left: &str, right: &str, width: usize) -> Line<'static> {
     Line::from(vec![left.bold(), rule.dim(), right.into()])
 }
 
-/// The last line: what can be pressed now.
+/// The last line: the keys of the current mode.
 fn keys(view: &TopView, width: usize) -> Line<'static> {
     let mut line = Line::default();
     let keys: &[_] = match view.mode {
@@ -221,7 +220,7 @@ const STATES: [(&str, &str); 7] = [
     ("quiet", "not connected; stanzas for it were bounced lately"),
 ];
 
-/// The first line: the `verdict`, the leader, and who says so.
+/// The first line: the `verdict`, the leader and the queried node.
 fn headline(snapshot: &Snapshot, verdict: &Finding, width: usize) -> Line<'static> {
     let status = &snapshot.status;
     let badge = Span::styled(format!(" {} ", verdict.text), style(verdict.level)).reversed();
@@ -242,7 +241,8 @@ fn headline(snapshot: &Snapshot, verdict: &Finding, width: usize) -> Line<'stati
     Line::from(vec![badge, rest.bold()])
 }
 
-/// Problems and warnings in `height` lines at most. Where they do not fit, the longest are cut, and the gravest last.
+/// Problems and warnings, in at most `height` lines. If they do not fit, the longest are cut first,
+/// and the most severe one keeps more room.
 fn findings(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
     let wrapped = |Finding { level, text }| {
         let label = if level == Level::Problem {
@@ -281,7 +281,7 @@ fn findings(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
     all.concat()
 }
 
-/// The table of nodes, with `max_rows` lines under its headings.
+/// The node table, with at most `max_rows` lines under its headings.
 fn nodes(snapshot: &Snapshot, width: usize, max_rows: usize) -> Lines {
     let rows = snapshot.nodes();
     let mut left = width.saturating_add(2);
@@ -325,7 +325,7 @@ fn nodes(snapshot: &Snapshot, width: usize, max_rows: usize) -> Lines {
     lines
 }
 
-/// All that is known of `connection`.
+/// All details of `connection`.
 fn details(connection: &Connection, width: usize) -> Lines {
     let details = overview::details(connection);
     details

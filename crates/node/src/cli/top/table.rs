@@ -1,3 +1,5 @@
+//! The connection table: chooses the columns that fit, and renders the rows.
+
 use ratatui::style::{Style, Stylize};
 use ratatui::text::{Line, Span};
 
@@ -5,7 +7,7 @@ use super::text::{cut, cut_middle, pad, style, width_of};
 use crate::admin::overview::{Column, Level, Selection, title};
 use crate::admin::traffic::proto::Connection;
 
-/// Columns in the order in which they get room, after the name, the sort column and the state.
+/// The columns by priority, after the name, the sort column and the state.
 const IMPORTANCE: [Column; 20] = [
     Column::Node,
     Column::Waiting,
@@ -28,7 +30,8 @@ const IMPORTANCE: [Column; 20] = [
     Column::Tls,
     Column::Kind,
 ];
-/// The backlog and the rates. If one of them does not fit, the policy and TLS do not take its place.
+/// The backlog and the rates. If one of them does not fit, the policy and TLS do not take its
+/// place.
 const LOAD: [Column; 5] = [
     Column::Waiting,
     Column::In,
@@ -36,17 +39,17 @@ const LOAD: [Column; 5] = [
     Column::Errors,
     Column::Oldest,
 ];
-/// The least room for reasons. They get what the other columns leave.
+/// The minimum width of the reason column. It also gets the space that the other columns leave.
 const MIN_WHY_WIDTH: usize = 36;
 
-/// The columns of the table of connections that fit into a width.
+/// The column layout of the connection table for one terminal width.
 pub(super) struct ConnectionTable {
     /// From left to right, each with its width.
     columns: Vec<(Column, usize)>,
 }
 
 impl ConnectionTable {
-    /// For `rows`, sorted by `sort`, in `width` cells.
+    /// Chooses the columns for `rows`, sorted by `sort`, within `width` cells.
     pub(super) fn new(rows: &[&Connection], sort: Column, width: usize) -> Self {
         let (mut columns, mut left) = (Vec::new(), width.saturating_add(1));
         let useful = Column::for_instances(rows);
@@ -86,7 +89,7 @@ impl ConnectionTable {
         Self { columns }
     }
 
-    /// The headings, with an arrow at the one that is sorted by.
+    /// The headings, with an arrow on the sort column.
     pub(super) fn headings(&self, selection: &Selection) -> Line<'static> {
         let arrow = if selection.is_descending() {
             '▼'
@@ -100,7 +103,6 @@ impl ConnectionTable {
         line.bold().underlined()
     }
 
-    /// The row of `connection`.
     pub(super) fn row(&self, connection: &Connection) -> Line<'static> {
         let line = self.line(|column, width| match column {
             Column::Name => cut_middle(&title(connection), width).into(),
@@ -122,7 +124,8 @@ impl ConnectionTable {
     }
 }
 
-/// The width in which nothing is cut. That of figures does not depend on them, so that columns stand still.
+/// The width at which nothing is truncated. Numeric columns have a fixed width, so that the layout
+/// does not shift.
 fn natural_width(column: Column, rows: &[&Connection]) -> usize {
     let widest = |text: &dyn Fn(&Connection) -> String| {
         rows.iter().map(|it| width_of(&text(it))).max().unwrap_or(0)

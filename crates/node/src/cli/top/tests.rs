@@ -1,4 +1,5 @@
-//! What a real cluster does not easily give. `tests/interop/views` has the real terminal.
+//! Screens for states that are hard to produce in a real cluster. `tests/interop/views` tests a
+//! real terminal.
 
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::KeyCode;

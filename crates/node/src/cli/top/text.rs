@@ -1,4 +1,5 @@
-//! Text in the cells of a terminal. All that comes from the cluster passes through [`cut`] or [`wrap`].
+//! Fits text into terminal cells. All text from the cluster must pass through [`cut`] or [`wrap`],
+//! which sanitise it.
 
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
@@ -8,7 +9,7 @@ use crate::admin::overview::Level;
 /// Lines of the screen, from top to bottom.
 pub(super) type Lines = Vec<Line<'static>>;
 
-/// Bold as well as coloured, so that trouble stands out without colours too.
+/// Problems are bold as well as coloured, so that they stand out without colours.
 pub(super) const fn style(level: Level) -> Style {
     match level {
         Level::Ok => Style::new(),
@@ -17,12 +18,12 @@ pub(super) const fn style(level: Level) -> Style {
     }
 }
 
-/// How many cells `text` takes.
+/// The width of `text` in cells.
 pub(super) fn width_of(text: &str) -> usize {
     Span::raw(text).width()
 }
 
-/// `text` in `width` cells at most.
+/// Truncates `text` to `width` cells.
 pub(super) fn cut(text: &str, width: usize) -> String {
     let text = sanitize(text);
     match width_of(&text) <= width {
@@ -31,7 +32,7 @@ pub(super) fn cut(text: &str, width: usize) -> String {
     }
 }
 
-/// The same without the middle: the names of nodes often differ in their ends alone.
+/// As [`cut`], but removes the middle, because node names often differ only at the end.
 pub(super) fn cut_middle(text: &str, width: usize) -> String {
     if width_of(text) <= width {
         return cut(text, width);
@@ -41,7 +42,7 @@ pub(super) fn cut_middle(text: &str, width: usize) -> String {
     cut(text, width.saturating_sub(width_of(&end))) + &end
 }
 
-/// `text` with blanks up to `width`, before a figure and after anything else.
+/// Pads `text` to `width`. Numbers are right-aligned, and everything else left-aligned.
 pub(super) fn pad(text: &str, width: usize, is_figure: bool) -> String {
     let blanks = " ".repeat(width.saturating_sub(width_of(text)));
     match is_figure {
@@ -50,10 +51,10 @@ pub(super) fn pad(text: &str, width: usize, is_figure: bool) -> String {
     }
 }
 
-/// `label`, and beside it `text` in as many lines of `width` as it takes.
+/// Wraps `text` to `width`, indented after `label`.
 pub(super) fn wrap(label: Span<'static>, text: &str, width: usize) -> Lines {
     let indent = label.width();
-    // Any character fits, so that each line takes something.
+    // Leave room for any single character, so that every line makes progress.
     let room = width.saturating_sub(indent).max(4);
     let text = sanitize(&text.split_whitespace().collect::<Vec<_>>().join(" "));
     let (mut rest, mut label, mut lines) = (text.as_str(), label, Vec::new());
@@ -79,7 +80,8 @@ fn prefix(text: &str, width: usize) -> &str {
     end.map_or(text, |(end, _)| &text[..end])
 }
 
-/// Other servers have a say in the reasons that are shown. They must not command the terminal, or turn a line around.
+/// Replaces control and bidirectional characters. Failure reasons include text from remote servers,
+/// which must not control the terminal or reorder a line.
 fn sanitize(text: &str) -> String {
     let is_unsafe = |it: char| {
         it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

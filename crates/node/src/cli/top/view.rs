@@ -1,3 +1,5 @@
+//! The interactive state of `top`, and its key bindings.
+
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -7,28 +9,29 @@ use tokio::time::Instant;
 use crate::admin::overview::{Column, Selection, Snapshot, identity};
 use crate::admin::traffic::proto::Connection;
 
-/// A snapshot is stale when the next one is so late.
+/// A snapshot is stale once the next one is overdue by this much.
 const STALE_AFTER: Duration = Duration::from_secs(3);
 
-/// What the operator looks at, and what the keys do to that.
+/// The latest snapshot, and what the operator has selected in it.
 pub(super) struct TopView {
     pub(super) snapshot: Snapshot,
-    /// When the snapshot came.
+    /// When the snapshot arrived.
     pub(super) taken: Instant,
-    /// Why there is no newer one.
+    /// The error of the last poll, if it failed.
     failure: Option<String>,
     pub(super) selection: Selection,
     pub(super) mode: Mode,
     pub(super) is_paused: bool,
-    /// The identity of the connection that the cursor follows. Without one it stays in the first row.
+    /// The identity of the connection that the cursor follows. `None`: the cursor stays on the
+    /// first row.
     selected: Option<String>,
-    /// The first row or line that is shown. Drawing keeps it within bounds.
+    /// The first visible row or line. Drawing clamps it.
     pub(super) scroll: usize,
-    /// How many were shown last.
+    /// The number of rows or lines in the last drawn page.
     pub(super) page: usize,
 }
 
-/// What fills the screen.
+/// Which pane fills the screen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     Table,
@@ -54,7 +57,8 @@ impl TopView {
         }
     }
 
-    /// Takes the next snapshot, or keeps the last one and notes why.
+    /// Stores the next snapshot unless paused. After an error, keeps the old one and records the
+    /// error.
     pub(super) fn update(&mut self, next: anyhow::Result<Snapshot>) {
         self.failure = next.as_ref().err().map(ToString::to_string);
         if let (Ok(snapshot), false) = (next, self.is_paused) {
@@ -62,7 +66,7 @@ impl TopView {
         }
     }
 
-    /// Why the snapshot is not current, unless it is or the operator wants it so.
+    /// Why the snapshot is stale. `None` if it is current, or old only because the view is paused.
     pub(super) fn staleness(&self) -> Option<String> {
         let is_late =
             !self.is_paused && self.taken.elapsed() > self.snapshot.lifetime() + STALE_AFTER;
@@ -75,13 +79,13 @@ impl TopView {
         self.selection.of(&self.snapshot.traffic.connections)
     }
 
-    /// Where the chosen connection is among `rows`.
+    /// The index of the selected connection in `rows`.
     pub(super) fn cursor(&self, rows: &[&Connection]) -> Option<usize> {
         let selected = self.selected.as_ref()?;
         rows.iter().position(|it| identity(it) == *selected)
     }
 
-    /// Does what `key` says; breaks if that is to quit.
+    /// Handles a key press. Returns `Break` to quit.
     pub(super) fn press(&mut self, key: KeyEvent) -> ControlFlow<()> {
         let page = self.page.cast_signed();
         match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
@@ -147,7 +151,7 @@ impl TopView {
         self.scroll = 0;
     }
 
-    /// Moves the cursor of the table, or scrolls what is shown in its place.
+    /// Moves the table's cursor, or scrolls the current pane.
     fn move_by(&mut self, by: isize) {
         if let Mode::Table | Mode::Search = self.mode {
             let rows = self.rows();

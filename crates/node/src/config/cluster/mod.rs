@@ -1,4 +1,5 @@
-//! `[cluster]`: who this node's peers are.
+//! `[cluster]` and `[registry]`: peer addresses, initial members or seeds, Raft timings, and the
+//! behaviour without a quorum.
 
 mod tls;
 
@@ -18,41 +19,43 @@ use crate::config::node::name;
 
 pub(crate) use tls::ClusterTls;
 
-/// `[cluster]`: the other nodes. Left out: a cluster of one, which needs no port for peers.
+/// `[cluster]`. Without the section, the node is standalone and opens no peer port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cluster {
-    /// Its name, the same on every node.
+    /// The cluster name, the same on every node.
     pub(crate) name: String,
-    /// Where peers are listened for: Raft, leases, links.
+    /// The peer port, for Raft, leases and links.
     pub(crate) listen: SocketAddr,
-    /// Where the others reach this node.
+    /// The address at which peers reach this node.
     pub(crate) advertise: HostPort,
-    /// How the node comes to its cluster.
     pub(crate) entry: Entry,
-    /// How many voters there should be.
+    /// The target number of voters.
     pub(crate) voters: usize,
-    /// Leases and elections.
+    /// Lease and election timings.
     pub(crate) timings: Timings,
-    /// TLS between nodes; `None`: they talk in plain text.
+    /// TLS between nodes. `None`: plain text.
     pub(crate) tls: Option<ClusterTls>,
 }
 
-/// How a node without data comes to its cluster.
+/// How a node with an empty data directory finds its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// It forms the cluster with these, in the order that every founder's file has them in; this
-    /// node is among them.
+    /// Form a cluster with these initial members, which include this node. Every initial member
+    /// lists them in the same order.
     Members(Vec<MemberAddress>),
-    /// It asks these to be taken in. None: it waits until an operator adds it.
+    /// Join through one of these nodes. If the list is empty, wait for `switchyard cluster add`.
     Seeds(Vec<HostPort>),
 }
 
-/// More would make every registration slower and nothing safer.
+/// More voters would slow every registration without adding safety.
 const MAX_VOTERS: u64 = 9;
 
 impl Cluster {
-    /// Reads the section of the node called `node_name`, if that is known. The file `is_shared` by several nodes
-    /// if that name comes from a variable. After a reload, the certificate stays that of the `running` node's name.
+    /// Reads the section. `node_name` is `None` if `[node]` is invalid.
+    ///
+    /// `is_shared` means that the name comes from a variable, so several nodes use this file and it
+    /// may set both `members` and `seeds`. On a reload, `running` is the current node name, which
+    /// the certificate keeps.
     pub(crate) fn read(
         mut section: Section<'_>,
         node_name: Option<&str>,
@@ -123,7 +126,8 @@ fn seed(value: ConfigValue<'_>) -> Parsed<HostPort> {
     }
 }
 
-/// An even number of voters tolerates no more failures than one less.
+/// Parses `cluster.voters`. It must be odd: an even number tolerates no more failures than the odd
+/// number below it.
 fn voters(value: ConfigValue<'_>) -> Parsed<usize> {
     let voters = integer(1..=MAX_VOTERS)(value)?;
     match usize::try_from(voters) {
@@ -140,7 +144,8 @@ fn require_entry(section: &Section<'_>) {
     }
 }
 
-/// All founders vote; by default as many voters are kept up, and not fewer than three.
+/// Returns the target number of voters. All initial members vote, so the default is their number,
+/// rounded up to an odd one and at least three.
 fn check_voters(section: &Section<'_>, member_count: usize, voters: Option<usize>) -> usize {
     let Some(voters) = voters else {
         return DEFAULT_VOTERS.max(member_count | 1);
@@ -171,7 +176,8 @@ fn check_addresses(
     }
 }
 
-/// Checks the founders against each other and against this node.
+/// Checks the initial members for duplicates, and that they list this node at its advertised
+/// address.
 fn check_members(
     section: &Section<'_>,
     members: Vec<(usize, MemberAddress)>,
@@ -205,7 +211,7 @@ fn check_members(
     checked
 }
 
-/// A founder of the cluster: `NAME=HOST:PORT` in `cluster.members`.
+/// An initial member: `NAME=HOST:PORT` in `cluster.members`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberAddress {
     /// Its `node.name`.
@@ -239,8 +245,8 @@ impl fmt::Display for MemberAddress {
     }
 }
 
-/// Reads from `[cluster]` how soon a node that is silent is given up, and a leader replaced, and checks the keys
-/// against each other.
+/// Reads the lease, heartbeat and election timeouts from `[cluster]`, and checks them against each
+/// other.
 fn read_timings(section: &mut Section<'_>) -> Timings {
     let default = Timings::default();
     let mut get = |key, default| section.optional(key, millis).unwrap_or(default);
@@ -253,7 +259,8 @@ fn read_timings(section: &mut Section<'_>) -> Timings {
     let max_timeout = get("election_timeout_max", 2 * default.election_max);
     check_election(section, heartbeat, min_timeout, max_timeout);
     check_lease(section, lease, max_timeout);
-    // Raft is silent for its longest timeout first, and then for a random time between the two.
+    // Raft waits for `election_max`, and then for a random time between `election_min` and
+    // `election_max`. The keys give the bounds of that sum.
     let election_max = max_timeout / 2;
     Timings {
         lease,
@@ -270,7 +277,7 @@ fn check_election(
     min_timeout: Duration,
     max_timeout: Duration,
 ) {
-    // That random time must have room for two heartbeats.
+    // The random part of the timeout must cover two heartbeats.
     let min = max_timeout / 2 + 2 * heartbeat;
     if min_timeout >= max_timeout {
         let message = format!(
@@ -290,8 +297,8 @@ fn check_election(
 }
 
 fn check_lease(section: &Section<'_>, lease: Duration, max_timeout: Duration) {
-    // A node renews after a third; each attempt takes a sixth, and a twentieth passes between
-    // two. What is left must be longer than an election.
+    // A node renews after a third of the lease. Each attempt takes up to a sixth, with a twentieth
+    // between attempts. The remaining time must outlast an election.
     let min = max_timeout * 5 / 2;
     if lease < min {
         let message = format!(
@@ -304,7 +311,7 @@ fn check_lease(section: &Section<'_>, lease: Duration, max_timeout: Duration) {
     }
 }
 
-/// Milliseconds, from 10 to ten minutes.
+/// Parses milliseconds, from 10 ms to ten minutes.
 fn millis(value: ConfigValue<'_>) -> Parsed<Duration> {
     Ok(Duration::from_millis(integer(10..=600_000)(value)?))
 }

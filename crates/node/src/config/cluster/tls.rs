@@ -1,4 +1,5 @@
-//! `cluster.secret_file`, `cluster.secret_env` and `cluster.certificate_names`.
+//! TLS between nodes: `[cluster.tls]`, `cluster.secret_file`, `cluster.secret_env` and
+//! `cluster.certificate_names`.
 
 use std::hash::DefaultHasher;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use crate::config::parser::{
 use crate::config::tls::{AcceptVersion1, read_cas, read_identity};
 use crate::tls::{ClusterCa, ClusterSecret, NodeCertificate, PeerFiles, PeerTls};
 
-/// Mutual TLS between nodes (contract A2): from a secret, from `[cluster.tls]`, or from both while a cluster moves
-/// from one to the other.
+/// Mutual TLS between nodes (contract A2): from a secret, from `[cluster.tls]`, or from both while
+/// a cluster moves from one to the other.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterTls {
     pub(crate) peers: PeerTls,
@@ -23,13 +24,13 @@ pub(crate) struct ClusterTls {
 }
 
 impl ClusterTls {
-    /// Whether `cluster` asks for TLS, validly or not.
+    /// Whether `cluster` has any TLS keys, valid or not.
     pub(super) fn is_configured(cluster: &Section<'_>) -> bool {
         cluster.has("tls") || has_secret(cluster)
     }
 
-    /// Reads the TLS keys of `cluster` for the node called `node_name`, which peers reach at `hosts`. `None` if there
-    /// are none, or an error has been reported.
+    /// Reads the TLS keys of `cluster` for the node called `node_name`, which peers reach at
+    /// `hosts`. `None` if there are none, or an error has been reported.
     pub(super) fn read(
         cluster: &mut Section<'_>,
         node_name: Option<&str>,
@@ -115,8 +116,8 @@ pub(super) fn has_secret(section: &Section<'_>) -> bool {
     section.has(FILE) || section.has(ENV)
 }
 
-/// The certificate of the node called `node`, which peers reach at `hosts`. `None` if there is no secret, or an
-/// error has been reported.
+/// The certificate of the node called `node`, which peers reach at `hosts`. `None` if there is no
+/// secret, or an error has been reported.
 fn read_certificate(
     section: &mut Section<'_>,
     node: Option<&str>,

@@ -1,3 +1,5 @@
+//! `[access]` and `[acl]`: access rules, and the classes of JIDs that they refer to.
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +17,9 @@ use crate::config::parser::{
 
 /// `[access]`: rules by name (contract L2).
 ///
-/// A rule that no component listener names may be for another part of MongooseIM: its values need
-/// not be decisions, and its classes need not be defined, as those of MongooseIM's own sample file
-/// are not.
+/// A rule is fully validated only when a component listener uses it. Other rules may belong to
+/// other parts of MongooseIM, so their values need not be decisions and their classes need not be
+/// defined. MongooseIM's own sample file has such rules.
 #[derive(Debug)]
 pub(crate) struct AccessRules<'a> {
     rules: BTreeMap<&'a str, Vec<Clause>>,
@@ -33,13 +35,11 @@ struct Clause {
     acl: String,
     /// Byte offset of the value.
     value_at: usize,
-    /// `None`: a value that is no decision, such as a number or the name of a shaper.
+    /// `None` if the value is not `allow` or `deny`, such as a number or the name of a shaper.
     decision: Option<Decision>,
     /// The value, if it is a string.
     text: Option<String>,
 }
-
-// === impl AccessRules ===
 
 impl<'a> AccessRules<'a> {
     /// Reads the section, if there is one.
@@ -68,8 +68,8 @@ impl<'a> AccessRules<'a> {
         }
     }
 
-    /// The rule that a component listener names. What is wrong with a rule that is there is noted
-    /// where the rule stands.
+    /// Resolves the rule that a component listener names. Errors inside the rule are reported at
+    /// its definition.
     pub(crate) fn rule(&self, name: ConfigValue<'_>) -> Parsed<AccessRule> {
         let given = string(name)?;
         if given == "all" {
@@ -93,8 +93,8 @@ impl<'a> AccessRules<'a> {
         self.rules.keys().copied()
     }
 
-    /// The values that the rule `name` can give, in order, and whether its last one applies to every remaining peer.
-    /// A number is given as an empty string.
+    /// The values that the rule `name` can give, in order, and whether its last one applies to
+    /// every remaining peer. A number is given as an empty string.
     pub(super) fn values(&self, name: &str) -> Option<(Vec<&str>, bool)> {
         let mut values = Vec::new();
         for clause in self.rules.get(name)? {
@@ -111,7 +111,7 @@ impl<'a> AccessRules<'a> {
         Some((values, false))
     }
 
-    /// The rule called `name` in words: `helpdesk (staff allow, otherwise deny)`.
+    /// Describes the rule `name` for `check-config`: `helpdesk (staff allow, otherwise deny)`.
     pub(crate) fn describe(&self, name: &str) -> String {
         let Some(clauses) = self.rules.get(name) else {
             return name.to_owned();
@@ -161,8 +161,8 @@ impl<'a> AccessRules<'a> {
         Some(found.class.clone())
     }
 
-    /// A class that is defined nowhere has no members, as in MongooseIM, whose own sample file has
-    /// one; but it must not be a slip of the pen.
+    /// Handles a clause with an undefined class. As in MongooseIM, whose sample file has one, it
+    /// matches no sender. A likely misspelling of a defined class is an error.
     fn undefined(&self, rule: &str, clause: &Clause) -> Option<AccessClass> {
         let at = Some(clause.acl_at);
         if let Some(name) = nearest(&clause.acl, self.acl.names()) {
@@ -181,8 +181,6 @@ impl<'a> AccessRules<'a> {
         Some(AccessClass::None)
     }
 }
-
-// === impl Clause ===
 
 impl Clause {
     fn read(mut section: Section<'_>) -> Option<Self> {
@@ -219,25 +217,24 @@ pub(crate) struct Acl<'a> {
     classes: BTreeMap<&'a str, Class>,
 }
 
-/// A class that a file defines.
+/// A class defined in `[acl]`.
 #[derive(Debug)]
 struct Class {
-    /// Who belongs to it.
     class: AccessClass,
     /// One of its patterns has no condition but `current_domain`.
     has_current_domain_alone: bool,
-    /// What its regular expressions ask for that there is not here.
+    /// Its regular expressions that use unsupported features.
     unsupported: Vec<UnsupportedRegexp>,
-    /// A rule of a component listener has asked for it.
+    /// Whether a rule of a component listener refers to it.
     is_used: Cell<bool>,
 }
 
-/// A regular expression that cannot be used: an error in a class that is.
+/// A regular expression that cannot be compiled. This is an error only if its class is used.
 #[derive(Debug)]
 struct UnsupportedRegexp {
     /// Byte offset of the expression.
     at: usize,
-    /// The key, and why.
+    /// The key and the cause.
     reason: String,
 }
 
@@ -248,13 +245,13 @@ struct Pattern {
     unsupported: Vec<UnsupportedRegexp>,
 }
 
-/// What to do about an expression that cannot be used.
+/// The advice for an unsupported regular expression.
 const REMEDY: &str = "write it without that, as several patterns, or as a glob";
 
 /// The classes that need no definition.
 const BUILT_IN: [&str; 2] = ["all", "none"];
 
-/// What the option `match` may say.
+/// The values of `match`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, EnumString, VariantNames)]
 #[strum(serialize_all = "snake_case")]
 enum Match {
@@ -293,12 +290,10 @@ const PARTS: [PartKeys; 3] = [
     },
 ];
 
-// === impl Acl ===
-
 impl<'a> Acl<'a> {
-    /// Reads the section, if there is one, of a router that serves `hosts` itself.
+    /// Reads the section, if there is one. `hosts` are the served hosts, for `any_hosted_domain`.
     pub(crate) fn read(section: Option<Section<'a>>, hosts: &[Domain]) -> Self {
-        // Rules that mean the same are equal, in whatever order the hosts are written.
+        // Sorted, so that equivalent rules compare equal in any order of `general.hosts`.
         let mut hosts = hosts.to_vec();
         hosts.sort();
         let hosts: Arc<[Domain]> = hosts.into();
@@ -324,7 +319,7 @@ impl<'a> Acl<'a> {
         self.classes.get(name)
     }
 
-    /// Notes as warnings the expressions of the classes that no component listener uses.
+    /// Warns about unsupported regular expressions in the classes that no component listener uses.
     pub(crate) fn warn_unsupported_regexps(&self, diagnostics: &Diagnostics) {
         let unused = self.classes.values().filter(|class| !class.is_used.get());
         for UnsupportedRegexp { at, reason } in unused.flat_map(|class| &class.unsupported) {
@@ -333,13 +328,11 @@ impl<'a> Acl<'a> {
         }
     }
 
-    /// Every name that a clause may have.
+    /// All class names, including the built-in ones.
     fn names(&self) -> impl Iterator<Item = &str> {
         BUILT_IN.into_iter().chain(self.classes.keys().copied())
     }
 }
-
-// === impl Class ===
 
 impl Class {
     fn read(patterns: Vec<Section<'_>>, hosts: &Arc<[Domain]>) -> Self {
@@ -364,7 +357,7 @@ impl Class {
         }
     }
 
-    /// Notes as errors the expressions of a class that a component listener uses.
+    /// Marks the class as used, and reports its unsupported regular expressions as errors.
     fn reject_unsupported_regexps(&self, diagnostics: &Diagnostics) {
         self.is_used.set(true);
         for UnsupportedRegexp { at, reason } in &self.unsupported {
@@ -373,8 +366,6 @@ impl Class {
         }
     }
 }
-
-// === impl Pattern ===
 
 impl Pattern {
     fn read(mut section: Section<'_>) -> Self {
@@ -418,8 +409,6 @@ impl Pattern {
 fn or_reject<T>(value: ConfigValue<'_>, test: Result<T, impl std::error::Error>) -> Parsed<T> {
     test.or_else(|error| value.reject(error))
 }
-
-// === impl Match ===
 
 impl Match {
     fn to_scope(self, hosts: &Arc<[Domain]>) -> AccessScope {

@@ -1,6 +1,4 @@
-//! The keys of `[[listen.component]]` and `[[listen.s2s]]`.
-//!
-//! The keys of `[[listen.component]]` that are stored in [`InstanceOptions`].
+//! The key tables of `[[listen.component]]` and `[[listen.s2s]]`.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -81,11 +79,11 @@ const COMMON: &[ConfigKey<KeyTarget>] = &[
     key!("proxy_protocol", proxy_protocol, boolean).cluster_wide(),
 ];
 
-/// The most that `write_timeout` may be, in milliseconds: a day. What waits for a component that
-/// takes no byte is answered no sooner.
+/// The maximum `write_timeout` in milliseconds: one day. Stanzas for a component that has stopped
+/// reading do not bounce before this timeout.
 const MAX_WRITE_TIMEOUT: u64 = 24 * 3600 * 1000;
 
-/// The most that `hold` may be, in milliseconds: ten minutes. A user who has to wait for longer has gone.
+/// The maximum `hold` in milliseconds: ten minutes. Users do not wait longer than that.
 const MAX_HOLD: u64 = 600 * 1000;
 
 /// The values of `conflict_behaviour`. The released [`ConflictBehaviour`] cannot gain a variant.
@@ -126,7 +124,7 @@ fn read_domains(section: &mut Section<'_>, key: &'static str, config: &mut KeyTa
     config.domains = Some(patterns);
 }
 
-/// A size from 4 GiB up is as good as infinite.
+/// Parses a size in bytes. 4 GiB or more is treated as infinite.
 fn size(value: ConfigValue<'_>) -> Parsed<u32> {
     let size = positive_or_infinity(value)?;
     Ok(size
@@ -156,8 +154,8 @@ fn state_timeout(value: ConfigValue<'_>) -> Parsed<Duration> {
     timeout(value)
 }
 
-/// As with MongooseIM, the system makes what it can of any number: 0 is the least that it does, and
-/// `net.core.somaxconn` the most.
+/// Accepts any number, as MongooseIM does. The kernel treats 0 as its minimum, and caps the value
+/// at `net.core.somaxconn`.
 fn backlog(value: ConfigValue<'_>) -> Parsed<u32> {
     let backlog = integer(0..=u64::MAX)(value)?;
     Ok(u32::try_from(backlog).unwrap_or(u32::MAX))

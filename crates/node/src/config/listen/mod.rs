@@ -1,4 +1,4 @@
-//! `[[listen.component]]`: the listeners of components, and who may do what there.
+//! `[[listen.component]]`: component listeners, with their secrets, access rules and shapers.
 
 mod access;
 mod keys;
@@ -24,22 +24,22 @@ pub(super) use keys::{millis_text, timeout, tls_mode};
 pub(crate) use secrets::{ListenerSecrets, read_inline_secret, read_secret};
 pub(super) use shaper::Shapers;
 
-/// Default of `access`: the rule that admits everybody.
+/// The default of `access`: the built-in rule that allows every sender.
 const DEFAULT_ACCESS: &str = "all";
 
 /// `[[listen.component]]`: a port for components (contract L).
 #[derive(Debug, Clone)]
 pub(crate) struct ComponentListener {
-    /// What the listener crate needs to serve it, save for the hosts of the router.
+    /// The listener crate's settings. `hosts` is filled in by `Config::listener_configs`.
     pub(crate) config: ListenerConfig,
     pub(crate) instances: InstanceOptions,
-    /// What components prove to know, and where that comes from.
+    /// The handshake secrets and their origin.
     pub(crate) secrets: ListenerSecrets,
-    /// The name of its access rule, and what that says, for people.
+    /// The name and clauses of the access rule, for `check-config`.
     pub(crate) access_description: String,
-    /// The shaper that gives `max_rate`, for people.
+    /// The shaper that gives `max_rate`, for `check-config`.
     pub(crate) shaper_name: String,
-    /// TLS; `None`: plain text.
+    /// `None`: plain text.
     pub(crate) tls: Option<FromFiles<ComponentTls>>,
 }
 
@@ -57,8 +57,8 @@ impl ComponentListener {
         let (access, access_description) =
             access.unwrap_or_else(|| (AccessRule::default(), DEFAULT_ACCESS.to_owned()));
         let (max_rate, shaper_name) = shapers.of_listener(&mut section);
-        // An operator hears of every mistake at once: the other keys are read whether the address and the
-        // secrets are right or not.
+        // The other keys are read even if the address or the secrets are invalid, so that all
+        // errors are reported in one run.
         let placeholder = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let mut config = ListenerConfig::new(placeholder, Secrets::default());
         config.access = Arc::new(access);
@@ -106,7 +106,7 @@ impl ComponentListener {
     }
 }
 
-/// What MongooseIM knows of any port, and has no meaning here.
+/// Validates and skips the MongooseIM listener options that have no effect here.
 pub(in crate::config) fn skip_erlang_options(section: &mut Section<'_>) {
     section.optional("proto", one_of::<Proto>);
     section.optional("num_acceptors", integer(1..=u64::MAX));
@@ -115,7 +115,7 @@ pub(in crate::config) fn skip_erlang_options(section: &mut Section<'_>) {
     section.skip_unused(&without_meaning, "it tunes the Erlang runtime");
 }
 
-/// `proto`, of which there is one.
+/// The only value of `proto`.
 #[derive(EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 enum Proto {
@@ -128,7 +128,8 @@ pub(in crate::config) fn read_address(section: &mut Section<'_>) -> Option<Socke
     Some(SocketAddr::new(read_ip(section)?, port?))
 }
 
-/// `ip_address`, or all addresses of `ip_version`; `None` if they are wrong.
+/// Reads `ip_address`, which defaults to the unspecified address of `ip_version`. `None` if either
+/// is invalid.
 fn read_ip(section: &mut Section<'_>) -> Option<IpAddr> {
     let given = section.value("ip_address").is_some();
     let address = section.optional("ip_address", ip_address);

@@ -1,3 +1,5 @@
+//! The `password`, `password_file`, `password_env` and `passwords` keys.
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
@@ -12,7 +14,7 @@ use crate::config::parser::{
 /// The secrets of one listener, and where they come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ListenerSecrets {
-    /// For the names without an entry of their own; `None`: those cannot connect.
+    /// The secret for names that are not in `by_name`. `None`: those names cannot connect.
     shared: Option<(SecretOrigin, SecretSet)>,
     /// `[listen.component.passwords]`
     by_name: BTreeMap<Domain, SecretSet>,
@@ -26,17 +28,18 @@ pub(crate) enum SecretOrigin {
     Literal,
 }
 
-/// The keys of which a listener has one at most.
+/// A listener may set at most one of these keys.
 const SOURCES: [SecretOrigin; 3] = [
     SecretOrigin::Literal,
     SecretOrigin::File,
     SecretOrigin::Environment,
 ];
 
-/// Names and their own secrets.
+/// The table of per-name secrets.
 const TABLE: &str = "passwords";
 
-/// The one secret that `section` names: `password`, `password_file` or `password_env`. `None` if that is wrong.
+/// Reads a single secret from `password`, `password_file` or `password_env`. `None` if an error was
+/// reported.
 pub(crate) fn read_secret(section: &mut Section<'_>) -> Option<Secret> {
     let given = SOURCES.map(|source| section.value(source.key()).map(|value| (source, value)));
     let mut given = given.into_iter().flatten();
@@ -52,16 +55,14 @@ pub(crate) fn read_secret(section: &mut Section<'_>) -> Option<Secret> {
     section.accept(source.key(), source.read_one(source.key(), section, value))
 }
 
-/// The secret that `key` holds in the file itself.
+/// Reads a secret that is written in the configuration file itself.
 pub(crate) fn read_inline_secret(section: &mut Section<'_>, key: &'static str) -> Option<Secret> {
     let value = section.value(key)?;
     section.accept(key, SecretOrigin::Literal.read_one(key, section, value))
 }
 
-// === impl ListenerSecrets ===
-
 impl ListenerSecrets {
-    /// Reads the keys of `section` that are about secrets; `None` if they are wrong.
+    /// Reads the secret keys of `section`. `None` if an error was reported.
     pub(crate) fn read(section: &mut Section<'_>) -> Option<Self> {
         let given = SOURCES.map(|source| section.value(source.key()).map(|value| (source, value)));
         let has_table = section.value(TABLE).is_some();
@@ -93,13 +94,13 @@ impl ListenerSecrets {
         })
     }
 
-    /// What the listener crate needs.
+    /// Converts to the listener crate's type.
     pub(crate) fn secrets(&self) -> Secrets {
         let shared = self.shared.as_ref().map(|(_, set)| set.clone());
         Secrets::new(shared, self.by_name.clone())
     }
 
-    /// Who has a secret of its own.
+    /// The names that have their own secret.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Domain> {
         self.by_name.keys()
     }
@@ -124,7 +125,7 @@ impl ListenerSecrets {
     }
 }
 
-/// Where the secrets come from, never what they are.
+/// Shows the origin of the secrets, never their values.
 impl fmt::Display for ListenerSecrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.by_name.len();
@@ -142,8 +143,6 @@ impl fmt::Display for ListenerSecrets {
     }
 }
 
-// === impl SecretSource ===
-
 impl SecretOrigin {
     const fn key(self) -> &'static str {
         match self {
@@ -157,7 +156,7 @@ impl SecretOrigin {
         one_or_two(value, |value| self.read_one(self.key(), section, value))
     }
 
-    /// Reads one secret; `key` is where a warning is noted.
+    /// Reads one secret. Warnings are attributed to `key`.
     fn read_one(
         self,
         key: &'static str,
@@ -174,15 +173,14 @@ impl SecretOrigin {
     }
 }
 
-// === reading ===
-
-/// `[listen.component.passwords]`; `None` if it is wrong.
+/// Reads `[listen.component.passwords]`. `None` if an error was reported.
 fn read_table(section: &mut Section<'_>) -> Option<BTreeMap<Domain, SecretSet>> {
     let table = section.section(TABLE)?;
     let mut secrets = BTreeMap::new();
     let mut is_valid = true;
     for (key, at, value) in table.entries() {
-        // No message quotes the key: where the two sides are mixed up, it is the secret.
+        // Messages must not quote the key: if the operator swapped name and value, it is the
+        // secret.
         let name = Domain::prepare(key).or_else(|error| value.reject(error));
         let secret = one_or_two(value, |value| read_entry(section, value));
         let Some((name, secret)) = section
@@ -203,7 +201,7 @@ fn read_table(section: &mut Section<'_>) -> Option<BTreeMap<Domain, SecretSet>> 
     is_valid.then_some(secrets)
 }
 
-/// A secret, `{ file = "PATH" }` or `{ env = "NAME" }`.
+/// Parses a literal secret, `{ file = "PATH" }` or `{ env = "NAME" }`.
 fn read_entry(section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<Secret> {
     const EXPECTED: &str = "a secret, { file = \"PATH\" } or { env = \"NAME\" }";
     let DeValue::Table(table) = value.get() else {
@@ -220,7 +218,7 @@ fn read_entry(section: &Section<'_>, value: ConfigValue<'_>) -> Parsed<Secret> {
     source.0.read_one(TABLE, section, value.part(source.1))
 }
 
-/// One secret, or an array of two: the new one and the one before.
+/// Parses one secret, or an array of the new and the previous one during a rotation.
 fn one_or_two<'a>(
     value: ConfigValue<'a>,
     read: impl Fn(ConfigValue<'a>) -> Parsed<Secret>,

@@ -1,17 +1,19 @@
+//! `[shaper.NAME]`: rate limits, and their resolution for a listener.
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use super::access::AccessRules;
 use crate::config::parser::{Section, integer, misspelling_of, string};
 
-/// What a listener says that has no shaper.
+/// The built-in shaper name that means "unlimited".
 const NO_SHAPER: &str = "none";
 
-/// `[shaper.NAME]`: rates in bytes per second (contract L3). Those that no component listener names
-/// may be for another part of MongooseIM.
+/// `[shaper.NAME]`: rates in bytes per second (contract L3). A shaper that no listener uses may
+/// belong to another part of MongooseIM.
 #[derive(Debug)]
 pub(crate) struct Shapers<'a> {
-    /// `None`: defined, but wrong, which has been reported.
+    /// `None`: the shaper is invalid, and the error has been reported.
     rates: BTreeMap<&'a str, Option<NonZeroU64>>,
     rules: &'a AccessRules<'a>,
 }
@@ -29,8 +31,8 @@ impl<'a> Shapers<'a> {
         Self { rates, rules }
     }
 
-    /// The rate limit of a listener, and a description of its source. The key names a shaper, or an access rule whose
-    /// values are shapers.
+    /// The rate limit of a listener, and a description of its source. The key names a shaper, or an
+    /// access rule whose values are shapers.
     pub(crate) fn of_listener(&self, section: &mut Section<'_>) -> (Option<NonZeroU64>, String) {
         let key = section.renamed("shaper_rule", "shaper");
         let name = section.optional(key, string).unwrap_or(NO_SHAPER);

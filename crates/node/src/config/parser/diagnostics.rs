@@ -1,3 +1,6 @@
+//! Collects errors and warnings with their line numbers, and suggests corrections for misspelt
+//! names.
+
 use std::cell::{OnceCell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,19 +11,21 @@ use super::snapshot::Snapshot;
 use crate::tls::NodeCertificate;
 use crate::tls::expiry::CertificateFile;
 
-/// Something to say about one place of a configuration file.
+/// An error, warning or note about one line of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Diagnostic {
-    /// Counted from 1; `None`: the file as a whole.
+    /// One-based. `None`: the file as a whole.
     pub(crate) line: Option<usize>,
-    /// What is wrong and how to mend it; never quotes a value, which could be a secret.
+    /// The problem and its fix. Never quotes a value, which could be a secret.
     pub(crate) message: String,
 }
 
-/// The warnings that need no action, as `FILE:LINE: message`, each with the MongooseIM key that it skips.
+/// The warnings that need no action, as `FILE:LINE: message`, each with the MongooseIM key that it
+/// skips.
 pub(crate) type UnusedKeys = BTreeMap<String, String>;
 
-/// Collects what is wrong with a file, so that all of it can be said at once.
+/// Collects the errors and warnings of a file, so that they can be reported together. Also holds
+/// the state that all sections of one parse share.
 #[derive(Debug)]
 pub(crate) struct Diagnostics {
     file: PathBuf,
@@ -33,30 +38,28 @@ pub(crate) struct Diagnostics {
     notes: RefCell<BTreeSet<Diagnostic>>,
     /// Keys that were dropped because of a syntax error.
     dropped_keys: RefCell<Vec<String>>,
-    /// Each of them will be wrong one day.
+    /// The certificate files read so far, for expiry checks.
     certificates: RefCell<BTreeSet<CertificateFile>>,
     snapshot: RefCell<Snapshot>,
-    /// Set if `[cluster]` names a secret, to `None` if that has an error.
+    /// Set if `[cluster]` names a secret. Holds `None` if that secret is invalid.
     cluster_certificate: OnceCell<Option<Arc<NodeCertificate>>>,
 }
 
-/// A configuration that cannot be used, with every reason.
+/// All errors of an invalid configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) struct ConfigError {
-    /// The file as the operator named it.
+    /// The path as the operator gave it.
     pub(crate) file: PathBuf,
-    /// At least one, in the order of lines.
+    /// The errors, in line order. Never empty.
     pub(crate) problems: Vec<Diagnostic>,
     /// The warnings about the same file, as `FILE:LINE: message`.
     pub(crate) warnings: Vec<String>,
-    /// Those of the warnings that need no action.
+    /// The subset of `warnings` that needs no action.
     pub(crate) unused: UnusedKeys,
 }
 
-// === impl Problems ===
-
 impl Diagnostics {
-    /// Nothing wrong yet with `file`, whose text is in `snapshot`.
+    /// An empty collector for `file`, whose text is in `snapshot`.
     pub(crate) fn new(file: &Path, snapshot: Snapshot) -> Self {
         Self {
             file: file.to_owned(),
@@ -72,12 +75,12 @@ impl Diagnostics {
         }
     }
 
-    /// Where the file is: what it refers to is looked for there, unless an absolute path is given.
+    /// The directory of the file, against which relative paths are resolved.
     pub(crate) fn directory(&self) -> &Path {
         self.file.parent().unwrap_or_else(|| Path::new(""))
     }
 
-    /// Notes an error at byte `offset`.
+    /// Reports an error at byte `offset`.
     pub(crate) fn error(&self, offset: Option<usize>, message: impl Into<String>) {
         let problem = self.problem(offset, message);
         if !self.follows_from_syntax_error(&problem.message) {
@@ -106,7 +109,7 @@ impl Diagnostics {
             .insert(self.problem(Some(offset), message));
     }
 
-    /// That information, as `FILE:LINE: message`.
+    /// The notes for `check-config`, as `FILE:LINE: message`.
     pub(crate) fn notes(&self) -> Vec<String> {
         self.notes
             .borrow()
@@ -115,13 +118,13 @@ impl Diagnostics {
             .collect()
     }
 
-    /// Notes a warning at byte `offset`.
+    /// Reports a warning at byte `offset`.
     pub(crate) fn warning(&self, offset: Option<usize>, message: impl Into<String>) {
         let problem = self.problem(offset, message);
         self.warnings.borrow_mut().push(problem);
     }
 
-    /// Notes a warning at byte `offset` that skips `key` and needs no action.
+    /// Reports that `key`, at byte `offset`, is skipped. The warning needs no action.
     pub(super) fn unused_key(&self, offset: Option<usize>, key: String, message: String) {
         let problem = self.problem(offset, message);
         let warning = located(&self.file, &problem);
@@ -139,22 +142,23 @@ impl Diagnostics {
         self.snapshot.borrow_mut()
     }
 
-    /// The certificate from the cluster secret, for the TLS sections that are read after `[cluster]`.
+    /// The certificate from the cluster secret, for the TLS sections that are read after
+    /// `[cluster]`.
     pub(crate) const fn cluster_certificate(&self) -> &OnceCell<Option<Arc<NodeCertificate>>> {
         &self.cluster_certificate
     }
 
-    /// Notes when a certificate expires.
+    /// Records a certificate file for expiry checks.
     pub(crate) fn record_certificate(&self, certificate: CertificateFile) {
         self.certificates.borrow_mut().insert(certificate);
     }
 
-    /// The certificates that have been noted, each once.
+    /// The recorded certificate files, without duplicates.
     pub(crate) fn certificates(&self) -> Vec<CertificateFile> {
         self.certificates.borrow().iter().cloned().collect()
     }
 
-    /// The line of byte `at`, counted from 1.
+    /// The one-based line number of byte `at`.
     pub(crate) fn line(&self, at: usize) -> usize {
         self.line_ends.partition_point(|&end| end < at) + 1
     }
@@ -204,8 +208,6 @@ fn located(file: &Path, problem: &Diagnostic) -> String {
     }
 }
 
-// === impl ConfigError ===
-
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, problem) in self.problems.iter().enumerate() {
@@ -218,10 +220,10 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// Beyond this the nearest name is no likelier than any other.
+/// Below this Jaro-Winkler similarity, the nearest name is no likelier than any other.
 const MIN_SIMILARITY: f64 = 0.75;
 
-/// The name that `given` was probably meant to be, if it is near one.
+/// The name most similar to `given`, if it is similar enough.
 pub(crate) fn nearest<'a>(given: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let given = given.to_lowercase();
     let rated = names.map(|name| (strsim::jaro_winkler(&given, name), name));
@@ -230,8 +232,8 @@ pub(crate) fn nearest<'a>(given: &str, names: impl Iterator<Item = &'a str>) -> 
         .map(|(_, name)| name)
 }
 
-/// The name that is at most `edits` typing mistakes away from `given`. Stricter than [`nearest`], which also matches
-/// unrelated names with a common prefix or suffix.
+/// The name that is at most `edits` typing mistakes away from `given`. Stricter than [`nearest`],
+/// which also matches unrelated names with a common prefix or suffix.
 pub(crate) fn misspelling_of<'a>(
     given: &str,
     edits: usize,
@@ -247,8 +249,8 @@ pub(crate) fn misspelling_of<'a>(
         .map(|(_, name)| name)
 }
 
-/// What `given` may have been meant to be: `did you mean "password"?`, or all there is if nothing
-/// is near.
+/// A hint for an unknown name: `did you mean "password"?`, or a list of all names if none is
+/// similar.
 pub(crate) fn suggestion<'a>(given: &str, names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     match nearest(given, names.iter().copied()) {

@@ -1,3 +1,5 @@
+//! Files that the configuration refers to: certificates, keys and secrets.
+
 use std::env::VarError;
 use std::fmt::Display;
 use std::fs::File;
@@ -18,18 +20,18 @@ use super::syntax::invisible;
 use super::value::{ConfigValue, Parsed, string, text};
 use crate::tls::expiry::{CertificateFile, notice};
 
-/// What was made of a section and of the files that it names. Two are equal if the options are, and the contents of
-/// the files.
+/// A value built from a section and the files that it names. Two are equal if their options and
+/// file contents are equal.
 #[derive(Clone)]
 pub(crate) struct FromFiles<T> {
     pub(crate) value: T,
-    /// A digest of all that it was made of.
+    /// A hash of those options and contents.
     digest: u64,
 }
 
 impl<T> FromFiles<T> {
-    /// Has `read` read the whole of `section`, and add to the digest whatever its result depends on. `None` if
-    /// anything is wrong.
+    /// Reads all of `section` with `read`, which must hash every input that its result depends on.
+    /// `None` if an error was reported.
     pub(crate) fn read<'a>(
         mut section: Section<'a>,
         read: impl FnOnce(&mut Section<'a>, &mut DefaultHasher) -> Option<T>,
@@ -52,14 +54,14 @@ impl<T> PartialEq for FromFiles<T> {
 
 impl<T> Eq for FromFiles<T> {}
 
-/// Without what was made: files hold secrets.
+/// Omits the value, which may hold secrets.
 impl<T> fmt::Debug for FromFiles<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FromFiles").finish_non_exhaustive()
     }
 }
 
-/// A file that the value of a key names. Its contents are never quoted: they may be a secret.
+/// A file named by a key. Messages never quote its contents, which may be secret.
 pub(crate) struct ReferencedFile {
     key: &'static str,
     /// Byte offset of its name.
@@ -70,10 +72,8 @@ pub(crate) struct ReferencedFile {
     pub(crate) is_superseded: bool,
 }
 
-// === impl FileOfKey ===
-
 impl ReferencedFile {
-    /// Reads the file that `key` names, if the key is there. Notes an error if the file is not.
+    /// Reads the file that `key` names, if the key is set. Reports an error if it cannot be read.
     pub(crate) fn read(
         section: &mut Section<'_>,
         key: &'static str,
@@ -97,8 +97,8 @@ impl ReferencedFile {
             .collect()
     }
 
-    /// Reads the certificate chains that match the shell patterns in the array `key`, each with its key file if it has
-    /// one. `None` if a file cannot be read, or a pattern matches nothing.
+    /// Reads the certificate chains that match the shell patterns in the array `key`, each with its
+    /// key file if it has one. `None` if a file cannot be read, or a pattern matches nothing.
     pub(crate) fn read_pairs(
         section: &mut Section<'_>,
         key: &'static str,
@@ -132,7 +132,7 @@ impl ReferencedFile {
         files.into_iter().collect()
     }
 
-    /// The value of `outcome`, which was made of the contents, or notes its error.
+    /// Returns the value of `outcome`, or reports its error against this file.
     pub(crate) fn accept<T, E: Display>(
         &self,
         section: &Section<'_>,
@@ -142,13 +142,14 @@ impl ReferencedFile {
         outcome.map_err(note).ok()
     }
 
-    /// Notes a warning about the contents.
+    /// Reports a warning about the contents.
     pub(crate) fn warn(&self, section: &Section<'_>, warning: &str) {
         let message = format!("{}: {warning}", self.path.display());
         section.warn_at_key(self.key, &message);
     }
 
-    /// Records which of the file's `certificates` expires first, and warns about each that expires soon.
+    /// Records which of the file's `certificates` expires first, and warns about each that expires
+    /// soon.
     pub(crate) fn record_expiry(&self, section: &Section<'_>, certificates: &CertificateChain) {
         let mut all: Vec<_> = certificates.validities().collect();
         all.sort_by_key(|(_, validity)| validity.not_after());
@@ -228,11 +229,11 @@ impl ReferencedFile {
     }
 }
 
-/// Longest secret that is read from a file, in bytes.
+/// The maximum size of a secret file, in bytes.
 const MAX_SECRET_LEN: usize = 4096;
 
-/// Why a file does not give a secret. Names neither the file nor what is in it: the one could
-/// be a secret by mistake, the other is one.
+/// Why a secret file is unusable. Quotes neither the contents nor the path, which could be a secret
+/// entered by mistake.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretFileError {
     #[error("{0}")]
@@ -245,8 +246,8 @@ pub(crate) enum SecretFileError {
     Unreadable(#[from] io::Error),
 }
 
-/// The secret in the file that `value` names, which belongs to `key`. Warns if others than its owner and group can
-/// read or write the file.
+/// Reads the secret from the file that `value`, the value of `key`, names. Warns if the file is
+/// world-readable or world-writable.
 pub(crate) fn secret_file(
     key: &str,
     section: &Section<'_>,
@@ -282,9 +283,9 @@ pub(crate) fn secret_env(value: ConfigValue<'_>) -> Parsed<Secret> {
     ))
 }
 
-/// The secret that the file at `path` holds, and the file's mode. The end of its line does not belong to it.
+/// Returns the secret in the file at `path`, without its line ending, and the file's mode.
 pub(crate) fn read_secret_file(path: &Path) -> Result<(Secret, u32), SecretFileError> {
-    // Before it is opened: to open a pipe would wait for its other end.
+    // Checked first: opening a pipe would block.
     let metadata = std::fs::metadata(path)?;
     if !metadata.is_file() {
         return Err(SecretFileError::NotAFile);
@@ -299,8 +300,8 @@ pub(crate) fn read_secret_file(path: &Path) -> Result<(Secret, u32), SecretFileE
     Ok((secret, metadata.permissions().mode()))
 }
 
-/// Reports why `secret` may not be what the operator intended, without printing it. `value` is the secret as written,
-/// or the name of its file or variable.
+/// Reports why `secret` may not be what the operator intended, without printing it. `value` is the
+/// secret as written, or the name of its file or variable.
 pub(crate) fn check_secret(key: &str, section: &Section<'_>, value: ConfigValue<'_>, secret: &str) {
     let warn = |message: &str| section.warn(value.at(), key, message);
     if secret.trim() != secret {

@@ -1,8 +1,10 @@
+//! `HOST:PORT` addresses, where the host may be a DNS name.
+
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-/// Where something can be reached: an IP address or a DNS name, and a port.
+/// An IP address or a DNS name, and a port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct HostPort {
     host: HostPart,
@@ -23,8 +25,6 @@ pub(crate) enum HostPortError {
     #[error("the port must be a number from 1 to 65535")]
     Port,
 }
-
-// === impl HostPort ===
 
 impl HostPort {
     /// Parses `HOST:PORT`, or `HOST` with the default `port`.
@@ -49,7 +49,8 @@ impl HostPort {
         self.port
     }
 
-    /// Whether who connects there meets what listens at `address` on this machine, as far as that can be seen.
+    /// Whether connecting to this address would reach a local socket bound to `address`, as far as
+    /// can be determined without DNS.
     pub(crate) fn reaches(&self, address: SocketAddr) -> bool {
         let is_same_host = match &self.host {
             HostPart::Ip(ip) => *ip == address.ip(),
@@ -112,8 +113,6 @@ impl fmt::Display for HostPort {
     }
 }
 
-// === impl Host ===
-
 impl HostPart {
     fn parse(host: &str) -> Option<Self> {
         if let Some(inner) = host.strip_prefix('[') {
@@ -127,8 +126,8 @@ impl HostPart {
     }
 }
 
-/// Labels of letters, digits, hyphens and underscores; not something that looks like a mistyped
-/// IPv4 address.
+/// Whether `name` consists of labels of letters, digits, hyphens and underscores. A numeric last
+/// label is rejected as a mistyped IPv4 address.
 fn is_dns_name(name: &str) -> bool {
     let label_is_valid = |label: &str| {
         (1..=63).contains(&label.len())

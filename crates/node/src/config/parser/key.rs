@@ -7,12 +7,13 @@ use switchyard_registry::Setting;
 
 use super::section::Section;
 
-/// A configuration key whose value is stored in a `T`. By default a reload applies it, nodes may differ in it, and
-/// `check-config` prints it if it is not the default.
+/// A configuration key whose value is stored in a `T`. By default a reload applies it, nodes may
+/// differ in it, and `check-config` prints it if it is not the default.
 pub(crate) struct ConfigKey<T> {
     name: &'static str,
     read: fn(&mut Section<'_>, &'static str, &mut T),
-    /// The canonical text of the value. Released nodes compare it for cluster-wide keys, so its form must not change.
+    /// The canonical text of the value. Released nodes compare it for cluster-wide keys, so its
+    /// form must not change.
     text: fn(&T) -> String,
     reload: Reload<T>,
     setting: Option<fn(&str, &str) -> Setting>,
@@ -37,8 +38,8 @@ enum SummaryPolicy {
 /// The keys of one section, in groups that sections can share.
 pub(crate) struct KeyTable<T: 'static>(pub(crate) &'static [&'static [ConfigKey<T>]]);
 
-/// Declares a key stored in one field: name, field, parser and, if not `Display`, the function that formats it.
-/// The calling module names the struct `KeyTarget`.
+/// Declares a key stored in one field: name, field, parser and, if not `Display`, the function that
+/// formats it. The calling module names the struct `KeyTarget`.
 macro_rules! key {
     ($name:literal, $field:ident, $parse:expr) => {
         key!($name, $field, $parse, |value| format!("{value}"))

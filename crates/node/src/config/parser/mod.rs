@@ -1,4 +1,5 @@
-//! How a file is read: sections whose keys know their places, values with their bounds, and all mistakes at once.
+//! The TOML reader that all sections use. It tracks the position of each key, parses typed values
+//! and collects all errors. Start at [`Section`].
 
 mod diagnostics;
 mod files;

@@ -1,3 +1,5 @@
+//! Typed access to one TOML table, with errors attributed to keys and lines.
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -9,8 +11,10 @@ use super::diagnostics::{Diagnostics, suggestion};
 use super::value::{ConfigValue, Parsed};
 use super::variables::Variables;
 
-/// A table of a configuration file that is being read. Every key must be asked for, one way or
-/// another, before [`Self::finish`]: what is left is unknown.
+/// A table of the configuration file that is being read.
+///
+/// Accessors report invalid values themselves, and return `None` for them. [`Self::finish`] reports
+/// every key that was neither read nor skipped as unknown.
 #[derive(Debug)]
 pub(crate) struct Section<'a> {
     /// Its key path, such as `listen.component`; empty for the file.
@@ -18,14 +22,14 @@ pub(crate) struct Section<'a> {
     /// Byte offset of its header; `None` for the file.
     at: Option<usize>,
     table: &'a DeTable<'a>,
-    /// Keys asked for.
+    /// The keys that have been read or skipped.
     known: Vec<&'a str>,
     variables: &'a Variables,
     diagnostics: &'a Diagnostics,
 }
 
 impl<'a> Section<'a> {
-    /// The file as a whole.
+    /// The top-level table.
     pub(crate) const fn root(
         table: &'a DeTable<'a>,
         variables: &'a Variables,
@@ -41,13 +45,13 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Its keys, where they name things that the file itself defines.
+    /// All keys, for a table whose keys are names that the operator chooses.
     pub(crate) fn keys(&self) -> Vec<&'a str> {
         let keys = self.table.iter().map(|(key, _)| key.get_ref());
         keys.map(|key| -> &'a str { key }).collect()
     }
 
-    /// The value of `key`, which is known from here on.
+    /// Returns the value of `key`, and marks the key as known.
     pub(crate) fn value(&mut self, key: &'a str) -> Option<ConfigValue<'a>> {
         if !self.known.contains(&key) {
             self.known.push(key);
@@ -55,7 +59,7 @@ impl<'a> Section<'a> {
         Some(ConfigValue::new(self.table.get(key)?, self.variables))
     }
 
-    /// The value of `key`, if it is there and right.
+    /// Parses `key`. `None` if it is absent or invalid.
     pub(crate) fn optional<T>(
         &mut self,
         key: &'a str,
@@ -65,7 +69,7 @@ impl<'a> Section<'a> {
         self.accept(key, parse(value))
     }
 
-    /// Puts the value of `key` into `target`, if it is there and right.
+    /// Stores the value of `key` in `target`, if it is present and valid.
     pub(crate) fn assign<T>(
         &mut self,
         key: &'a str,
@@ -77,7 +81,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// The value of `key`, which must be there.
+    /// As [`Self::optional`], but a missing key is an error.
     pub(crate) fn required<T>(
         &mut self,
         key: &'a str,
@@ -87,17 +91,17 @@ impl<'a> Section<'a> {
         self.optional(key, parse)
     }
 
-    /// True if there is a `key`.
+    /// Whether `key` is set. Does not mark it as known.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.table.contains_key(key)
     }
 
-    /// Notes an error of the section as a whole.
+    /// Reports an error about the section as a whole.
     pub(crate) fn error_here(&self, message: &str) {
         self.diagnostics.error(self.at, message);
     }
 
-    /// Notes an error if there is no `key`.
+    /// Reports an error if `key` is missing.
     pub(crate) fn require(&self, key: &str) {
         if !self.table.contains_key(key) {
             let message = format!("missing key \"{}\"", self.path_of(key));
@@ -105,7 +109,8 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// The elements of the array `key` that are right, with their places; `None` without the key.
+    /// The valid elements of the array `key`, with their byte offsets. `None` if the key is absent
+    /// or not an array.
     pub(crate) fn list<T>(
         &mut self,
         key: &'a str,
@@ -124,7 +129,7 @@ impl<'a> Section<'a> {
         Some(list)
     }
 
-    /// The array `key`, each element of which may occur once.
+    /// As [`Self::list`], without offsets. Duplicates are errors.
     pub(crate) fn set<T: PartialEq>(
         &mut self,
         key: &'a str,
@@ -162,7 +167,7 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// Whether the former key `old` is set. If so, warns that `current` replaces it.
+    /// Whether the legacy key `old` is set. If so, warns that `current` replaces it.
     pub(crate) fn has_legacy_key(&mut self, old: &'a str, current: &str) -> bool {
         let is_set = self.value(old).is_some();
         if is_set {
@@ -212,8 +217,8 @@ impl<'a> Section<'a> {
         elements.iter().filter_map(element).collect()
     }
 
-    /// All entries, in place of [`Self::finish`], in the order of the file: key, its byte offset,
-    /// value. For a table whose keys are names that the operator chooses.
+    /// Returns each key with its byte offset and value, in file order. Replaces [`Self::finish`]
+    /// for a table whose keys are names that the operator chooses.
     pub(crate) fn entries(self) -> Vec<(&'a str, usize, ConfigValue<'a>)> {
         let entries = self.table.iter();
         let mut entries: Vec<(&str, _, _)> = entries
@@ -229,13 +234,14 @@ impl<'a> Section<'a> {
         entries
     }
 
-    /// Where files are looked for that the section refers to.
+    /// The directory of the configuration file.
     pub(crate) fn directory(&self) -> &'a Path {
         self.diagnostics.directory()
     }
 
-    /// The directory in which the relative path or pattern `name` starts: that of the configuration file or, if it
-    /// exists only there, the root of a MongooseIM installation (`etc/` beside `priv/`).
+    /// The directory in which the relative path or pattern `name` starts: that of the configuration
+    /// file or, if it exists only there, the root of a MongooseIM installation (`etc/` beside
+    /// `priv/`).
     pub(crate) fn directory_for(&self, name: &str) -> PathBuf {
         let exists_in = |directory: &Path| {
             let pattern =
@@ -253,7 +259,7 @@ impl<'a> Section<'a> {
         beside.to_owned()
     }
 
-    /// Skips the tables and values of `keys` that are there, and says why.
+    /// Skips each of `keys` that is set, with a warning that gives `why`.
     pub(crate) fn skip(&mut self, keys: &[&'a str], why: &str) {
         for key in keys {
             if self.value(key).is_some() {
@@ -263,7 +269,8 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// As [`Self::skip`], for MongooseIM settings whose absence needs no action. `check-config` only lists their names.
+    /// As [`Self::skip`], for MongooseIM settings whose absence needs no action. `check-config`
+    /// only lists their names.
     pub(crate) fn skip_unused(&mut self, keys: &[&'a str], why: &str) {
         for key in keys {
             if self.value(key).is_some() {
@@ -275,20 +282,20 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Refuses `key`, and says why.
+    /// Reports `why` as an error if `key` is set.
     pub(crate) fn reject_key(&mut self, key: &'static str, why: &str) {
         if self.value(key).is_some() {
             self.error_at_key(key, why);
         }
     }
 
-    /// Notes an error about the value of `key`.
+    /// Reports an error about the value of `key`.
     pub(crate) fn error_at_key(&self, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
         self.diagnostics.error(self.offset_of(key), message);
     }
 
-    /// The value of `outcome`, or notes its error about the value of `key`.
+    /// Returns the value of `outcome`, or reports its error against `key`.
     pub(crate) fn accept_at_key<T, E: fmt::Display>(
         &self,
         key: &str,
@@ -298,19 +305,19 @@ impl<'a> Section<'a> {
         outcome.map_err(note).ok()
     }
 
-    /// Notes an error about a part, at byte `at`, of the value of `key`.
+    /// Reports an error at byte `at`, within the value of `key`.
     pub(crate) fn error(&self, at: usize, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
         self.diagnostics.error(Some(at), message);
     }
 
-    /// Notes a warning about a part, at byte `at`, of the value of `key`.
+    /// Reports a warning at byte `at`, within the value of `key`.
     pub(crate) fn warn(&self, at: usize, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
         self.diagnostics.warning(Some(at), message);
     }
 
-    /// Notes a warning about the value of `key`.
+    /// Reports a warning about the value of `key`.
     pub(crate) fn warn_at_key(&self, key: &str, message: &str) {
         let message = format!("\"{}\": {message}", self.path_of(key));
         self.diagnostics.warning(self.offset_of(key), message);
@@ -325,12 +332,12 @@ impl<'a> Section<'a> {
         self.at
     }
 
-    /// What is said about the value of `key`.
+    /// Prefixes `message` with the full path of `key`.
     pub(crate) fn keyed_message(&self, key: &str, message: &impl fmt::Display) -> String {
         format!("\"{}\": {message}", self.path_of(key))
     }
 
-    /// Reports every key that nobody has asked for.
+    /// Reports every key that was neither read nor skipped.
     pub(crate) fn finish(self) {
         for (key, _) in self.table.iter() {
             let name: &str = key.get_ref();
@@ -348,7 +355,7 @@ impl<'a> Section<'a> {
         names.filter(|name| !self.known.contains(name)).collect()
     }
 
-    /// Byte offset of `key` if it is there, else of the section.
+    /// The byte offset of `key`, or of the section if the key is absent.
     pub(crate) fn offset_of(&self, key: &str) -> Option<usize> {
         let entry = self.table.get_key_value(key);
         entry.map(|(key, _)| key.span().start).or(self.at)
@@ -365,7 +372,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Notes the error of `parsed`, which is the value of `key` or a part of it.
+    /// Returns the value of `parsed`, or reports its error against `key`.
     pub(crate) fn accept<T>(&self, key: &str, parsed: Parsed<T>) -> Option<T> {
         match parsed {
             Ok(value) => Some(value),
@@ -384,7 +391,7 @@ impl<'a> Section<'a> {
     }
 }
 
-/// Refuses an address off loopback where neither TLS nor the operator's word protects it
+/// Reports that a non-loopback port of section `name` has neither TLS nor `insecure = true`
 /// (contract A2).
 pub(crate) fn reject_plaintext(section: &Section<'_>, key: &'static str, name: &str) {
     let secret = match name {

@@ -1,4 +1,5 @@
-//! Reads certificate, key, CA and CRL files from disk, in groups that are replaced together.
+//! The cached contents of a configuration and its files. Certificate, key, CA and CRL files are
+//! read in groups that are renewed together.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,8 +14,9 @@ use switchyard_listener::tls::rustls::pki_types::CertificateDer;
 
 /// The text of a configuration and the contents of the files that it names.
 ///
-/// The parser reads files through a snapshot, which goes to disk only for what it does not hold yet. Parsing a filled
-/// snapshot with some [`FileChange`]s applied therefore changes those certificates and nothing else.
+/// The parser reads files through a snapshot, which goes to disk only for what it does not hold
+/// yet. Parsing a filled snapshot with some [`FileChange`]s applied therefore changes those
+/// certificates and nothing else.
 #[derive(Clone, Default)]
 pub(crate) struct Snapshot {
     text: Arc<str>,
@@ -107,8 +109,8 @@ impl Snapshot {
 // === renewal ===
 
 impl Snapshot {
-    /// Reads the TLS files again and returns what differs. Comparing contents works for any way of replacing a file,
-    /// including swapped symbolic links and preserved modification times.
+    /// Reads the TLS files again and returns what differs. Comparing contents works for any way of
+    /// replacing a file, including swapped symbolic links and preserved modification times.
     pub(crate) fn changes(&self, with_system_roots: bool) -> Vec<FileChange> {
         let mut on_disk = BTreeMap::new();
         for (group, old) in &self.groups {
@@ -119,7 +121,7 @@ impl Snapshot {
                 FileGroup::SystemRoots => {
                     match with_system_roots.then(GroupContents::of_system_roots) {
                         Some(store) if !store.roots.is_empty() => Some(store),
-                        // An empty store is being rewritten.
+                        // An empty store is probably being rewritten, so keep the old one.
                         _ => continue,
                     }
                 }

@@ -1,4 +1,5 @@
-//! Encoding and TOML syntax errors, and recovery from them so that one run also reports the other problems.
+//! Encoding and TOML syntax errors, and recovery from them so that one run also reports the other
+//! problems.
 
 use std::io;
 use std::ops::Range;
@@ -9,7 +10,7 @@ use toml_parser::lexer::TokenKind;
 
 use super::diagnostics::Diagnostics;
 
-/// The text of a configuration file.
+/// Decodes a configuration file as UTF-8.
 pub(crate) fn decode(contents: Vec<u8>) -> io::Result<String> {
     String::from_utf8(contents).map_err(|error| {
         let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
@@ -38,8 +39,9 @@ pub(super) fn invisible(character: char) -> Option<String> {
     Some(format!("{name} (U+{:04X})", u32::from(character)))
 }
 
-/// Reports the syntax errors of `text`. Returns valid TOML with the same byte offsets, in which the faulty lines are
-/// blank. `None` if an error affects more than one `key = value` line: further checks would then mislead.
+/// Reports the syntax errors of `text`. Returns valid TOML with the same byte offsets, in which the
+/// faulty lines are blank. `None` if an error affects more than one `key = value` line: further
+/// checks would then mislead.
 pub(crate) fn check_syntax(text: &str, diagnostics: &Diagnostics) -> Option<String> {
     let text = replace_invisible(text, diagnostics);
     let mut repaired = text.clone();
@@ -88,8 +90,8 @@ fn replace_invisible(text: &str, diagnostics: &Diagnostics) -> String {
     repaired
 }
 
-/// What the parser has to say, with the key where it leaves out which. It does not quote values, which
-/// may be secrets.
+/// The TOML parser's message, with the key added where the parser omits it. Never quotes a value,
+/// which may be a secret.
 fn syntax_error(error: &toml::de::Error, text: &str, span: Range<usize>) -> String {
     let message = error.message();
     if text
@@ -98,7 +100,7 @@ fn syntax_error(error: &toml::de::Error, text: &str, span: Range<usize>) -> Stri
     {
         return "the line contains typographic quotes: replace them with \"".to_owned();
     }
-    // What it took the value for, by the first letter perhaps.
+    // The parser guesses the type of an unquoted value from its first character.
     let guesses = [
         "string values must be quoted",
         "invalid boolean",

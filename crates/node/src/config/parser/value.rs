@@ -1,3 +1,5 @@
+//! A single TOML value, and the parsers for the value types that sections use.
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -13,14 +15,14 @@ use super::syntax::invisible;
 use super::variables::{Expanded, Variables};
 use crate::config::HostPort;
 
-/// A value of a configuration file, and where it stands.
+/// A value of the configuration file, with its position.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConfigValue<'a> {
     raw: &'a Spanned<DeValue<'a>>,
     variables: &'a Variables,
 }
 
-/// Why a value is refused. Never quotes the value: it could be a secret.
+/// Why a value is invalid. Never quotes the value, which could be a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ValueError {
     /// Byte offset of the value.
@@ -29,22 +31,20 @@ pub(crate) struct ValueError {
     pub(crate) message: String,
 }
 
-/// What a parser of one value returns.
+/// The result of parsing one value.
 pub(crate) type Parsed<T> = Result<T, ValueError>;
-
-// === impl Value ===
 
 impl<'a> ConfigValue<'a> {
     pub(super) const fn new(raw: &'a Spanned<DeValue<'a>>, variables: &'a Variables) -> Self {
         Self { raw, variables }
     }
 
-    /// An element or an entry of it.
+    /// Wraps an array element or a table entry of this value.
     pub(crate) const fn part(self, raw: &'a Spanned<DeValue<'a>>) -> Self {
         Self::new(raw, self.variables)
     }
 
-    /// True if the environment has a say in it.
+    /// Whether the value is subject to variable substitution.
     pub(crate) fn has_variables(self) -> bool {
         self.variables.at(self.at()).is_some()
     }
@@ -59,12 +59,13 @@ impl<'a> ConfigValue<'a> {
         self.raw.span().start
     }
 
-    /// The value as it is written. The text of a string is to be had from [`string`], which puts variables in.
+    /// The raw TOML value. Use [`string`] for the text of a string, because it substitutes
+    /// variables.
     pub(crate) fn get(self) -> &'a DeValue<'a> {
         self.raw.get_ref()
     }
 
-    /// Refuses the value.
+    /// Returns an error at the position of this value.
     pub(crate) fn reject<T>(self, message: impl fmt::Display) -> Parsed<T> {
         let mut message = match self.variables.at(self.at()) {
             Some(Ok(Expanded { names, .. })) if !names.is_empty() => format!(
@@ -84,7 +85,7 @@ impl<'a> ConfigValue<'a> {
         })
     }
 
-    /// Refuses the value for its type.
+    /// Returns a type mismatch error.
     pub(crate) fn expected<T>(self, what: impl fmt::Display) -> Parsed<T> {
         let found = match self.get() {
             DeValue::String(_) => "a string",
@@ -98,7 +99,7 @@ impl<'a> ConfigValue<'a> {
         self.reject(format_args!("expected {what}, found {found}"))
     }
 
-    /// Its text with variables put in, if it has any.
+    /// The text after substitution, or `None` if the value has no variables.
     fn expanded(self) -> Parsed<Option<&'a str>> {
         match self.variables.at(self.at()) {
             Some(Ok(expanded)) => Ok(Some(&expanded.text)),
@@ -107,7 +108,7 @@ impl<'a> ConfigValue<'a> {
         }
     }
 
-    /// The integer that it is, or that its variables spell.
+    /// The value as an integer, whether literal or from variables. `None` if it is not one.
     fn number(self) -> Parsed<Option<i128>> {
         Ok(match self.get() {
             DeValue::Integer(integer) => {
@@ -139,7 +140,7 @@ pub(crate) fn string(value: ConfigValue<'_>) -> Parsed<&str> {
     }
 }
 
-/// A string with something in it.
+/// A non-empty string.
 pub(crate) fn text(value: ConfigValue<'_>) -> Parsed<String> {
     match string(value)? {
         "" => value.reject("must not be empty"),
@@ -147,7 +148,7 @@ pub(crate) fn text(value: ConfigValue<'_>) -> Parsed<String> {
     }
 }
 
-/// An integer of `range`.
+/// An integer within `range`.
 pub(crate) fn integer(range: RangeInclusive<u64>) -> impl Fn(ConfigValue<'_>) -> Parsed<u64> {
     move |value| match value.number()? {
         Some(number) => in_range(value, number, &range),
@@ -160,12 +161,12 @@ pub(crate) fn positive_or_infinity(value: ConfigValue<'_>) -> Parsed<Option<u64>
     or_infinity(value, 1, "a positive integer")
 }
 
-/// An integer that is not negative, or the string `"infinity"`, which is `None`.
+/// A non-negative integer, or the string `"infinity"`, which is `None`.
 pub(crate) fn unsigned_or_infinity(value: ConfigValue<'_>) -> Parsed<Option<u64>> {
     or_infinity(value, 0, "an integer from 0")
 }
 
-/// A TCP port; not 0, which would leave the choice to the system and nobody the wiser.
+/// A TCP port. 0 is rejected, because the kernel would choose a port that clients cannot know.
 pub(crate) fn port(value: ConfigValue<'_>) -> Parsed<u16> {
     let port = integer(1..=u64::from(u16::MAX))(value)?;
     u16::try_from(port).or_else(|_| value.reject("expected a port"))
@@ -186,7 +187,7 @@ pub(crate) fn host_port(value: ConfigValue<'_>) -> Parsed<HostPort> {
     text.parse().or_else(|error| value.reject(error))
 }
 
-/// A domain, prepared.
+/// A domain, normalised with [`Domain::prepare`].
 pub(crate) fn domain(value: ConfigValue<'_>) -> Parsed<Domain> {
     let text = string(value)?;
     Domain::prepare(text).or_else(|error| value.reject(error))

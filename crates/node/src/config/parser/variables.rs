@@ -1,7 +1,7 @@
-//! `${NAME}` in the values of a file.
+//! Substitution of `${NAME}` in configuration values.
 //!
-//! Variables are put in after the TOML has been parsed. So what they hold is never read as TOML, and lines stay
-//! where they are.
+//! Variables are substituted after the TOML has been parsed, so their contents are never read as
+//! TOML and line numbers do not change.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,15 +15,15 @@ use toml_parser::lexer::TokenKind;
 /// Keys whose values are secrets.
 const SECRET_KEYS: [&str; 3] = ["password", "passwords", "shared"];
 
-/// Gives the value of a variable, if it is set.
+/// Looks up an environment variable.
 pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
-/// What has become of the values of a file that contain `${`, by their byte offsets. A mistake is reported when
-/// its value is read: sections that are skipped may hold anything.
+/// The substitution results of all values that contain `${`, by byte offset. An error is reported
+/// only when its value is read, because skipped sections may hold anything.
 #[derive(Default)]
 pub(crate) struct Variables(BTreeMap<usize, Result<Expanded, VariableError>>);
 
-/// A value with its variables put in. It may be a secret.
+/// A value after substitution. It may be a secret.
 #[derive(Default)]
 pub(super) struct Expanded {
     pub(super) text: String,
@@ -37,7 +37,7 @@ pub(super) struct Expanded {
     pub(super) has_literal: bool,
 }
 
-/// Why the variables of a value cannot be put in.
+/// Why substitution failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum VariableError {
     #[error(
@@ -55,7 +55,8 @@ pub(super) enum VariableError {
 }
 
 impl Variables {
-    /// Looks up the variables of `table`, which was parsed from what [`quote_variables`] made of `text`.
+    /// Substitutes the variables in `table`, which was parsed from the result of
+    /// [`quote_variables`] for `text`.
     pub(crate) fn new(table: &DeTable<'_>, text: &str, environment: EnvLookup<'_>) -> Self {
         let mut expanded = BTreeMap::new();
         let mut values: Vec<_> = values_of(table, false).collect();
@@ -82,7 +83,7 @@ impl Variables {
         Self(expanded)
     }
 
-    /// What has become of the value at byte `at`; `None`: it stands as it is written.
+    /// The substitution result for the value at byte `at`. `None`: the value is used as written.
     pub(super) fn at(&self, at: usize) -> Option<&Result<Expanded, VariableError>> {
         self.0.get(&at)
     }
@@ -94,7 +95,8 @@ impl fmt::Debug for Variables {
     }
 }
 
-/// Makes TOML of `port = ${PORT}`: quotes take the places of `$` and `}`, so that no byte moves.
+/// Turns `port = ${PORT}` into valid TOML. Quotes replace the `$` and `}`, so that byte offsets do
+/// not change.
 pub(crate) fn quote_variables(text: &str) -> String {
     let mut quoted = text.to_owned();
     for token in Source::new(text).lex() {
@@ -109,7 +111,7 @@ pub(crate) fn quote_variables(text: &str) -> String {
     quoted
 }
 
-/// What stands between the braces, if `text` begins with a value that is one variable and nothing else.
+/// The text between the braces, if `text` starts with a value that consists of one variable.
 fn unquoted_variable(text: &str) -> Option<&str> {
     let rest = text.strip_prefix("${")?;
     let (inside, rest) = rest.split_at(rest.find(['}', '$', '\'', '"', '#', '\n'])?);
@@ -155,7 +157,8 @@ fn expand(
             return Err(VariableError::Malformed);
         }
         expanded.is_whole = written.len() == inside.len() + "${}".len();
-        // What looks like a variable within a password may be a part of the password (contract L4).
+        // Text that looks like a variable inside a password may be part of the password, so
+        // messages must not name it (contract L4).
         let shown = if is_secret && !expanded.is_whole {
             "within this secret".to_owned()
         } else {
@@ -177,8 +180,8 @@ fn expand(
     Ok(expanded)
 }
 
-/// The short host name, to which the systemd unit sets `HOSTNAME`. Shells do not export that variable, and an
-/// operator's commands must read the file as the service does.
+/// The short host name, to which the systemd unit sets `HOSTNAME`. Shells do not export that
+/// variable, and an operator's commands must read the file as the service does.
 fn host_name() -> Option<OsString> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     name.trim().split('.').next().map(OsString::from)

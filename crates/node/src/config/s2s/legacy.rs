@@ -67,7 +67,8 @@ impl LegacyTls {
         }
     }
 
-    /// Reads `mode` and `verify_mode` of a `tls` table. If the file has no such table, TLS is required by default.
+    /// Reads `mode` and `verify_mode` of a `tls` table. If the file has no such table, TLS is
+    /// required by default.
     pub(super) fn read_security(&self, tls: &mut Section<'_>, has_table: bool) -> TlsSecurity {
         let default = self.minimum.unwrap_or(TlsSecurity {
             mode: if has_table {
@@ -99,7 +100,8 @@ impl LegacyTls {
     }
 }
 
-/// The certificates of `s2s.certfile`, and of `domain_certfile` in `[s2s]` or `[general]`. `None` if one is invalid.
+/// The certificates of `s2s.certfile`, and of `domain_certfile` in `[s2s]` or `[general]`. `None`
+/// if one is invalid.
 pub(super) fn read_certificates<'a>(
     s2s: &mut Section<'a>,
     general: &mut Section<'a>,
@@ -116,7 +118,8 @@ pub(super) fn read_certificates<'a>(
         section.has_legacy_key("domain_certfile", "s2s.certfiles");
         for mut entry in section.sections("domain_certfile") {
             entry.required("domain", text);
-            // These entries also serve MongooseIM's clients, so their files may not be on this machine.
+            // These entries also serve MongooseIM's clients, so their files may not be on this
+            // machine.
             match entry.required("certfile", text) {
                 Some(name) if entry.directory_for(&name).join(&name).exists() => {
                     identities.push(read_certfile(&mut entry, digest));

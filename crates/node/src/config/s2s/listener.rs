@@ -1,3 +1,5 @@
+//! `[[listen.s2s]]`: listeners for inbound federation.
+
 use std::fmt;
 use std::hash::{DefaultHasher, Hash};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,10 +18,10 @@ use crate::config::tls::{
     warn_about_server_options,
 };
 
-/// `[[listen.s2s]]`: a port for servers of elsewhere.
+/// `[[listen.s2s]]`: a port for remote servers.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerListener {
-    /// What the listener crate needs to serve it, save for the hosts of the router.
+    /// The listener crate's settings. `hosts` is filled in by `Config::listener_configs`.
     pub(crate) config: ListenerConfig,
     /// The shaper that gives `max_rate`, for `check-config`.
     pub(crate) shaper_name: String,
@@ -34,8 +36,8 @@ struct ServerPort {
 }
 
 impl ServerListener {
-    /// `certificates` are those of `[s2s]`, or `None` if they are invalid. Returns `None` if the listener is invalid or has
-    /// no certificate.
+    /// `certificates` are those of `[s2s]`, or `None` if they are invalid. Returns `None` if the
+    /// listener is invalid or has no certificate.
     pub(in crate::config) fn read(
         mut section: Section<'_>,
         address: Option<SocketAddr>,

@@ -1,7 +1,7 @@
 //! `[s2s]` and `[[listen.s2s]]`: federation (contract F).
 //!
-//! - `certfiles`: local certificates; `outgoing`, `listener`: the two directions; `policy`: allowed remote domains
-//! - `legacy`: keys of MongooseIM before 6.4; `per_host`: `[host_config.s2s]`
+//! `outgoing` and `listener` read the two directions, `policy` the allowed remote domains, and
+//! `legacy` the keys of MongooseIM before 6.4.
 
 mod legacy;
 mod listener;
@@ -66,8 +66,8 @@ pub(super) fn read(root: &mut Section<'_>) -> S2sSection {
     read
 }
 
-/// Reads `certfiles`: shell patterns of files with a chain and its key in each, or with the key beside it. `None` if
-/// anything is wrong with one.
+/// Reads `certfiles`, a list of shell patterns. Each matching file holds a chain, with its key in
+/// the same file or beside it. `None` if an error was reported.
 fn read_certfiles(section: &mut Section<'_>, digest: &mut DefaultHasher) -> Option<Certificates> {
     if section.value("certfiles").is_none() {
         return Some(Certificates::default());
@@ -86,8 +86,8 @@ fn read_certfiles(section: &mut Section<'_>, digest: &mut DefaultHasher) -> Opti
         .map(Certificates::new)
 }
 
-/// Marks each certificate whose names are all covered by valid certificates that last longer, such as the `live/NAME`
-/// that certbot leaves beside `live/NAME-0001`.
+/// Marks each certificate whose names are all covered by valid certificates that last longer, such
+/// as the `live/NAME` that certbot leaves beside `live/NAME-0001`.
 fn mark_superseded<'a>(files: impl Iterator<Item = &'a mut ReferencedFile>) {
     let parsed = files.filter_map(|file| {
         let chain = CertificateChain::from_pem(&file.contents).ok()?;

@@ -1,3 +1,5 @@
+//! `[s2s.outgoing]`: outbound federation. Uplinks reuse its `tls` table.
+
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash};
 use std::time::Duration;
@@ -176,7 +178,7 @@ pub(super) const fn security(settings: &Settings) -> TlsSecurity {
 pub(in crate::config) struct OutgoingTls {
     mode: TlsMode,
     pub(in crate::config) dial: DialTls,
-    /// What is shown to the server.
+    /// The client certificate to present.
     pub(in crate::config) own: Option<Identity>,
 }
 
@@ -258,7 +260,8 @@ pub(in crate::config) fn read_tls(
     })
 }
 
-/// Which certificates prove a domain: those of `cacertfile`, or of the authorities that the system trusts.
+/// Builds the verifier for remote certificates from `cacertfile`, or else from the system trust
+/// store.
 pub(super) fn read_server_proof(
     section: &mut Section<'_>,
     digest: &mut DefaultHasher,

@@ -1,4 +1,5 @@
-//! `[host_config.s2s]`: federation settings of one local host.
+//! Which remote domains are allowed: globally in `[s2s]`, and per local host in
+//! `[host_config.s2s]`.
 
 use strum::{EnumString, VariantNames};
 use toml::de::DeValue;
@@ -18,8 +19,8 @@ enum Access {
 
 /// Reads `default_policy` and `host_policy` over the `inherited` policy.
 ///
-/// MongooseIM up to 5.0 merges a host's section with the global one, and later versions replace it. A file does not
-/// state its version, so a remote domain is allowed only if both readings allow it.
+/// MongooseIM up to 5.0 merges a host's section with the global one, and later versions replace it.
+/// A file does not state its version, so a remote domain is allowed only if both readings allow it.
 pub(super) fn read(section: &mut Section<'_>, inherited: &Policy) -> Policy {
     let default = section.optional("default_policy", one_of::<Access>);
     let mut policy = Policy {
@@ -53,8 +54,8 @@ pub(in crate::config) struct GlobalS2s<'a, 'b> {
 }
 
 impl GlobalS2s<'_, '_> {
-    /// The policy of the host with this `section`. TLS settings are global, so a host that requires stricter ones does
-    /// not federate.
+    /// The policy of the host with this `section`. TLS settings are global, so a host that requires
+    /// stricter ones does not federate.
     pub(in crate::config) fn read_host(&mut self, mut section: Section<'_>) -> Policy {
         let default = Policy::default();
         let mut policy = read(

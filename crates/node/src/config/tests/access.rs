@@ -1,9 +1,12 @@
+//! `[acl]`, `[access]` and `[shaper]` (contracts L2 and L3).
+
 use switchyard_listener::Decision;
 
 use super::{errors, load};
 use crate::config::reload;
 
-/// What follows is the listener's part of a file, so that its lines are easy to count.
+/// Builds a file with the listener on line 3 and `rules` from line 4, so that line numbers are easy
+/// to count.
 fn file(listener: &str, rules: &str) -> String {
     format!(
         "general.hosts = [\"Example.org\"]\nnode.name = \"n\"\n\
@@ -60,8 +63,8 @@ fn contract_l2_rules_and_classes_mean_what_they_mean_in_mongooseim() {
         "alice@A.example/x bob@b.example",
         "alice@b.example carol@a.example a.example",
     );
-    // With no other condition, `match` alone: by default everybody, as the current domain of a
-    // component's rule is the sender's own.
+    // `match` without other conditions. The default matches every sender, because in a component's
+    // rule the current domain is the sender's own.
     let by_match = |given: &str, allowed: &str, denied: &str| {
         let rules = format!(
             "acl.x = [{{{given}}}]\naccess.component = [{{acl = \"x\", value = \"allow\"}}]"
@@ -125,7 +128,7 @@ fn contract_l1_a_class_that_is_defined_nowhere_matches_nobody() {
     ];
     assert_eq!(warned, expected);
     assert_rule(rules, "", "u@a.example");
-    // MongooseIM's own sample file, for its users' rule.
+    // The `c2s` rule of MongooseIM's sample file.
     let sample = load(&file("access = \"c2s\"", MONGOOSEIM));
     assert_eq!(sample.warnings.len(), 1, "{:?}", sample.warnings);
     let rule = &sample.config.listeners[0].config.access;
@@ -239,7 +242,8 @@ fn contract_l1_errors_in_rules_have_line_numbers() {
     }
 }
 
-/// Until the restart that new hosts need, the node serves the former ones, and says so at each reload.
+/// Changing the hosts needs a restart. Until then the node serves the old ones, and each reload
+/// reports the pending change.
 #[test]
 fn contract_a4_after_a_reload_hosted_domains_are_those_that_the_node_serves() {
     let rules = "acl.x = [{match = \"any_hosted_domain\"}]\n\

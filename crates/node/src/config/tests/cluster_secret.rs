@@ -1,3 +1,5 @@
+//! Certificates derived from the cluster secret.
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

@@ -1,3 +1,5 @@
+//! The text and line number of each error message.
+
 use super::{NODE1, errors};
 
 /// Each case replaces the first text by the second in [`NODE1`] and expects this error.
@@ -205,14 +207,14 @@ fn contract_l1_errors_have_line_numbers() {
             "hosts = [example.org]",
             "3: a value in hosts is neither a number nor true or false: text needs quotes",
         ),
-        // one place against another
+        // conflicts between keys
         (
             "port = 8889",
             "port = 8888",
             "27: [[listen.component]] listens on 0.0.0.0:8888, and so does [[listen.component]] on \
              127.0.0.1:8888 (line 19)",
         ),
-        // MongooseIM refuses this as well: whose secret counts would be left to chance.
+        // MongooseIM rejects this too: which secret applies would be random.
         (
             "[[listen.component]]\nport = 8889",
             "[[listen.component]]\nport = 8889\npassword = \"x\"\nreuse_port = true\n\

@@ -1,3 +1,6 @@
+//! Tests that parse whole files. This module has the shared fixture, and covers defaults and the
+//! basic keys.
+
 mod access;
 mod cluster_secret;
 mod files;
@@ -65,7 +68,7 @@ fn load(text: &str) -> Loaded {
     loaded.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The errors of `text`, a line each.
+/// The errors of `text`, one per line.
 fn errors(text: &str) -> String {
     match parse(Path::new("node1.toml"), text) {
         Ok(_) => panic!("accepted: {text}"),
@@ -132,7 +135,7 @@ fn omitted_keys_have_defaults() {
 
 #[test]
 fn contract_l1_only_a_standalone_node_has_a_default_name() {
-    // An empty file may be one that is being written: no reload must close every port for it.
+    // An empty file may be half written, and a reload must not close every port because of it.
     assert!(errors("").contains("\"node.name\": missing"));
     for text in ["", "[node]\ndata_dir = \"/srv\""] {
         let listen = "[[listen.component]]\nport = 1\npassword = \"x\"\n";
@@ -266,7 +269,7 @@ fn contract_l_options_of_sockets_and_connections() {
     let listener = &options("max_connections = \"infinity\"\nip_version = 6")[0];
     assert_eq!(listener.max_connections, None);
     assert!(!listener.reuse_port && !listener.proxy_protocol);
-    // As with MongooseIM, IPv4 included, unless that is somebody else's.
+    // As in MongooseIM, this includes IPv4 unless another listener uses the port for IPv4.
     assert_eq!(listener.address.to_string(), "[::]:8888");
     assert!(!listener.ipv6_only);
     const SECOND: &str = "\n[[listen.component]]\nport = 8888\npassword = \"y\"\n";

@@ -6,7 +6,7 @@ use super::{Loaded, parse};
 
 const NODE: &str = "[node]\nname = \"node1\"\n";
 
-/// Files are looked for where certificates for tests are.
+/// A path in the directory of test certificates, so that relative names resolve there.
 fn file() -> PathBuf {
     let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/../listener/testdata/tls");
     PathBuf::from(keys).join("node1.toml")
@@ -68,7 +68,7 @@ fn contract_f5_certbot_and_manual_file_layouts_are_accepted() {
         std::fs::create_dir_all(to.parent().unwrap()).unwrap();
         std::fs::copy(file().with_file_name(from), to).unwrap();
     };
-    // By certbot, and by hand.
+    // certbot's layout, and a manual one.
     for name in ["cert", "chain", "fullchain"] {
         copy("gateway.pem", &format!("live/{name}.pem"));
     }
@@ -82,7 +82,7 @@ fn contract_f5_certbot_and_manual_file_layouts_are_accepted() {
     let loaded = load("\"live/*.pem\", \"own/*.pem\"").unwrap_or_else(|error| panic!("{error}"));
     let settings = loaded.config.federation().unwrap();
     assert_eq!(settings.certificates.names().len(), 2, "{settings}");
-    // One mistake is one line.
+    // One mistake gives one error.
     let error = load("\"lost/*.pem\"").unwrap_err().to_string();
     assert_eq!(error.lines().count(), 1, "{error}");
 }

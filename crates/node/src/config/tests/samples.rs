@@ -1,3 +1,5 @@
+//! Validates the sample files in `deploy` and the TOML in the documentation.
+
 use std::path::{Path, PathBuf};
 
 use crate::config::load::parse_with;
@@ -14,7 +16,7 @@ fn every_sample_and_every_documented_file_is_valid() {
     };
     let mut checked = 0;
     let mut check = |name: &Path, text: &str| {
-        // What it refers to is looked for where the file is.
+        // Relative paths resolve against the directory of the file.
         let file = scratch.path().join(name.file_name().unwrap());
         parse_with(&file, text, None, &environment)
             .unwrap_or_else(|error| panic!("{}: {error}", name.display()));
@@ -44,7 +46,7 @@ fn every_sample_and_every_documented_file_is_valid() {
     assert!(checked >= 5, "only {checked} were found");
 }
 
-/// The files that samples name.
+/// Creates the files that the samples refer to.
 fn make_files(directory: &Path) {
     let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../listener/testdata/tls");
     std::fs::create_dir(directory.join("tls")).unwrap();
@@ -81,7 +83,8 @@ fn toml_files(directory: &Path) -> Vec<PathBuf> {
     files.filter(is_toml).collect()
 }
 
-/// The TOML in a page of documentation; an excerpt that is no file on its own gets a name.
+/// The TOML blocks of a documentation page. An excerpt that is not a complete file gets a node
+/// name.
 fn toml_blocks(page: &str) -> Vec<String> {
     let blocks = page.split("```toml\n").skip(1);
     let text = blocks.filter_map(|block| block.split("```").next());

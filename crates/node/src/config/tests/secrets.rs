@@ -12,7 +12,7 @@ use crate::config::load::{Loaded, parse};
 
 const START: &str = "[node]\nname = \"n\"\n[[listen.component]]\nport = 1\n";
 
-/// The secrets of a listener that has `keys`, its warnings, and how they are described.
+/// Returns the secrets, the warnings and the description of a listener with `keys`.
 fn read(keys: &str) -> (Secrets, Vec<String>, String) {
     let Loaded {
         config, warnings, ..
@@ -34,7 +34,7 @@ fn table<const N: usize>(entries: [(&str, SecretSet); N]) -> BTreeMap<Domain, Se
     prepared.into()
 }
 
-/// A file that holds `text`, of which its path is given as it stands in a configuration.
+/// Writes `text` to a private file, and returns its path for use in a configuration.
 fn file(directory: &Path, name: &str, text: &str) -> String {
     let path = directory.join(name);
     fs::write(&path, text).unwrap();

@@ -1,9 +1,11 @@
+//! TLS options, certificates and keys.
+
 use std::path::{Path, PathBuf};
 
 use crate::config::Changes;
 use crate::config::load::{Loaded, parse};
 
-/// The configuration that the cases vary; its TLS begins in line 6.
+/// The configuration that the cases vary. Its TLS section starts on line 6.
 const TLS: &str = r#"[node]
 name = "node1"
 [[listen.component]]
@@ -24,7 +26,7 @@ early_data = false
 keep_secrets = false
 "#;
 
-/// Files named without a directory are where the configuration is.
+/// A path in the directory of test certificates, so that relative names resolve there.
 fn file() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../listener/testdata/tls/node1.toml")
 }
@@ -67,7 +69,7 @@ fn contract_l_a_certificate_of_x509_version_1_is_served_with_a_warning() {
     assert!(warnings[0].contains("issue version 3"), "{warnings:?}");
     let s2s = "[[listen.s2s]]\nport = 1\ntls = {certfile = 'gateway-v1.pem', keyfile = 'gateway-sec1.key'}";
     assert!(load(s2s).warnings.concat().contains("issue version 3"));
-    // Nodes and clients of the API verify by rustls.
+    // Peers and API clients verify with rustls, which rejects version 1.
     let files = "certfile = \"gateway-v1.pem\"\nkeyfile = \"gateway-sec1.key\"";
     for section in ["cluster", "api"] {
         let text = format!(
@@ -168,8 +170,7 @@ fn contract_l_an_ineffective_option_gets_one_warning() {
     }
 }
 
-/// Each case replaces the first text by the second in [`TLS`], and expects an error that begins
-/// with the third and contains the fourth.
+/// An invalid value causes no follow-up errors.
 #[test]
 fn contract_l_a_wrong_value_is_one_mistake() {
     let without = TLS.replace("cacertfile = \"gateway.pem\"\n", "");

@@ -1,3 +1,5 @@
+//! Substitution of environment variables.
+
 use std::path::Path;
 
 use switchyard_listener::Secret;
