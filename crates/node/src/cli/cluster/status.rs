@@ -107,12 +107,12 @@ fn table(nodes: &[Node]) -> String {
 }
 
 fn alive(node: &Node) -> &'static str {
-    let answers = !node.version.is_empty();
+    let responds = !node.version.is_empty();
     match node.alive {
-        false if answers => "waiting",
+        false if responds => "waiting",
         false => "no",
         // Its lease has not expired yet.
-        true if !answers && !node.problem.is_empty() => "silent",
+        true if !responds && !node.problem.is_empty() => "silent",
         true if node.drained => "drained",
         true => "yes",
     }

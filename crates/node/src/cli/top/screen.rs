@@ -289,21 +289,21 @@ fn nodes(snapshot: &Snapshot, width: usize, max_rows: usize) -> Lines {
         NodeRow::HEADINGS
             .iter()
             .enumerate()
-            .map_while(|(index, &(heading, is_figure))| {
+            .map_while(|(index, &(heading, is_numeric))| {
                 let widest = rows
                     .iter()
                     .map(|row| width_of(&row.cells[index]))
                     .fold(heading.len(), usize::max);
                 let cells = widest.min(width / 3).max(5);
                 left = left.checked_sub(cells + 2)?;
-                Some((cells, is_figure))
+                Some((cells, is_numeric))
             });
     let columns: Vec<_> = columns.collect();
     let line = |cells: &[String]| -> Line<'static> {
         let cells = cells.iter().zip(&columns);
         cells
-            .map(|(text, &(width, is_figure))| {
-                pad(&cut_middle(text, width), width, is_figure) + "  "
+            .map(|(text, &(width, is_numeric))| {
+                pad(&cut_middle(text, width), width, is_numeric) + "  "
             })
             .collect()
     };

@@ -43,9 +43,9 @@ pub(super) fn cut_middle(text: &str, width: usize) -> String {
 }
 
 /// Pads `text` to `width`. Numbers are right-aligned, and everything else left-aligned.
-pub(super) fn pad(text: &str, width: usize, is_figure: bool) -> String {
+pub(super) fn pad(text: &str, width: usize, is_numeric: bool) -> String {
     let blanks = " ".repeat(width.saturating_sub(width_of(text)));
-    match is_figure {
+    match is_numeric {
         true => format!("{blanks}{text}"),
         false => format!("{text}{blanks}"),
     }
