@@ -1,24 +1,28 @@
 use std::fmt::Display;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 
-use axum::body::Body;
+use axum::BoxError;
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
+use axum::http::HeaderMap;
+use axum::http::header::{AUTHORIZATION, HeaderValue};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use http_body::{Body as HttpBody, Frame, SizeHint};
 use switchyard_listener::LogLimit;
 use switchyard_registry::Caller;
 use tokio::sync::watch;
+use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 use tonic::service::Routes;
 
-use super::ApiAccess;
-use super::call::Call;
-use super::guarded_body::GuardedBody;
-use super::quota::{Excess, Quota};
-use super::rules::Denial;
-use super::unsent::Unsent;
+use super::quota::{Excess, Quota, Unsent};
+use super::rules::{BEARER, Denial};
+use super::{ApiAccess, Role};
 
 /// The calls whose answers are large.
 const LARGE: [&str; 2] = [
@@ -141,4 +145,113 @@ async fn pass(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -
         .insert(call.role(&gate.access.borrow()));
     let answer = next.run(request).await;
     answer.map(|answer| Body::new(GuardedBody::new(answer, call, changes, unsent)))
+}
+
+/// Who calls what.
+struct Call {
+    authorization: Option<HeaderValue>,
+    caller: Caller,
+    path: String,
+}
+
+impl Call {
+    fn of(request: &Request) -> Self {
+        let caller = request.extensions().get::<Caller>().cloned();
+        Self {
+            authorization: request.headers().get(AUTHORIZATION).cloned(),
+            caller: caller.unwrap_or_default(),
+            path: request.uri().path().to_owned(),
+        }
+    }
+
+    /// What comes behind the scheme.
+    fn token(&self) -> Option<&[u8]> {
+        self.authorization.as_ref()?.as_bytes().get(BEARER.len()..)
+    }
+
+    /// The role of a caller whom these rules let in.
+    fn role(&self, access: &ApiAccess) -> Role {
+        let authorization = self.authorization.as_ref().map(HeaderValue::as_bytes);
+        access.role(authorization, &self.caller).unwrap_or_default()
+    }
+
+    /// Whether these rules allow it.
+    fn check(&self, access: &ApiAccess) -> Result<(), Denial> {
+        let authorization = self.authorization.as_ref();
+        let authorization = authorization.map(HeaderValue::as_bytes);
+        access.check(authorization, &self.caller, &self.path)
+    }
+}
+
+/// The answer to a call, which may go on for ever (`Watch`): it ends when the rules of access change
+/// and no longer let the caller in, and pauses while too much of it waits to be sent.
+struct GuardedBody {
+    answer: Body,
+    call: Call,
+    /// The rules, whenever they change.
+    changes: WatchStream<Arc<ApiAccess>>,
+    unsent: Arc<Unsent>,
+    is_over: bool,
+}
+
+impl GuardedBody {
+    fn new(
+        answer: Body,
+        call: Call,
+        changes: WatchStream<Arc<ApiAccess>>,
+        unsent: Arc<Unsent>,
+    ) -> Self {
+        Self {
+            answer,
+            call,
+            changes,
+            unsent,
+            is_over: false,
+        }
+    }
+
+    /// Why the caller may not go on, once that is so.
+    fn poll_denied(&mut self, cx: &mut Context<'_>) -> Poll<Denial> {
+        while let Poll::Ready(Some(access)) = Pin::new(&mut self.changes).poll_next(cx) {
+            if let Err(denial) = self.call.check(&access) {
+                return Poll::Ready(denial);
+            }
+        }
+        Poll::Pending
+    }
+}
+
+impl HttpBody for GuardedBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if self.is_over {
+            return Poll::Ready(None);
+        }
+        if let Poll::Ready(denial) = self.poll_denied(cx) {
+            self.is_over = true;
+            let mut trailers = HeaderMap::new();
+            let ended = Status::from(denial).add_header(&mut trailers);
+            return Poll::Ready(Some(match ended {
+                Ok(()) => Ok(Frame::trailers(trailers)),
+                Err(status) => Err(status.into()),
+            }));
+        }
+        ready!(self.unsent.poll_room(cx));
+        let frame = ready!(Pin::new(&mut self.answer).poll_frame(cx));
+        let counted = |frame: Frame<Bytes>| frame.map_data(|data| self.unsent.count(data));
+        Poll::Ready(frame.map(|frame| frame.map(counted).map_err(Into::into)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.is_over || self.answer.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.answer.size_hint()
+    }
 }

@@ -4,8 +4,11 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::body::Bytes;
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use switchyard_listener::SourceNetwork;
 use switchyard_registry::Caller;
@@ -33,6 +36,10 @@ const FEWEST: usize = 2;
 const PAGES: usize = 16;
 /// Longest wait for one of these to be read.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// An answer of which so much waits, in bytes, is not made any further: HTTP/2 would take 400 KiB of
+/// each, and all that the caller's window lets it have.
+const MOST: usize = 16 * 1024;
 
 /// How many calls of the API are under way, whose they are, and how many there may be (contract G3).
 ///
@@ -114,8 +121,6 @@ impl From<Excess> for Status {
         Self::resource_exhausted(excess.to_string())
     }
 }
-
-// === impl Quota ===
 
 impl Quota {
     /// Takes a place for a call of `caller`, who has shown a valid `token` perhaps.
@@ -230,8 +235,6 @@ impl Source {
     }
 }
 
-// === impl Place ===
-
 impl Place {
     /// Waits until the connection has no page of a list unsent, and its caller few, and takes the place of one.
     ///
@@ -255,17 +258,17 @@ impl Place {
     }
 
     /// From how many unsent bytes on an answer is not made any further.
-    pub(super) fn most_unsent(&self) -> usize {
+    fn most_unsent(&self) -> usize {
         (UNSENT.saturating_sub(self.quota.unsent()) / PART).max(1)
     }
 
     /// Counts bytes that wait to be sent.
-    pub(super) fn add_unsent(&self, bytes: usize) {
+    fn add_unsent(&self, bytes: usize) {
         self.quota.unsent.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Counts bytes that have been sent, or never will be.
-    pub(super) fn remove_unsent(&self, bytes: usize) {
+    fn remove_unsent(&self, bytes: usize) {
         self.quota.unsent.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
@@ -273,6 +276,75 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         self.quota.calls.lock().leave(&self.source, self.connection);
+    }
+}
+
+/// What of an answer waits to be sent. The call has its place until the last of it is gone.
+#[derive(Debug)]
+pub(super) struct Unsent {
+    bytes: AtomicUsize,
+    answer: AtomicWaker,
+    place: Place,
+    _page: Option<Page>,
+}
+
+/// A part of an answer, which tells when it is no longer kept.
+struct Part {
+    bytes: Bytes,
+    unsent: Arc<Unsent>,
+}
+
+impl Unsent {
+    /// Nothing yet of the call that has `place`, and `page` if it is for one.
+    pub(super) fn new(place: Place, page: Option<Page>) -> Arc<Self> {
+        Arc::new(Self {
+            bytes: AtomicUsize::new(0),
+            answer: AtomicWaker::new(),
+            place,
+            _page: page,
+        })
+    }
+
+    /// Ready when the answer may go on.
+    pub(super) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
+        let has_room = || self.bytes.load(Ordering::Acquire) < MOST.min(self.place.most_unsent());
+        if has_room() {
+            return Poll::Ready(());
+        }
+        self.answer.register(cx.waker());
+        // What was sent before the waker was there has woken nobody.
+        match has_room() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    }
+
+    /// The same bytes, counted for as long as anybody keeps them.
+    pub(super) fn count(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        if bytes.is_empty() {
+            return bytes;
+        }
+        self.bytes.fetch_add(bytes.len(), Ordering::Release);
+        self.place.add_unsent(bytes.len());
+        Bytes::from_owner(Part {
+            bytes,
+            unsent: Arc::clone(self),
+        })
+    }
+}
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        let length = self.bytes.len();
+        self.unsent.bytes.fetch_sub(length, Ordering::Release);
+        self.unsent.place.remove_unsent(length);
+        self.unsent.answer.wake();
     }
 }
 

@@ -1,11 +1,13 @@
-use std::fmt::{self, Write};
+use std::fmt;
+use std::fmt::Write;
 
 use tracing::Level;
 use tracing::field::{Field, Visit};
 
-use super::filter::OWN;
 use crate::config::LogFormat;
 
+/// The names of all crates of this program begin with this.
+pub(super) const OWN: &str = "switchyard";
 /// The keys that every line for machines begins with. A field of such a name gets `_` behind it.
 const HEAD: [&str; 5] = ["time", "level", "msg", "target", "event"];
 
@@ -47,8 +49,6 @@ pub(super) enum Sink {
     /// The journal of systemd, which takes the priority from the start of a line, and notes the time itself.
     Journal,
 }
-
-// === impl Line ===
 
 impl Line {
     /// A line without values.
@@ -156,8 +156,6 @@ fn suffix(name: &str) -> &'static str {
     if HEAD.contains(&name) { "_" } else { "" }
 }
 
-// === impl Fields ===
-
 impl Fields {
     /// Adds those values of `outer` whose names are not here yet.
     pub(super) fn inherit(&mut self, outer: &Self) {
@@ -208,8 +206,6 @@ impl Visit for Fields {
         self.set(field, Value::Literal(value.to_string()));
     }
 }
-
-// === quoting ===
 
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

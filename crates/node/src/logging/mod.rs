@@ -1,20 +1,21 @@
 //! The log, on standard error: one line for each event, whatever its values hold.
 
-mod filter;
-mod layer;
 mod line;
 mod output;
 
 use tracing::Level;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use self::filter::{START, filter};
-use self::layer::LineLayer;
-use self::line::Line;
+use self::line::{Line, OWN};
+use self::output::LineLayer;
 use crate::config::{Config, LogLevel};
 use crate::version::{COMMIT, VERSION};
+
+/// The target of the first line. Whoever logs nothing but warnings needs to know whose they are, too.
+const START: &str = "switchyard::start";
 
 /// Decides what is logged and how, from [`init`] on.
 pub(crate) struct Logging {
@@ -81,4 +82,27 @@ impl Logging {
             );
         }
     }
+}
+
+/// What is logged at `level`. `RUST_LOG` has the last word.
+fn filter(level: LogLevel) -> EnvFilter {
+    let asked = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
+    EnvFilter::new(directives(level.filter(), &asked))
+}
+
+/// A level speaks of this program, in `RUST_LOG` as well: a library says nothing unless it is `asked` by name. Libraries
+/// do not bound what strangers make them say, and openraft calls each attempt to reach a peer that is down an error.
+fn directives(mut level: LevelFilter, asked: &str) -> String {
+    let mut by_name = String::new();
+    for directive in asked.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        match directive.parse() {
+            Ok(overruling) => level = overruling,
+            Err(_) => by_name.extend([",", directive]),
+        }
+    }
+    let start = match level {
+        LevelFilter::OFF => level,
+        _ => LevelFilter::INFO,
+    };
+    format!("{OWN}={level},{START}={start}{by_name}")
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use switchyard_listener::tls::{self, dns_names};
-use switchyard_listener::{Crowd, Guest, LogLimit, accept};
+use switchyard_listener::tls::dns_names;
+use switchyard_listener::{Crowd, Guest, LogLimit, accept, tls};
 use switchyard_registry::{Caller, PeerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;

@@ -4,8 +4,7 @@
 //! certificate is that of the node it wants ([`TlsDialer`]); the serving side hands the names of
 //! the certificate to the services ([`mod@incoming`]), which see that nobody speaks as another.
 
-mod api_dialer;
-mod api_server;
+mod api;
 pub(crate) mod authority;
 mod ca_file;
 mod connection;
@@ -14,25 +13,18 @@ pub(crate) mod expiry;
 mod explain;
 mod incoming;
 mod node_verifier;
-mod peer_identity;
 mod peer_tls;
-mod pinned_verifier;
 mod port_tls;
-mod revocable;
 mod secret;
-mod visitor;
 
-pub(crate) use api_dialer::{ApiDialer, ServerTrust};
-pub(crate) use api_server::api_server;
+pub(crate) use api::{ApiDialer, ServerTrust, api_server};
 pub(crate) use ca_file::CaFile;
 use connection::Connection;
+pub(crate) use connection::{Stranger, let_in, welcome};
 pub(crate) use dialer::TlsDialer;
 use explain::{explain, explain_with};
 pub(crate) use incoming::{MostConnections, incoming};
 pub(crate) use peer_tls::{PeerFiles, PeerTls};
-use port_tls::ALPN;
+use port_tls::{ALPN, Revocable};
 pub(crate) use port_tls::{LiveServer, PortTls};
-use revocable::Revocable;
 pub(crate) use secret::{ClusterCa, ClusterSecret, NodeCertificate};
-use visitor::Visitor;
-pub(crate) use visitor::{Stranger, let_in, welcome};

@@ -2,14 +2,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use switchyard_listener::tls::{Identity, RevocationLists, TrustAnchors, provider};
-use tokio_rustls::rustls::client::Resumption;
+use tokio_rustls::rustls::client::{ResolvesClientCert, Resumption};
 use tokio_rustls::rustls::pki_types::UnixTime;
-use tokio_rustls::rustls::server::NoServerSessionStorage;
+use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig, SignatureScheme};
 
 use super::node_verifier::{Issuers, NodeVerifier};
-use super::peer_identity::PeerIdentity;
 use super::{ALPN, NodeCertificate, PortTls};
 
 /// Mutual TLS between the nodes of a cluster: TLS 1.3 alone, since all of them are of one kind.
@@ -151,5 +151,51 @@ fn server(
 impl fmt::Debug for PeerTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "PeerTls({:?})", self.identity)
+    }
+}
+
+/// The certificates that a node can present to its peers.
+///
+/// A node has both while the cluster moves between `[cluster.tls]` and a secret. It then chooses by the CAs that the
+/// peer lists in the handshake (RFC 8446 §4.2.4).
+#[derive(Debug)]
+struct PeerIdentity {
+    from_files: Option<Identity>,
+    from_secret: Option<Arc<NodeCertificate>>,
+}
+
+impl PeerIdentity {
+    /// The DNS names in any of them.
+    fn dns_names(&self) -> Arc<[String]> {
+        let from_secret = self.from_secret.as_ref().map(|it| it.identity());
+        let all = self.from_files.iter().chain(&from_secret);
+        all.flat_map(Identity::dns_names).collect()
+    }
+
+    fn choose(&self, peer_trusts: impl Fn(&[u8]) -> bool) -> Option<Arc<CertifiedKey>> {
+        let from_secret = self.from_secret.as_ref().filter(|certificate| {
+            let mut subjects = certificate.ca().subjects().iter();
+            self.from_files.is_none() || subjects.any(|subject| peer_trusts(subject.as_ref()))
+        });
+        let identity = from_secret.map(|certificate| certificate.identity());
+        let identity = identity.as_ref().or(self.from_files.as_ref())?;
+        Some(Arc::clone(identity.certified_key()))
+    }
+}
+
+impl ResolvesServerCert for PeerIdentity {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let listed = hello.certificate_authorities().unwrap_or_default();
+        self.choose(|subject| listed.iter().any(|it| it.as_ref() == subject))
+    }
+}
+
+impl ResolvesClientCert for PeerIdentity {
+    fn resolve(&self, listed: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.choose(|subject| listed.contains(&subject))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
     }
 }

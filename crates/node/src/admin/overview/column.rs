@@ -7,6 +7,20 @@ use clap::ValueEnum;
 use crate::admin::traffic::proto::Connection;
 use crate::units;
 
+/// Causes come before their effects: a hundred servers that are down do not hide one slow component.
+const STATES: [&str; 10] = [
+    "slow",
+    "floods",
+    "down",
+    "awaited",
+    "absent",
+    "held",
+    "errors",
+    "connecting",
+    "ok",
+    "quiet",
+];
+
 /// One column of the table of connections, from left to right.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
@@ -73,20 +87,6 @@ enum Value<'a> {
     Millis(u64),
 }
 
-/// Causes come before their effects: a hundred servers that are down do not hide one slow component.
-const STATES: [&str; 10] = [
-    "slow",
-    "floods",
-    "down",
-    "awaited",
-    "absent",
-    "held",
-    "errors",
-    "connecting",
-    "ok",
-    "quiet",
-];
-
 impl Column {
     /// Those that only some tables need. See [`Self::for_instances`].
     pub(crate) const OF_INSTANCES: [Self; 4] =
@@ -150,7 +150,7 @@ impl Column {
     }
 
     /// Which of two comes first.
-    pub(super) fn compare(self, a: &Connection, b: &Connection) -> Ordering {
+    fn compare(self, a: &Connection, b: &Connection) -> Ordering {
         if self == Self::State {
             let busy = |it: &Connection| it.stanzas_in_rate + it.stanzas_out_rate;
             return rank(a).cmp(&rank(b)).then(busy(b).total_cmp(&busy(a)));
@@ -210,4 +210,51 @@ fn state(connection: &Connection) -> String {
 /// Milliseconds, for people.
 pub(super) fn duration(millis: u64) -> String {
     units::duration(Duration::from_millis(millis))
+}
+
+/// Which connections somebody wants to see, and in which order.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Selection {
+    /// Words, each of which has to occur in the name, kind, node, state or address, in any case.
+    pub(crate) search: String,
+    pub(crate) sort: Column,
+    pub(crate) reverse: bool,
+}
+
+impl Selection {
+    /// Those of `connections` that are wanted. Equals are sorted by name, so that they keep their places.
+    pub(crate) fn of<'a>(&self, connections: &'a [Connection]) -> Vec<&'a Connection> {
+        let search = self.search.to_lowercase();
+        let words: Vec<_> = search.split_whitespace().collect();
+        let is_wanted = |it: &&Connection| words.is_empty() || has_all(it, &words);
+        let mut rows: Vec<_> = connections.iter().filter(is_wanted).collect();
+        rows.sort_by(|a, b| {
+            let by_name = || (&a.name, &a.node, &a.address).cmp(&(&b.name, &b.node, &b.address));
+            self.sort.compare(a, b).then_with(by_name)
+        });
+        if self.reverse {
+            rows.reverse();
+        }
+        rows
+    }
+
+    /// Whether the largest or the gravest comes first.
+    pub(crate) fn is_descending(&self) -> bool {
+        (self.sort.is_figure() || self.sort == Column::State) != self.reverse
+    }
+}
+
+fn has_all(it: &Connection, words: &[&str]) -> bool {
+    let floods = if it.floods { "floods" } else { "" };
+    let text = [
+        &it.name,
+        &it.own,
+        &it.kind,
+        &it.node,
+        &it.state,
+        floods,
+        &it.address,
+    ];
+    let text = text.join(" ").to_lowercase();
+    words.iter().all(|word| text.contains(word))
 }

@@ -2,14 +2,8 @@
 
 mod column;
 mod details;
-mod level;
-mod node_row;
-mod selection;
 mod snapshot;
 
-pub(crate) use column::Column;
+pub(crate) use column::{Column, Selection};
 pub(crate) use details::{details, identity, title};
-pub(crate) use level::Level;
-pub(crate) use node_row::NodeRow;
-pub(crate) use selection::Selection;
-pub(crate) use snapshot::{Finding, Snapshot};
+pub(crate) use snapshot::{Finding, Level, NodeRow, Snapshot};

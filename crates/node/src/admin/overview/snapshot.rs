@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 use switchyard_listener::escape_bidi;
-use switchyard_registry::cluster_api::StatusResponse;
+use switchyard_registry::cluster_api::{Node, StatusResponse};
 
-use super::node_row::is_down;
-use super::{Level, NodeRow};
-use crate::admin::traffic::proto::{Connection, ConnectionsRequest, ConnectionsResponse};
+use super::column::duration;
+use crate::admin::traffic::proto::{
+    Connection, ConnectionsRequest, ConnectionsResponse, NodeTraffic,
+};
+use crate::units::{bytes, count};
 
 /// The most connections that a node tells of.
 const MOST_CONNECTIONS: u32 = 10_000;
@@ -173,4 +175,81 @@ impl Snapshot {
 
 fn counted(count: usize, what: &str) -> String {
     format!("{count} {what}").replace("(s)", if count == 1 { "" } else { "s" })
+}
+
+/// One row of the table of nodes.
+#[derive(Debug, Serialize)]
+pub(crate) struct NodeRow {
+    pub(crate) level: Level,
+    /// One for each of [`Self::HEADINGS`].
+    pub(crate) cells: [String; 11],
+}
+
+impl NodeRow {
+    /// Each with whether its column has figures. Those on the right can be spared first.
+    pub(crate) const HEADINGS: [(&str, bool); 11] = [
+        ("NODE", false),
+        ("ROLE", false),
+        ("STATE", false),
+        ("COMPONENTS", true),
+        ("IN/s", true),
+        ("OUT/s", true),
+        ("ERR/s", true),
+        ("WAITING", true),
+        ("UPTIME", true),
+        ("VERSION", false),
+        ("ADDRESS", false),
+    ];
+
+    /// Of `node`, with its `traffic` if it has answered.
+    fn new(node: &Node, traffic: Option<&NodeTraffic>) -> Self {
+        let (level, state) = match (node.alive, traffic) {
+            (_, None) if is_down(node) => (Level::Problem, "down"),
+            (false, _) => (Level::Problem, "waiting"),
+            (true, _) if node.drained => (Level::Warning, "drained"),
+            (true, None) => (Level::Warning, "no stats"),
+            (true, Some(_)) => (Level::Ok, "up"),
+        };
+        let figure = |of: fn(&NodeTraffic) -> String| traffic.map_or_else(|| "?".to_owned(), of);
+        let cells = [
+            node.node.clone(),
+            node.role().name().to_owned(),
+            state.to_owned(),
+            figure(|it| it.components.to_string()),
+            figure(|it| count(it.stanzas_in_rate)),
+            figure(|it| count(it.stanzas_out_rate)),
+            figure(|it| count(it.refused_rate)),
+            figure(|it| bytes(it.waiting_bytes)),
+            figure(|it| duration(it.uptime_ms)),
+            node.version.clone(),
+            node.address.clone(),
+        ];
+        Self { level, cells }
+    }
+}
+
+/// Whether the status says why a node does not answer. The lease of a dead one runs on for some seconds.
+const fn is_down(node: &Node) -> bool {
+    !node.alive || !node.problem.is_empty()
+}
+
+/// How much attention something needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Level {
+    Ok,
+    Warning,
+    Problem,
+}
+
+impl Level {
+    /// A connection that causes trouble is a problem; one that suffers from it is a warning.
+    pub(crate) fn of(connection: &Connection) -> Self {
+        match connection.state.as_str() {
+            // `quiet` is a domain without a connection.
+            "ok" => Self::Ok,
+            "slow" | "floods" | "down" => Self::Problem,
+            _ => Self::Warning,
+        }
+    }
 }

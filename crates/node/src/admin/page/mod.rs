@@ -1,8 +1,5 @@
 //! The page on the HTTP port: the cluster and its last hour, to look at.
 
-mod access;
-mod content;
-mod history;
 mod proto;
 mod recorder;
 mod reporter;

@@ -1,17 +1,23 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_registry::{Caller, LONGEST_QUESTION, NodeId, Registry};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::{Request, Response, Status};
 
-use super::history::{History, STEP};
 use super::proto::history_client::HistoryClient;
-use super::proto::history_server::{self, HistoryServer};
-use super::proto::{ReadRequest, ReadResponse, Sample, Totals};
+use super::proto::history_server::HistoryServer;
+use super::proto::{ReadRequest, ReadResponse, Sample, Totals, history_server};
 use crate::admin::traffic::{Others, TrafficService};
+use crate::units::millis;
+
+/// From one sample to the next.
+const STEP: Duration = Duration::from_secs(10);
+const KEPT: Duration = Duration::from_secs(3600);
+const MOST_SAMPLES: usize = (KEPT.as_secs() / STEP.as_secs()) as usize + 1;
 
 /// Keeps the last hour of the whole cluster on this node, so that it is there when another node has died.
 #[derive(Clone)]
@@ -100,5 +106,116 @@ impl history_server::History for Recorder {
             samples: if samples { self.samples() } else { Vec::new() },
             node: self.registry.name().to_owned(),
         }))
+    }
+}
+
+/// The sums of the cluster over the last hour, pure.
+#[derive(Debug, Default)]
+struct History {
+    /// The oldest first, each with the moment at which it had the age that it says.
+    samples: VecDeque<(Instant, Sample)>,
+    /// What each node has said last.
+    totals: BTreeMap<String, Totals>,
+}
+
+impl History {
+    /// Adds a sample from what each node of the cluster has said, if it has answered.
+    fn record(&mut self, now: Instant, nodes: &BTreeMap<String, Option<Totals>>) {
+        self.totals.retain(|node, _| nodes.contains_key(node));
+        let (mut sample, mut is_whole) = (Sample::default(), true);
+        for (node, totals) in nodes {
+            let Some(totals) = totals else { continue };
+            match self.totals.insert(node.clone(), *totals) {
+                Some(before) if continues(totals, &before) => add(&mut sample, totals, &before),
+                // It has run for long, and nobody knows when it carried all that.
+                None if totals.uptime_ms > millis(2 * STEP) => is_whole = false,
+                _ => add(&mut sample, totals, &Totals::default()),
+            }
+        }
+        if is_whole {
+            self.samples.push_back((now, sample));
+        }
+        if self.samples.len() > MOST_SAMPLES {
+            self.samples.pop_front();
+        }
+    }
+
+    /// Takes the samples of another node for its own, if that remembers more.
+    fn inherit(&mut self, now: Instant, samples: Vec<Sample>) {
+        if (self.samples.len() + 1..=MOST_SAMPLES).contains(&samples.len()) {
+            self.samples = samples.into_iter().map(|sample| (now, sample)).collect();
+        }
+    }
+
+    /// Those of the hour before `now`, the oldest first.
+    fn samples(&self, now: Instant) -> Vec<Sample> {
+        let samples = self.samples.iter().map(|(then, sample)| Sample {
+            age_ms: sample.age_ms.saturating_add(millis(now - *then)),
+            ..*sample
+        });
+        samples.filter(|it| it.age_ms <= millis(KEPT)).collect()
+    }
+}
+
+/// Whether the node has not started anew in between.
+const fn continues(now: &Totals, before: &Totals) -> bool {
+    now.uptime_ms >= before.uptime_ms
+}
+
+fn add(sample: &mut Sample, now: &Totals, before: &Totals) {
+    let seconds = ((now.uptime_ms - before.uptime_ms) as f32 / 1000.0).max(1.0);
+    let rate = |now: u64, before: u64| now.saturating_sub(before) as f32 / seconds;
+    sample.stanzas_in_rate += rate(now.stanzas_in, before.stanzas_in);
+    sample.stanzas_out_rate += rate(now.stanzas_out, before.stanzas_out);
+    sample.refused_rate += rate(now.refused, before.refused);
+    sample.components = sample.components.saturating_add(now.components);
+    sample.waiting_bytes = sample.waiting_bytes.saturating_add(now.waiting_bytes);
+    sample.nodes += 1;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of a node that has read 100 stanzas in each of its `seconds`.
+    fn totals(seconds: u64) -> Totals {
+        Totals {
+            uptime_ms: seconds * 1000,
+            stanzas_in: seconds * 100,
+            ..Totals::default()
+        }
+    }
+
+    #[test]
+    fn a_node_that_is_silent_or_restarts_makes_no_peak() {
+        let (mut history, now) = (History::default(), Instant::now());
+        for (step, other) in (1..).zip([Some(500), Some(510), None, Some(530), Some(4)]) {
+            let nodes = [
+                ("n1".to_owned(), Some(totals(step * 10))),
+                ("n2".to_owned(), other.map(totals)),
+            ];
+            history.record(now, &nodes.into());
+        }
+        let samples = history.samples(now);
+        let rates: Vec<_> = samples
+            .iter()
+            .map(|it| (it.nodes, it.stanzas_in_rate))
+            .collect();
+        assert_eq!(rates, [(2, 200.0), (1, 100.0), (2, 200.0), (2, 200.0)]);
+    }
+
+    #[test]
+    fn contract_g3_an_hour_is_kept_and_handed_on() {
+        let (mut history, mut now) = (History::default(), Instant::now());
+        for node in 0..1000 {
+            now += STEP;
+            history.record(now, &[(format!("n{node}"), Some(totals(1)))].into());
+        }
+        assert_eq!((history.samples.len(), history.totals.len()), (361, 1));
+        let mut heir = History::default();
+        heir.inherit(now, history.samples(now));
+        heir.inherit(now, vec![Sample::default()]);
+        let samples = heir.samples(now + KEPT / 2);
+        assert_eq!((samples.len(), samples[0].age_ms), (181, 3_600_000));
     }
 }

@@ -1,16 +1,37 @@
+//! What `page.html` fetches. The two change together: programs use the API.
+
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use switchyard_registry::Registry;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Recorder;
-use super::content::content;
-use crate::admin::overview::{Selection, Snapshot};
+use super::proto::Sample;
+use crate::admin::overview::{
+    Column, Level, NodeRow, Selection, Snapshot, details, identity, title,
+};
 use crate::admin::traffic::TrafficService;
+use crate::admin::traffic::proto::Connection;
 
 /// After an answer the reporter rests for so many times as long as it took, and so long at least (contract G3).
 const REST: (u32, Duration) = (3, Duration::from_millis(5));
+
+/// Rows in each table. The search and the order are applied before, to all of them.
+const MOST_ROWS: usize = 50;
+const COLUMNS: [Column; 10] = [
+    Column::Name,
+    Column::Node,
+    Column::State,
+    Column::In,
+    Column::Out,
+    Column::Waiting,
+    Column::Oldest,
+    Column::Errors,
+    Column::Age,
+    Column::Address,
+];
 
 /// Answers the viewers of the page one after the other. However many they are, they share one snapshot.
 pub(crate) struct Reporter {
@@ -72,4 +93,73 @@ impl Reporter {
         let _ = question.answer.send(json);
         sleep((start.elapsed() * REST.0).max(REST.1)).await;
     }
+}
+
+/// All that the page shows to a viewer who wants `selection`.
+fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Value {
+    let rows = selection.of(&snapshot.traffic.connections);
+    json!({
+        "cluster": snapshot.status.cluster,
+        "leader": snapshot.status.leader,
+        "answered_by": snapshot.status.answered_by,
+        "verdict": snapshot.verdict(),
+        "findings": snapshot.findings(),
+        "culprits": culprits(snapshot),
+        "node_columns": NodeRow::HEADINGS,
+        "nodes": snapshot.nodes(),
+        "descending": selection.is_descending(),
+        "components": table(&rows, &["component", "domain"]),
+        "remotes": table(&rows, &["s2s-in", "s2s-out", "uplink"]),
+        "links": table(&rows, &["link"]),
+        "now": snapshot.traffic.nodes,
+        "history": samples.iter().map(sample).collect::<Value>(),
+    })
+}
+
+/// The first connections that cause trouble, whatever is searched for: on a phone the tables are far down.
+fn culprits(snapshot: &Snapshot) -> Value {
+    let rows = Selection::default().of(&snapshot.traffic.connections);
+    let culprits = rows
+        .into_iter()
+        .filter(|it| Level::of(it) == Level::Problem && it.kind != "link");
+    culprits.take(4).map(|it| row(it, &COLUMNS)).collect()
+}
+
+fn column(it: Column) -> Value {
+    json!({ "key": it.to_string(), "heading": it.heading(), "meaning": it.meaning(), "figure": it.is_figure() })
+}
+
+fn table(rows: &[&Connection], kinds: &[&str]) -> Value {
+    let mut rows = rows.to_vec();
+    rows.retain(|it| kinds.contains(&it.kind.as_str()));
+    let columns = [&COLUMNS[..], &Column::for_instances(&rows)].concat();
+    json!({
+        "count": rows.len(),
+        "columns": columns.iter().copied().map(column).collect::<Value>(),
+        "rows": rows.iter().take(MOST_ROWS).map(|it| row(it, &columns)).collect::<Value>(),
+    })
+}
+
+fn row(it: &Connection, columns: &[Column]) -> Value {
+    let cells = columns.iter().map(|column| match column {
+        Column::Name => title(it),
+        _ => column.text(it),
+    });
+    json!({ "id": identity(it), "level": Level::of(it), "cells": cells.collect::<Value>(), "why": it.why, "details": details(it) })
+}
+
+/// Without names, which would be most of an hour's bytes.
+fn sample(it: &Sample) -> Value {
+    let short = |rate: f32| (f64::from(rate) * 100.0).round() / 100.0;
+    let [read, written, refused] =
+        [it.stanzas_in_rate, it.stanzas_out_rate, it.refused_rate].map(short);
+    json!([
+        it.age_ms,
+        read,
+        written,
+        refused,
+        it.waiting_bytes,
+        it.components,
+        it.nodes
+    ])
 }

@@ -9,7 +9,7 @@ use switchyard_registry::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::others::{Others, PATIENCE};
+use super::fan_out::{Others, PATIENCE};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{DisconnectRequest, DisconnectResponse, DrainInstanceRequest};
 use crate::router::Switch;

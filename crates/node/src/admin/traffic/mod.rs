@@ -4,17 +4,14 @@
 //! - `census`: all connections; `rows`: what is said of each; `remotes`: streams to other servers
 //! - `node_trace`, `cluster_trace`: a trace of this node, and of all; `collator`: puts their steps in order
 
-mod census;
-mod cluster_trace;
-mod collator;
 mod disconnection;
-mod node_trace;
-mod others;
-mod remotes;
+mod fan_out;
+mod lister;
 mod rows;
 mod service;
+mod trace;
 
 pub(crate) use crate::telemetry::proto;
-pub(crate) use census::LONGEST_ANSWER;
-pub(crate) use others::Others;
+pub(crate) use fan_out::Others;
+pub(crate) use lister::LONGEST_ANSWER;
 pub(crate) use service::{Scope, TrafficService};

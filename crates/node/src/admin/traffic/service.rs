@@ -1,3 +1,5 @@
+//! Streams to other servers and uplinks, in the words of the API.
+
 use std::cmp::Reverse;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,11 +11,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::census::Census;
-use super::cluster_trace::ClusterTrace;
 use super::disconnection::Disconnection;
-use super::node_trace::{Steps, filter, own_steps};
-use super::others::{Others, cut};
+use super::fan_out::{Others, cut};
+use super::lister::Census;
 use super::proto::traffic_client::TrafficClient;
 use super::proto::traffic_server::{Traffic, TrafficServer};
 use super::proto::{
@@ -21,11 +21,11 @@ use super::proto::{
     DrainInstanceRequest, DrainInstanceResponse, NodeTraffic, Queue, Remote, RemotesRequest,
     RemotesResponse, TestRequest, TestStep, TraceRequest, WaitingRequest, WaitingResponse,
 };
-use super::remotes::{described, remote, through_uplink};
+use super::trace::{ClusterTrace, Steps, filter, own_steps};
 use crate::api_access::Role;
-use crate::federation::Federation;
+use crate::federation::{Federation, Step};
 use crate::router::Switch;
-use crate::telemetry::meters::Phase;
+use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
 use crate::telemetry::trace::Clearance;
 use crate::units::millis;
 use crate::uplink::Connections;
@@ -381,5 +381,64 @@ impl Traffic for TrafficService {
         tokio::spawn(async move { federation.test(from, to, looks_back, steps).await });
         let told = ReceiverStream::new(made).map(move |step| Ok(described(&step, &own, &remote)));
         Ok(Response::new(Box::pin(told)))
+    }
+}
+
+fn remote(stream: StreamStatus, node: &str) -> Remote {
+    let (own, domain) = stream.endpoints.names();
+    let (direction, address) = match stream.endpoints {
+        Endpoints::Outgoing { .. } => ("to", String::new()),
+        Endpoints::Incoming { address, .. } => ("from", address),
+        Endpoints::Uplink { .. } => ("uplink", String::new()),
+    };
+    Remote {
+        domain,
+        direction: direction.to_owned(),
+        own,
+        node: node.to_owned(),
+        state: stream.phase.to_string(),
+        state_ms: millis(stream.lasts),
+        proof: stream
+            .proof
+            .map(|proof| proof.to_string())
+            .unwrap_or_default(),
+        address,
+        stanzas: stream.written,
+        waiting_bytes: stream.waiting_bytes,
+        failure: stream.failure.unwrap_or_default(),
+        retry_ms: stream.retry_in.map(millis).unwrap_or_default(),
+    }
+}
+
+/// Whoever has an uplink writes to all others by that.
+fn through_uplink(connected: Result<String, String>, own: &Domain, remote: &Domain) -> TestStep {
+    let failed = connected.is_err();
+    let (text, remedy) = match connected {
+        Ok(server) => (
+            format!("stanzas from {own} to {remote} use the uplink to {server}"),
+            String::new(),
+        ),
+        Err(servers) => (
+            format!("no node is connected to {servers}, the uplink server of {own}"),
+            "\"switchyard s2s status\" says why".to_owned(),
+        ),
+    };
+    TestStep {
+        step: "uplink".to_owned(),
+        failed,
+        text,
+        remedy,
+    }
+}
+
+fn described(step: &Step, own: &Domain, remote: &Domain) -> TestStep {
+    TestStep {
+        step: step.name.to_owned(),
+        failed: step.outcome.is_err(),
+        text: match &step.outcome {
+            Ok(found) => found.clone(),
+            Err(failure) => failure.to_string(),
+        },
+        remedy: step.remedy(own, remote).unwrap_or_default(),
     }
 }

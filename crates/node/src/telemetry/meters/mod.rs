@@ -8,19 +8,14 @@
 //! - `export`: what Prometheus is told
 
 mod bounces;
-mod complaints;
-mod departures;
-mod export;
-mod metered;
-mod panel;
-mod probe;
+mod connection;
+mod sampler;
 mod stream_status;
 mod trend;
+mod warnings;
 mod window;
 
 pub(crate) use bounces::Bounced;
-pub(crate) use departures::Departure;
-pub(crate) use metered::{Measurable, Reading};
-pub(crate) use panel::Meters;
-pub(crate) use probe::Kind;
+pub(crate) use connection::{Departure, Kind, Measurable, Reading};
+pub(crate) use sampler::Meters;
 pub(crate) use stream_status::{Endpoints, Phase, StreamStatus};

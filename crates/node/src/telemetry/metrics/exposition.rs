@@ -39,8 +39,6 @@ pub(crate) struct Scrape<'a> {
 
 struct Collect<F>(F);
 
-// === impl Metrics ===
-
 impl Metrics {
     /// No metrics but the version of this program, and those of its process.
     pub(crate) fn new() -> Self {
@@ -93,8 +91,6 @@ impl Metrics {
         self.registry.sub_registry_with_prefix("switchyard")
     }
 }
-
-// === impl Scrape ===
 
 impl Scrape<'_> {
     pub(crate) fn counter(&mut self, name: &str, help: &str, value: u64) {
@@ -160,8 +156,6 @@ fn labelled<V>(
     values.map(move |(which, value)| (vec![(label, which.to_string())], value))
 }
 
-// === impl TextFormat ===
-
 impl TextFormat {
     /// The one to answer with, where a request has this `Accept`.
     pub(crate) fn accepted(accept: &str) -> Self {
@@ -192,8 +186,6 @@ impl TextFormat {
         }
     }
 }
-
-// === impl Collect ===
 
 impl<F: Fn(&mut Scrape<'_>) + Send + Sync + 'static> Collector for Collect<F> {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {

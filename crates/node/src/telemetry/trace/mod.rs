@@ -3,8 +3,6 @@
 
 mod event;
 mod filter;
-mod recording;
-mod search_time;
 mod tracer;
 
 pub(crate) use event::{Event, Sighting, Step};

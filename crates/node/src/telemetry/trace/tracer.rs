@@ -1,20 +1,30 @@
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use memchr::{memchr, memmem};
 use parking_lot::{Mutex, RwLock};
-use switchyard_listener::{Delivery, Stanza};
+use switchyard_listener::{Delivery, Stanza, jid};
 use tokio::time::Instant;
 
 use super::event::{Event, Sighting};
 use super::filter::Filter;
-use super::recording::Recording;
-use super::search_time::SearchTime;
 use crate::stanzas::stanzas_in;
 
 /// Traces of administrators, and as many of readers.
 const MOST: usize = 8;
+
+/// Bytes that a trace records in a second, and keeps for a reader who does not come.
+const MAX_RECORDED_BYTES: usize = 1_000_000;
+/// A step counts with so many at least: that makes 2000 steps.
+const LEAST: usize = 500;
+/// In each second stanzas are searched for so long (contract G3)...
+const IN_ALL: Duration = Duration::from_millis(200);
+/// ...and those from one domain for so long: a flood hides nobody else.
+const EACH: Duration = Duration::from_millis(50);
 
 /// The traces of a node.
 #[derive(Debug, Default)]
@@ -205,6 +215,85 @@ impl Drop for Trace {
     }
 }
 
+/// What a trace has seen since it was read last.
+#[derive(Debug, Default)]
+struct Recording {
+    sightings: Vec<Sighting>,
+    kept: usize,
+    omitted: u64,
+    /// What was recorded in the second that lasts `until` then.
+    recorded: usize,
+    until: Option<Instant>,
+}
+
+impl Recording {
+    /// Keeps what `sighting` makes, or counts it if there is no room.
+    fn add(&mut self, now: Instant, sighting: impl FnOnce() -> Sighting) {
+        if self.until.is_none_or(|until| now >= until) {
+            (self.recorded, self.until) = (0, Some(now + Duration::from_secs(1)));
+        }
+        if self.kept.max(self.recorded) >= MAX_RECORDED_BYTES {
+            return self.omit(1);
+        }
+        let sighting = sighting();
+        let cost = sighting.cost().max(LEAST);
+        self.kept += cost;
+        self.recorded += cost;
+        self.sightings.push(sighting);
+    }
+
+    fn omit(&mut self, steps: u64) {
+        self.omitted += steps;
+    }
+
+    /// What was kept, and how much was not.
+    fn take(&mut self) -> (Vec<Sighting>, u64) {
+        self.kept = 0;
+        (
+            std::mem::take(&mut self.sightings),
+            std::mem::take(&mut self.omitted),
+        )
+    }
+}
+
+/// The time that traces take from routing.
+#[derive(Debug, Default)]
+struct SearchTime {
+    until: Option<Instant>,
+    in_all: Duration,
+    by_sender: HashMap<u64, Duration>,
+    keys: RandomState,
+}
+
+impl SearchTime {
+    /// Who pays for searching `run`; `None`: there is no time left for it.
+    fn payer(&mut self, now: Instant, run: &[u8]) -> Option<u64> {
+        if self.until.is_none_or(|until| now >= until) {
+            *self = Self {
+                until: Some(now + Duration::from_secs(1)),
+                ..Self::default()
+            };
+        }
+        let sender = self.keys.hash_one(sender_of(run));
+        let spent = self.by_sender.get(&sender).copied().unwrap_or_default();
+        (self.in_all < IN_ALL && spent < EACH).then_some(sender)
+    }
+
+    fn spend(&mut self, payer: u64, time: Duration) {
+        self.in_all += time;
+        *self.by_sender.entry(payer).or_default() += time;
+    }
+}
+
+/// The domain of the first `from`, found without parsing, which is what costs the time. It may be wrong.
+fn sender_of(run: &[u8]) -> Option<&[u8]> {
+    let front = run.get(..4096).unwrap_or(run);
+    let (quote, value) = front
+        .get(memmem::find(front, b"from=")? + "from=".len()..)?
+        .split_first()?;
+    Some(jid::domain_bytes(value.get(..memchr(*quote, value)?)?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -246,5 +335,20 @@ mod tests {
         );
         drop((administrator, readers));
         assert!(!tracer.is_on());
+    }
+
+    #[test]
+    fn contract_g3_a_flood_uses_up_its_own_time_and_four_use_up_all() {
+        let (mut time, start) = (SearchTime::default(), Instant::now());
+        let mut search = |second, from: &str| {
+            let payer = time.payer(
+                start + Duration::from_secs(second),
+                format!("<iq from='{from}'/>").as_bytes(),
+            );
+            payer.map(|payer| time.spend(payer, EACH)).is_some()
+        };
+        let searched = ["x@a", "y@a", "b", "c", "d", "e"].map(|from| search(0, from));
+        assert_eq!(searched, [true, false, true, true, true, false]);
+        assert!(search(1, "a"));
     }
 }

@@ -9,8 +9,7 @@ use switchyard_listener::tls::{
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::node_certificate::{MAX_SKEW, RENEW_AFTER};
-use super::{ClusterCa, ClusterSecret, NodeCertificate};
+use super::{ClusterCa, ClusterSecret, MAX_SKEW, NodeCertificate, RENEW_AFTER};
 use crate::tls::authority::{Authority, Subject, days_from_now};
 use crate::tls::{PeerFiles, PeerTls};
 

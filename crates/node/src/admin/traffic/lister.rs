@@ -9,7 +9,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::others::{Others, cut};
+use super::fan_out::{Others, cut};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{Connection, ConnectionsRequest, ConnectionsResponse, NodeTraffic};
 use super::rows;

@@ -1,3 +1,5 @@
+//! `/healthz`, `/readyz` and `/metrics` over HTTP, for probes and Prometheus (contract A4).
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,13 +15,17 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use serde::Serialize;
 use switchyard_listener::{Crowd, accept};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::Readiness;
 use crate::telemetry::metrics::{Metrics, TextFormat};
+
+/// How long a connection may last, from the accept to the last byte of the one answer that it gets:
+/// whoever says nothing, or does not read, keeps nobody else waiting for longer.
+const CONNECTION: Duration = Duration::from_secs(10);
 
 /// What the pages show.
 #[derive(Clone)]
@@ -39,12 +45,6 @@ pub(crate) struct HttpServer {
     /// What is served beside probes and metrics.
     more: Router,
 }
-
-/// How long a connection may last, from the accept to the last byte of the one answer that it gets:
-/// whoever says nothing, or does not read, keeps nobody else waiting for longer.
-const CONNECTION: Duration = Duration::from_secs(10);
-
-// === impl HttpServer ===
 
 impl HttpServer {
     /// On a port that is bound; connections wait until [`Self::serve`].
@@ -152,6 +152,90 @@ async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response
 impl fmt::Debug for HttpState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpState").finish_non_exhaustive()
+    }
+}
+
+/// Whether this node should be sent components, and if not, why.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Readiness {
+    ready: bool,
+    conditions: Vec<Condition>,
+}
+
+/// One thing that must hold, such as "joined the cluster".
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Condition {
+    name: &'static str,
+    met: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+impl Readiness {
+    /// Ready if all of `conditions` are met.
+    pub(crate) fn new(conditions: Vec<Condition>) -> Self {
+        Self {
+            ready: conditions.iter().all(|condition| condition.met),
+            conditions,
+        }
+    }
+
+    /// All conditions are met.
+    pub(crate) const fn is_ready(&self) -> bool {
+        self.ready
+    }
+
+    /// The reasons of the conditions that are not met, in one line.
+    pub(crate) fn why_not(&self) -> String {
+        let reasons = self
+            .conditions
+            .iter()
+            .filter_map(|condition| condition.reason.as_deref());
+        reasons.collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl IntoResponse for Readiness {
+    fn into_response(self) -> Response {
+        let status = match self.ready {
+            true => StatusCode::OK,
+            false => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        match serde_json::to_string(&self) {
+            Ok(body) => {
+                let headers = [(CONTENT_TYPE, "application/json")];
+                (status, headers, body + "\n").into_response()
+            }
+            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+        }
+    }
+}
+
+impl Condition {
+    /// `name` holds.
+    pub(crate) const fn met(name: &'static str) -> Self {
+        Self {
+            name,
+            met: true,
+            reason: None,
+        }
+    }
+
+    /// `name` does not hold, for `reason`.
+    pub(crate) fn unmet(name: &'static str, reason: impl Into<String>) -> Self {
+        Self {
+            name,
+            met: false,
+            reason: Some(reason.into()),
+        }
+    }
+
+    /// `name` holds if `met`; `reason` says why it does not.
+    pub(crate) fn check(name: &'static str, met: bool, reason: &str) -> Self {
+        match met {
+            true => Self::met(name),
+            false => Self::unmet(name, reason),
+        }
     }
 }
 

@@ -1,11 +1,10 @@
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-
-use super::count::Count;
 
 /// Upper bounds of the buckets, in microseconds.
 const BOUNDS: [u64; 14] = [
@@ -24,6 +23,22 @@ const BOUNDS: [u64; 14] = [
     120_000_000,
     600_000_000,
 ];
+
+/// A count that only grows.
+#[derive(Debug, Default)]
+pub(crate) struct Count(AtomicU64);
+
+impl Count {
+    /// Adds `n`.
+    pub(crate) fn add(&self, n: u64) {
+        self.0.fetch_add(n, Ordering::Relaxed);
+    }
+
+    /// The count so far.
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// A histogram that counts a whole run of stanzas at once; the library's takes a lock for each. Clones count together.
 #[derive(Debug, Clone, Default)]

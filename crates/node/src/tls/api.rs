@@ -1,20 +1,57 @@
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use futures::future::BoxFuture;
-use switchyard_listener::tls::{Identity, TrustAnchors, provider};
+use switchyard_listener::signature_methods;
+use switchyard_listener::tls::{
+    CipherSuites, ClientVerification, Identity, RevocationLists, ServerTls, ServerTlsError,
+    TlsVersion, TrustAnchors, provider,
+};
 use switchyard_registry::{Dialer, PeerAddress, PeerStream};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
-use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
 
-use super::pinned_verifier::PinnedVerifier;
-use super::{ALPN, explain_with};
+use super::{ALPN, PortTls, explain_with};
+
+/// How the API is served as `identity`. With `clients`, who may show a certificate of these
+/// authorities: whether he must is decided for each call, which can be answered in words.
+///
+/// # Errors
+///
+/// When the parts do not fit together.
+pub(crate) fn api_server(
+    identity: Identity,
+    clients: Option<(TrustAnchors, RevocationLists)>,
+) -> Result<PortTls, ServerTlsError> {
+    let clients = clients.map(|(anchors, revoked)| ClientVerification {
+        anchors,
+        revoked,
+        optional: true,
+        accept_self_signed: false,
+        disconnect_on_failure: true,
+    });
+    let verifier = clients.clone().map(ClientVerification::verifier);
+    let server = ServerTls {
+        identity,
+        clients,
+        versions: TlsVersion::ALL.to_vec(),
+        ciphers: CipherSuites::default(),
+        session_tickets: false,
+        keep_secrets: false,
+    };
+    let mut server = Arc::unwrap_or_clone(server.build()?);
+    server.alpn_protocols = vec![ALPN.to_vec()];
+    Ok(PortTls {
+        server: Arc::new(server),
+        clients: verifier.transpose()?,
+        trusts_secret: false,
+    })
+}
 
 /// How a client of the API knows that it talks to the right server.
 #[derive(Clone)]
@@ -102,4 +139,28 @@ impl Dialer for ApiDialer {
             }
         })
     }
+}
+
+/// Knows a server by its very certificate, whoever has issued it and for whatever host.
+#[derive(Debug)]
+struct PinnedVerifier {
+    certificate: CertificateDer<'static>,
+}
+
+impl ServerCertVerifier for PinnedVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _ocsp: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match *end_entity == self.certificate {
+            true => Ok(ServerCertVerified::assertion()),
+            false => Err(CertificateError::ApplicationVerificationFailure.into()),
+        }
+    }
+
+    signature_methods!();
 }

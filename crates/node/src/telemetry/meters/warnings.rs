@@ -4,8 +4,7 @@ use std::time::Duration;
 use switchyard_listener::Holdup;
 use tokio::time::Instant;
 
-use super::metered::Reading;
-use super::probe::Kind;
+use super::connection::{Kind, Reading};
 use crate::units::millis;
 
 /// The same is said of the same name once in this time, however often that connects...

@@ -1,0 +1,233 @@
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use switchyard_listener::{
+    Backlog, Counts, Domain, Holdup, Meter, Observer, Outbox, Stanza, StanzaBatch, StanzaFault,
+    StreamCondition,
+};
+use tokio::time::Instant;
+
+use super::trend::{Sample, Trend};
+use super::window::Rates;
+use crate::telemetry::metrics::{Count, DeliveryTimes};
+use crate::telemetry::trace::{Event, Step, Tracer};
+
+/// So many are remembered.
+const MOST: usize = 256;
+
+/// What stanzas are handed to: an outbox, or a link.
+pub(crate) trait Measurable: Send + Sync + 'static {
+    fn meter(&self) -> &Arc<Meter>;
+
+    /// What waits to be written; `None`: the connection has ended for good.
+    fn backlog(&self) -> Option<Backlog>;
+
+    /// Stanzas per second from it that are a flood.
+    fn flood_rate(&self) -> Option<u64> {
+        None
+    }
+}
+
+impl Measurable for Outbox {
+    fn meter(&self) -> &Arc<Meter> {
+        self.meter()
+    }
+
+    fn backlog(&self) -> Option<Backlog> {
+        self.close_reason().is_none().then(|| self.backlog())
+    }
+
+    fn flood_rate(&self) -> Option<u64> {
+        self.flood_rate()
+    }
+}
+
+/// A connection whose meter is read.
+#[derive(Debug)]
+pub(super) struct Metered {
+    pub(super) probe: Arc<Probe>,
+    connection: Weak<dyn Measurable>,
+    /// Outlives the connection: its last stanzas count for the node too.
+    meter: Arc<Meter>,
+    pub(super) trend: Trend,
+}
+
+/// How a connection is doing at this moment.
+#[derive(Debug)]
+pub(crate) struct Reading {
+    pub(crate) who: Arc<Probe>,
+    pub(crate) meter: Arc<Meter>,
+    pub(crate) rates: Rates,
+    pub(crate) backlog: Backlog,
+    pub(crate) slow_since: Option<Instant>,
+    /// Bytes per second that it has taken since then.
+    pub(crate) slow_rate: Option<u64>,
+    pub(crate) floods_since: Option<Instant>,
+}
+
+impl Metered {
+    pub(super) fn new(probe: Arc<Probe>, connection: &Arc<impl Measurable>) -> Self {
+        let weak = Arc::downgrade(connection);
+        Self {
+            probe,
+            meter: Arc::clone(connection.meter()),
+            connection: weak,
+            trend: Trend::new(Instant::now()),
+        }
+    }
+
+    /// Takes a sample, and gives what waits. `None`: the connection has ended.
+    pub(super) fn sample(&mut self, now: Instant) -> Option<Backlog> {
+        let connection = self.connection.upgrade();
+        let backlog = connection.as_ref().and_then(|it| it.backlog());
+        // Who is still being dialled is not slow.
+        let waits = backlog.filter(|it| it.bytes > 0 && self.meter.endpoint().is_some());
+        let sample = Sample {
+            counts: self.meter.counts(),
+            waiting: waits.map_or(0, |it| it.bytes),
+            is_shaped: self.meter.holdup() == Some(Holdup::Shaper),
+            flood_rate: connection.and_then(|it| it.flood_rate()),
+        };
+        self.trend.push(now, sample);
+        backlog
+    }
+
+    /// At the last sample.
+    pub(super) const fn counts(&self) -> Counts {
+        self.trend.window.last()
+    }
+
+    /// `None`: the connection has ended.
+    pub(super) fn reading(&self) -> Option<Reading> {
+        Some(Reading {
+            backlog: self.connection.upgrade()?.backlog()?,
+            who: Arc::clone(&self.probe),
+            meter: Arc::clone(&self.meter),
+            rates: self.trend.window.rates(),
+            slow_since: self.trend.slow.since(),
+            slow_rate: self.trend.slow_rate(),
+            floods_since: self.trend.floods.since(),
+        })
+    }
+}
+
+/// What a connection is for. The API names it as it is displayed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::AsRefStr)]
+#[strum(serialize_all = "kebab-case")]
+pub(crate) enum Kind {
+    Component,
+    /// A stream from another server.
+    S2sIn,
+    /// A stream to another server.
+    S2sOut,
+    Uplink,
+    /// To another node and from it.
+    Link,
+}
+
+/// Knows who one connection is, and passes on what is seen of its stanzas.
+#[derive(Debug)]
+pub(crate) struct Probe {
+    pub(crate) kind: Kind,
+    pub(crate) name: Box<str>,
+    /// The domain of ours that writes on it, if it is for one.
+    pub(crate) own: Option<Domain>,
+    pub(super) sinks: Arc<Sinks>,
+}
+
+/// Where all probes of a node pass it.
+#[derive(Debug, Default)]
+pub(super) struct Sinks {
+    pub(super) tracer: Arc<Tracer>,
+    pub(super) delivery_times: DeliveryTimes,
+    pub(super) refused: Count,
+    pub(super) departures: Mutex<Departures>,
+}
+
+impl Probe {
+    fn event(&self, step: Step, way: &str) -> Event {
+        Event::new(step, format!("{way} {} {}", self.kind, self.name))
+    }
+}
+
+impl Observer for Probe {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn received(&self, batch: StanzaBatch<'_>) {
+        self.sinks
+            .tracer
+            .note_framed(batch.bytes, batch.stanzas, || {
+                self.event(Step::Received, "from")
+            });
+    }
+
+    fn invalid(&self, buffer: &[u8], stanza: &Stanza, fault: &StanzaFault) {
+        self.sinks.refused.add(1);
+        let (tracer, stanza) = (&self.sinks.tracer, std::slice::from_ref(stanza));
+        tracer.note_framed(buffer, stanza, || self.event(Step::Received, "from"));
+        tracer.note_framed(buffer, stanza, || {
+            Event::refused(fault.condition, &fault.text)
+        });
+    }
+
+    fn fatal(&self, buffer: &[u8], head: &Stanza, condition: StreamCondition) {
+        self.sinks
+            .tracer
+            .note_framed(buffer, std::slice::from_ref(head), || Event {
+                error: condition.to_string(),
+                ..self.event(Step::Dropped, "it ends the stream of")
+            });
+    }
+
+    fn ended(&self, peer: SocketAddr, why: &str) {
+        self.sinks.departures.lock().add(Departure {
+            name: self.name.clone(),
+            peer,
+            at: Instant::now(),
+            why: why.to_owned(),
+        });
+    }
+
+    fn written(&self, runs: &mut dyn Iterator<Item = (&[u8], u32)>) {
+        let tracer = &self.sinks.tracer;
+        if tracer.is_on() {
+            for (run, count) in runs {
+                tracer.note(run, count, || self.event(Step::Delivered, "to"));
+            }
+        }
+    }
+
+    fn delivered(&self, stanzas: u64, after: Duration) {
+        self.sinks.delivery_times.add(stanzas, after);
+    }
+}
+
+/// The components that have left this node last. A hung one is gone by the time that somebody looks for it.
+#[derive(Debug, Default)]
+struct Departures(VecDeque<Departure>);
+
+/// The end of a component's last connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Departure {
+    pub(crate) name: Box<str>,
+    pub(crate) peer: SocketAddr,
+    pub(crate) at: Instant,
+    pub(crate) why: String,
+}
+
+impl Departures {
+    fn add(&mut self, departure: Departure) {
+        self.0.retain(|earlier| earlier.name != departure.name);
+        self.0.push_front(departure);
+        self.0.truncate(MOST);
+    }
+
+    fn list(&self) -> Vec<Departure> {
+        self.0.iter().cloned().collect()
+    }
+}

@@ -1,0 +1,264 @@
+//! When the certificates that a node uses expire, and saying so in time (contract A6).
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use switchyard_listener::tls::rfc3339;
+use switchyard_registry::Findings;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_rustls::rustls::pki_types::UnixTime;
+
+/// Seconds of a day.
+const DAY: u64 = 24 * 3600;
+
+/// How often the clock is read. A timer for the moment itself would miss a clock that is set, and a machine that sleeps.
+const CHECK: Duration = Duration::from_secs(5);
+/// The log warns when so many thirtieths of the notice period are left: days, for a long-lived certificate.
+const STEPS: [u64; 3] = [1, 7, 30];
+/// That one has expired is repeated after so many seconds: whoever looks for the cause of a fault reads the log's end.
+const REPEAT: u64 = 600;
+/// The status names at most this many certificates per node. The log and the metrics have all of them.
+const MAX_NAMED: usize = 10;
+
+/// How long before its expiry a certificate with a lifetime of so many seconds raises a warning. ACME clients renew when
+/// a third is left, so a quarter means that renewal is overdue. `deploy/prometheus/alerts.yml` has the same rule.
+pub(crate) fn notice(lifetime: u64) -> Duration {
+    Duration::from_secs((lifetime / 4).min(30 * DAY))
+}
+
+/// A file of certificates that the configuration names, as it was when it was read. Of several certificates in it, the
+/// one that expires first stands for all.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct CertificateFile {
+    /// What it is for: the key that names it, such as `cluster.tls.certfile`.
+    pub(crate) key: String,
+    pub(crate) file: PathBuf,
+    /// Whose the certificate is: its first DNS name, or its common name.
+    pub(crate) subject: String,
+    /// The last second in which it is valid, counted from 1970.
+    pub(crate) not_after: u64,
+    /// The length of its validity period, in seconds.
+    pub(crate) lifetime: u64,
+    /// Other certificates take over all its names when it expires.
+    pub(crate) is_superseded: bool,
+}
+
+impl CertificateFile {
+    /// One that is valid for `days` from 1970 on.
+    #[cfg(test)]
+    fn lasting(days: u64) -> Self {
+        Self {
+            key: "api.tls.certfile".to_owned(),
+            file: "api.pem".into(),
+            subject: "api.example".to_owned(),
+            not_after: days * DAY,
+            lifetime: days * DAY,
+            is_superseded: false,
+        }
+    }
+
+    /// Whether the operator has to act at `now`.
+    fn needs_renewal(&self, now: u64) -> bool {
+        !self.is_superseded && self.is_ending(now)
+    }
+
+    /// Whether it has expired at `now`, or expires within its [`notice`].
+    fn is_ending(&self, now: u64) -> bool {
+        self.not_after.saturating_sub(now) <= notice(self.lifetime).as_secs()
+    }
+
+    /// Within how many days from `now` (seconds since 1970) it expires, one at least. `None`: it has expired.
+    pub(crate) fn days_left(&self, now: u64) -> Option<u64> {
+        Some(self.not_after.checked_sub(now)?.div_ceil(DAY).max(1))
+    }
+}
+
+/// The certificates that a node uses now. All clones follow reloads.
+#[derive(Debug, Clone)]
+pub(crate) struct CertificateFiles(watch::Sender<Vec<CertificateFile>>);
+
+impl CertificateFiles {
+    /// Those that a node starts with.
+    pub(crate) fn new(files: Vec<CertificateFile>) -> Self {
+        Self(watch::Sender::new(files))
+    }
+
+    /// Replaces them all.
+    pub(crate) fn set(&self, files: Vec<CertificateFile>) {
+        self.0.send_replace(files);
+    }
+
+    /// Those to export as metrics. A superseded certificate is left out before it would raise an alert.
+    pub(crate) fn list(&self) -> Vec<CertificateFile> {
+        let now = UnixTime::now().as_secs();
+        let mut files = self.0.borrow().clone();
+        files.retain(|file| !(file.is_superseded && file.is_ending(now)));
+        files
+    }
+
+    /// Logs those that expire soon, or have expired.
+    pub(crate) async fn remind(self) -> Infallible {
+        let mut files = self.0.subscribe();
+        let mut reminders = Reminders::default();
+        loop {
+            let now = UnixTime::now().as_secs();
+            for due in reminders.due(&files.borrow_and_update(), now) {
+                log(due, now);
+            }
+            let _ = timeout(CHECK, files.changed()).await;
+        }
+    }
+}
+
+fn log(certificate: &CertificateFile, now: u64) {
+    let CertificateFile { key, subject, .. } = certificate;
+    let (file, not_after) = (certificate.file.display(), rfc3339(certificate.not_after));
+    match certificate.days_left(now) {
+        Some(within_days) => tracing::warn!(
+            event = "certificate_expiring",
+            within_days, %key, %file, subject, %not_after,
+            "Certificate expires soon: renew it"
+        ),
+        None => tracing::error!(
+            event = "certificate_expired",
+            %key, %file, subject, %not_after,
+            "Certificate has expired: renew it"
+        ),
+    }
+}
+
+/// Decides when the log speaks of a certificate.
+#[derive(Debug, Default)]
+struct Reminders {
+    said: HashMap<CertificateFile, Stage>,
+}
+
+/// A stretch of time in which a certificate is spoken of once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Within { step: u64 },
+    Expired { repeats: u64 },
+}
+
+impl Reminders {
+    /// Those of `files` that are to be spoken of at `now`, in seconds since 1970.
+    fn due<'a>(&mut self, files: &'a [CertificateFile], now: u64) -> Vec<&'a CertificateFile> {
+        let before = std::mem::take(&mut self.said);
+        let mut due = Vec::new();
+        for file in files {
+            let Some(stage) = stage(file, now) else {
+                continue;
+            };
+            if before.get(file) != Some(&stage) {
+                due.push(file);
+            }
+            self.said.insert(file.clone(), stage);
+        }
+        due
+    }
+}
+
+fn stage(file: &CertificateFile, now: u64) -> Option<Stage> {
+    if !file.needs_renewal(now) {
+        return None;
+    }
+    let Some(left) = file.not_after.checked_sub(now) else {
+        let repeats = (now - file.not_after) / REPEAT;
+        return Some(Stage::Expired { repeats });
+    };
+    let notice = notice(file.lifetime).as_secs();
+    let step = STEPS.into_iter().find(|step| left <= notice * step / 30)?;
+    Some(Stage::Within { step })
+}
+
+/// What `cluster status` says about `certificates` at `now`, in seconds since 1970.
+pub(crate) fn findings(certificates: &[CertificateFile], now: u64) -> Findings {
+    let mut due: Vec<_> = certificates
+        .iter()
+        .filter(|it| it.needs_renewal(now))
+        .collect();
+    due.sort_by_key(|certificate| certificate.not_after);
+    let mut findings = Findings::default();
+    for certificate in due.into_iter().take(MAX_NAMED) {
+        let CertificateFile { key, subject, .. } = certificate;
+        let (file, end) = (certificate.file.display(), rfc3339(certificate.not_after));
+        let say = |what: &str| {
+            format!("the certificate of {subject:?} {what} at {end}: renew {file} ({key})")
+        };
+        match certificate.days_left(now) {
+            None => findings.problems.push(say("has expired")),
+            Some(1) => findings.warnings.push(say("expires within a day,")),
+            Some(days) => findings
+                .warnings
+                .push(say(&format!("expires within {days} days,"))),
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_a6_a_six_day_certificate_is_logged_in_its_last_36_hours() {
+        let (files, mut reminders) = ([CertificateFile::lasting(6)], Reminders::default());
+        let times = (0..6 * DAY).step_by(60);
+        let logged = times.filter(|&now| !reminders.due(&files, now).is_empty());
+        let minutes_left: Vec<_> = logged.map(|now| (6 * DAY - now) / 60).collect();
+        assert_eq!(minutes_left, [36 * 60, 504, 72]);
+    }
+
+    #[test]
+    fn contract_a6_a_certificate_is_spoken_of_30_7_and_1_days_ahead_and_while_it_is_expired() {
+        let end = 130 * DAY;
+        let files = [CertificateFile::lasting(130)];
+        let mut reminders = Reminders::default();
+        let times = (0..end + 1500).step_by(60);
+        let said: Vec<_> = times
+            .filter(|&now| !reminders.due(&files, now).is_empty())
+            .collect();
+        let ahead = [30, 7, 1].map(|days| end - days * DAY);
+        assert_eq!(said, [ahead, [end + 60, end + 600, end + 1200]].concat());
+    }
+
+    #[test]
+    fn contract_a6_the_warning_period_scales_with_the_lifetime() {
+        for (days, notice) in [
+            (3650, 30 * DAY),
+            (120, 30 * DAY),
+            (45, 270 * 3600),
+            (6, 36 * 3600),
+        ] {
+            let (files, end) = ([CertificateFile::lasting(days)], days * DAY);
+            for (now, expected) in [
+                (0, (0, 0)),
+                (end - notice - 1, (0, 0)),
+                (end - notice, (1, 0)),
+                (end, (1, 0)),
+                (end + 1, (0, 1)),
+            ] {
+                let Findings { problems, warnings } = findings(&files, now);
+                assert_eq!(
+                    (warnings.len(), problems.len()),
+                    expected,
+                    "{days} days, at {now}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn healthy_short_lived_certificates_do_not_hide_one_that_is_due() {
+        let healthy = CertificateFile {
+            lifetime: 6 * DAY,
+            ..CertificateFile::lasting(355)
+        };
+        let mut files = vec![healthy; MAX_NAMED];
+        files.push(CertificateFile::lasting(365));
+        assert_eq!(findings(&files, 350 * DAY).warnings.len(), 1);
+    }
+}
