@@ -24,32 +24,32 @@ use crate::uplink::{Connections, LOSS};
 pub(crate) struct DomainMonitor {
     switch: Switch,
     uplinks: Arc<Connections>,
-    named: Mutex<BTreeMap<String, Counters>>,
+    configured: Mutex<BTreeMap<String, DomainCounters>>,
 }
 
 #[derive(Default)]
-struct Counters {
-    components: Reconnects,
-    uplinks: Reconnects,
+struct DomainCounters {
+    components: ReconnectCounter,
+    uplinks: ReconnectCounter,
 }
 
 /// Counts the connections that replace an earlier one. An additional replica is no reconnect.
 #[derive(Default)]
-struct Reconnects {
+struct ReconnectCounter {
     present: Vec<(Incarnation, RegistrationId)>,
-    vacant: usize,
+    unreplaced: usize,
     count: u64,
 }
 
-impl Reconnects {
+impl ReconnectCounter {
     fn observe(&mut self, present: Vec<(Incarnation, RegistrationId)>) {
-        let stayed = present
+        let retained = present
             .iter()
             .filter(|it| self.present.contains(it))
             .count();
-        self.vacant += self.present.len() - stayed;
-        let replaced = self.vacant.min(present.len() - stayed);
-        self.vacant -= replaced;
+        self.unreplaced += self.present.len() - retained;
+        let replaced = self.unreplaced.min(present.len() - retained);
+        self.unreplaced -= replaced;
         self.count += replaced as u64;
         self.present = present;
     }
@@ -57,11 +57,11 @@ impl Reconnects {
 
 impl DomainMonitor {
     pub(crate) fn new(switch: Switch, uplinks: Arc<Connections>, config: &Config) -> Arc<Self> {
-        let named = Mutex::default();
+        let configured = Mutex::default();
         let monitor = Arc::new(Self {
             switch,
             uplinks,
-            named,
+            configured,
         });
         monitor.configure(config);
         monitor
@@ -69,12 +69,12 @@ impl DomainMonitor {
 
     /// Domains that stay keep their counters.
     pub(crate) fn configure(&self, config: &Config) {
-        let mut named = self.named.lock();
-        let mut former = std::mem::take(&mut *named);
+        let mut configured = self.configured.lock();
+        let mut previous = std::mem::take(&mut *configured);
         for (name, _) in config.expected().filter(|(name, _)| !name.is_subdomain) {
             let domain = name.domain.as_str();
-            let counters = || former.remove(domain).unwrap_or_default();
-            named.entry(domain.to_owned()).or_insert_with(counters);
+            let counters = || previous.remove(domain).unwrap_or_default();
+            configured.entry(domain.to_owned()).or_insert_with(counters);
         }
     }
 
@@ -93,7 +93,7 @@ impl DomainMonitor {
     fn count_reconnects(&self) {
         let routes = self.switch.registry().routes();
         let id = |row: &Registration| (row.incarnation, row.id);
-        for (domain, counters) in self.named.lock().iter_mut() {
+        for (domain, counters) in self.configured.lock().iter_mut() {
             let Ok(domain) = Domain::prepare(domain) else {
                 continue;
             };
@@ -171,16 +171,17 @@ impl DomainMonitor {
         let mut conditions = vec![Condition::check("instance", takes_traffic, &reason)];
         let uplinks = self.uplinks_of(domain);
         if !uplinks.is_empty() {
-            let faults: Option<Vec<_>> = uplinks.iter().map(|it| self.fault(it)).collect();
-            conditions.push(match faults {
-                Some(faults) => Condition::unmet("uplink", faults.join("; ")),
+            let problems: Option<Vec<_>> =
+                uplinks.iter().map(|it| self.uplink_problem(it)).collect();
+            conditions.push(match problems {
+                Some(problems) => Condition::unmet("uplink", problems.join("; ")),
                 None => Condition::met("uplink"),
             });
         }
         Readiness::new(conditions)
     }
 
-    fn fault(&self, uplink: &Uplink) -> Option<String> {
+    fn uplink_problem(&self, uplink: &Uplink) -> Option<String> {
         let (own, server) = (uplink.domain.clone(), uplink.server.clone());
         let name = format!("the uplink of {own} to {server}");
         let endpoints = Endpoints::Uplink { own, server };
@@ -209,7 +210,7 @@ impl DomainMonitor {
 
     pub(crate) fn scrape(&self, scrape: &mut Scrape<'_>) {
         let help = "Instances of a configured domain that this node can reach, on all nodes";
-        let names: Vec<_> = self.named.lock().keys().cloned().collect();
+        let names: Vec<_> = self.configured.lock().keys().cloned().collect();
         let count = |name: &str| Domain::prepare(name).map_or(0, |it| self.instances(&it).0);
         let counts = names.iter().map(|it| (it, count(it)));
         scrape.gauges("domain_instances", help, "domain", counts);
@@ -226,13 +227,15 @@ impl DomainMonitor {
         by_uplink("domain_uplink_open", help, |it| it != UplinkState::Down);
         let help = "1 while the server sends part of a domain's stanzas to a stale connection";
         by_uplink("domain_uplink_lossy", help, |it| it == UplinkState::Lossy);
-        let named = self.named.lock();
+        let configured = self.configured.lock();
         let help = "Instances of a configured domain that replaced an earlier one, on all nodes";
-        let counts = named.iter().map(|(name, it)| (name, it.components.count));
+        let counts = configured
+            .iter()
+            .map(|(name, it)| (name, it.components.count));
         scrape.counters("domain_reconnects", help, "domain", counts);
         let help =
             "Uplink connections of a configured domain that replaced an earlier one, on all nodes";
-        let counts = named.iter().map(|(name, it)| (name, it.uplinks.count));
+        let counts = configured.iter().map(|(name, it)| (name, it.uplinks.count));
         scrape.counters("domain_uplink_reconnects", help, "domain", counts);
     }
 }
@@ -250,7 +253,7 @@ mod tests {
 
     #[test]
     fn only_a_connection_that_replaces_another_is_a_reconnect() {
-        let mut reconnects = Reconnects::default();
+        let mut reconnects = ReconnectCounter::default();
         let steps: [(&[u64], u64); 7] = [
             (&[], 0),
             (&[1], 0),

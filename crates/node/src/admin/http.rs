@@ -25,7 +25,7 @@ use crate::telemetry::metrics::{Metrics, TextFormat};
 
 /// How long a connection may last, from the accept to the last byte of the one answer that it gets:
 /// whoever says nothing, or does not read, keeps nobody else waiting for longer.
-const CONNECTION: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the pages show.
 #[derive(Clone)]
@@ -41,9 +41,9 @@ pub(crate) struct HttpState {
 pub(crate) struct HttpServer {
     listener: TcpListener,
     /// How long a connection may last.
-    patience: Duration,
+    connection_timeout: Duration,
     /// What is served beside probes and metrics.
-    more: Router,
+    extra_routes: Router,
 }
 
 impl HttpServer {
@@ -51,15 +51,18 @@ impl HttpServer {
     pub(crate) fn new(listener: TcpListener) -> Self {
         Self {
             listener,
-            patience: CONNECTION,
-            more: Router::new(),
+            connection_timeout: CONNECTION_TIMEOUT,
+            extra_routes: Router::new(),
         }
     }
 
-    /// Serves `more` as well, whose requests have the client's address as [`ConnectInfo`].
-    pub(crate) fn with(self, more: Router) -> Self {
-        let more = self.more.merge(more);
-        Self { more, ..self }
+    /// Serves `extra_routes` as well, whose requests have the client's address as [`ConnectInfo`].
+    pub(crate) fn with(self, extra_routes: Router) -> Self {
+        let extra_routes = self.extra_routes.merge(extra_routes);
+        Self {
+            extra_routes,
+            ..self
+        }
     }
 
     /// Where it listens.
@@ -71,7 +74,7 @@ impl HttpServer {
         self.listener.local_addr()
     }
 
-    /// Serves until `shutdown`, then ends without waiting for clients. Beyond `most` connections, one
+    /// Serves until `shutdown`, then ends without waiting for clients. Beyond `max_connections` connections, one
     /// that has waited for long makes room for each that comes: see [`Crowd`].
     ///
     /// # Errors
@@ -80,7 +83,7 @@ impl HttpServer {
     pub(crate) async fn serve(
         mut self,
         state: HttpState,
-        most: usize,
+        max_connections: usize,
         shutdown: CancellationToken,
     ) -> std::io::Result<()> {
         // Another one may have bound it, and end earlier.
@@ -90,23 +93,23 @@ impl HttpServer {
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
             .with_state(state)
-            .merge(self.more.clone());
-        let serving = self.accept(pages, Crowd::new("HTTP", most));
+            .merge(self.extra_routes.clone());
+        let serving = self.accept(pages, Crowd::new("HTTP", max_connections));
         shutdown.run_until_cancelled(serving).await;
         Ok(())
     }
 
-    async fn accept(self, pages: Router, visitors: Arc<Crowd>) {
+    async fn accept(self, pages: Router, limiter: Arc<Crowd>) {
         loop {
             let (stream, address) = accept(&self.listener, || ()).await;
-            let visitor = visitors.admit(address.ip()).await;
-            let serving = serve_one(stream, address, pages.clone(), self.patience);
+            let permit = limiter.admit(address.ip()).await;
+            let serving = serve_one(stream, address, pages.clone(), self.connection_timeout);
             tokio::spawn(async move {
                 tokio::select! {
                     // A pending response is sent before an eviction.
                     biased;
                     () = serving => {}
-                    () = visitor.sent_away() => {}
+                    () = permit.sent_away() => {}
                 }
             });
         }
@@ -114,7 +117,12 @@ impl HttpServer {
 }
 
 /// Answers one request.
-async fn serve_one(stream: TcpStream, client: SocketAddr, pages: Router, patience: Duration) {
+async fn serve_one(
+    stream: TcpStream,
+    client: SocketAddr,
+    pages: Router,
+    connection_timeout: Duration,
+) {
     let pages = TowerToHyperService::new(pages);
     let pages = service_fn(move |mut request| {
         request.extensions_mut().insert(ConnectInfo(client));
@@ -124,7 +132,7 @@ async fn serve_one(stream: TcpStream, client: SocketAddr, pages: Router, patienc
     let serving = http
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), pages);
-    match timeout(patience, serving).await {
+    match timeout(connection_timeout, serving).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "HTTP connection failed"),
         Err(_) => tracing::debug!("HTTP connection not over in time"),
@@ -250,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_g4_silent_connections_keep_nobody_from_the_pages() {
+    async fn contract_g4_idle_connections_do_not_block_requests() {
         let server = server().await;
         let address = server.local_addr().unwrap();
         let state = HttpState {
@@ -268,28 +276,28 @@ mod tests {
                 .unwrap();
             silent.push(connection);
         }
-        let asking = async {
+        let request = async {
             let mut client = TcpStream::connect(address).await.unwrap();
             client
                 .write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
                 .await
                 .unwrap();
-            let mut answer = String::new();
-            client.read_to_string(&mut answer).await.unwrap();
-            answer
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            response
         };
         // Far less than the time after which a silent connection ends.
-        let answer = timeout(CONNECTION / 2, asking).await.unwrap();
+        let response = timeout(CONNECTION_TIMEOUT / 2, request).await.unwrap();
         assert!(
-            answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("ok\n"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 200 ") && response.ends_with("ok\n"),
+            "{response}"
         );
     }
 
     #[tokio::test]
     async fn contract_a4_a_silent_connection_ends() {
         let mut server = server().await;
-        server.patience = Duration::from_millis(100);
+        server.connection_timeout = Duration::from_millis(100);
         let address = server.local_addr().unwrap();
         let state = HttpState {
             readiness: Arc::new(|| Readiness::new(Vec::new())),

@@ -20,12 +20,12 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 use tonic::service::Routes;
 
-use super::quota::{Excess, Quota, Unsent};
+use super::quota::{CallQuota, QuotaExceeded, UnsentBytes};
 use super::rules::{BEARER, Denial};
 use super::{ApiAccess, Role};
 
 /// The calls whose answers are large.
-const LARGE: [&str; 2] = [
+const PAGED_CALLS: [&str; 2] = [
     "/switchyard.registry.v1.Registry/List",
     "/switchyard.traffic.v1.Traffic/Connections",
 ];
@@ -37,7 +37,7 @@ pub(crate) struct Gate {
     access: watch::Sender<Arc<ApiAccess>>,
     unauthenticated: AtomicU64,
     permission_denied: AtomicU64,
-    quota: Arc<Quota>,
+    quota: Arc<CallQuota>,
     log: LogLimit,
 }
 
@@ -77,13 +77,13 @@ impl Gate {
         self.quota.unsent()
     }
 
-    fn check(&self, call: &Call) -> Result<(), Denial> {
+    fn check(&self, call: &ApiCall) -> Result<(), Denial> {
         let access = Arc::clone(&self.access.borrow());
         let checked = call.check(&access);
-        checked.inspect_err(|denial| self.note(*denial, &call.caller, &call.path))
+        checked.inspect_err(|denial| self.record_denial(*denial, &call.caller, &call.path))
     }
 
-    fn note(&self, denial: Denial, caller: &Caller, path: &str) {
+    fn record_denial(&self, denial: Denial, caller: &Caller, path: &str) {
         let count = match denial {
             Denial::NoCredentials | Denial::WrongToken => &self.unauthenticated,
             Denial::NeedsAdmin => &self.permission_denied,
@@ -92,9 +92,9 @@ impl Gate {
         self.log(denial, caller, path);
     }
 
-    fn refuse(&self, excess: Excess, call: &Call) -> Response {
-        self.log(excess, &call.caller, &call.path);
-        Status::from(excess).into_http()
+    fn refuse(&self, exceeded: QuotaExceeded, call: &ApiCall) -> Response {
+        self.log(exceeded, &call.caller, &call.path);
+        Status::from(exceeded).into_http()
     }
 
     fn log(&self, reason: impl Display, caller: &Caller, path: &str) {
@@ -116,11 +116,11 @@ impl Gate {
 /// `routes`, behind `gate`.
 pub(crate) fn guard(routes: Routes, gate: Arc<Gate>) -> Routes {
     let router = routes.into_axum_router();
-    router.layer(from_fn_with_state(gate, pass)).into()
+    router.layer(from_fn_with_state(gate, authorize)).into()
 }
 
-async fn pass(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -> Response {
-    let call = Call::of(&request);
+async fn authorize(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -> Response {
+    let call = ApiCall::of(&request);
     // Before the check, so that no change is missed.
     let changes = WatchStream::from_changes(gate.access.subscribe());
     if let Err(denial) = gate.check(&call) {
@@ -128,33 +128,33 @@ async fn pass(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -
     }
     // Without rules anybody may show any token.
     let token = call.token().filter(|_| !gate.access.borrow().is_open());
-    let place = match gate.quota.enter(&call.caller, token) {
-        Ok(place) => place,
-        Err(excess) => return gate.refuse(excess, &call),
+    let permit = match gate.quota.acquire(&call.caller, token) {
+        Ok(permit) => permit,
+        Err(exceeded) => return gate.refuse(exceeded, &call),
     };
-    let page = match LARGE.contains(&call.path.as_str()) {
-        true => match place.page().await {
+    let page = match PAGED_CALLS.contains(&call.path.as_str()) {
+        true => match permit.page().await {
             Ok(page) => Some(page),
-            Err(excess) => return gate.refuse(excess, &call),
+            Err(exceeded) => return gate.refuse(exceeded, &call),
         },
         false => None,
     };
-    let unsent = Unsent::new(place, page);
+    let unsent = UnsentBytes::new(permit, page);
     request
         .extensions_mut()
         .insert(call.role(&gate.access.borrow()));
-    let answer = next.run(request).await;
-    answer.map(|answer| Body::new(GuardedBody::new(answer, call, changes, unsent)))
+    let response = next.run(request).await;
+    response.map(|response| Body::new(GuardedBody::new(response, call, changes, unsent)))
 }
 
 /// Who calls what.
-struct Call {
+struct ApiCall {
     authorization: Option<HeaderValue>,
     caller: Caller,
     path: String,
 }
 
-impl Call {
+impl ApiCall {
     fn of(request: &Request) -> Self {
         let caller = request.extensions().get::<Caller>().cloned();
         Self {
@@ -186,27 +186,27 @@ impl Call {
 /// The answer to a call, which may go on for ever (`Watch`): it ends when the rules of access change
 /// and no longer let the caller in, and pauses while too much of it waits to be sent.
 struct GuardedBody {
-    answer: Body,
-    call: Call,
+    response: Body,
+    call: ApiCall,
     /// The rules, whenever they change.
     changes: WatchStream<Arc<ApiAccess>>,
-    unsent: Arc<Unsent>,
-    is_over: bool,
+    unsent: Arc<UnsentBytes>,
+    is_finished: bool,
 }
 
 impl GuardedBody {
     fn new(
-        answer: Body,
-        call: Call,
+        response: Body,
+        call: ApiCall,
         changes: WatchStream<Arc<ApiAccess>>,
-        unsent: Arc<Unsent>,
+        unsent: Arc<UnsentBytes>,
     ) -> Self {
         Self {
-            answer,
+            response,
             call,
             changes,
             unsent,
-            is_over: false,
+            is_finished: false,
         }
     }
 
@@ -229,11 +229,11 @@ impl HttpBody for GuardedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if self.is_over {
+        if self.is_finished {
             return Poll::Ready(None);
         }
         if let Poll::Ready(denial) = self.poll_denied(cx) {
-            self.is_over = true;
+            self.is_finished = true;
             let mut trailers = HeaderMap::new();
             let ended = Status::from(denial).add_header(&mut trailers);
             return Poll::Ready(Some(match ended {
@@ -241,17 +241,17 @@ impl HttpBody for GuardedBody {
                 Err(status) => Err(status.into()),
             }));
         }
-        ready!(self.unsent.poll_room(cx));
-        let frame = ready!(Pin::new(&mut self.answer).poll_frame(cx));
+        ready!(self.unsent.poll_capacity(cx));
+        let frame = ready!(Pin::new(&mut self.response).poll_frame(cx));
         let counted = |frame: Frame<Bytes>| frame.map_data(|data| self.unsent.count(data));
         Poll::Ready(frame.map(|frame| frame.map(counted).map_err(Into::into)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_over || self.answer.is_end_stream()
+        self.is_finished || self.response.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.answer.size_hint()
+        self.response.size_hint()
     }
 }

@@ -19,35 +19,35 @@ use tonic::Status;
 /// Calls that one connection may have under way.
 pub(crate) const CALLS_OF_CONNECTION: usize = 128;
 /// Calls that one caller may have under way, over all of his connections.
-const CALLS_OF_CALLER: usize = 512;
+const MAX_CALLS_PER_CALLER: usize = 512;
 /// Calls that there may be.
-const CALLS: usize = 1024;
+const MAX_CALLS: usize = 1024;
 /// Bytes of answers that may wait to be sent, roughly. The more there are, the less of each answer is
 /// made ahead; one message of each always is.
-const UNSENT: usize = 64 * 1024 * 1024;
+const MAX_UNSENT_BYTES: usize = 64 * 1024 * 1024;
 /// Of what is left of these, one answer may have one part in so many.
-const PART: usize = 8;
+const UNSENT_DIVISOR: usize = 8;
 /// As many again there are for connections with fewer calls than this: a dashboard, beside a program that
 /// has gone wild.
-const FEW: usize = 32;
+const RESERVED_CALLS: usize = 32;
 /// A connection with fewer than this is served whatever others do: an operator, beside many such programs.
-const FEWEST: usize = 2;
+const MIN_RESERVED_CALLS: usize = 2;
 /// Pages of lists that one caller may have unsent, each on a connection of its own.
-const PAGES: usize = 16;
+const MAX_PAGES: usize = 16;
 /// Longest wait for one of these to be read.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An answer of which so much waits, in bytes, is not made any further: HTTP/2 would take 400 KiB of
 /// each, and all that the caller's window lets it have.
-const MOST: usize = 16 * 1024;
+const MAX_UNSENT_PER_RESPONSE: usize = 16 * 1024;
 
 /// How many calls of the API are under way, whose they are, and how many there may be (contract G3).
 ///
 /// A call is under way until its answer has been handed to the system: to the end of a `Watch`, and as
 /// long as the caller does not read.
 #[derive(Debug, Default)]
-pub(super) struct Quota {
-    calls: Mutex<Calls>,
+pub(super) struct CallQuota {
+    calls: Mutex<ActiveCalls>,
     refused: AtomicU64,
     /// Bytes of answers that wait to be sent.
     unsent: AtomicUsize,
@@ -56,15 +56,15 @@ pub(super) struct Quota {
 }
 
 #[derive(Debug, Default)]
-struct Calls {
+struct ActiveCalls {
     all: usize,
-    callers: HashMap<Source, Calling>,
-    connections: HashMap<Option<SocketAddr>, Calling>,
+    callers: HashMap<CallerKey, CallCount>,
+    connections: HashMap<Option<SocketAddr>, CallCount>,
 }
 
 /// Calls of one connection, or of one caller.
 #[derive(Debug)]
-struct Calling {
+struct CallCount {
     calls: usize,
     /// For pages of lists, which are large, and made before anybody can know whether they are read.
     pages: Arc<Semaphore>,
@@ -72,14 +72,14 @@ struct Calling {
 
 /// The right to have one page unsent: the connection's, and the caller's.
 #[derive(Debug)]
-pub(super) struct Page {
+pub(super) struct PagePermit {
     _of_connection: OwnedSemaphorePermit,
     _of_caller: OwnedSemaphorePermit,
 }
 
 /// Who calls, as far as it can be told: by his certificate, his token or his network.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Source {
+enum CallerKey {
     Certificate(Arc<[String]>),
     Token(u64),
     Network(Option<SourceNetwork>),
@@ -87,59 +87,59 @@ enum Source {
 
 /// The place of one call among those that there may be: free again when this is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    quota: Arc<Quota>,
-    source: Source,
+pub(super) struct CallPermit {
+    quota: Arc<CallQuota>,
+    source: CallerKey,
     connection: Option<SocketAddr>,
     pages: [Arc<Semaphore>; 2],
 }
 
 /// A call too many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Excess {
+pub(super) enum QuotaExceeded {
     #[error(
         "{CALLS_OF_CONNECTION} calls are in progress on this connection, which is the limit: \
          cancel some, or read their responses"
     )]
-    OfConnection,
+    PerConnection,
     #[error(
-        "{CALLS_OF_CALLER} calls are in progress, which is the limit for one caller: cancel \
+        "{MAX_CALLS_PER_CALLER} calls are in progress, which is the limit for one caller: cancel \
          some, or read their responses"
     )]
-    OfCaller,
+    PerCaller,
     #[error(
-        "{CALLS} calls are in progress, which is the limit for this node: use another node, or \
+        "{MAX_CALLS} calls are in progress, which is the limit for this node: use another node, or \
          try again later"
     )]
-    InAll,
-    #[error("{PAGES} pages are unread, which is the limit for one caller: read them")]
+    PerNode,
+    #[error("{MAX_PAGES} pages are unread, which is the limit for one caller: read them")]
     Pages,
 }
 
-impl From<Excess> for Status {
-    fn from(excess: Excess) -> Self {
-        Self::resource_exhausted(excess.to_string())
+impl From<QuotaExceeded> for Status {
+    fn from(exceeded: QuotaExceeded) -> Self {
+        Self::resource_exhausted(exceeded.to_string())
     }
 }
 
-impl Quota {
+impl CallQuota {
     /// Takes a place for a call of `caller`, who has shown a valid `token` perhaps.
     ///
     /// # Errors
     ///
     /// When there are too many.
-    pub(super) fn enter(
+    pub(super) fn acquire(
         self: &Arc<Self>,
         caller: &Caller,
         token: Option<&[u8]>,
-    ) -> Result<Place, Excess> {
-        let source = Source::of(caller, token.map(|token| self.hasher.hash_one(token)));
+    ) -> Result<CallPermit, QuotaExceeded> {
+        let source = CallerKey::of(caller, token.map(|token| self.hasher.hash_one(token)));
         let connection = caller.address;
-        let pages = self.calls.lock().enter(&source, connection);
+        let pages = self.calls.lock().acquire(&source, connection);
         let pages = pages.inspect_err(|_| {
             self.refused.fetch_add(1, Ordering::Relaxed);
         })?;
-        Ok(Place {
+        Ok(CallPermit {
             quota: Arc::clone(self),
             source,
             connection,
@@ -163,46 +163,46 @@ impl Quota {
     }
 }
 
-impl Calls {
-    fn enter(
+impl ActiveCalls {
+    fn acquire(
         &mut self,
-        source: &Source,
+        source: &CallerKey,
         connection: Option<SocketAddr>,
-    ) -> Result<[Arc<Semaphore>; 2], Excess> {
+    ) -> Result<[Arc<Semaphore>; 2], QuotaExceeded> {
         let of_connection = self.connections.get(&connection).map_or(0, |of| of.calls);
         let of_caller = self.callers.get(source).map_or(0, |of| of.calls);
         if of_connection >= CALLS_OF_CONNECTION {
-            return Err(Excess::OfConnection);
+            return Err(QuotaExceeded::PerConnection);
         }
-        let always = match self.all < 2 * CALLS {
-            true => FEW,
-            false => FEWEST,
+        let reserved = match self.all < 2 * MAX_CALLS {
+            true => RESERVED_CALLS,
+            false => MIN_RESERVED_CALLS,
         };
-        if of_connection >= always && of_caller >= CALLS_OF_CALLER {
-            return Err(Excess::OfCaller);
+        if of_connection >= reserved && of_caller >= MAX_CALLS_PER_CALLER {
+            return Err(QuotaExceeded::PerCaller);
         }
-        if of_connection >= always && self.all >= CALLS {
-            return Err(Excess::InAll);
+        if of_connection >= reserved && self.all >= MAX_CALLS {
+            return Err(QuotaExceeded::PerNode);
         }
         self.all += 1;
         let connection = self.connections.entry(connection);
         let caller = self.callers.entry(source.clone());
         Ok([
-            connection.or_insert_with(|| Calling::new(1)).begin(),
-            caller.or_insert_with(|| Calling::new(PAGES)).begin(),
+            connection.or_insert_with(|| CallCount::new(1)).begin(),
+            caller.or_insert_with(|| CallCount::new(MAX_PAGES)).begin(),
         ])
     }
 
-    fn leave(&mut self, source: &Source, connection: Option<SocketAddr>) {
+    fn release(&mut self, source: &CallerKey, connection: Option<SocketAddr>) {
         self.all -= 1;
-        leave(&mut self.callers, source.clone());
-        leave(&mut self.connections, connection);
+        release(&mut self.callers, source.clone());
+        release(&mut self.connections, connection);
     }
 }
 
 /// Counts one call less, and forgets who has none.
-fn leave<K: Eq + Hash>(calling: &mut HashMap<K, Calling>, of: K) {
-    if let Entry::Occupied(mut entry) = calling.entry(of) {
+fn release<K: Eq + Hash>(counts: &mut HashMap<K, CallCount>, of: K) {
+    if let Entry::Occupied(mut entry) = counts.entry(of) {
         entry.get_mut().calls -= 1;
         if entry.get().calls == 0 {
             entry.remove();
@@ -210,7 +210,7 @@ fn leave<K: Eq + Hash>(calling: &mut HashMap<K, Calling>, of: K) {
     }
 }
 
-impl Calling {
+impl CallCount {
     fn new(pages: usize) -> Self {
         Self {
             calls: 0,
@@ -225,7 +225,7 @@ impl Calling {
     }
 }
 
-impl Source {
+impl CallerKey {
     fn of(caller: &Caller, token: Option<u64>) -> Self {
         match (&caller.names, token) {
             (Some(names), _) => Self::Certificate(Arc::clone(names)),
@@ -235,31 +235,31 @@ impl Source {
     }
 }
 
-impl Place {
+impl CallPermit {
     /// Waits until the connection has no page of a list unsent, and its caller few, and takes the place of one.
     ///
     /// # Errors
     ///
     /// When the caller reads none of his pages in time.
-    pub(super) async fn page(&self) -> Result<Page, Excess> {
+    pub(super) async fn page(&self) -> Result<PagePermit, QuotaExceeded> {
         let [of_connection, of_caller] = self.pages.clone().map(Semaphore::acquire_owned);
         // They are never closed.
-        let of_connection = of_connection.await.map_err(|_| Excess::Pages)?;
-        match timeout(PATIENCE, of_caller).await {
-            Ok(Ok(of_caller)) => Ok(Page {
+        let of_connection = of_connection.await.map_err(|_| QuotaExceeded::Pages)?;
+        match timeout(PAGE_TIMEOUT, of_caller).await {
+            Ok(Ok(of_caller)) => Ok(PagePermit {
                 _of_connection: of_connection,
                 _of_caller: of_caller,
             }),
             _ => {
                 self.quota.refused.fetch_add(1, Ordering::Relaxed);
-                Err(Excess::Pages)
+                Err(QuotaExceeded::Pages)
             }
         }
     }
 
     /// From how many unsent bytes on an answer is not made any further.
-    fn most_unsent(&self) -> usize {
-        (UNSENT.saturating_sub(self.quota.unsent()) / PART).max(1)
+    fn unsent_limit(&self) -> usize {
+        (MAX_UNSENT_BYTES.saturating_sub(self.quota.unsent()) / UNSENT_DIVISOR).max(1)
     }
 
     /// Counts bytes that wait to be sent.
@@ -273,47 +273,53 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for CallPermit {
     fn drop(&mut self) {
-        self.quota.calls.lock().leave(&self.source, self.connection);
+        self.quota
+            .calls
+            .lock()
+            .release(&self.source, self.connection);
     }
 }
 
 /// What of an answer waits to be sent. The call has its place until the last of it is gone.
 #[derive(Debug)]
-pub(super) struct Unsent {
+pub(super) struct UnsentBytes {
     bytes: AtomicUsize,
-    answer: AtomicWaker,
-    place: Place,
-    _page: Option<Page>,
+    waker: AtomicWaker,
+    permit: CallPermit,
+    _page: Option<PagePermit>,
 }
 
 /// A part of an answer, which tells when it is no longer kept.
-struct Part {
+struct TrackedChunk {
     bytes: Bytes,
-    unsent: Arc<Unsent>,
+    unsent: Arc<UnsentBytes>,
 }
 
-impl Unsent {
-    /// Nothing yet of the call that has `place`, and `page` if it is for one.
-    pub(super) fn new(place: Place, page: Option<Page>) -> Arc<Self> {
+impl UnsentBytes {
+    /// Nothing yet of the call that has `permit`, and `page` if it is for one.
+    pub(super) fn new(permit: CallPermit, page: Option<PagePermit>) -> Arc<Self> {
         Arc::new(Self {
             bytes: AtomicUsize::new(0),
-            answer: AtomicWaker::new(),
-            place,
+            waker: AtomicWaker::new(),
+            permit,
             _page: page,
         })
     }
 
     /// Ready when the answer may go on.
-    pub(super) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
-        let has_room = || self.bytes.load(Ordering::Acquire) < MOST.min(self.place.most_unsent());
-        if has_room() {
+    pub(super) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
+        let has_capacity = || {
+            self.bytes.load(Ordering::Acquire)
+                < MAX_UNSENT_PER_RESPONSE.min(self.permit.unsent_limit())
+        };
+        if has_capacity() {
             return Poll::Ready(());
         }
-        self.answer.register(cx.waker());
+        self.waker.register(cx.waker());
         // What was sent before the waker was there has woken nobody.
-        match has_room() {
+        match has_capacity() {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
@@ -325,26 +331,26 @@ impl Unsent {
             return bytes;
         }
         self.bytes.fetch_add(bytes.len(), Ordering::Release);
-        self.place.add_unsent(bytes.len());
-        Bytes::from_owner(Part {
+        self.permit.add_unsent(bytes.len());
+        Bytes::from_owner(TrackedChunk {
             bytes,
             unsent: Arc::clone(self),
         })
     }
 }
 
-impl AsRef<[u8]> for Part {
+impl AsRef<[u8]> for TrackedChunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Part {
+impl Drop for TrackedChunk {
     fn drop(&mut self) {
         let length = self.bytes.len();
         self.unsent.bytes.fetch_sub(length, Ordering::Release);
-        self.unsent.place.remove_unsent(length);
-        self.unsent.answer.wake();
+        self.unsent.permit.remove_unsent(length);
+        self.unsent.waker.wake();
     }
 }
 
@@ -360,41 +366,46 @@ mod tests {
     }
 
     /// The calls that a connection gets, and why it gets no more.
-    fn fill(quota: &Arc<Quota>, caller: &Caller) -> (Vec<Place>, Excess) {
-        let mut places = Vec::new();
+    fn fill(quota: &Arc<CallQuota>, caller: &Caller) -> (Vec<CallPermit>, QuotaExceeded) {
+        let mut permits = Vec::new();
         loop {
-            match quota.enter(caller, None) {
-                Ok(place) => places.push(place),
-                Err(excess) => return (places, excess),
+            match quota.acquire(caller, None) {
+                Ok(permit) => permits.push(permit),
+                Err(exceeded) => return (permits, exceeded),
             }
         }
     }
 
     #[test]
-    fn contract_g3_calls_are_bounded_for_a_connection_a_caller_and_in_all() {
-        let quota = Arc::new(Quota::default());
+    fn contract_g3_calls_are_bounded_per_connection_caller_and_node() {
+        let quota = Arc::new(CallQuota::default());
         let mut held = Vec::new();
-        for (network, port, most, why) in [
-            (1, 1, CALLS_OF_CONNECTION, Excess::OfConnection),
-            (1, 2, CALLS_OF_CONNECTION, Excess::OfConnection),
-            (1, 3, CALLS_OF_CONNECTION, Excess::OfConnection),
-            (1, 4, CALLS_OF_CONNECTION, Excess::OfConnection),
-            (1, 5, FEW, Excess::OfCaller),
-            (2, 1, CALLS_OF_CONNECTION, Excess::OfConnection),
-            (3, 1, CALLS_OF_CONNECTION, Excess::OfConnection),
-            (4, 1, CALLS_OF_CONNECTION, Excess::OfConnection),
-            (5, 1, CALLS_OF_CONNECTION - FEW, Excess::InAll),
-            (6, 1, FEW, Excess::InAll),
+        for (network, port, max, why) in [
+            (1, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 2, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 3, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 4, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (1, 5, RESERVED_CALLS, QuotaExceeded::PerCaller),
+            (2, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (3, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (4, 1, CALLS_OF_CONNECTION, QuotaExceeded::PerConnection),
+            (
+                5,
+                1,
+                CALLS_OF_CONNECTION - RESERVED_CALLS,
+                QuotaExceeded::PerNode,
+            ),
+            (6, 1, RESERVED_CALLS, QuotaExceeded::PerNode),
         ] {
-            let (places, excess) = fill(&quota, &caller(network, port));
-            assert_eq!((places.len(), excess), (most, why), "{network}:{port}");
-            held.extend(places);
+            let (permits, exceeded) = fill(&quota, &caller(network, port));
+            assert_eq!((permits.len(), exceeded), (max, why), "{network}:{port}");
+            held.extend(permits);
         }
         for port in 1..1000 {
             held.extend(fill(&quota, &caller(7, port)).0);
         }
-        assert!(held.len() <= 2 * CALLS + 1000 * FEWEST);
-        assert_eq!(fill(&quota, &caller(8, 1)).0.len(), FEWEST);
+        assert!(held.len() <= 2 * MAX_CALLS + 1000 * MIN_RESERVED_CALLS);
+        assert_eq!(fill(&quota, &caller(8, 1)).0.len(), MIN_RESERVED_CALLS);
         held.clear();
         let calls = quota.calls.lock();
         assert_eq!(calls.all, 0);
@@ -402,19 +413,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn contract_g3_a_caller_has_few_unread_pages_over_all_of_his_connections() {
-        let quota = Arc::new(Quota::default());
-        let place = |network, port| quota.enter(&caller(network, port), None).unwrap();
+    async fn contract_g3_unread_pages_are_bounded_per_caller() {
+        let quota = Arc::new(CallQuota::default());
+        let permit = |network, port| quota.acquire(&caller(network, port), None).unwrap();
         let mut held = Vec::new();
-        for port in (0..).take(PAGES) {
-            let place = place(1, port);
-            held.push((place.page().await.unwrap(), place));
+        for port in (0..).take(MAX_PAGES) {
+            let permit = permit(1, port);
+            held.push((permit.page().await.unwrap(), permit));
         }
-        let late = place(1, 1000);
-        assert_eq!(late.page().await.unwrap_err(), Excess::Pages);
+        let late = permit(1, 1000);
+        assert_eq!(late.page().await.unwrap_err(), QuotaExceeded::Pages);
         assert_eq!(quota.refused(), 1);
-        assert!(place(2, 1).page().await.is_ok(), "another caller");
+        assert!(permit(2, 1).page().await.is_ok(), "another caller");
         held.pop();
-        assert!(late.page().await.is_ok(), "he has read one");
+        assert!(late.page().await.is_ok(), "one page was read");
     }
 }

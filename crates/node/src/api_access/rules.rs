@@ -8,7 +8,7 @@ use tonic::Status;
 pub(crate) const BEARER: &str = "Bearer ";
 /// What a reader may call: services, or methods of them. Everything else is for administrators,
 /// what a later version adds included.
-const READ: [&str; 8] = [
+const READ_CALLS: [&str; 8] = [
     "/grpc.health.v1.Health/",
     "/grpc.reflection.",
     "/switchyard.cluster.v1.Cluster/Status",
@@ -84,7 +84,7 @@ impl ApiAccess {
             return Ok(Role::Admin);
         }
         let by_token = match authorization {
-            Some(shown) => Some(self.role_of_token(shown).ok_or(Denial::WrongToken)?),
+            Some(presented) => Some(self.role_of_token(presented).ok_or(Denial::WrongToken)?),
             None => None,
         };
         let role = by_token.max(self.role_of_certificate(caller));
@@ -93,14 +93,14 @@ impl ApiAccess {
 
     /// Takes as long for any token of a length, right or wrong.
     fn role_of_token(&self, authorization: &[u8]) -> Option<Role> {
-        let (scheme, shown) = authorization.split_at_checked(BEARER.len())?;
+        let (scheme, presented) = authorization.split_at_checked(BEARER.len())?;
         if !scheme.eq_ignore_ascii_case(BEARER.as_bytes()) {
             return None;
         }
         let mut role = None;
         for (token, of) in &self.tokens {
-            let is_it: Choice = token.expose().as_bytes().ct_eq(shown);
-            if bool::from(is_it) {
+            let is_match: Choice = token.expose().as_bytes().ct_eq(presented);
+            if bool::from(is_match) {
                 role = role.max(Some(*of));
             }
         }
@@ -152,7 +152,7 @@ impl Role {
             true => path.starts_with(call),
             false => path == *call,
         };
-        match READ.iter().any(is_read) {
+        match READ_CALLS.iter().any(is_read) {
             true => Self::Read,
             false => Self::Admin,
         }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_a2_readers_look_and_administrators_change() {
+    fn contract_a2_readers_query_and_administrators_modify() {
         let access = ApiAccess {
             tokens: vec![
                 (Secret::new("the token of readers"), Role::Read),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_a2_what_is_not_known_to_be_harmless_is_for_administrators() {
+    fn contract_a2_unlisted_calls_require_the_admin_role() {
         for (path, role) in [
             ("/switchyard.registry.v1.Registry/Watch", Role::Read),
             ("/switchyard.cluster.v1.Cluster/Status", Role::Read),

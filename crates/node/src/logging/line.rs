@@ -7,41 +7,41 @@ use tracing::field::{Field, Visit};
 use crate::config::LogFormat;
 
 /// The names of all crates of this program begin with this.
-pub(super) const OWN: &str = "switchyard";
+pub(super) const OWN_TARGET_PREFIX: &str = "switchyard";
 /// The keys that every line for machines begins with. A field of such a name gets `_` behind it.
-const HEAD: [&str; 5] = ["time", "level", "msg", "target", "event"];
+const RESERVED_KEYS: [&str; 5] = ["time", "level", "msg", "target", "event"];
 
 /// One event of the log.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct LogLine {
     level: Level,
     /// The module that speaks.
     target: &'static str,
     /// The stable snake_case name of this kind of line. The text format omits it.
     event: String,
-    pub(super) fields: Fields,
+    pub(super) fields: LogFields,
 }
 
 /// What an event or a span says.
 #[derive(Debug, Default)]
-pub(super) struct Fields {
+pub(super) struct LogFields {
     message: String,
-    values: Vec<(&'static str, Value)>,
+    values: Vec<(&'static str, FieldValue)>,
 }
 
 #[derive(Debug, Clone)]
-enum Value {
+enum FieldValue {
     /// A number, `true` or `false`, which is never quoted.
     Literal(String),
     /// Something that displays itself, such as an address. It is quoted unless it is one word.
-    Shown(String),
+    Formatted(String),
     /// A string, which is always quoted.
     Text(String),
 }
 
 /// Where lines go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sink {
+pub(super) enum LogSink {
     /// A file or a pipe.
     File,
     /// A terminal, where levels have colours.
@@ -50,10 +50,10 @@ pub(super) enum Sink {
     Journal,
 }
 
-impl Line {
+impl LogLine {
     /// A line without values.
     pub(super) fn new(level: Level, target: &'static str, event: &str, message: &str) -> Self {
-        let fields = Fields {
+        let fields = LogFields {
             message: message.to_owned(),
             values: Vec::new(),
         };
@@ -68,9 +68,9 @@ impl Line {
     /// Makes the `event` field the name of the line, unless a dependency logged it.
     pub(super) fn extract_event(&mut self) {
         let values = &mut self.fields.values;
-        if self.target.starts_with(OWN)
+        if self.target.starts_with(OWN_TARGET_PREFIX)
             && let Some(at) = values.iter().position(|(name, _)| *name == "event")
-            && let Value::Text(event) = &values[at].1
+            && let FieldValue::Text(event) = &values[at].1
         {
             self.event.clone_from(event);
             values.remove(at);
@@ -82,7 +82,7 @@ impl Line {
         &self,
         out: &mut String,
         format: LogFormat,
-        sink: Sink,
+        sink: LogSink,
         time: &str,
     ) -> fmt::Result {
         // The priorities are those of syslog, the colours those of ANSI.
@@ -94,12 +94,12 @@ impl Line {
         };
         let level = self.level;
         match (sink, format) {
-            (Sink::Journal, LogFormat::Text) => write!(out, "<{priority}>{level} ")?,
-            (Sink::Journal, _) => write!(out, "<{priority}>")?,
-            (Sink::Terminal, LogFormat::Text) => {
+            (LogSink::Journal, LogFormat::Text) => write!(out, "<{priority}>{level} ")?,
+            (LogSink::Journal, _) => write!(out, "<{priority}>")?,
+            (LogSink::Terminal, LogFormat::Text) => {
                 write!(out, "{time} \x1b[{colour}m{level:>5}\x1b[0m ")?
             }
-            (Sink::File, LogFormat::Text) => write!(out, "{time} {level:>5} ")?,
+            (LogSink::File, LogFormat::Text) => write!(out, "{time} {level:>5} ")?,
             _ => {}
         }
         match format {
@@ -112,7 +112,7 @@ impl Line {
 
     fn text(&self, out: &mut String) -> fmt::Result {
         // Names of modules are for developers.
-        if self.level > Level::INFO || !self.target.starts_with(OWN) {
+        if self.level > Level::INFO || !self.target.starts_with(OWN_TARGET_PREFIX) {
             write!(out, "{}: ", self.target)?;
         }
         self.fields
@@ -144,7 +144,7 @@ impl Line {
         for (name, value) in &self.fields.values {
             write!(out, r#","{name}{}":"#, suffix(name))?;
             match value {
-                Value::Shown(text) => write!(out, "{}", Quoted(text))?,
+                FieldValue::Formatted(text) => write!(out, "{}", Quoted(text))?,
                 other => write!(out, "{other}")?,
             }
         }
@@ -153,10 +153,14 @@ impl Line {
 }
 
 fn suffix(name: &str) -> &'static str {
-    if HEAD.contains(&name) { "_" } else { "" }
+    if RESERVED_KEYS.contains(&name) {
+        "_"
+    } else {
+        ""
+    }
 }
 
-impl Fields {
+impl LogFields {
     /// Adds those values of `outer` whose names are not here yet.
     pub(super) fn inherit(&mut self, outer: &Self) {
         for (name, value) in &outer.values {
@@ -166,9 +170,11 @@ impl Fields {
         }
     }
 
-    fn set(&mut self, field: &Field, value: Value) {
+    fn set(&mut self, field: &Field, value: FieldValue) {
         match (field.name(), value) {
-            ("message", Value::Shown(text) | Value::Text(text)) if self.message.is_empty() => {
+            ("message", FieldValue::Formatted(text) | FieldValue::Text(text))
+                if self.message.is_empty() =>
+            {
                 self.message = text
             }
             (name, value) => {
@@ -179,44 +185,44 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for LogFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.set(field, Value::Shown(format!("{value:?}")));
+        self.set(field, FieldValue::Formatted(format!("{value:?}")));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.set(field, Value::Text(value.to_owned()));
+        self.set(field, FieldValue::Text(value.to_owned()));
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.set(field, Value::Literal(value.to_string()));
+        self.set(field, FieldValue::Literal(value.to_string()));
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.set(field, Value::Literal(value.to_string()));
+        self.set(field, FieldValue::Literal(value.to_string()));
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
         // JSON has no NaN.
         let number = serde_json::Value::from(value);
-        self.set(field, Value::Literal(number.to_string()));
+        self.set(field, FieldValue::Literal(number.to_string()));
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.set(field, Value::Literal(value.to_string()));
+        self.set(field, FieldValue::Literal(value.to_string()));
     }
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for FieldValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_plain =
             |it: char| (it.is_ascii_graphic() || it.is_alphanumeric()) && !"\"=\\".contains(it);
         match self {
             Self::Literal(text) => f.write_str(text),
-            Self::Shown(text) if !text.is_empty() && text.chars().all(is_plain) => {
+            Self::Formatted(text) if !text.is_empty() && text.chars().all(is_plain) => {
                 f.write_str(text)
             }
-            Self::Shown(text) | Self::Text(text) => Quoted(text).fmt(f),
+            Self::Formatted(text) | Self::Text(text) => Quoted(text).fmt(f),
         }
     }
 }
@@ -263,13 +269,13 @@ mod tests {
 
     use super::*;
 
-    fn render(message: &str, reason: &str, format: LogFormat, sink: Sink) -> String {
-        let mut line = Line::new(Level::WARN, "switchyard::x", "other", message);
+    fn render(message: &str, reason: &str, format: LogFormat, sink: LogSink) -> String {
+        let mut line = LogLine::new(Level::WARN, "switchyard::x", "other", message);
         line.fields.values = vec![
-            ("event", Value::Text("no_way".to_owned())),
-            ("peer", Value::Shown("[::1]:5".to_owned())),
-            ("level", Value::Literal("3".to_owned())),
-            ("reason", Value::Shown(reason.to_owned())),
+            ("event", FieldValue::Text("no_way".to_owned())),
+            ("peer", FieldValue::Formatted("[::1]:5".to_owned())),
+            ("level", FieldValue::Literal("3".to_owned())),
+            ("reason", FieldValue::Formatted(reason.to_owned())),
         ];
         line.extract_event();
         let mut out = String::new();
@@ -282,22 +288,22 @@ mod tests {
         for (format, sink, expected) in [
             (
                 LogFormat::Text,
-                Sink::File,
+                LogSink::File,
                 r#"T  WARN No way peer=[::1]:5 level=3 reason="a\" b=c""#,
             ),
             (
                 LogFormat::Text,
-                Sink::Journal,
+                LogSink::Journal,
                 r#"<4>WARN No way peer=[::1]:5 level=3 reason="a\" b=c""#,
             ),
             (
                 LogFormat::Logfmt,
-                Sink::Terminal,
+                LogSink::Terminal,
                 r#"time=T level=warn msg="No way" target=switchyard::x event=no_way peer=[::1]:5 level_=3 reason="a\" b=c""#,
             ),
             (
                 LogFormat::Json,
-                Sink::Journal,
+                LogSink::Journal,
                 r#"<4>{"time":"T","level":"warn","msg":"No way","target":"switchyard::x","event":"no_way","peer":"[::1]:5","level_":3,"reason":"a\" b=c"}"#,
             ),
         ] {
@@ -310,8 +316,8 @@ mod tests {
 
     #[test]
     fn a_dependency_cannot_set_the_event() {
-        let mut line = Line::new(Level::WARN, "h2", "other", "");
-        line.fields.values = vec![("event", Value::Text("stopped".to_owned()))];
+        let mut line = LogLine::new(Level::WARN, "h2", "other", "");
+        line.fields.values = vec![("event", FieldValue::Text("stopped".to_owned()))];
         line.extract_event();
         let mut out = String::new();
         line.logfmt(&mut out, "T").unwrap();
@@ -322,7 +328,7 @@ mod tests {
         #[test]
         fn no_text_forges_a_line_or_a_value(text in "([\\x00-\\xa0\\u{2028}\\u{202e}]|.){0,12}") {
             for format in [LogFormat::Text, LogFormat::Logfmt, LogFormat::Json] {
-                let line = render(&text, &text, format, Sink::File);
+                let line = render(&text, &text, format, LogSink::File);
                 let line = line.strip_suffix('\n').unwrap();
                 assert!(!line.contains(|it: char| it.is_control() || "\u{2028}\u{202e}".contains(it)));
                 if format == LogFormat::Json {

@@ -9,13 +9,13 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use self::line::{Line, OWN};
+use self::line::{LogLine, OWN_TARGET_PREFIX};
 use self::output::LineLayer;
 use crate::config::{Config, LogLevel};
 use crate::version::{COMMIT, VERSION};
 
 /// The target of the first line. Whoever logs nothing but warnings needs to know whose they are, too.
-const START: &str = "switchyard::start";
+const START_TARGET: &str = "switchyard::start";
 
 /// Decides what is logged and how, from [`init`] on.
 pub(crate) struct Logging {
@@ -34,7 +34,7 @@ pub(crate) fn init(config: &Config) -> Result<Logging, TryInitError> {
     log_panics();
     let (node, pid) = (&config.node.name, std::process::id());
     tracing::info!(
-        target: START,
+        target: START_TARGET,
         event = "starting",
         version = %VERSION, commit = %COMMIT, %node, pid,
         "Starting Switchyard"
@@ -49,24 +49,29 @@ pub(crate) fn init_default() -> Result<(), TryInitError> {
 }
 
 /// Says why the program ends, at every log level. Where a machine reads the log, that is a line like all others.
-pub(crate) fn last_words(words: &str) {
-    if !output::is_for_machines() {
-        return eprintln!("{words}");
+pub(crate) fn last_words(message: &str) {
+    if !output::is_machine_read() {
+        return eprintln!("{message}");
     }
-    for words in words.lines() {
-        output::write(&Line::new(Level::ERROR, "switchyard", "fatal_error", words));
+    for message in message.lines() {
+        output::write(&LogLine::new(
+            Level::ERROR,
+            "switchyard",
+            "fatal_error",
+            message,
+        ));
     }
 }
 
 /// A panic, too, is one line where a machine reads the log.
 fn log_panics() {
-    let usual = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if !output::is_for_machines() {
-            return usual(panic);
+        if !output::is_machine_read() {
+            return default_hook(panic);
         }
-        let words = format!("{panic}\n{}", std::backtrace::Backtrace::capture());
-        output::write(&Line::new(Level::ERROR, "switchyard", "panic", &words));
+        let message = format!("{panic}\n{}", std::backtrace::Backtrace::capture());
+        output::write(&LogLine::new(Level::ERROR, "switchyard", "panic", &message));
     }));
 }
 
@@ -86,17 +91,21 @@ impl Logging {
 
 /// What is logged at `level`. `RUST_LOG` has the last word.
 fn filter(level: LogLevel) -> EnvFilter {
-    let asked = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
-    EnvFilter::new(directives(level.filter(), &asked))
+    let rust_log = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
+    EnvFilter::new(directives(level.filter(), &rust_log))
 }
 
-/// A level speaks of this program, in `RUST_LOG` as well: a library says nothing unless it is `asked` by name. Libraries
+/// A level speaks of this program, in `RUST_LOG` as well: a library says nothing unless it is `rust_log` by name. Libraries
 /// do not bound what strangers make them say, and openraft calls each attempt to reach a peer that is down an error.
-fn directives(mut level: LevelFilter, asked: &str) -> String {
+fn directives(mut level: LevelFilter, rust_log: &str) -> String {
     let mut by_name = String::new();
-    for directive in asked.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+    for directive in rust_log
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+    {
         match directive.parse() {
-            Ok(overruling) => level = overruling,
+            Ok(global) => level = global,
             Err(_) => by_name.extend([",", directive]),
         }
     }
@@ -104,5 +113,5 @@ fn directives(mut level: LevelFilter, asked: &str) -> String {
         LevelFilter::OFF => level,
         _ => LevelFilter::INFO,
     };
-    format!("{OWN}={level},{START}={start}{by_name}")
+    format!("{OWN_TARGET_PREFIX}={level},{START_TARGET}={start}{by_name}")
 }

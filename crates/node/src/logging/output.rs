@@ -11,11 +11,11 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::line::{Fields, Line, Sink};
+use super::line::{LogFields, LogLine, LogSink};
 use crate::config::LogFormat;
 
 static FORMAT: RwLock<LogFormat> = RwLock::new(LogFormat::Text);
-static SINK: LazyLock<Sink> = LazyLock::new(sink);
+static SINK: LazyLock<LogSink> = LazyLock::new(sink);
 
 /// Lines have this format from here on.
 pub(super) fn set_format(format: LogFormat) {
@@ -23,41 +23,41 @@ pub(super) fn set_format(format: LogFormat) {
 }
 
 /// Whether a line in another shape would be misread.
-pub(super) fn is_for_machines() -> bool {
-    *FORMAT.read() != LogFormat::Text || *SINK == Sink::Journal
+pub(super) fn is_machine_read() -> bool {
+    *FORMAT.read() != LogFormat::Text || *SINK == LogSink::Journal
 }
 
 /// Writes `line` in one piece. A log that cannot be written is no reason to stop routing.
-pub(super) fn write(line: &Line) {
+pub(super) fn write(line: &LogLine) {
     let (mut time, mut text) = (String::new(), String::new());
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
     let _ = line.render(&mut text, *FORMAT.read(), *SINK, &time);
     let _ = stderr().write_all(text.as_bytes());
 }
 
-fn sink() -> Sink {
+fn sink() -> LogSink {
     // Children of a service inherit the variable, wherever their output goes: it has to name this very stream
     // (systemd.exec(5)).
     if let (Ok(journal), Ok(own)) = (std::env::var("JOURNAL_STREAM"), rustix::fs::fstat(stderr()))
         && journal == format!("{}:{}", own.st_dev, own.st_ino)
     {
-        return Sink::Journal;
+        return LogSink::Journal;
     }
     let wants_colour = std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
     match wants_colour && stderr().is_terminal() {
-        true => Sink::Terminal,
-        false => Sink::File,
+        true => LogSink::Terminal,
+        false => LogSink::File,
     }
 }
 
-/// Writes each event as a [`Line`], with the fields of the spans that it is in. The formats of `tracing_subscriber` do
+/// Writes each event as a [`LogLine`], with the fields of the spans that it is in. The formats of `tracing_subscriber` do
 /// not quote what is given by `Display`, and have neither logfmt nor priorities.
 pub(super) struct LineLayer;
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LineLayer {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         if let Some(span) = context.span(id) {
-            let mut fields = Fields::default();
+            let mut fields = LogFields::default();
             attributes.record(&mut fields);
             span.extensions_mut().insert(fields);
         }
@@ -65,19 +65,19 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LineLayer {
 
     fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
         if let Some(span) = context.span(id)
-            && let Some(fields) = span.extensions_mut().get_mut::<Fields>()
+            && let Some(fields) = span.extensions_mut().get_mut::<LogFields>()
         {
             values.record(fields);
         }
     }
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
-        let about = event.metadata();
-        let mut line = Line::new(*about.level(), about.target(), "other", "");
+        let metadata = event.metadata();
+        let mut line = LogLine::new(*metadata.level(), metadata.target(), "other", "");
         event.record(&mut line.fields);
         line.extract_event();
         for span in context.event_scope(event).into_iter().flatten() {
-            if let Some(fields) = span.extensions().get::<Fields>() {
+            if let Some(fields) = span.extensions().get::<LogFields>() {
                 line.fields.inherit(fields);
             }
         }

@@ -15,9 +15,9 @@ pub(crate) const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Clocks of other machines may be behind.
-const BACKDATED: Duration = Duration::from_secs(3600);
+const BACKDATE: Duration = Duration::from_secs(3600);
 /// An authority outlives what it issues.
-const AUTHORITY_DAYS: u32 = 3650;
+const CA_VALIDITY_DAYS: u32 = 3650;
 
 /// Issues certificates. It is made of its key alone: what else is in its certificate follows.
 pub(crate) struct Authority(Issuer<'static, KeyPair>);
@@ -33,13 +33,13 @@ pub(crate) enum Subject<'a> {
 impl Authority {
     /// The authority with this key.
     pub(crate) fn new(key: KeyPair) -> Self {
-        Self(Issuer::new(authority(&key), key))
+        Self(Issuer::new(ca_params(&key), key))
     }
 
     /// The certificate of the authority with this key, PEM.
     pub(crate) fn certificate(key: &KeyPair) -> Result<String, Error> {
-        let mut params = authority(key);
-        set_validity(&mut params, days_from_now(AUTHORITY_DAYS));
+        let mut params = ca_params(key);
+        set_validity(&mut params, days_from_now(CA_VALIDITY_DAYS));
         Ok(params.self_signed(key)?.pem())
     }
 
@@ -51,7 +51,7 @@ impl Authority {
     /// A certificate for the CA `other`, which may be this one, as PEM. It never expires, and leaves room for a
     /// cross-signed CA below it.
     pub(super) fn certify(&self, other: &Self) -> Result<String, Error> {
-        let mut params = authority(other.0.key());
+        let mut params = ca_params(other.0.key());
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.use_authority_key_identifier_extension = true;
         params.not_before = date_time_ymd(1970, 1, 2);
@@ -90,7 +90,7 @@ impl Authority {
     }
 }
 
-fn authority(key: &KeyPair) -> CertificateParams {
+fn ca_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     // Two authorities never have the same name. Nodes of all versions must derive the same one.
     let name = format!("Switchyard CA {}", id(key));
@@ -109,7 +109,7 @@ fn id(key: &KeyPair) -> String {
 /// A validity period that includes the present.
 pub(crate) fn days_from_now(days: u32) -> Range<SystemTime> {
     let now = SystemTime::now();
-    now - BACKDATED..now + DAY * days
+    now - BACKDATE..now + DAY * days
 }
 
 fn set_validity(params: &mut CertificateParams, validity: Range<SystemTime>) {

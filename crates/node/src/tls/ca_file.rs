@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{ClientConfig, Error};
 pub(crate) struct CaFile {
     path: PathBuf,
     /// The last usable contents. They stay in use while the file is missing or being written.
-    proof: Mutex<ServerProof>,
+    verifier: Mutex<ServerProof>,
 }
 
 impl CaFile {
@@ -22,7 +22,7 @@ impl CaFile {
     pub(crate) fn client(path: &Path) -> anyhow::Result<Arc<ClientConfig>> {
         let verifier = Self {
             path: path.to_owned(),
-            proof: Mutex::new(read(path)?),
+            verifier: Mutex::new(read(path)?),
         };
         let mut client = ClientConfig::builder_with_provider(Arc::clone(provider()))
             .with_safe_default_protocol_versions()?
@@ -49,19 +49,19 @@ impl ServerCertVerifier for CaFile {
         _ocsp: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut proof = self.proof.lock();
+        let mut verifier = self.verifier.lock();
         // A pipe can be read only once, and opening it again would block.
         if self.path.is_file()
             && let Ok(current) = read(&self.path)
         {
-            *proof = current;
+            *verifier = current;
         }
         let host = match name {
             ServerName::IpAddress(_) => format!("[{}]", name.to_str()),
             _ => name.to_str().into_owned(),
         };
         let chain = [std::slice::from_ref(end_entity), intermediates].concat();
-        proof.check(&chain, &host)?;
+        verifier.check(&chain, &host)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -20,17 +20,17 @@ use tonic::transport::server::Connected;
 /// How long a client may take for what HTTP/2 begins with. From there on, pings tell whether it lives.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The length of that (RFC 9113 §3.4).
-const PREFACE: usize = 24;
+const PREFACE_LEN: usize = 24;
 
-/// A connection that was accepted, in TLS or not; its requests carry a [`Visitor`]. Breaks when it
+/// A connection that was accepted, in TLS or not; its requests carry a [`ConnectionInfo`]. Breaks when it
 /// has to make room for another.
-pub(crate) struct Connection {
+pub(crate) struct GrpcConnection {
     stream: Box<dyn PeerStream>,
-    visitor: Visitor,
+    info: ConnectionInfo,
     preface: Option<Preface>,
-    sent_away: Pin<Box<WaitForCancellationFutureOwned>>,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     /// The only one for long: what requests have of it does not keep its place.
-    _guest: Arc<Guest>,
+    _permit: Arc<Guest>,
 }
 
 /// What a client has to say at once.
@@ -39,38 +39,38 @@ struct Preface {
     deadline: Pin<Box<Sleep>>,
 }
 
-impl Connection {
-    /// Gives the place of `guest` back when it ends. Whoever makes a call that is answered joins
-    /// those who are `known`.
+impl GrpcConnection {
+    /// Gives the place of `permit` back when it ends. Whoever makes a call that is answered joins
+    /// those who are `authenticated`.
     pub(super) fn new(
         stream: impl PeerStream + 'static,
         caller: Caller,
-        guest: Guest,
-        known: Arc<Crowd>,
+        permit: Guest,
+        authenticated: Arc<Crowd>,
     ) -> Self {
-        let sent_away = Box::pin(guest.token().cancelled_owned());
-        let guest = Arc::new(guest);
+        let evicted = Box::pin(permit.token().cancelled_owned());
+        let permit = Arc::new(permit);
         Self {
             stream: Box::new(stream),
-            visitor: Visitor {
+            info: ConnectionInfo {
                 caller,
-                guest: Arc::downgrade(&guest),
-                known,
+                permit: Arc::downgrade(&permit),
+                authenticated,
             },
             preface: Some(Preface {
-                missing: PREFACE,
+                missing: PREFACE_LEN,
                 deadline: Box::pin(sleep(PREFACE_TIMEOUT)),
             }),
-            sent_away,
-            _guest: guest,
+            evicted,
+            _permit: permit,
         }
     }
 
     /// What becomes of an operation that would have to wait: nothing any more, once the connection
     /// has been sent away.
     fn wait<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
-        let sent_away = self.sent_away.as_mut().poll(cx);
-        sent_away.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
+        let evicted = self.evicted.as_mut().poll(cx);
+        evicted.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
     }
 }
 
@@ -82,15 +82,15 @@ impl Preface {
     }
 }
 
-impl Connected for Connection {
-    type ConnectInfo = Visitor;
+impl Connected for GrpcConnection {
+    type ConnectInfo = ConnectionInfo;
 
-    fn connect_info(&self) -> Visitor {
-        self.visitor.clone()
+    fn connect_info(&self) -> ConnectionInfo {
+        self.info.clone()
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for GrpcConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -113,7 +113,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for GrpcConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -154,18 +154,18 @@ impl AsyncWrite for Connection {
 
 /// Who is at the other end of a connection, as its requests know it.
 #[derive(Clone)]
-pub(crate) struct Visitor {
+pub(crate) struct ConnectionInfo {
     caller: Caller,
-    guest: Weak<Guest>,
+    permit: Weak<Guest>,
     /// Those who are no strangers.
-    known: Arc<Crowd>,
+    authenticated: Arc<Crowd>,
 }
 
-impl Visitor {
+impl ConnectionInfo {
     /// Takes the connection out of the reach of strangers (contract G4).
-    fn welcome(&self) {
-        if let Some(guest) = self.guest.upgrade() {
-            guest.join(&self.known);
+    fn mark_authenticated(&self) {
+        if let Some(permit) = self.permit.upgrade() {
+            permit.join(&self.authenticated);
         }
     }
 }
@@ -178,35 +178,38 @@ pub(crate) struct Stranger;
 /// extensions, and a connection on which a call has succeeded is no stranger's any more. Goes around
 /// everything that may refuse a call.
 pub(crate) fn welcome(routes: Routes) -> Routes {
-    routes.into_axum_router().layer(from_fn(pass)).into()
+    routes
+        .into_axum_router()
+        .layer(from_fn(track_authentication))
+        .into()
 }
 
 /// `routes` behind everything that may refuse a call: whoever gets here is no stranger any more, however long
 /// his answer takes.
 pub(crate) fn let_in(routes: Routes) -> Routes {
-    let pass = |request: Request, next: Next| {
-        if let Some(visitor) = request.extensions().get::<Visitor>() {
-            visitor.welcome();
+    let mark = |request: Request, next: Next| {
+        if let Some(info) = request.extensions().get::<ConnectionInfo>() {
+            info.mark_authenticated();
         }
         next.run(request)
     };
-    routes.into_axum_router().layer(from_fn(pass)).into()
+    routes.into_axum_router().layer(from_fn(mark)).into()
 }
 
-async fn pass(mut request: Request, next: Next) -> Response {
-    let visitor = request.extensions().get::<Visitor>().cloned();
-    if let Some(visitor) = &visitor {
-        request.extensions_mut().insert(visitor.caller.clone());
+async fn track_authentication(mut request: Request, next: Next) -> Response {
+    let info = request.extensions().get::<ConnectionInfo>().cloned();
+    if let Some(info) = &info {
+        request.extensions_mut().insert(info.caller.clone());
     }
-    let answer = next.run(request).await;
+    let response = next.run(request).await;
     // What fails at once says so in the headers; an answer that has begun has none there.
-    let refused = Status::from_header_map(answer.headers());
+    let refused = Status::from_header_map(response.headers());
     let has_succeeded = refused.is_none_or(|status| status.code() == tonic::Code::Ok)
-        && answer.extensions().get::<Stranger>().is_none();
-    if let Some(visitor) = visitor.filter(|_| has_succeeded && answer.status().is_success()) {
-        visitor.welcome();
+        && response.extensions().get::<Stranger>().is_none();
+    if let Some(info) = info.filter(|_| has_succeeded && response.status().is_success()) {
+        info.mark_authenticated();
     }
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -221,24 +224,30 @@ mod tests {
 
     use super::*;
 
-    const SOMEWHERE: std::net::IpAddr = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const ADDRESS: std::net::IpAddr = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    async fn connection(strangers: &Arc<Crowd>, known: &Arc<Crowd>) -> (DuplexStream, Connection) {
+    async fn connection(
+        unauthenticated: &Arc<Crowd>,
+        authenticated: &Arc<Crowd>,
+    ) -> (DuplexStream, GrpcConnection) {
         let (client, server) = duplex(64);
-        let guest = strangers.admit(SOMEWHERE).await;
+        let permit = unauthenticated.admit(ADDRESS).await;
         let caller = Caller::default();
-        let connection = Connection::new(server, caller, guest, Arc::clone(known));
+        let connection = GrpcConnection::new(server, caller, permit, Arc::clone(authenticated));
         (client, connection)
     }
 
     #[tokio::test]
-    async fn contract_a1_who_does_not_begin_is_given_up_and_who_has_may_be_silent() {
-        let crowd = Crowd::new("test", 2);
-        let (mut client, mut connection) = connection(&crowd, &crowd).await;
+    async fn contract_a1_only_the_preface_has_a_deadline() {
+        let limiter = Crowd::new("test", 2);
+        let (mut client, mut connection) = connection(&limiter, &limiter).await;
         let preface = connection.preface.as_mut().unwrap();
         preface.deadline = Box::pin(sleep(Duration::ZERO));
-        client.write_all(&[b'x'; PREFACE - 1]).await.unwrap();
-        connection.read_exact(&mut [0; PREFACE - 1]).await.unwrap();
+        client.write_all(&[b'x'; PREFACE_LEN - 1]).await.unwrap();
+        connection
+            .read_exact(&mut [0; PREFACE_LEN - 1])
+            .await
+            .unwrap();
         let late = connection.read(&mut [0]).await.unwrap_err();
         assert_eq!(late.kind(), io::ErrorKind::TimedOut);
         client.write_all(b"x").await.unwrap();
@@ -248,12 +257,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_g4_who_is_sent_away_is_heard_out_and_breaks() {
-        let crowd = Crowd::new("test", 2);
-        let (mut client, mut connection) = connection(&crowd, &crowd).await;
-        client.write_all(&[b'x'; PREFACE]).await.unwrap();
-        let _another = crowd.admit(SOMEWHERE).await;
-        connection.read_exact(&mut [0; PREFACE]).await.unwrap();
+    async fn contract_g4_an_evicted_connection_fails_once_it_would_block() {
+        let limiter = Crowd::new("test", 2);
+        let (mut client, mut connection) = connection(&limiter, &limiter).await;
+        client.write_all(&[b'x'; PREFACE_LEN]).await.unwrap();
+        let _another = limiter.admit(ADDRESS).await;
+        connection.read_exact(&mut [0; PREFACE_LEN]).await.unwrap();
         let silent = connection.read(&mut [0]).await.unwrap_err();
         assert_eq!(silent.kind(), io::ErrorKind::ConnectionAborted);
         // A client that does not read, likewise.
@@ -263,34 +272,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_g4_who_is_answered_as_a_stranger_stays_among_strangers() {
-        for is_stranger in [false, true] {
-            let answer = move || async move {
-                let mut answer = Response::new(Body::empty());
-                if is_stranger {
-                    answer.extensions_mut().insert(Stranger);
+    async fn contract_g4_a_marked_response_does_not_authenticate_the_connection() {
+        for is_unauthenticated in [false, true] {
+            let response = move || async move {
+                let mut response = Response::new(Body::empty());
+                if is_unauthenticated {
+                    response.extensions_mut().insert(Stranger);
                 }
-                answer
+                response
             };
-            let routes = Router::new().route("/", get(answer)).layer(from_fn(pass));
-            let strangers = Crowd::new("strangers", 2);
-            let guest = Arc::new(
-                strangers
+            let routes = Router::new()
+                .route("/", get(response))
+                .layer(from_fn(track_authentication));
+            let unauthenticated = Crowd::new("strangers", 2);
+            let permit = Arc::new(
+                unauthenticated
                     .admit(std::net::IpAddr::from([192, 0, 2, 1]))
                     .await,
             );
             let mut request = Request::new(Body::empty());
-            request.extensions_mut().insert(Visitor {
+            request.extensions_mut().insert(ConnectionInfo {
                 caller: Caller::default(),
-                guest: Arc::downgrade(&guest),
-                known: Crowd::new("known", 2),
+                permit: Arc::downgrade(&permit),
+                authenticated: Crowd::new("known", 2),
             });
-            let answered = TowerToHyperService::new(routes).call(request).await;
-            assert!(answered.unwrap().status().is_success());
-            let _next = strangers
+            let result = TowerToHyperService::new(routes).call(request).await;
+            assert!(result.unwrap().status().is_success());
+            let _next = unauthenticated
                 .admit(std::net::IpAddr::from([192, 0, 2, 2]))
                 .await;
-            assert_eq!(guest.token().is_cancelled(), is_stranger);
+            assert_eq!(permit.token().is_cancelled(), is_unauthenticated);
         }
     }
 }

@@ -15,11 +15,11 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 const DAY: u64 = 24 * 3600;
 
 /// How often the clock is read. A timer for the moment itself would miss a clock that is set, and a machine that sleeps.
-const CHECK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The log warns when so many thirtieths of the notice period are left: days, for a long-lived certificate.
-const STEPS: [u64; 3] = [1, 7, 30];
+const REMINDER_STEPS: [u64; 3] = [1, 7, 30];
 /// That one has expired is repeated after so many seconds: whoever looks for the cause of a fault reads the log's end.
-const REPEAT: u64 = 600;
+const REPEAT_SECONDS: u64 = 600;
 /// The status names at most this many certificates per node. The log and the metrics have all of them.
 const MAX_NAMED: usize = 10;
 
@@ -62,11 +62,11 @@ impl CertificateFile {
 
     /// Whether the operator has to act at `now`.
     fn needs_renewal(&self, now: u64) -> bool {
-        !self.is_superseded && self.is_ending(now)
+        !self.is_superseded && self.is_expiring(now)
     }
 
     /// Whether it has expired at `now`, or expires within its [`notice`].
-    fn is_ending(&self, now: u64) -> bool {
+    fn is_expiring(&self, now: u64) -> bool {
         self.not_after.saturating_sub(now) <= notice(self.lifetime).as_secs()
     }
 
@@ -95,7 +95,7 @@ impl CertificateFiles {
     pub(crate) fn list(&self) -> Vec<CertificateFile> {
         let now = UnixTime::now().as_secs();
         let mut files = self.0.borrow().clone();
-        files.retain(|file| !(file.is_superseded && file.is_ending(now)));
+        files.retain(|file| !(file.is_superseded && file.is_expiring(now)));
         files
     }
 
@@ -108,7 +108,7 @@ impl CertificateFiles {
             for due in reminders.due(&files.borrow_and_update(), now) {
                 log(due, now);
             }
-            let _ = timeout(CHECK, files.changed()).await;
+            let _ = timeout(CHECK_INTERVAL, files.changed()).await;
         }
     }
 }
@@ -133,12 +133,12 @@ fn log(certificate: &CertificateFile, now: u64) {
 /// Decides when the log speaks of a certificate.
 #[derive(Debug, Default)]
 struct Reminders {
-    said: HashMap<CertificateFile, Stage>,
+    logged: HashMap<CertificateFile, ReminderStage>,
 }
 
 /// A stretch of time in which a certificate is spoken of once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum ReminderStage {
     Within { step: u64 },
     Expired { repeats: u64 },
 }
@@ -146,7 +146,7 @@ enum Stage {
 impl Reminders {
     /// Those of `files` that are to be spoken of at `now`, in seconds since 1970.
     fn due<'a>(&mut self, files: &'a [CertificateFile], now: u64) -> Vec<&'a CertificateFile> {
-        let before = std::mem::take(&mut self.said);
+        let before = std::mem::take(&mut self.logged);
         let mut due = Vec::new();
         for file in files {
             let Some(stage) = stage(file, now) else {
@@ -155,23 +155,25 @@ impl Reminders {
             if before.get(file) != Some(&stage) {
                 due.push(file);
             }
-            self.said.insert(file.clone(), stage);
+            self.logged.insert(file.clone(), stage);
         }
         due
     }
 }
 
-fn stage(file: &CertificateFile, now: u64) -> Option<Stage> {
+fn stage(file: &CertificateFile, now: u64) -> Option<ReminderStage> {
     if !file.needs_renewal(now) {
         return None;
     }
     let Some(left) = file.not_after.checked_sub(now) else {
-        let repeats = (now - file.not_after) / REPEAT;
-        return Some(Stage::Expired { repeats });
+        let repeats = (now - file.not_after) / REPEAT_SECONDS;
+        return Some(ReminderStage::Expired { repeats });
     };
     let notice = notice(file.lifetime).as_secs();
-    let step = STEPS.into_iter().find(|step| left <= notice * step / 30)?;
-    Some(Stage::Within { step })
+    let step = REMINDER_STEPS
+        .into_iter()
+        .find(|step| left <= notice * step / 30)?;
+    Some(ReminderStage::Within { step })
 }
 
 /// What `cluster status` says about `certificates` at `now`, in seconds since 1970.
@@ -185,15 +187,15 @@ pub(crate) fn findings(certificates: &[CertificateFile], now: u64) -> Findings {
     for certificate in due.into_iter().take(MAX_NAMED) {
         let CertificateFile { key, subject, .. } = certificate;
         let (file, end) = (certificate.file.display(), rfc3339(certificate.not_after));
-        let say = |what: &str| {
+        let message = |what: &str| {
             format!("the certificate of {subject:?} {what} at {end}: renew {file} ({key})")
         };
         match certificate.days_left(now) {
-            None => findings.problems.push(say("has expired")),
-            Some(1) => findings.warnings.push(say("expires within a day,")),
+            None => findings.problems.push(message("has expired")),
+            Some(1) => findings.warnings.push(message("expires within a day,")),
             Some(days) => findings
                 .warnings
-                .push(say(&format!("expires within {days} days,"))),
+                .push(message(&format!("expires within {days} days,"))),
         }
     }
     findings
@@ -213,16 +215,16 @@ mod tests {
     }
 
     #[test]
-    fn contract_a6_a_certificate_is_spoken_of_30_7_and_1_days_ahead_and_while_it_is_expired() {
+    fn contract_a6_a_certificate_is_logged_30_7_and_1_days_ahead_and_while_expired() {
         let end = 130 * DAY;
         let files = [CertificateFile::lasting(130)];
         let mut reminders = Reminders::default();
         let times = (0..end + 1500).step_by(60);
-        let said: Vec<_> = times
+        let logged: Vec<_> = times
             .filter(|&now| !reminders.due(&files, now).is_empty())
             .collect();
         let ahead = [30, 7, 1].map(|days| end - days * DAY);
-        assert_eq!(said, [ahead, [end + 60, end + 600, end + 1200]].concat());
+        assert_eq!(logged, [ahead, [end + 60, end + 600, end + 1200]].concat());
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(crate) fn explain(error: &io::Error) -> String {
 }
 
 fn explain_tls(error: &Error) -> String {
-    let words = match error {
+    let message = match error {
         Error::InvalidCertificate(error) => return explain_certificate(error),
         Error::AlertReceived(AlertDescription::UnknownCA) => {
             "the peer does not trust the CA of our certificate: see its cacertfile"
@@ -41,11 +41,11 @@ fn explain_tls(error: &Error) -> String {
         }
         other => return explain_generally(other),
     };
-    words.to_owned()
+    message.to_owned()
 }
 
 fn explain_certificate(error: &CertificateError) -> String {
-    let words = match error {
+    let message = match error {
         CertificateError::UnknownIssuer => {
             "the peer's certificate was issued by a CA that is not trusted here: see cacertfile \
              (on the command line: --cacert)"
@@ -63,5 +63,5 @@ fn explain_certificate(error: &CertificateError) -> String {
         }
         other => return explain_generally(&Error::InvalidCertificate(other.clone())),
     };
-    words.to_owned()
+    message.to_owned()
 }

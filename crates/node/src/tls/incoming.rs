@@ -13,12 +13,12 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Connection, LiveServer, PortTls, Revocable, explain_with};
+use super::{GrpcConnection, LiveServer, PortTls, Revocable, explain_with};
 
 /// How long a TLS handshake may take.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connections that are ready and wait for the server.
-const QUEUE: usize = 16;
+const READY_QUEUE: usize = 16;
 
 /// How many connections a port may have at once. Beyond that, those of the source with the most of
 /// them make room for others: see [`Crowd`].
@@ -32,13 +32,13 @@ pub(crate) struct MostConnections {
 
 /// A port of a node.
 #[derive(Clone)]
-struct Port {
+struct GrpcPort {
     /// For log lines.
     purpose: &'static str,
     tls: Option<LiveServer>,
-    strangers: Arc<Crowd>,
-    known: Arc<Crowd>,
-    ready: mpsc::Sender<io::Result<Connection>>,
+    unauthenticated: Arc<Crowd>,
+    authenticated: Arc<Crowd>,
+    ready: mpsc::Sender<io::Result<GrpcConnection>>,
     log: Arc<LogLimit>,
 }
 
@@ -50,15 +50,15 @@ struct Port {
 pub(crate) fn incoming(
     listener: TcpListener,
     tls: Option<LiveServer>,
-    most: MostConnections,
+    limits: MostConnections,
     purpose: &'static str,
-) -> impl Stream<Item = io::Result<Connection>> {
-    let (ready, connections) = mpsc::channel(QUEUE);
-    let port = Port {
+) -> impl Stream<Item = io::Result<GrpcConnection>> {
+    let (ready, connections) = mpsc::channel(READY_QUEUE);
+    let port = GrpcPort {
         purpose,
         tls,
-        strangers: Crowd::new(purpose, most.strangers),
-        known: Crowd::new(purpose, most.known),
+        unauthenticated: Crowd::new(purpose, limits.strangers),
+        authenticated: Crowd::new(purpose, limits.known),
         ready,
         log: Arc::default(),
     };
@@ -72,26 +72,26 @@ pub(crate) fn incoming(
     ReceiverStream::new(connections)
 }
 
-impl Port {
+impl GrpcPort {
     async fn accept(&self, listener: TcpListener) {
         loop {
             let (stream, address) = accept(&listener, || ()).await;
-            self.take(stream, address).await;
+            self.admit(stream, address).await;
         }
     }
 
-    async fn take(&self, stream: TcpStream, address: SocketAddr) {
+    async fn admit(&self, stream: TcpStream, address: SocketAddr) {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%address, %error, "Connection lost");
             return;
         }
-        let guest = self.strangers.admit(address.ip()).await;
+        let permit = self.unauthenticated.admit(address.ip()).await;
         let Some(tls) = &self.tls else {
             let caller = Caller {
                 address: Some(address),
                 names: None,
             };
-            return self.hand_over(stream, caller, guest).await;
+            return self.enqueue(stream, caller, permit).await;
         };
         // What changes from here on, the connection hears of.
         let mut tls = tls.clone();
@@ -100,25 +100,30 @@ impl Port {
         tokio::spawn(async move {
             let secured = tokio::select! {
                 () = port.ready.closed() => return,
-                () = guest.sent_away() => return,
-                secured = port.shake_hands(&current, stream, address) => secured,
+                () = permit.sent_away() => return,
+                secured = port.handshake(&current, stream, address) => secured,
             };
             if let Some((stream, caller)) = secured {
                 let (_, session) = stream.get_ref();
                 let chain = session.peer_certificates().map(<[_]>::to_vec);
                 let stream = Revocable::new(stream, tls, chain.as_deref());
-                port.hand_over(stream, caller, guest).await;
+                port.enqueue(stream, caller, permit).await;
             }
         });
     }
 
-    async fn shake_hands(
+    async fn handshake(
         &self,
         tls: &PortTls,
         stream: TcpStream,
         address: SocketAddr,
     ) -> Option<(TlsStream<TcpStream>, Caller)> {
-        match timeout(HANDSHAKE, tls::accept(&tls.server, address.ip(), stream)).await {
+        match timeout(
+            HANDSHAKE_TIMEOUT,
+            tls::accept(&tls.server, address.ip(), stream),
+        )
+        .await
+        {
             Ok(Ok(stream)) => {
                 let names = names(&stream);
                 let caller = Caller {
@@ -128,7 +133,7 @@ impl Port {
                 Some((stream, caller))
             }
             Ok(Err((error, _))) => {
-                self.refuse(tls, address, &error);
+                self.log_handshake_error(tls, address, &error);
                 None
             }
             Err(_) => {
@@ -138,14 +143,14 @@ impl Port {
         }
     }
 
-    async fn hand_over(&self, stream: impl PeerStream + 'static, caller: Caller, guest: Guest) {
-        let known = Arc::clone(&self.known);
-        let connection = Connection::new(stream, caller, guest, known);
+    async fn enqueue(&self, stream: impl PeerStream + 'static, caller: Caller, permit: Guest) {
+        let authenticated = Arc::clone(&self.authenticated);
+        let connection = GrpcConnection::new(stream, caller, permit, authenticated);
         // An error means that the server has ended.
         let _ = self.ready.send(Ok(connection)).await;
     }
 
-    fn refuse(&self, tls: &PortTls, address: SocketAddr, error: &io::Error) {
+    fn log_handshake_error(&self, tls: &PortTls, address: SocketAddr, error: &io::Error) {
         match error.kind() {
             // Whoever only sees whether the port is open is no misdeed.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
@@ -192,7 +197,7 @@ mod tests {
 
     /// Who says nothing makes room for others long before his handshake takes too long.
     #[tokio::test]
-    async fn contract_g4_silent_handshakes_keep_nobody_out() {
+    async fn contract_g4_idle_handshakes_do_not_block_new_clients() {
         let own = rcgen::generate_simple_self_signed(["node1".to_owned()]).unwrap();
         let chain = CertificateChain::from_pem(own.cert.pem().as_bytes()).unwrap();
         let key = PrivateKey::from_pem(own.signing_key.serialize_pem().as_bytes(), None).unwrap();
@@ -200,11 +205,11 @@ mod tests {
         let (_live, tls) = watch::channel(port);
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let most = MostConnections {
+        let limits = MostConnections {
             known: 2,
             strangers: 3,
         };
-        let _ready = incoming(listener, Some(tls), most, "test");
+        let _ready = incoming(listener, Some(tls), limits, "test");
         let mut clients = Vec::new();
         for _ in 0..100 {
             clients.push(TcpStream::connect(address).await.unwrap());
@@ -214,18 +219,18 @@ mod tests {
                 assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
             }
         };
-        timeout(HANDSHAKE / 2, gone).await.unwrap();
+        timeout(HANDSHAKE_TIMEOUT / 2, gone).await.unwrap();
     }
 
     #[tokio::test]
-    async fn contract_g4_whoever_comes_is_let_in_and_the_oldest_stranger_goes() {
+    async fn contract_g4_a_new_client_evicts_the_oldest_unauthenticated_one() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let most = MostConnections {
+        let limits = MostConnections {
             known: 2,
             strangers: 3,
         };
-        let mut ready = pin!(incoming(listener, None, most, "test"));
+        let mut ready = pin!(incoming(listener, None, limits, "test"));
         let mut clients = Vec::new();
         for _ in 0..100 {
             clients.push(TcpStream::connect(address).await.unwrap());

@@ -19,7 +19,7 @@ mod secret;
 
 pub(crate) use api::{ApiDialer, ServerTrust, api_server};
 pub(crate) use ca_file::CaFile;
-use connection::Connection;
+use connection::GrpcConnection;
 pub(crate) use connection::{Stranger, let_in, welcome};
 pub(crate) use dialer::TlsDialer;
 use explain::{explain, explain_with};

@@ -97,10 +97,13 @@ impl NodeVerifier {
     }
 
     /// The verdict of the first set of CAs that knows the chain's issuer.
-    fn ask_issuers<T>(&self, verify: impl Fn(&Issuers) -> Result<T, Error>) -> Result<T, Error> {
+    fn verify_with_issuers<T>(
+        &self,
+        verify: impl Fn(&Issuers) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let mut verdicts = self.issuers.iter().map(verify);
-        let known = verdicts.find(|verdict| verdict.as_ref().err() != Some(&unknown));
+        let mut results = self.issuers.iter().map(verify);
+        let known = results.find(|result| result.as_ref().err() != Some(&unknown));
         known.unwrap_or(Err(unknown))
     }
 
@@ -116,13 +119,13 @@ impl NodeVerifier {
         let own = names
             .iter()
             .find_map(|name| ServerName::try_from(&**name).ok());
-        let own = own.ok_or_else(|| refused(NoName))?;
-        let verified = self.ask_issuers(|it| {
+        let own = own.ok_or_else(|| invalid_certificate(NoName))?;
+        let verified = self.verify_with_issuers(|it| {
             it.servers
                 .verify_server_cert(end_entity, intermediates, &own, &[], now)
         })?;
         match &self.expected {
-            Some(expected) if !carries(&names, expected) => Err(refused(WrongName {
+            Some(expected) if !carries(&names, expected) => Err(invalid_certificate(WrongName {
                 expected: expected.clone(),
                 found: names.join(", "),
             })),
@@ -163,7 +166,7 @@ impl ClientCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.verify(end_entity, intermediates, now)?;
-        self.ask_issuers(|it| {
+        self.verify_with_issuers(|it| {
             it.clients
                 .verify_client_cert(end_entity, intermediates, now)
         })
@@ -172,6 +175,6 @@ impl ClientCertVerifier for NodeVerifier {
     signature_methods!();
 }
 
-fn refused(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+fn invalid_certificate(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
 }

@@ -34,7 +34,7 @@ pub(crate) struct PortTls {
 pub(super) struct Revocable<S> {
     stream: S,
     /// Ready, with the reason, when the connection must end; none: it must already.
-    refused: Option<BoxFuture<'static, io::Error>>,
+    revoked: Option<BoxFuture<'static, io::Error>>,
 }
 
 impl<S> Revocable<S> {
@@ -49,13 +49,13 @@ impl<S> Revocable<S> {
         let chain = chain.map(|certificate| certificate.clone().into_owned());
         Self {
             stream,
-            refused: Some(Box::pin(until_refused(tls, chain.collect()))),
+            revoked: Some(Box::pin(until_revoked(tls, chain.collect()))),
         }
     }
 }
 
 /// Verifies `chain` after each reload, as of now: that it expires meanwhile ends no connection.
-async fn until_refused(
+async fn until_revoked(
     mut tls: watch::Receiver<PortTls>,
     chain: Vec<CertificateDer<'static>>,
 ) -> io::Error {
@@ -90,16 +90,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, refused } = &mut *self;
-        let Some(refused) = refused else {
+        let Self { stream, revoked } = &mut *self;
+        let Some(revoked) = revoked else {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         };
         let polled = Pin::new(stream).poll_read(cx, buffer);
         // tokio sees to it that there is nothing to read now and then, however much is sent.
         if polled.is_pending()
-            && let Poll::Ready(error) = refused.as_mut().poll(cx)
+            && let Poll::Ready(error) = revoked.as_mut().poll(cx)
         {
-            self.refused = None;
+            self.revoked = None;
             return Poll::Ready(Err(error));
         }
         polled

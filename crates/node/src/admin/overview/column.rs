@@ -80,7 +80,7 @@ pub(crate) enum Column {
 
 /// What a connection has in a column.
 #[derive(PartialEq, PartialOrd)]
-enum Value<'a> {
+enum CellValue<'a> {
     Text(&'a str),
     Count(f64),
     Bytes(u64),
@@ -134,17 +134,17 @@ impl Column {
 
     /// Figures are aligned to the right, and the largest comes first.
     pub(crate) fn is_figure(self) -> bool {
-        !matches!(self.value(&Connection::default()), Value::Text(_))
+        !matches!(self.value(&Connection::default()), CellValue::Text(_))
     }
 
     /// What it shows of `connection`. A dash stands for zero, so that the eye finds the other figures.
     pub(crate) fn text(self, connection: &Connection) -> String {
         match self.value(connection) {
             _ if self == Self::State => state(connection),
-            Value::Text(text) if self == Self::Why || !text.is_empty() => text.to_owned(),
-            Value::Count(count) if count > 0.0 => units::count(count),
-            Value::Bytes(bytes @ 1..) => units::bytes(bytes),
-            Value::Millis(millis @ 1..) => duration(millis),
+            CellValue::Text(text) if self == Self::Why || !text.is_empty() => text.to_owned(),
+            CellValue::Count(count) if count > 0.0 => units::count(count),
+            CellValue::Bytes(bytes @ 1..) => units::bytes(bytes),
+            CellValue::Millis(millis @ 1..) => duration(millis),
             _ => "-".to_owned(),
         }
     }
@@ -156,36 +156,36 @@ impl Column {
             return rank(a).cmp(&rank(b)).then(busy(b).total_cmp(&busy(a)));
         }
         match (self.value(a), self.value(b)) {
-            (Value::Text(a), Value::Text(b)) => (a.is_empty(), a).cmp(&(b.is_empty(), b)),
-            (Value::Count(a), Value::Count(b)) => b.total_cmp(&a),
+            (CellValue::Text(a), CellValue::Text(b)) => (a.is_empty(), a).cmp(&(b.is_empty(), b)),
+            (CellValue::Count(a), CellValue::Count(b)) => b.total_cmp(&a),
             (a, b) => b.partial_cmp(&a).unwrap_or(Ordering::Equal),
         }
     }
 
-    fn value(self, it: &Connection) -> Value<'_> {
+    fn value(self, it: &Connection) -> CellValue<'_> {
         match self {
-            Self::Name => Value::Text(&it.name),
-            Self::Kind => Value::Text(&it.kind),
-            Self::Node => Value::Text(&it.node),
-            Self::State => Value::Text(&it.state),
-            Self::In => Value::Count(it.stanzas_in_rate),
-            Self::Out => Value::Count(it.stanzas_out_rate),
-            Self::BytesIn => Value::Bytes(it.bytes_in_rate as u64),
-            Self::BytesOut => Value::Bytes(it.bytes_out_rate as u64),
-            Self::Waiting => Value::Bytes(it.waiting_bytes),
-            Self::Oldest => Value::Millis(it.oldest_ms),
-            Self::Errors => Value::Count(it.refused_rate + it.bounced_rate),
-            Self::Refused => Value::Count(it.refused.values().map(|count| *count as f64).sum()),
-            Self::Bounced => Value::Count(it.bounced.values().map(|count| *count as f64).sum()),
-            Self::HeldUp => Value::Millis(it.senders_held_ms),
-            Self::Instance => Value::Text(&it.instance),
-            Self::Policy => Value::Text(&it.policy),
-            Self::Role => Value::Text(&it.role),
-            Self::Resumed => Value::Count(it.resumptions.into()),
-            Self::Age => Value::Millis(it.connected_ms),
-            Self::Tls => Value::Text(&it.tls),
-            Self::Address => Value::Text(&it.address),
-            Self::Why => Value::Text(&it.why),
+            Self::Name => CellValue::Text(&it.name),
+            Self::Kind => CellValue::Text(&it.kind),
+            Self::Node => CellValue::Text(&it.node),
+            Self::State => CellValue::Text(&it.state),
+            Self::In => CellValue::Count(it.stanzas_in_rate),
+            Self::Out => CellValue::Count(it.stanzas_out_rate),
+            Self::BytesIn => CellValue::Bytes(it.bytes_in_rate as u64),
+            Self::BytesOut => CellValue::Bytes(it.bytes_out_rate as u64),
+            Self::Waiting => CellValue::Bytes(it.waiting_bytes),
+            Self::Oldest => CellValue::Millis(it.oldest_ms),
+            Self::Errors => CellValue::Count(it.refused_rate + it.bounced_rate),
+            Self::Refused => CellValue::Count(it.refused.values().map(|count| *count as f64).sum()),
+            Self::Bounced => CellValue::Count(it.bounced.values().map(|count| *count as f64).sum()),
+            Self::HeldUp => CellValue::Millis(it.senders_held_ms),
+            Self::Instance => CellValue::Text(&it.instance),
+            Self::Policy => CellValue::Text(&it.policy),
+            Self::Role => CellValue::Text(&it.role),
+            Self::Resumed => CellValue::Count(it.resumptions.into()),
+            Self::Age => CellValue::Millis(it.connected_ms),
+            Self::Tls => CellValue::Text(&it.tls),
+            Self::Address => CellValue::Text(&it.address),
+            Self::Why => CellValue::Text(&it.why),
         }
     }
 }

@@ -33,13 +33,13 @@ pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
         (state, "") => state,
         (state, why) => format!("{state}: {why}"),
     };
-    let (senders, itself) = (duration(it.senders_held_ms), duration(it.held_ms));
+    let (senders, own_time) = (duration(it.senders_held_ms), duration(it.held_ms));
     vec![
         ("state", state),
-        ("connection", whereabouts(it)),
+        ("connection", describe_connection(it)),
         (
             "in",
-            carried(
+            throughput(
                 it.stanzas_in_rate,
                 it.bytes_in_rate,
                 it.stanzas_in,
@@ -48,7 +48,7 @@ pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
         ),
         (
             "out",
-            carried(
+            throughput(
                 it.stanzas_out_rate,
                 it.bytes_out_rate,
                 it.stanzas_out,
@@ -58,14 +58,14 @@ pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
         ("waiting", waiting(it)),
         (
             "blocked",
-            format!("its senders for {senders} in all, itself for {itself}"),
+            format!("its senders for {senders} in all, itself for {own_time}"),
         ),
         ("refused", reasons("from it", &it.refused)),
         ("bounced", reasons("for it", &it.bounced)),
     ]
 }
 
-fn whereabouts(it: &Connection) -> String {
+fn describe_connection(it: &Connection) -> String {
     let mut parts = vec![match &*it.role {
         "awaited" => format!("last on {}", it.node),
         _ => format!("{} on {}", it.kind, it.node),
@@ -96,7 +96,7 @@ fn whereabouts(it: &Connection) -> String {
     parts.join(", ")
 }
 
-fn carried(stanza_rate: f64, byte_rate: f64, stanzas: u64, size: u64) -> String {
+fn throughput(stanza_rate: f64, byte_rate: f64, stanzas: u64, size: u64) -> String {
     let (stanza_rate, byte_rate) = (count(stanza_rate), bytes(byte_rate as u64));
     format!(
         "{stanza_rate} stanzas/s, {byte_rate}/s; in all {stanzas} stanzas, {}",
@@ -115,7 +115,7 @@ fn waiting(it: &Connection) -> String {
     )
 }
 
-fn reasons<'a>(whose: &str, counts: impl IntoIterator<Item = (&'a String, &'a u64)>) -> String {
+fn reasons<'a>(direction: &str, counts: impl IntoIterator<Item = (&'a String, &'a u64)>) -> String {
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(reason, count)| (Reverse(**count), *reason));
     let counts: Vec<_> = counts
@@ -123,7 +123,7 @@ fn reasons<'a>(whose: &str, counts: impl IntoIterator<Item = (&'a String, &'a u6
         .map(|(reason, count)| format!("{count} {reason}"))
         .collect();
     match counts.is_empty() {
-        true => format!("nothing {whose}"),
-        false => format!("{whose}: {}", counts.join(", ")),
+        true => format!("nothing {direction}"),
+        false => format!("{direction}: {}", counts.join(", ")),
     }
 }

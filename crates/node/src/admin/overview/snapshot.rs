@@ -14,7 +14,7 @@ use crate::admin::traffic::proto::{
 use crate::units::{bytes, count};
 
 /// The most connections that a node tells of.
-const MOST_CONNECTIONS: u32 = 10_000;
+const MAX_CONNECTIONS: u32 = 10_000;
 /// So many connections are fetched in a second at most: a large cluster is asked less often.
 const CONNECTIONS_PER_SECOND: f64 = 2_500.0;
 
@@ -60,7 +60,7 @@ impl Snapshot {
     /// Asks for all connections, since any of them may be searched for or sorted to the top.
     pub(crate) fn request() -> ConnectionsRequest {
         ConnectionsRequest {
-            limit: MOST_CONNECTIONS,
+            limit: MAX_CONNECTIONS,
             ..ConnectionsRequest::default()
         }
     }
@@ -133,27 +133,35 @@ impl Snapshot {
     pub(crate) fn verdict(&self) -> Finding {
         let findings = self.findings();
         let found = |level| findings.iter().filter(|it| it.level == level).count();
-        let those = |is: fn(&Connection) -> bool| {
+        let count_where = |is: fn(&Connection) -> bool| {
             self.traffic.connections.iter().filter(|it| is(it)).count()
         };
         let mut counts = vec![
             (found(Level::Problem), "problem(s)", Level::Problem),
-            (those(|it| it.slow), "slow", Level::Problem),
-            (those(|it| it.floods), "flooding", Level::Problem),
+            (count_where(|it| it.slow), "slow", Level::Problem),
+            (count_where(|it| it.floods), "flooding", Level::Problem),
             (
-                those(|it| it.state == "down"),
+                count_where(|it| it.state == "down"),
                 "connection(s) down",
                 Level::Warning,
             ),
             (found(Level::Warning), "warning(s)", Level::Warning),
-            (those(|it| it.state == "awaited"), "awaited", Level::Warning),
-            (those(|it| it.state == "absent"), "absent", Level::Warning),
             (
-                those(|it| it.state == "errors"),
+                count_where(|it| it.state == "awaited"),
+                "awaited",
+                Level::Warning,
+            ),
+            (
+                count_where(|it| it.state == "absent"),
+                "absent",
+                Level::Warning,
+            ),
+            (
+                count_where(|it| it.state == "errors"),
                 "with errors",
                 Level::Warning,
             ),
-            (those(|it| it.state == "held"), "held", Level::Warning),
+            (count_where(|it| it.state == "held"), "held", Level::Warning),
         ];
         counts.retain(|(count, ..)| *count > 0);
         let Some(&(.., level)) = counts.first() else {
@@ -162,9 +170,9 @@ impl Snapshot {
                 text: "all is well".to_owned(),
             };
         };
-        let gravest = counts.iter().filter(|it| it.2 == level);
-        let parts: Vec<_> = gravest
-            .map(|(count, what, _)| counted(*count, what))
+        let most_severe = counts.iter().filter(|it| it.2 == level);
+        let parts: Vec<_> = most_severe
+            .map(|(count, what, _)| pluralize(*count, what))
             .collect();
         Finding {
             level,
@@ -173,7 +181,7 @@ impl Snapshot {
     }
 }
 
-fn counted(count: usize, what: &str) -> String {
+fn pluralize(count: usize, what: &str) -> String {
     format!("{count} {what}").replace("(s)", if count == 1 { "" } else { "s" })
 }
 
@@ -210,17 +218,17 @@ impl NodeRow {
             (true, None) => (Level::Warning, "no stats"),
             (true, Some(_)) => (Level::Ok, "up"),
         };
-        let figure = |of: fn(&NodeTraffic) -> String| traffic.map_or_else(|| "?".to_owned(), of);
+        let statistic = |of: fn(&NodeTraffic) -> String| traffic.map_or_else(|| "?".to_owned(), of);
         let cells = [
             node.node.clone(),
             node.role().name().to_owned(),
             state.to_owned(),
-            figure(|it| it.components.to_string()),
-            figure(|it| count(it.stanzas_in_rate)),
-            figure(|it| count(it.stanzas_out_rate)),
-            figure(|it| count(it.refused_rate)),
-            figure(|it| bytes(it.waiting_bytes)),
-            figure(|it| duration(it.uptime_ms)),
+            statistic(|it| it.components.to_string()),
+            statistic(|it| count(it.stanzas_in_rate)),
+            statistic(|it| count(it.stanzas_out_rate)),
+            statistic(|it| count(it.refused_rate)),
+            statistic(|it| bytes(it.waiting_bytes)),
+            statistic(|it| duration(it.uptime_ms)),
             node.version.clone(),
             node.address.clone(),
         ];

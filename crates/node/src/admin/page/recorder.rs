@@ -11,20 +11,20 @@ use tonic::{Request, Response, Status};
 use super::proto::history_client::HistoryClient;
 use super::proto::history_server::HistoryServer;
 use super::proto::{ReadRequest, ReadResponse, Sample, Totals, history_server};
-use crate::admin::traffic::{Others, TrafficService};
+use crate::admin::traffic::{FanOut, TrafficService};
 use crate::units::millis;
 
 /// From one sample to the next.
-const STEP: Duration = Duration::from_secs(10);
-const KEPT: Duration = Duration::from_secs(3600);
-const MOST_SAMPLES: usize = (KEPT.as_secs() / STEP.as_secs()) as usize + 1;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+const RETENTION: Duration = Duration::from_secs(3600);
+const MAX_SAMPLES: usize = (RETENTION.as_secs() / SAMPLE_INTERVAL.as_secs()) as usize + 1;
 
 /// Keeps the last hour of the whole cluster on this node, so that it is there when another node has died.
 #[derive(Clone)]
 pub(crate) struct Recorder {
     registry: Registry,
     traffic: TrafficService,
-    history: Arc<Mutex<History>>,
+    history: Arc<Mutex<SampleHistory>>,
 }
 
 impl Recorder {
@@ -50,12 +50,16 @@ impl Recorder {
     /// Takes over what the others remember, and then a sample at each step.
     pub(crate) async fn run(self) -> Infallible {
         // Before it has joined, the node may not know the others. One that cannot join has a history too.
-        let _ = timeout(STEP, self.registry.incarnation().wait_for(Option::is_some)).await;
-        let mut steps = interval(STEP);
-        steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let _ = timeout(
+            SAMPLE_INTERVAL,
+            self.registry.incarnation().wait_for(Option::is_some),
+        )
+        .await;
+        let mut ticks = interval(SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_new = true;
         loop {
-            steps.tick().await;
+            ticks.tick().await;
             is_new &= !self.sample(is_new).await;
         }
     }
@@ -66,22 +70,22 @@ impl Recorder {
             node: self.registry.node_id().0,
             samples: inherit,
         };
-        let ask = |channel| async move { HistoryClient::new(channel).read(request).await };
-        let heard = Others::all(&self.registry).ask(ask).await;
-        let is_heard = !heard.answers.is_empty();
+        let call = |channel| async move { HistoryClient::new(channel).read(request).await };
+        let replies = FanOut::all(&self.registry).call(call).await;
+        let has_response = !replies.responses.is_empty();
         let mut nodes = BTreeMap::from([(self.registry.name().to_owned(), Some(self.totals()))]);
-        nodes.extend(heard.silent.into_iter().map(|node| (node, None)));
+        nodes.extend(replies.silent.into_iter().map(|node| (node, None)));
         let (mut history, now) = (self.history.lock(), Instant::now());
-        for answer in heard.answers {
-            history.inherit(now, answer.samples);
-            nodes.insert(answer.node, answer.totals);
+        for response in replies.responses {
+            history.inherit(now, response.samples);
+            nodes.insert(response.node, response.totals);
         }
         history.record(now, &nodes);
-        is_heard
+        has_response
     }
 
     fn totals(&self) -> Totals {
-        let own = self.traffic.own_traffic();
+        let own = self.traffic.local_traffic();
         Totals {
             uptime_ms: own.uptime_ms,
             stanzas_in: own.stanzas_in,
@@ -111,38 +115,40 @@ impl history_server::History for Recorder {
 
 /// The sums of the cluster over the last hour, pure.
 #[derive(Debug, Default)]
-struct History {
+struct SampleHistory {
     /// The oldest first, each with the moment at which it had the age that it says.
     samples: VecDeque<(Instant, Sample)>,
     /// What each node has said last.
     totals: BTreeMap<String, Totals>,
 }
 
-impl History {
+impl SampleHistory {
     /// Adds a sample from what each node of the cluster has said, if it has answered.
     fn record(&mut self, now: Instant, nodes: &BTreeMap<String, Option<Totals>>) {
         self.totals.retain(|node, _| nodes.contains_key(node));
-        let (mut sample, mut is_whole) = (Sample::default(), true);
+        let (mut sample, mut is_complete) = (Sample::default(), true);
         for (node, totals) in nodes {
             let Some(totals) = totals else { continue };
             match self.totals.insert(node.clone(), *totals) {
-                Some(before) if continues(totals, &before) => add(&mut sample, totals, &before),
+                Some(before) if is_same_process(totals, &before) => {
+                    add(&mut sample, totals, &before)
+                }
                 // It has run for long, and nobody knows when it carried all that.
-                None if totals.uptime_ms > millis(2 * STEP) => is_whole = false,
+                None if totals.uptime_ms > millis(2 * SAMPLE_INTERVAL) => is_complete = false,
                 _ => add(&mut sample, totals, &Totals::default()),
             }
         }
-        if is_whole {
+        if is_complete {
             self.samples.push_back((now, sample));
         }
-        if self.samples.len() > MOST_SAMPLES {
+        if self.samples.len() > MAX_SAMPLES {
             self.samples.pop_front();
         }
     }
 
     /// Takes the samples of another node for its own, if that remembers more.
     fn inherit(&mut self, now: Instant, samples: Vec<Sample>) {
-        if (self.samples.len() + 1..=MOST_SAMPLES).contains(&samples.len()) {
+        if (self.samples.len() + 1..=MAX_SAMPLES).contains(&samples.len()) {
             self.samples = samples.into_iter().map(|sample| (now, sample)).collect();
         }
     }
@@ -153,12 +159,14 @@ impl History {
             age_ms: sample.age_ms.saturating_add(millis(now - *then)),
             ..*sample
         });
-        samples.filter(|it| it.age_ms <= millis(KEPT)).collect()
+        samples
+            .filter(|it| it.age_ms <= millis(RETENTION))
+            .collect()
     }
 }
 
 /// Whether the node has not started anew in between.
-const fn continues(now: &Totals, before: &Totals) -> bool {
+const fn is_same_process(now: &Totals, before: &Totals) -> bool {
     now.uptime_ms >= before.uptime_ms
 }
 
@@ -187,8 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_silent_or_restarts_makes_no_peak() {
-        let (mut history, now) = (History::default(), Instant::now());
+    fn an_unresponsive_or_restarted_node_causes_no_spike() {
+        let (mut history, now) = (SampleHistory::default(), Instant::now());
         for (step, other) in (1..).zip([Some(500), Some(510), None, Some(530), Some(4)]) {
             let nodes = [
                 ("n1".to_owned(), Some(totals(step * 10))),
@@ -205,17 +213,17 @@ mod tests {
     }
 
     #[test]
-    fn contract_g3_an_hour_is_kept_and_handed_on() {
-        let (mut history, mut now) = (History::default(), Instant::now());
+    fn contract_g3_one_hour_is_retained_and_inherited() {
+        let (mut history, mut now) = (SampleHistory::default(), Instant::now());
         for node in 0..1000 {
-            now += STEP;
+            now += SAMPLE_INTERVAL;
             history.record(now, &[(format!("n{node}"), Some(totals(1)))].into());
         }
         assert_eq!((history.samples.len(), history.totals.len()), (361, 1));
-        let mut heir = History::default();
-        heir.inherit(now, history.samples(now));
-        heir.inherit(now, vec![Sample::default()]);
-        let samples = heir.samples(now + KEPT / 2);
+        let mut successor = SampleHistory::default();
+        successor.inherit(now, history.samples(now));
+        successor.inherit(now, vec![Sample::default()]);
+        let samples = successor.samples(now + RETENTION / 2);
         assert_eq!((samples.len(), samples[0].age_ms), (181, 3_600_000));
     }
 }

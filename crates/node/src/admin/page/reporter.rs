@@ -16,10 +16,10 @@ use crate::admin::traffic::TrafficService;
 use crate::admin::traffic::proto::Connection;
 
 /// After an answer the reporter rests for so many times as long as it took, and so long at least (contract G3).
-const REST: (u32, Duration) = (3, Duration::from_millis(5));
+const COOLDOWN: (u32, Duration) = (3, Duration::from_millis(5));
 
 /// Rows in each table. The search and the order are applied before, to all of them.
-const MOST_ROWS: usize = 50;
+const MAX_ROWS: usize = 50;
 const COLUMNS: [Column; 10] = [
     Column::Name,
     Column::Node,
@@ -38,13 +38,13 @@ pub(crate) struct Reporter {
     registry: Registry,
     traffic: TrafficService,
     recorder: Recorder,
-    questions: mpsc::Receiver<Question>,
+    requests: mpsc::Receiver<PageRequest>,
 }
 
 /// What a viewer wants to see, and where the JSON goes.
-pub(crate) struct Question {
+pub(crate) struct PageRequest {
     pub(super) selection: Selection,
-    pub(super) answer: oneshot::Sender<String>,
+    pub(super) response: oneshot::Sender<String>,
 }
 
 impl Reporter {
@@ -53,45 +53,45 @@ impl Reporter {
         registry: Registry,
         traffic: TrafficService,
         recorder: Recorder,
-    ) -> (Self, mpsc::Sender<Question>) {
-        let (asking, questions) = mpsc::channel(1);
+    ) -> (Self, mpsc::Sender<PageRequest>) {
+        let (sender, requests) = mpsc::channel(1);
         (
             Self {
                 registry,
                 traffic,
                 recorder,
-                questions,
+                requests,
             },
-            asking,
+            sender,
         )
     }
 
     /// Runs for as long as anybody can ask. While nobody does, it does nothing and keeps nothing.
     pub(crate) async fn run(mut self) {
-        while let Some(first) = self.questions.recv().await {
+        while let Some(first) = self.requests.recv().await {
             let snapshot = self.snapshot().await;
             let end = Instant::now() + snapshot.lifetime();
-            self.answer(first, &snapshot).await;
+            self.respond(first, &snapshot).await;
             while Instant::now() < end
-                && let Ok(Some(next)) = timeout_at(end, self.questions.recv()).await
+                && let Ok(Some(next)) = timeout_at(end, self.requests.recv()).await
             {
-                self.answer(next, &snapshot).await;
+                self.respond(next, &snapshot).await;
             }
         }
     }
 
     async fn snapshot(&self) -> Snapshot {
-        let traffic = self.traffic.connections_of_cluster(Snapshot::request());
+        let traffic = self.traffic.cluster_connections(Snapshot::request());
         let (status, traffic) = tokio::join!(self.registry.status(), traffic);
         Snapshot::new(status, traffic.map_err(|it| it.message().to_owned()))
     }
 
-    async fn answer(&self, question: Question, snapshot: &Snapshot) {
+    async fn respond(&self, request: PageRequest, snapshot: &Snapshot) {
         let start = Instant::now();
-        let json = content(snapshot, &question.selection, &self.recorder.samples()).to_string();
+        let json = content(snapshot, &request.selection, &self.recorder.samples()).to_string();
         // The viewer may have gone.
-        let _ = question.answer.send(json);
-        sleep((start.elapsed() * REST.0).max(REST.1)).await;
+        let _ = request.response.send(json);
+        sleep((start.elapsed() * COOLDOWN.0).max(COOLDOWN.1)).await;
     }
 }
 
@@ -104,7 +104,7 @@ fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Va
         "answered_by": snapshot.status.answered_by,
         "verdict": snapshot.verdict(),
         "findings": snapshot.findings(),
-        "culprits": culprits(snapshot),
+        "culprits": top_problems(snapshot),
         "node_columns": NodeRow::HEADINGS,
         "nodes": snapshot.nodes(),
         "descending": selection.is_descending(),
@@ -117,12 +117,12 @@ fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Va
 }
 
 /// The first connections that cause trouble, whatever is searched for: on a phone the tables are far down.
-fn culprits(snapshot: &Snapshot) -> Value {
+fn top_problems(snapshot: &Snapshot) -> Value {
     let rows = Selection::default().of(&snapshot.traffic.connections);
-    let culprits = rows
+    let top_problems = rows
         .into_iter()
         .filter(|it| Level::of(it) == Level::Problem && it.kind != "link");
-    culprits.take(4).map(|it| row(it, &COLUMNS)).collect()
+    top_problems.take(4).map(|it| row(it, &COLUMNS)).collect()
 }
 
 fn column(it: Column) -> Value {
@@ -136,7 +136,7 @@ fn table(rows: &[&Connection], kinds: &[&str]) -> Value {
     json!({
         "count": rows.len(),
         "columns": columns.iter().copied().map(column).collect::<Value>(),
-        "rows": rows.iter().take(MOST_ROWS).map(|it| row(it, &columns)).collect::<Value>(),
+        "rows": rows.iter().take(MAX_ROWS).map(|it| row(it, &columns)).collect::<Value>(),
     })
 }
 

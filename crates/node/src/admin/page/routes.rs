@@ -16,13 +16,13 @@ use clap::ValueEnum;
 use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, oneshot};
 
-use super::reporter::Question;
+use super::reporter::PageRequest;
 use crate::admin::overview::{Column, Selection};
 use crate::config::{Http, PageAccess};
 
 const PAGE: &str = include_str!("page.html");
 /// Characters of a search that count.
-const LONGEST_SEARCH: usize = 256;
+const MAX_SEARCH_CHARS: usize = 256;
 const HEADERS: [(&str, &str); 3] = [
     ("cache-control", "no-store"),
     ("cross-origin-resource-policy", "same-origin"),
@@ -30,7 +30,7 @@ const HEADERS: [(&str, &str); 3] = [
 ];
 
 /// By these a proxy says that it asks for somebody else.
-const FORWARDED: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
 /// The browser runs the page's own script and style and nothing else, and turns no text into markup.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
@@ -43,7 +43,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// `/` and what it fetches from the `reporter`, for those whom `http` lets see it.
-pub(crate) fn routes(http: Http, reporter: mpsc::Sender<Question>) -> Router {
+pub(crate) fn routes(http: Http, reporter: mpsc::Sender<PageRequest>) -> Router {
     Router::new()
         .route("/", get(page))
         .route("/page.json", get(content))
@@ -57,9 +57,9 @@ async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    match check(&http, peer.ip(), request.headers()) {
+    match check_access(&http, peer.ip(), request.headers()) {
         Ok(()) => (HEADERS, next.run(request).await).into_response(),
-        Err(refusal) => (StatusCode::FORBIDDEN, HEADERS, format!("{refusal}\n")).into_response(),
+        Err(denial) => (StatusCode::FORBIDDEN, HEADERS, format!("{denial}\n")).into_response(),
     }
 }
 
@@ -68,13 +68,20 @@ async fn page() -> impl IntoResponse {
 }
 
 async fn content(
-    State(reporter): State<mpsc::Sender<Question>>,
+    State(reporter): State<mpsc::Sender<PageRequest>>,
     RawQuery(query): RawQuery,
 ) -> Response {
     let selection = selection(&query.unwrap_or_default());
-    let (answer, json) = oneshot::channel();
+    let (response, json) = oneshot::channel();
     // If the reporter has ended, the question is dropped, and with it the way for the answer.
-    drop(reporter.send(Question { selection, answer }).await);
+    drop(
+        reporter
+            .send(PageRequest {
+                selection,
+                response,
+            })
+            .await,
+    );
     match json.await {
         Ok(json) => ([(CONTENT_TYPE, "application/json")], json).into_response(),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "The node is stopping.\n").into_response(),
@@ -85,7 +92,7 @@ fn selection(query: &str) -> Selection {
     let mut selection = Selection::default();
     for (key, value) in form_urlencoded::parse(query.as_bytes()).take(8) {
         match &*key {
-            "search" => selection.search = value.chars().take(LONGEST_SEARCH).collect(),
+            "search" => selection.search = value.chars().take(MAX_SEARCH_CHARS).collect(),
             "sort" => selection.sort = Column::from_str(&value, true).unwrap_or_default(),
             "reverse" => selection.reverse = true,
             _ => {}
@@ -105,7 +112,7 @@ fn hash_of(element: &str) -> String {
 
 /// Why a request does not get the page.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Refusal {
+enum PageDenial {
     #[error("The page is turned off: see page in [http].")]
     Off,
     #[error(
@@ -121,7 +128,7 @@ enum Refusal {
 }
 
 /// Whether `http` lets a request with `headers` from `peer` see the page.
-fn check(http: &Http, peer: IpAddr, headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_access(http: &Http, peer: IpAddr, headers: &HeaderMap) -> Result<(), PageDenial> {
     let host = host(headers);
     let address = host.parse::<IpAddr>().ok();
     let is_listed = http
@@ -129,15 +136,15 @@ fn check(http: &Http, peer: IpAddr, headers: &HeaderMap) -> Result<(), Refusal> 
         .iter()
         .any(|it| it.eq_ignore_ascii_case(&host));
     // A proxy on this machine makes everybody a local peer. It was meant to only if its name is listed.
-    let is_passed_on = FORWARDED.iter().any(|it| headers.contains_key(*it))
+    let is_proxied = PROXY_HEADERS.iter().any(|it| headers.contains_key(*it))
         || address.is_some_and(|it| !it.to_canonical().is_loopback() && !it.is_unspecified());
-    let is_local = peer.to_canonical().is_loopback() && (is_listed || !is_passed_on);
+    let is_local = peer.to_canonical().is_loopback() && (is_listed || !is_proxied);
     match http.page {
-        PageAccess::Off => Err(Refusal::Off),
-        PageAccess::Local if !is_local => Err(Refusal::NotLocal),
+        PageAccess::Off => Err(PageDenial::Off),
+        PageAccess::Local if !is_local => Err(PageDenial::NotLocal),
         // Any web site can point its own name at this port, and have the operator's browser read it (DNS rebinding).
         _ if is_listed || address.is_some() || host == "localhost" => Ok(()),
-        _ => Err(Refusal::UnknownHost),
+        _ => Err(PageDenial::UnknownHost),
     }
 }
 
@@ -153,14 +160,14 @@ fn host(headers: &HeaderMap) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Refusal::{NotLocal, UnknownHost};
+    use super::PageDenial::{NotLocal, UnknownHost};
     use super::*;
     use crate::config::DEFAULT_HTTP_LISTEN;
     use crate::config::PageAccess::{Local, Off, Public};
 
     #[test]
     fn the_page_is_off_the_public_address_unless_asked_for() {
-        for (page, peer, host, proxied, refusal) in [
+        for (page, peer, host, proxied, denial) in [
             (Local, "127.0.0.1", "LOCALHOST:8000", false, None),
             (Local, "::ffff:127.0.0.1", "[::1]:7391", false, None),
             (Local, "192.0.2.1", "localhost", false, Some(NotLocal)),
@@ -172,7 +179,7 @@ mod tests {
             (Public, "192.0.2.1", "192.0.2.9:7391", true, None),
             (Public, "192.0.2.1", "ops.example:7391", false, None),
             (Public, "::1", "evil.example", false, Some(UnknownHost)),
-            (Off, "::1", "localhost", false, Some(Refusal::Off)),
+            (Off, "::1", "localhost", false, Some(PageDenial::Off)),
         ] {
             let http = Http {
                 listen: DEFAULT_HTTP_LISTEN,
@@ -183,8 +190,8 @@ mod tests {
             if proxied {
                 headers.insert("x-forwarded-for", "192.0.2.1".parse().unwrap());
             }
-            let checked = check(&http, peer.parse().unwrap(), &headers);
-            assert_eq!(checked.err(), refusal, "{page:?} {peer} {host}");
+            let checked = check_access(&http, peer.parse().unwrap(), &headers);
+            assert_eq!(checked.err(), denial, "{page:?} {peer} {host}");
         }
     }
 }

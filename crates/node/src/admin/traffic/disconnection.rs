@@ -9,7 +9,7 @@ use switchyard_registry::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::fan_out::{Others, PATIENCE};
+use super::fan_out::{FanOut, PEER_TIMEOUT};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{DisconnectRequest, DisconnectResponse, DrainInstanceRequest};
 use crate::router::Switch;
@@ -27,10 +27,11 @@ pub(super) struct Disconnection<'a> {
 
 impl<'a> Disconnection<'a> {
     /// Of the component at the domain `name`, or else of the one with that prefix (contract R4).
-    pub(super) fn of(name: &Domain, switch: &'a Switch, registry: &'a Registry) -> Self {
-        let holders = |domain: &str| registry.components_at(&DomainKey::prepared(domain));
+    pub(super) fn new(name: &Domain, switch: &'a Switch, registry: &'a Registry) -> Self {
+        let registrations = |domain: &str| registry.components_at(&DomainKey::prepared(domain));
         let is_prefix = |below: &String| {
-            holders(name.as_str()).is_empty() && holders(below).iter().any(|it| it.is_subdomain)
+            registrations(name.as_str()).is_empty()
+                && registrations(below).iter().any(|it| it.is_subdomain)
         };
         let below = switch.hosts().first().map(|host| format!("{name}.{host}"));
         Self {
@@ -55,10 +56,10 @@ impl<'a> Disconnection<'a> {
     pub(super) async fn in_cluster(&self, at: Option<&str>) -> Result<DisconnectResponse, Status> {
         // First, so that none of them resumes on a node that has been asked already.
         let dismissed = self.dismiss_absent(at).await;
-        let is_meant = |node: &str| at.is_none_or(|at| at == node);
-        let mut holders = self.holders();
-        let own = is_meant(self.registry.name()).then(|| self.on_this_node());
-        let ask = |channel| {
+        let is_selected = |node: &str| at.is_none_or(|at| at == node);
+        let mut registrations = self.registrations();
+        let own = is_selected(self.registry.name()).then(|| self.on_this_node());
+        let call = |channel| {
             let request = DisconnectRequest {
                 domain: self.domain.clone(),
                 node: self.registry.node_id().0,
@@ -66,28 +67,28 @@ impl<'a> Disconnection<'a> {
             };
             async move { TrafficClient::new(channel).disconnect(request).await }
         };
-        let mut heard = Others::new(self.registry, |node| is_meant(&node.name))
-            .ask(ask)
+        let mut replies = FanOut::new(self.registry, |node| is_selected(&node.name))
+            .call(call)
             .await;
-        heard
+        replies
             .silent
-            .retain(|silent| holders.iter().any(|(node, _)| node == silent));
-        let mut nodes: Vec<_> = heard
-            .answers
+            .retain(|silent| registrations.iter().any(|(node, _)| node == silent));
+        let mut nodes: Vec<_> = replies
+            .responses
             .into_iter()
             .chain(own)
             .flat_map(|it| it.nodes)
             .collect();
         nodes.sort();
         // The operator's next command should not list them. Without a majority the table does not change.
-        holders.retain(|(node, _)| nodes.contains(node));
-        let _in_time = timeout(PATIENCE, self.until_unregistered(&holders)).await;
+        registrations.retain(|(node, _)| nodes.contains(node));
+        let _in_time = timeout(PEER_TIMEOUT, self.until_unregistered(&registrations)).await;
         let mut dismissed = dismissed?;
         // An instance may have left its node just before that was asked.
         dismissed.extend(self.dismiss_absent(at).await?);
         Ok(DisconnectResponse {
             nodes,
-            silent: heard.silent,
+            silent: replies.silent,
             dismissed,
         })
     }
@@ -96,7 +97,7 @@ impl<'a> Disconnection<'a> {
     async fn dismiss_absent(&self, at: Option<&str>) -> Result<Vec<String>, Status> {
         let mut awaited = self.instances();
         awaited.retain(|it| is_awaited(it) && at.is_none_or(|at| at == it.node));
-        let is_meant = |key: &ConnectionKey| {
+        let is_selected = |key: &ConnectionKey| {
             let node = self.registry.routes().node(key.0);
             at.is_none_or(|at| node.is_some_and(|it| &*it.name == at))
                 || awaited.iter().any(|it| key_of(it) == *key)
@@ -109,7 +110,7 @@ impl<'a> Disconnection<'a> {
         }
         for name in names {
             let mut keys = self.registry.absent_instances(&name);
-            keys.retain(is_meant);
+            keys.retain(is_selected);
             // Without a quorum, ending the connections is still worth reporting as a success.
             if let Err(error) = self.registry.dismiss(&name, &keys).await
                 && !awaited.is_empty()
@@ -178,7 +179,7 @@ impl<'a> Disconnection<'a> {
             node: self.registry.node_id().0,
             ..request
         };
-        let reason = match timeout(2 * PATIENCE, client.drain_instance(request)).await {
+        let reason = match timeout(2 * PEER_TIMEOUT, client.drain_instance(request)).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 "upgrade that node first".to_owned()
@@ -198,7 +199,7 @@ impl<'a> Disconnection<'a> {
     }
 
     /// The registrations of the domain, with the names of their nodes.
-    fn holders(&self) -> Vec<(String, Registration)> {
+    fn registrations(&self) -> Vec<(String, Registration)> {
         let routes = self.registry.routes();
         let named = |it: &Registration| Some((routes.node(it.node)?.name.to_string(), it.clone()));
         routes
@@ -212,7 +213,7 @@ impl<'a> Disconnection<'a> {
     async fn until_unregistered(&self, ended: &[(String, Registration)]) {
         let routes = self.registry.routes();
         while let seen = routes.generation()
-            && self.holders().iter().any(|it| ended.contains(it))
+            && self.registrations().iter().any(|it| ended.contains(it))
         {
             routes.changed(seen).await;
         }

@@ -7,30 +7,30 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 /// How long another node may take to answer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Other nodes of the cluster, which are asked the same at the same time.
-pub(crate) struct Others<'a> {
+pub(crate) struct FanOut<'a> {
     registry: &'a Registry,
     pub(super) nodes: Vec<NodeInfo>,
 }
 
 /// What they have said.
-pub(crate) struct Heard<T> {
-    pub(crate) answers: Vec<T>,
+pub(crate) struct FanOutResult<T> {
+    pub(crate) responses: Vec<T>,
     /// Names of those that did not answer.
     pub(crate) silent: Vec<String>,
 }
 
-impl<'a> Others<'a> {
+impl<'a> FanOut<'a> {
     /// All that are alive, as far as this node knows.
     pub(crate) fn all(registry: &'a Registry) -> Self {
         Self::new(registry, |_| true)
     }
 
-    pub(super) fn new(registry: &'a Registry, is_meant: impl Fn(&NodeInfo) -> bool) -> Self {
+    pub(super) fn new(registry: &'a Registry, is_selected: impl Fn(&NodeInfo) -> bool) -> Self {
         let nodes = registry.routes().nodes().into_iter();
-        let nodes = nodes.filter(|(id, node)| *id != registry.node_id() && is_meant(node));
+        let nodes = nodes.filter(|(id, node)| *id != registry.node_id() && is_selected(node));
         Self {
             registry,
             nodes: nodes.map(|(_, node)| node).collect(),
@@ -38,31 +38,31 @@ impl<'a> Others<'a> {
     }
 
     /// Takes a second at most.
-    pub(crate) async fn ask<T, F>(self, ask: impl Fn(Channel) -> F) -> Heard<T>
+    pub(crate) async fn call<T, F>(self, call: impl Fn(Channel) -> F) -> FanOutResult<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let questions = self.nodes.iter().map(|node| {
-            let question = self.registry.channel(node).map(&ask);
-            async { timeout(PATIENCE, question.ok()?).await.ok()?.ok() }
+        let calls = self.nodes.iter().map(|node| {
+            let pending = self.registry.channel(node).map(&call);
+            async { timeout(PEER_TIMEOUT, pending.ok()?).await.ok()?.ok() }
         });
-        let mut heard = Heard {
-            answers: Vec::new(),
+        let mut replies = FanOutResult {
+            responses: Vec::new(),
             silent: Vec::new(),
         };
-        for (answer, node) in join_all(questions).await.into_iter().zip(&self.nodes) {
-            match answer {
-                Some(answer) => heard.answers.push(answer.into_inner()),
-                None => heard.silent.push(node.name.to_string()),
+        for (response, node) in join_all(calls).await.into_iter().zip(&self.nodes) {
+            match response {
+                Some(response) => replies.responses.push(response.into_inner()),
+                None => replies.silent.push(node.name.to_string()),
             }
         }
-        heard
+        replies
     }
 }
 
-/// Leaves the first `most`, and gives how many there were beside them.
-pub(super) fn cut<T>(items: &mut Vec<T>, most: usize) -> u64 {
-    let beside = items.len().saturating_sub(most) as u64;
-    items.truncate(most);
-    beside
+/// Leaves the first `max`, and gives how many there were beside them.
+pub(super) fn truncate_counting<T>(items: &mut Vec<T>, max: usize) -> u64 {
+    let removed = items.len().saturating_sub(max) as u64;
+    items.truncate(max);
+    removed
 }

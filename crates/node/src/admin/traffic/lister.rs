@@ -9,7 +9,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::fan_out::{Others, cut};
+use super::fan_out::{FanOut, truncate_counting};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{Connection, ConnectionsRequest, ConnectionsResponse, NodeTraffic};
 use super::rows;
@@ -19,10 +19,10 @@ use crate::units::millis;
 use crate::uplink::Connections;
 
 /// Connections in an answer, unless the question says otherwise, and at most.
-const USUAL: usize = 1000;
-const MOST: usize = 10_000;
+const DEFAULT_LIMIT: usize = 1000;
+const MAX_LIMIT: usize = 10_000;
 /// Of these, domains without a connection: who writes to ever new ones hides no connection.
-const DOMAINS: usize = 50;
+const MAX_DOMAIN_ROWS: usize = 50;
 /// Bytes that so many can have.
 pub(crate) const LONGEST_ANSWER: usize = 32 * 1024 * 1024;
 /// From one round to the next, and for each row of it: however many ask, the nodes are left in peace for most of the time
@@ -31,34 +31,34 @@ const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_PER_ROW: Duration = Duration::from_micros(25);
 
 /// Lists connections.
-pub(super) struct Census {
+pub(super) struct ConnectionLister {
     switch: Switch,
     federation: Arc<Federation>,
     uplinks: Arc<Connections>,
     registry: Registry,
-    last: Arc<Mutex<Round>>,
+    last: Arc<Mutex<ListingRound>>,
 }
 
 /// One question to all nodes.
-struct Round {
+struct ListingRound {
     began: Instant,
     name: Option<String>,
     /// `None`: it has failed.
-    answer: Option<Arc<ConnectionsResponse>>,
+    response: Option<Arc<ConnectionsResponse>>,
     pause: Duration,
 }
 
-impl Census {
+impl ConnectionLister {
     pub(super) fn new(
         switch: Switch,
         federation: Arc<Federation>,
         uplinks: Arc<Connections>,
         registry: Registry,
     ) -> Arc<Self> {
-        let last = Mutex::new(Round {
+        let last = Mutex::new(ListingRound {
             began: Instant::now(),
             name: None,
-            answer: None,
+            response: None,
             pause: PAUSE,
         });
         Arc::new(Self {
@@ -70,7 +70,7 @@ impl Census {
         })
     }
 
-    pub(super) async fn of_cluster(
+    pub(super) async fn list_cluster(
         self: &Arc<Self>,
         request: ConnectionsRequest,
     ) -> Result<ConnectionsResponse, Status> {
@@ -83,20 +83,21 @@ impl Census {
             all = self.round(name.clone()).await?;
         }
         let limit = match request.limit as usize {
-            0 => USUAL,
-            limit => limit.min(MOST),
+            0 => DEFAULT_LIMIT,
+            limit => limit.min(MAX_LIMIT),
         };
-        let is_meant = |row: &&Connection| {
-            is_called(row, name.as_deref()) && request.at.as_ref().is_none_or(|at| *at == row.node)
+        let is_selected = |row: &&Connection| {
+            matches_name(row, name.as_deref())
+                && request.at.as_ref().is_none_or(|at| *at == row.node)
         };
-        let meant = all.connections.iter().filter(is_meant);
-        let mut domains = 0..DOMAINS;
-        let shown = meant
+        let selected = all.connections.iter().filter(is_selected);
+        let mut domains = 0..MAX_DOMAIN_ROWS;
+        let shown = selected
             .clone()
             .filter(|row| row.kind != rows::DOMAIN || domains.next().is_some());
         let connections: Vec<_> = shown.take(limit).cloned().collect();
         Ok(ConnectionsResponse {
-            omitted: all.omitted + (meant.count() - connections.len()) as u64,
+            omitted: all.omitted + (selected.count() - connections.len()) as u64,
             connections,
             silent: all.silent.clone(),
             nodes: all.nodes.clone(),
@@ -110,32 +111,32 @@ impl Census {
         self: &Arc<Self>,
         name: Option<String>,
     ) -> Result<Arc<ConnectionsResponse>, Status> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let mut last = Arc::clone(&self.last).lock_owned().await;
-        if let Some(answer) = last
-            .answer
+        if let Some(response) = last
+            .response
             .as_ref()
-            .filter(|_| last.began >= asked && last.name == name)
+            .filter(|_| last.began >= requested_at && last.name == name)
         {
-            return Ok(Arc::clone(answer));
+            return Ok(Arc::clone(response));
         }
-        let census = Arc::clone(self);
+        let lister = Arc::clone(self);
         // Others wait for it, whether this caller does or not.
         let round = tokio::spawn(async move {
             sleep_until(last.began + last.pause).await;
-            (last.began, last.name, last.answer) = (Instant::now(), name.clone(), None);
-            let answer = Arc::new(census.ask_all(name).await?);
-            last.pause = PAUSE + PAUSE_PER_ROW.mul_f64(answer.connections.len() as f64);
-            Ok(Arc::clone(last.answer.insert(answer)))
+            (last.began, last.name, last.response) = (Instant::now(), name.clone(), None);
+            let response = Arc::new(lister.query_all_nodes(name).await?);
+            last.pause = PAUSE + PAUSE_PER_ROW.mul_f64(response.connections.len() as f64);
+            Ok(Arc::clone(last.response.insert(response)))
         });
         round.await.map_err(stopping)?
     }
 
-    async fn ask_all(
+    async fn query_all_nodes(
         self: &Arc<Self>,
         name: Option<String>,
     ) -> Result<ConnectionsResponse, Status> {
-        let ask = |channel| {
+        let call = |channel| {
             let request = ConnectionsRequest {
                 domain: name.clone(),
                 node: self.registry.node_id().0,
@@ -144,70 +145,72 @@ impl Census {
             let mut client = TrafficClient::new(channel).max_decoding_message_size(LONGEST_ANSWER);
             async move { client.connections(request).await }
         };
-        let (own, heard) = tokio::join!(
-            self.of_node(name.clone()),
-            Others::all(&self.registry).ask(ask)
+        let (own, replies) = tokio::join!(
+            self.list_node(name.clone()),
+            FanOut::all(&self.registry).call(call)
         );
         let mut all = ConnectionsResponse {
-            silent: heard.silent,
+            silent: replies.silent,
             ..own?
         };
         all.silent.extend(self.registry.absent_members());
         all.silent.sort();
         all.silent.dedup();
-        for answer in heard.answers {
-            all.connections.extend(answer.connections);
-            all.nodes.extend(answer.nodes);
-            all.omitted += answer.omitted;
+        for response in replies.responses {
+            all.connections.extend(response.connections);
+            all.nodes.extend(response.nodes);
+            all.omitted += response.omitted;
         }
         let awaited = self
             .registry
             .awaited_components()
             .into_iter()
-            .map(rows::of_awaited);
+            .map(rows::from_awaited);
         all.connections
-            .extend(awaited.filter(|row| is_called(row, name.as_deref())));
+            .extend(awaited.filter(|row| matches_name(row, name.as_deref())));
         all.nodes.sort_by(|one, other| one.node.cmp(&other.node));
         all.connections = rows::merged(all.connections);
         Ok(all)
     }
 
     /// The connections of this node, and a row for each domain for which something waits apart or was bounced here.
-    pub(super) async fn of_node(
+    pub(super) async fn list_node(
         self: &Arc<Self>,
         name: Option<String>,
     ) -> Result<ConnectionsResponse, Status> {
-        let census = Arc::clone(self);
+        let lister = Arc::clone(self);
         // Peers ask on the threads that route stanzas.
         let counting = spawn_blocking(move || {
-            let mut connections = census.own_rows();
-            connections.retain(|row| is_called(row, name.as_deref()));
+            let mut connections = lister.local_rows();
+            connections.retain(|row| matches_name(row, name.as_deref()));
             rows::sort(&mut connections);
             ConnectionsResponse {
-                omitted: cut(&mut connections, MOST),
+                omitted: truncate_counting(&mut connections, MAX_LIMIT),
                 connections,
-                nodes: vec![census.own_traffic()],
-                revision: census.registry.revision(),
+                nodes: vec![lister.local_traffic()],
+                revision: lister.registry.revision(),
                 ..ConnectionsResponse::default()
             }
         });
         counting.await.map_err(stopping)
     }
 
-    fn own_rows(&self) -> Vec<Connection> {
+    fn local_rows(&self) -> Vec<Connection> {
         let (meters, name) = (self.switch.meters(), |it: &Domain| {
             self.name_at(it.as_str())
         });
-        let holders = self.switch.locals().all();
-        let holders: HashMap<_, _> = holders
+        let components = self.switch.locals().all();
+        let components: HashMap<_, _> = components
             .iter()
             .map(|it| (Arc::as_ptr(it.outbox.meter()), it))
             .collect();
         let mut found = Vec::new();
-        for reading in meters.readings() {
-            let mut row = rows::of_reading(&reading);
-            if let Some(holder) = holders.get(&Arc::as_ptr(&reading.meter))
-                && let Some(listed) = self.registry.component(&holder.name, holder.registration)
+        for stats in meters.connection_stats() {
+            let mut row = rows::from_stats(&stats);
+            if let Some(component) = components.get(&Arc::as_ptr(&stats.meter))
+                && let Some(listed) = self
+                    .registry
+                    .component(&component.name, component.registration)
             {
                 rows::set_instance(&mut row, listed);
             }
@@ -218,21 +221,21 @@ impl Census {
                 .status()
                 .into_iter()
                 .chain(self.uplinks.status())
-                .filter_map(rows::of_missing_stream),
+                .filter_map(rows::from_missing_stream),
         );
         found.extend(
             self.switch
                 .queues()
                 .iter()
-                .map(|it| rows::of_queue(name(&it.domain), it)),
+                .map(|it| rows::from_queue(name(&it.domain), it)),
         );
         found.extend(
             meters
                 .bounces()
                 .iter()
-                .map(|it| rows::of_bounces(name(&it.domain), it)),
+                .map(|it| rows::from_bounces(name(&it.domain), it)),
         );
-        found.extend(meters.departures().into_iter().map(rows::of_departure));
+        found.extend(meters.departures().into_iter().map(rows::from_departure));
         for row in &mut found {
             row.node = self.registry.name().to_owned();
         }
@@ -251,7 +254,7 @@ impl Census {
             .to_owned()
     }
 
-    pub(super) fn own_traffic(&self) -> NodeTraffic {
+    pub(super) fn local_traffic(&self) -> NodeTraffic {
         let totals = self.switch.meters().totals();
         NodeTraffic {
             node: self.registry.name().to_owned(),
@@ -272,6 +275,6 @@ fn stopping(_: JoinError) -> Status {
     Status::unavailable("this node is shutting down")
 }
 
-fn is_called(row: &Connection, name: Option<&str>) -> bool {
+fn matches_name(row: &Connection, name: Option<&str>) -> bool {
     name.is_none_or(|name| name.eq_ignore_ascii_case(&row.name))
 }

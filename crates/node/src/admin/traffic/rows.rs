@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 use super::proto::Connection;
 use crate::router::Waiting;
-use crate::telemetry::meters::{Bounced, Departure, Endpoints, Kind, Phase, Reading, StreamStatus};
+use crate::telemetry::meters::{
+    ConnectionStats, Departure, DomainBounces, Endpoints, Kind, Phase, StreamStatus,
+};
 use crate::units::{bytes, count, duration, millis};
 
 /// The kind of a row that stands for no connection.
@@ -34,24 +36,24 @@ enum State {
     Quiet,
 }
 
-pub(super) fn of_reading(reading: &Reading) -> Connection {
-    let Reading {
-        who,
+pub(super) fn from_stats(stats: &ConnectionStats) -> Connection {
+    let ConnectionStats {
+        observer,
         meter,
         rates,
         backlog,
         ..
-    } = reading;
+    } = stats;
     let (counts, endpoint) = (meter.counts(), meter.endpoint());
-    let (state, why) = match (&endpoint, who.kind) {
-        (Some(_), _) => state_of(reading),
+    let (state, why) = match (&endpoint, observer.kind) {
+        (Some(_), _) => state_of(stats),
         (None, Kind::Link) => (State::Down, "the node is unreachable".to_owned()),
         (None, _) => (State::Connecting, "connecting to the server".to_owned()),
     };
     Connection {
-        kind: who.kind.to_string(),
-        name: who.name.to_string(),
-        own: who
+        kind: observer.kind.to_string(),
+        name: observer.name.to_string(),
+        own: observer
             .own
             .as_ref()
             .map(ToString::to_string)
@@ -64,10 +66,10 @@ pub(super) fn of_reading(reading: &Reading) -> Connection {
         connected_ms: age(endpoint.as_ref().map(|it| it.since)),
         address: endpoint.map(|it| it.address.into()).unwrap_or_default(),
         state: state.to_string(),
-        state_ms: age(reading.slow_since.or(reading.floods_since)),
+        state_ms: age(stats.slow_since.or(stats.floods_since)),
         why,
-        slow: reading.slow_since.is_some(),
-        floods: reading.floods_since.is_some(),
+        slow: stats.slow_since.is_some(),
+        floods: stats.floods_since.is_some(),
         stanzas_in: counts.stanzas_in,
         bytes_in: counts.bytes_in,
         stanzas_out: counts.stanzas_out,
@@ -88,20 +90,20 @@ pub(super) fn of_reading(reading: &Reading) -> Connection {
 }
 
 /// What its own node can say of an open connection.
-fn state_of(reading: &Reading) -> (State, String) {
-    let rates = &reading.rates;
-    let slow = reading.slow_rate.map(|rate| match rate {
+fn state_of(stats: &ConnectionStats) -> (State, String) {
+    let rates = &stats.rates;
+    let slow = stats.slow_rate.map(|rate| match rate {
         0 => (State::Slow, "has stopped reading".to_owned()),
         rate => (State::Slow, format!("reads {}/s", bytes(rate))),
     });
-    let floods = reading.floods_since.map(|_| {
+    let floods = stats.floods_since.map(|_| {
         let (stanzas, size) = (count(rates.stanzas_in), bytes(rates.bytes_in as u64));
         (
             State::Floods,
             format!("sends {stanzas} stanzas/s ({size}/s)"),
         )
     });
-    let held = reading
+    let held = stats
         .meter
         .holdup()
         .filter(|_| rates.is_held())
@@ -110,19 +112,19 @@ fn state_of(reading: &Reading) -> (State, String) {
             Holdup::Replies => "does not read its errors".to_owned(),
             Holdup::Receiver(domain) => format!("waits for {domain}"),
         });
-    let signs = [slow, floods, held.map(|why| (State::Held, why))];
-    let (states, words): (Vec<_>, Vec<_>) = signs.into_iter().flatten().unzip();
+    let symptoms = [slow, floods, held.map(|why| (State::Held, why))];
+    let (states, reasons): (Vec<_>, Vec<_>) = symptoms.into_iter().flatten().unzip();
     (
         states.first().copied().unwrap_or(State::Ok),
-        words.join("; "),
+        reasons.join("; "),
     )
 }
 
-pub(super) fn of_missing_stream(stream: StreamStatus) -> Option<Connection> {
+pub(super) fn from_missing_stream(stream: StreamStatus) -> Option<Connection> {
     // A failure is remembered until the next stanza for that server, which may never come.
-    const LATELY: Duration = Duration::from_secs(60);
+    const RECENT: Duration = Duration::from_secs(60);
     let (kind, state) = match (&stream.endpoints, stream.phase) {
-        (Endpoints::Outgoing { .. }, Phase::Failed) if stream.lasts < LATELY => {
+        (Endpoints::Outgoing { .. }, Phase::Failed) if stream.lasts < RECENT => {
             (Kind::S2sOut, State::Down)
         }
         (Endpoints::Uplink { .. }, Phase::Failed) => (Kind::Uplink, State::Down),
@@ -143,7 +145,7 @@ pub(super) fn of_missing_stream(stream: StreamStatus) -> Option<Connection> {
     })
 }
 
-pub(super) fn of_queue(name: String, queue: &Waiting) -> Connection {
+pub(super) fn from_queue(name: String, queue: &Waiting) -> Connection {
     Connection {
         waiting_from: queue
             .largest_sender
@@ -153,19 +155,19 @@ pub(super) fn of_queue(name: String, queue: &Waiting) -> Connection {
         waiting_stanzas: queue.stanzas,
         waiting_bytes: queue.bytes as u64,
         oldest_ms: queue.oldest.map_or(0, |it| millis(it.elapsed())),
-        ..of_domain(name)
+        ..domain_row(name)
     }
 }
 
-pub(super) fn of_bounces(name: String, bounced: &Bounced) -> Connection {
+pub(super) fn from_bounces(name: String, bounced: &DomainBounces) -> Connection {
     Connection {
         bounced: by_reason(&bounced.reasons),
         bounced_rate: bounced.rate,
-        ..of_domain(name)
+        ..domain_row(name)
     }
 }
 
-pub(super) fn of_departure(departure: Departure) -> Connection {
+pub(super) fn from_departure(departure: Departure) -> Connection {
     Connection {
         kind: DEPARTURE.to_owned(),
         name: departure.name.into(),
@@ -177,12 +179,12 @@ pub(super) fn of_departure(departure: Departure) -> Connection {
     }
 }
 
-pub(super) fn of_awaited(instance: Component) -> Connection {
+pub(super) fn from_awaited(instance: Component) -> Connection {
     let mut row = Connection {
         node: instance.node.clone(),
         state: State::Awaited.to_string(),
         why: "keeps its role and share until it returns or its hold ends".to_owned(),
-        ..of_domain(instance.domain.clone())
+        ..domain_row(instance.domain.clone())
     };
     set_instance(&mut row, instance);
     row
@@ -197,7 +199,7 @@ fn is_awaited(row: &Connection) -> bool {
     row.kind == DOMAIN && !row.instance.is_empty()
 }
 
-fn of_domain(name: String) -> Connection {
+fn domain_row(name: String) -> Connection {
     Connection {
         kind: DOMAIN.to_owned(),
         name,
@@ -232,29 +234,29 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
         .iter()
         .enumerate()
         .filter(|(_, row)| is_destination(row));
-    let mut places: HashMap<_, _> = destinations
-        .map(|(place, row)| (row.name.clone(), place))
+    let mut indexes: HashMap<_, _> = destinations
+        .map(|(index, row)| (row.name.clone(), index))
         .collect();
     for domain in domains {
-        let place = *places.entry(domain.name.clone()).or_insert(rows.len());
-        match rows.get_mut(place) {
+        let index = *indexes.entry(domain.name.clone()).or_insert(rows.len());
+        match rows.get_mut(index) {
             Some(row) => add(row, domain),
             None => rows.push(domain),
         }
     }
     // The latest has the last word.
     departures.sort_by_key(|departure| Reverse(departure.state_ms));
-    for gone in departures {
-        let row = places
-            .get(&gone.name)
-            .and_then(|place| rows.get_mut(*place));
+    for departure in departures {
+        let row = indexes
+            .get(&departure.name)
+            .and_then(|index| rows.get_mut(*index));
         if let Some(row) = row.filter(|row| row.kind == DOMAIN && !is_awaited(row)) {
-            let ago = duration(Duration::from_millis(gone.state_ms));
-            row.why = format!("left {} {ago} ago: {}", gone.node, gone.why);
-            (row.node, row.address) = (gone.node, gone.address);
+            let ago = duration(Duration::from_millis(departure.state_ms));
+            row.why = format!("left {} {ago} ago: {}", departure.node, departure.why);
+            (row.node, row.address) = (departure.node, departure.address);
         }
     }
-    rows.iter_mut().for_each(conclude);
+    rows.iter_mut().for_each(finalize);
     sort(&mut rows);
     rows
 }
@@ -273,7 +275,7 @@ fn add(row: &mut Connection, domain: Connection) {
 }
 
 /// Adds to state and words what only the sum of all nodes shows.
-fn conclude(row: &mut Connection) {
+fn finalize(row: &mut Connection) {
     let has_errors = row.refused_rate > 0.0 || row.bounced_rate > 0.0;
     let state = match row.state.parse() {
         Ok(State::Ok) if has_errors => State::Errors,
@@ -282,24 +284,25 @@ fn conclude(row: &mut Connection) {
         Ok(State::Ok) | Err(_) => return,
         Ok(state) => state,
     };
-    let mut words = vec![std::mem::take(&mut row.why)];
+    let mut reasons = vec![std::mem::take(&mut row.why)];
     if row.waiting_bytes > 0 && (row.oldest_ms >= 1000 || row.kind == DOMAIN) {
         let oldest = duration(Duration::from_millis(row.oldest_ms));
-        words.push(format!(
+        reasons.push(format!(
             "{} wait, the oldest for {oldest}",
             bytes(row.waiting_bytes)
         ));
         let largest = row.waiting_from.iter().max_by_key(|(_, size)| **size);
-        words.extend(largest.map(|(sender, size)| format!("{} of it from {sender}", bytes(*size))));
+        reasons
+            .extend(largest.map(|(sender, size)| format!("{} of it from {sender}", bytes(*size))));
     }
     if row.bounced_rate > 0.0 || row.slow || row.kind == DOMAIN {
-        words.extend(failures(&row.bounced, "for it bounced"));
+        reasons.extend(failures(&row.bounced, "for it bounced"));
     }
     if row.refused_rate > 0.0 {
-        words.extend(failures(&row.refused, "from it refused"));
+        reasons.extend(failures(&row.refused, "from it refused"));
     }
-    words.retain(|said| !said.is_empty());
-    (row.state, row.why) = (state.to_string(), words.join("; "));
+    reasons.retain(|text| !text.is_empty());
+    (row.state, row.why) = (state.to_string(), reasons.join("; "));
 }
 
 fn failures(reasons: &BTreeMap<String, u64>, what: &str) -> Option<String> {
@@ -335,31 +338,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contract_a5_what_other_nodes_hold_counts_for_the_instance_that_is_slow() {
+    fn contract_a5_remote_queues_are_attributed_to_the_slow_instance() {
         let row = |kind: Kind, node: &str, state: State, waiting_bytes| Connection {
             kind: kind.to_string(),
             node: node.to_owned(),
             state: state.to_string(),
             waiting_bytes,
-            ..of_domain("gw".to_owned())
+            ..domain_row("gw".to_owned())
         };
-        let apart = |name: &str, waiting_bytes, bounced_rate| Connection {
+        let pending = |name: &str, waiting_bytes, bounced_rate| Connection {
             waiting_bytes,
             oldest_ms: waiting_bytes * 10,
             bounced: by_reason(&[("overloaded", 3)]),
             bounced_rate,
-            ..of_domain(name.to_owned())
+            ..domain_row(name.to_owned())
         };
         let rows = merged(vec![
-            apart("typo", 0, 0.0),
+            pending("typo", 0, 0.0),
             row(Kind::Component, "n1", State::Slow, 10),
             row(Kind::Component, "n2", State::Ok, 1),
             row(Kind::Link, "n3", State::Ok, 50),
-            apart("gw", 200, 1.0),
-            apart("gw", 100, 0.0),
-            apart("typo", 0, 0.0),
+            pending("gw", 200, 1.0),
+            pending("gw", 100, 0.0),
+            pending("typo", 0, 0.0),
         ]);
-        let said: Vec<_> = rows
+        let text: Vec<_> = rows
             .iter()
             .map(|it| (&*it.node, &*it.state, &*it.why))
             .collect();
@@ -373,6 +376,6 @@ mod tests {
             ("n3", "ok", ""),
             ("", "quiet", "6 for it bounced (overloaded)"),
         ];
-        assert_eq!(said, expected);
+        assert_eq!(text, expected);
     }
 }

@@ -12,8 +12,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::disconnection::Disconnection;
-use super::fan_out::{Others, cut};
-use super::lister::Census;
+use super::fan_out::{FanOut, truncate_counting};
+use super::lister::ConnectionLister;
 use super::proto::traffic_client::TrafficClient;
 use super::proto::traffic_server::{Traffic, TrafficServer};
 use super::proto::{
@@ -21,19 +21,19 @@ use super::proto::{
     DrainInstanceRequest, DrainInstanceResponse, NodeTraffic, Queue, Remote, RemotesRequest,
     RemotesResponse, TestRequest, TestStep, TraceRequest, WaitingRequest, WaitingResponse,
 };
-use super::trace::{ClusterTrace, Steps, filter, own_steps};
+use super::trace::{ClusterTrace, TraceReports, filter, local_reports};
 use crate::api_access::Role;
 use crate::federation::{Federation, Step};
 use crate::router::Switch;
 use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
-use crate::telemetry::trace::Clearance;
+use crate::telemetry::trace::TraceAccess;
 use crate::units::millis;
 use crate::uplink::Connections;
 
 /// Queues in an answer.
-const MOST_QUEUES: usize = 1000;
+const MAX_QUEUES: usize = 1000;
 /// Streams in an answer.
-const MOST_STREAMS: usize = 10_000;
+const MAX_STREAMS: usize = 10_000;
 
 /// Answers for this node, or for the cluster.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub(crate) struct TrafficService {
     federation: Arc<Federation>,
     uplinks: Arc<Connections>,
     registry: Registry,
-    census: Arc<Census>,
+    lister: Arc<ConnectionLister>,
     scope: Scope,
 }
 
@@ -63,7 +63,7 @@ impl TrafficService {
         uplinks: Arc<Connections>,
         registry: Registry,
     ) -> Self {
-        let census = Census::new(
+        let lister = ConnectionLister::new(
             switch.clone(),
             Arc::clone(&federation),
             Arc::clone(&uplinks),
@@ -74,7 +74,7 @@ impl TrafficService {
             federation,
             uplinks,
             registry,
-            census,
+            lister,
             scope: Scope::Cluster,
         }
     }
@@ -88,20 +88,20 @@ impl TrafficService {
     }
 
     /// What `Connections` answers on the API.
-    pub(crate) async fn connections_of_cluster(
+    pub(crate) async fn cluster_connections(
         &self,
         request: ConnectionsRequest,
     ) -> Result<ConnectionsResponse, Status> {
-        self.census.of_cluster(request).await
+        self.lister.list_cluster(request).await
     }
 
     /// The sums of this node, a second old at most.
-    pub(crate) fn own_traffic(&self) -> NodeTraffic {
-        self.census.own_traffic()
+    pub(crate) fn local_traffic(&self) -> NodeTraffic {
+        self.lister.local_traffic()
     }
 
     /// What waits at this node.
-    fn own_queues(&self, request: &WaitingRequest) -> Result<Vec<Queue>, Status> {
+    fn local_queues(&self, request: &WaitingRequest) -> Result<Vec<Queue>, Status> {
         let domain = request.domain.as_deref().map(prepared).transpose()?;
         let queues = self.switch.queues().into_iter();
         let queues = queues.filter(|queue| domain.as_ref().is_none_or(|it| *it == queue.domain));
@@ -116,7 +116,7 @@ impl TrafficService {
     }
 
     /// The streams between this node and servers of elsewhere, and its uplinks.
-    fn own_remotes(&self, request: &RemotesRequest) -> Result<Vec<Remote>, Status> {
+    fn local_remotes(&self, request: &RemotesRequest) -> Result<Vec<Remote>, Status> {
         let domain = request.domain.as_deref().map(prepared).transpose()?;
         let streams = self.federation.status().into_iter();
         Ok(streams
@@ -142,13 +142,13 @@ impl TrafficService {
         }
     }
 
-    fn is_about(&self, at: Option<&str>) -> bool {
+    fn includes_this_node(&self, at: Option<&str>) -> bool {
         at.is_none_or(|at| at == self.registry.name())
     }
 
     /// The other nodes, or the one called `at`, if the answer is for the whole cluster.
-    fn others(&self, at: Option<&str>) -> Others<'_> {
-        Others::new(&self.registry, |node| {
+    fn fan_out(&self, at: Option<&str>) -> FanOut<'_> {
+        FanOut::new(&self.registry, |node| {
             self.scope == Scope::Cluster && at.is_none_or(|at| at == &*node.name)
         })
     }
@@ -157,7 +157,7 @@ impl TrafficService {
         &self,
         request: Request<TraceRequest>,
         with_payload: bool,
-    ) -> Result<Response<Steps>, Status> {
+    ) -> Result<Response<TraceReports>, Status> {
         let caller = Caller::of(request.extensions());
         let role = request.extensions().get::<Role>().copied();
         let mut request = request.into_inner();
@@ -165,17 +165,17 @@ impl TrafficService {
         if self.scope == Scope::Cluster {
             request.administrator = role == Some(Role::Admin);
         }
-        let clearance = match (with_payload, request.administrator) {
-            (true, _) => Clearance::Payloads,
-            (false, true) => Clearance::Administrator,
-            (false, false) => Clearance::Reader,
+        let access = match (with_payload, request.administrator) {
+            (true, _) => TraceAccess::Payloads,
+            (false, true) => TraceAccess::Administrator,
+            (false, false) => TraceAccess::Reader,
         };
         let trace = self
             .switch
             .meters()
             .tracer()
-            .begin(filter(&request)?, clearance);
-        let own = own_steps(trace, self.registry.name().to_owned());
+            .begin(filter(&request)?, access);
+        let own = local_reports(trace, self.registry.name().to_owned());
         if self.scope == Scope::Node {
             let gate = self.registry.peer_gate();
             let removed = async move { gate.until_removed(NodeId(request.node)).await };
@@ -210,8 +210,8 @@ fn prepared(domain: &str) -> Result<Domain, Status> {
 #[tonic::async_trait]
 impl Traffic for TrafficService {
     type TestStream = Pin<Box<dyn Stream<Item = Result<TestStep, Status>> + Send>>;
-    type TraceStream = Steps;
-    type TracePayloadsStream = Steps;
+    type TraceStream = TraceReports;
+    type TracePayloadsStream = TraceReports;
 
     async fn connections(
         &self,
@@ -225,20 +225,23 @@ impl Traffic for TrafficService {
                     .has_responsive_instance(request.get_ref().domain()),
                 ..ConnectionsResponse::default()
             }),
-            Scope::Node => self.census.of_node(request.into_inner().domain).await,
-            Scope::Cluster => self.connections_of_cluster(request.into_inner()).await,
+            Scope::Node => self.lister.list_node(request.into_inner().domain).await,
+            Scope::Cluster => self.cluster_connections(request.into_inner()).await,
         };
         response.map(Response::new)
     }
 
-    async fn trace(&self, request: Request<TraceRequest>) -> Result<Response<Steps>, Status> {
+    async fn trace(
+        &self,
+        request: Request<TraceRequest>,
+    ) -> Result<Response<TraceReports>, Status> {
         self.begin_trace(request, false)
     }
 
     async fn trace_payloads(
         &self,
         request: Request<TraceRequest>,
-    ) -> Result<Response<Steps>, Status> {
+    ) -> Result<Response<TraceReports>, Status> {
         self.begin_trace(request, true)
     }
 
@@ -250,7 +253,7 @@ impl Traffic for TrafficService {
         let DisconnectRequest { domain, node, at } = request.into_inner();
         self.check_peer(&caller, node)?;
         let domain = prepared(&domain)?;
-        let disconnection = Disconnection::of(&domain, &self.switch, &self.registry);
+        let disconnection = Disconnection::new(&domain, &self.switch, &self.registry);
         if self.scope == Scope::Node {
             return Ok(Response::new(disconnection.on_this_node()));
         }
@@ -275,7 +278,7 @@ impl Traffic for TrafficService {
         let request = request.into_inner();
         self.check_peer(&caller, request.node)?;
         let (domain, instance) = (prepared(&request.domain)?, request.instance.clone());
-        Disconnection::of(&domain, &self.switch, &self.registry)
+        Disconnection::new(&domain, &self.switch, &self.registry)
             .drain(request)
             .await?;
         if self.scope != Scope::Node {
@@ -299,22 +302,22 @@ impl Traffic for TrafficService {
         self.check_peer(&caller, request.node)?;
         let mut response = WaitingResponse::default();
         let at = request.at.clone();
-        if self.is_about(at.as_deref()) {
-            response.queues = self.own_queues(&request)?;
+        if self.includes_this_node(at.as_deref()) {
+            response.queues = self.local_queues(&request)?;
         }
         request.node = self.registry.node_id().0;
-        let ask = |channel| {
+        let call = |channel| {
             let request = request.clone();
             async move { TrafficClient::new(channel).waiting(request).await }
         };
-        let heard = self.others(at.as_deref()).ask(ask).await;
-        response.silent = heard.silent;
-        for answer in heard.answers {
-            response.queues.extend(answer.queues);
-            response.omitted += answer.omitted;
+        let replies = self.fan_out(at.as_deref()).call(call).await;
+        response.silent = replies.silent;
+        for reply in replies.responses {
+            response.queues.extend(reply.queues);
+            response.omitted += reply.omitted;
         }
         response.queues.sort_by_key(|queue| Reverse(queue.bytes));
-        response.omitted += cut(&mut response.queues, MOST_QUEUES);
+        response.omitted += truncate_counting(&mut response.queues, MAX_QUEUES);
         Ok(Response::new(response))
     }
 
@@ -327,19 +330,19 @@ impl Traffic for TrafficService {
         self.check_peer(&caller, request.node)?;
         let mut response = RemotesResponse::default();
         let at = request.at.clone();
-        if self.is_about(at.as_deref()) {
-            response.streams = self.own_remotes(&request)?;
+        if self.includes_this_node(at.as_deref()) {
+            response.streams = self.local_remotes(&request)?;
         }
         request.node = self.registry.node_id().0;
-        let ask = |channel| {
+        let call = |channel| {
             let request = request.clone();
             async move { TrafficClient::new(channel).remotes(request).await }
         };
-        let heard = self.others(at.as_deref()).ask(ask).await;
-        response.silent = heard.silent;
-        for answer in heard.answers {
-            response.streams.extend(answer.streams);
-            response.omitted += answer.omitted;
+        let replies = self.fan_out(at.as_deref()).call(call).await;
+        response.silent = replies.silent;
+        for reply in replies.responses {
+            response.streams.extend(reply.streams);
+            response.omitted += reply.omitted;
         }
         let key = |it: &Remote| {
             (
@@ -349,7 +352,7 @@ impl Traffic for TrafficService {
             )
         };
         response.streams.sort_by_cached_key(key);
-        response.omitted += cut(&mut response.streams, MOST_STREAMS);
+        response.omitted += truncate_counting(&mut response.streams, MAX_STREAMS);
         Ok(Response::new(response))
     }
 
@@ -366,21 +369,22 @@ impl Traffic for TrafficService {
         let remote = prepared(&request.domain)?;
         let wanted = request.from.as_deref().map(prepared).transpose()?;
         // Whoever names nobody asks about the way there: any domain of ours will do, and may be in no DNS.
-        let looks_back = wanted.is_some();
+        let checks_reverse_path = wanted.is_some();
         let own = self
             .switch
             .writer(wanted)
             .map_err(Status::failed_precondition)?;
         if let Some(connected) = self.switch.uplink_of(&own) {
-            let step = through_uplink(connected, &own, &remote);
+            let step = uplink_test_step(connected, &own, &remote);
             return Ok(Response::new(Box::pin(stream::once(async { Ok(step) }))));
         }
-        let (steps, made) = mpsc::channel(1);
+        let (steps, results) = mpsc::channel(1);
         let federation = Arc::clone(&self.federation);
         let (from, to) = (own.clone(), remote.clone());
-        tokio::spawn(async move { federation.test(from, to, looks_back, steps).await });
-        let told = ReceiverStream::new(made).map(move |step| Ok(described(&step, &own, &remote)));
-        Ok(Response::new(Box::pin(told)))
+        tokio::spawn(async move { federation.test(from, to, checks_reverse_path, steps).await });
+        let responses =
+            ReceiverStream::new(results).map(move |step| Ok(test_step(&step, &own, &remote)));
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
@@ -411,7 +415,7 @@ fn remote(stream: StreamStatus, node: &str) -> Remote {
 }
 
 /// Whoever has an uplink writes to all others by that.
-fn through_uplink(connected: Result<String, String>, own: &Domain, remote: &Domain) -> TestStep {
+fn uplink_test_step(connected: Result<String, String>, own: &Domain, remote: &Domain) -> TestStep {
     let failed = connected.is_err();
     let (text, remedy) = match connected {
         Ok(server) => (
@@ -431,7 +435,7 @@ fn through_uplink(connected: Result<String, String>, own: &Domain, remote: &Doma
     }
 }
 
-fn described(step: &Step, own: &Domain, remote: &Domain) -> TestStep {
+fn test_step(step: &Step, own: &Domain, remote: &Domain) -> TestStep {
     TestStep {
         step: step.name.to_owned(),
         failed: step.outcome.is_err(),

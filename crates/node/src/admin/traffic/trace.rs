@@ -13,28 +13,28 @@ use tokio_stream::StreamMap;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::fan_out::{Others, PATIENCE};
+use super::fan_out::{FanOut, PEER_TIMEOUT};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{TraceRequest, TraceResponse, TraceStep};
-use crate::telemetry::trace::{Address, Filter, Sighting, Trace};
+use crate::telemetry::trace::{Address, Trace, TraceFilter, TraceRecord};
 
 /// Seconds that a trace lasts unless it says otherwise, and at most.
-const USUAL: u32 = 60;
-const LONGEST: u32 = 3600;
+const DEFAULT_SECONDS: u32 = 60;
+const MAX_SECONDS: u32 = 3600;
 /// So often the caller hears that the trace lives, and nodes are called that do not report.
-const PULSE: Duration = Duration::from_millis(500);
+const HEARTBEAT: Duration = Duration::from_millis(500);
 /// How long the caller may take to read the rest.
-const LAST_READ: Duration = Duration::from_secs(5);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node reports so often, also when it has seen nothing.
-const TICK: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// A step waits so long for earlier ones, which other nodes report at moments of their own.
-const DELAY: Duration = Duration::from_millis(250);
+const REORDER_DELAY: Duration = Duration::from_millis(250);
 /// A node that has not reported for so long is not looking.
-const SILENCE: Duration = Duration::from_secs(2);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of steps that are kept for a reader who is slow, and that one message has (contract G3).
-const KEPT: usize = 4 * 1024 * 1024;
-const MESSAGE: usize = 16 * 1024;
+const MAX_BUFFERED_BYTES: usize = 4 * 1024 * 1024;
+const MESSAGE_BYTES: usize = 16 * 1024;
 
 /// A trace on all nodes, for one caller of the API. The nodes are read whether the caller reads or not: their connections
 /// serve other callers too.
@@ -43,11 +43,11 @@ pub(super) struct ClusterTrace {
     request: TraceRequest,
     with_payload: bool,
     /// By the names of their nodes. This node's own come at each tick, and so keep the time.
-    reports: StreamMap<String, Steps>,
-    collator: Collator,
+    reports: StreamMap<String, TraceReports>,
+    merger: TraceMerger,
 }
 
-type Caller = mpsc::Sender<Result<TraceResponse, Status>>;
+type ReportSender = mpsc::Sender<Result<TraceResponse, Status>>;
 
 impl ClusterTrace {
     /// The steps of `own` with those of all other nodes, until the time is up or the stream is dropped.
@@ -55,15 +55,15 @@ impl ClusterTrace {
         registry: Registry,
         request: TraceRequest,
         with_payload: bool,
-        own: Steps,
-    ) -> Steps {
+        own: TraceReports,
+    ) -> TraceReports {
         let (caller, steps) = mpsc::channel(1);
-        let mut collator = Collator::default();
-        collator.expect(registry.name());
+        let mut merger = TraceMerger::default();
+        merger.expect(registry.name());
         registry
             .absent_members()
             .iter()
-            .for_each(|node| collator.expect(node));
+            .for_each(|node| merger.expect(node));
         let trace = Self {
             request: TraceRequest {
                 node: registry.node_id().0,
@@ -72,69 +72,69 @@ impl ClusterTrace {
             reports: StreamMap::from_iter([(registry.name().to_owned(), own)]),
             registry,
             with_payload,
-            collator,
+            merger,
         };
         tokio::spawn(trace.run(caller));
         ReceiverStream::new(steps).boxed()
     }
 
-    async fn run(mut self, caller: Caller) {
+    async fn run(mut self, caller: ReportSender) {
         let outcome = tokio::select! {
             outcome = self.follow(&caller) => outcome,
             () = caller.closed() => return,
         };
         self.reports.clear();
         if outcome.is_err() {
-            self.collator = Collator::default();
+            self.merger = TraceMerger::default();
         }
         let rest = async {
             if let Err(status) = outcome {
                 return caller.send(Err(status)).await;
             }
-            let end = Instant::now() + DELAY;
+            let end = Instant::now() + REORDER_DELAY;
             loop {
-                caller.send(Ok(self.collator.take(end))).await?;
-                if !self.collator.has_due(end) {
+                caller.send(Ok(self.merger.take(end))).await?;
+                if !self.merger.has_due(end) {
                     return Ok(());
                 }
             }
         };
-        let _read = timeout(LAST_READ, rest).await;
+        let _read = timeout(FINAL_READ_TIMEOUT, rest).await;
     }
 
-    async fn follow(&mut self, caller: &Caller) -> Result<(), Status> {
+    async fn follow(&mut self, caller: &ReportSender) -> Result<(), Status> {
         let mut called = self.call_missing();
-        while !self.collator.has_heard_all() && called.elapsed() < PATIENCE {
-            self.hear().await?;
+        while !self.merger.all_reported() && called.elapsed() < PEER_TIMEOUT {
+            self.receive_report().await?;
         }
         let seconds = match self.request.seconds {
-            0 => USUAL,
-            seconds => seconds.min(LONGEST),
+            0 => DEFAULT_SECONDS,
+            seconds => seconds.min(MAX_SECONDS),
         };
         // What happens in the last moment is reported a tick later.
-        let end = Instant::now() + Duration::from_secs(seconds.into()) + TICK;
-        let mut next_pulse = Instant::now();
+        let end = Instant::now() + Duration::from_secs(seconds.into()) + REPORT_INTERVAL;
+        let mut next_heartbeat = Instant::now();
         while let now = Instant::now()
             && now < end
         {
-            if now - called >= PULSE {
+            if now - called >= HEARTBEAT {
                 called = self.call_missing();
             }
-            let has_news = now >= next_pulse || self.collator.has_due(now);
+            let should_send = now >= next_heartbeat || self.merger.has_due(now);
             tokio::select! {
-                heard = self.hear() => heard?,
-                Ok(room) = caller.reserve(), if has_news => {
-                    room.send(Ok(self.collator.take(now)));
-                    next_pulse = now + PULSE;
+                received = self.receive_report() => received?,
+                Ok(permit) = caller.reserve(), if should_send => {
+                    permit.send(Ok(self.merger.take(now)));
+                    next_heartbeat = now + HEARTBEAT;
                 }
             }
         }
         Ok(())
     }
 
-    async fn hear(&mut self) -> Result<(), Status> {
+    async fn receive_report(&mut self) -> Result<(), Status> {
         match self.reports.next().await {
-            Some((_, Ok(report))) => self.collator.add(Instant::now(), report),
+            Some((_, Ok(report))) => self.merger.add(Instant::now(), report),
             Some((_, Err(status))) if status.code() == Code::Aborted => return Err(status),
             Some((node, Err(_))) => drop(self.reports.remove(&node)),
             None => return Err(Status::internal("this node's own trace has ended")),
@@ -144,18 +144,18 @@ impl ClusterTrace {
 
     /// Calls the nodes that have joined or come back, and gives the time.
     fn call_missing(&mut self) -> Instant {
-        for node in Others::new(&self.registry, |node| {
+        for node in FanOut::new(&self.registry, |node| {
             !self.reports.contains_key(&*node.name)
         })
         .nodes
         {
-            self.collator.expect(&node.name);
+            self.merger.expect(&node.name);
             self.reports.insert(node.name.to_string(), self.call(&node));
         }
         Instant::now()
     }
 
-    fn call(&self, node: &NodeInfo) -> Steps {
+    fn call(&self, node: &NodeInfo) -> TraceReports {
         let (channel, request, with_payload) = (
             self.registry.channel(node),
             self.request.clone(),
@@ -163,24 +163,24 @@ impl ClusterTrace {
         );
         let calling = async move {
             let mut client = TrafficClient::new(channel?);
-            let answer = match with_payload {
+            let response = match with_payload {
                 true => client.trace_payloads(request).await,
                 false => client.trace(request).await,
             };
-            answer.map(tonic::Response::into_inner)
+            response.map(tonic::Response::into_inner)
         };
         calling.try_flatten_stream().boxed()
     }
 }
 
-pub(super) type Steps = BoxStream<'static, Result<TraceResponse, Status>>;
+pub(super) type TraceReports = BoxStream<'static, Result<TraceResponse, Status>>;
 
-pub(super) fn filter(request: &TraceRequest) -> Result<Filter, Status> {
+pub(super) fn filter(request: &TraceRequest) -> Result<TraceFilter, Status> {
     let address = |key, text: &Option<String>| {
         let parsed = text.as_deref().map(str::parse::<Address>).transpose();
         parsed.map_err(|error| Status::invalid_argument(format!("{key} is not a JID: {error}")))
     };
-    Ok(Filter {
+    Ok(TraceFilter {
         from: address("from", &request.from)?,
         to: address("to", &request.to)?,
         id: request.id.clone(),
@@ -189,8 +189,8 @@ pub(super) fn filter(request: &TraceRequest) -> Result<Filter, Status> {
 }
 
 /// The reports of `trace` on the node of that name. The first comes at once.
-pub(super) fn own_steps(trace: Trace, node: String) -> Steps {
-    let mut ticks = interval(TICK);
+pub(super) fn local_reports(trace: Trace, node: String) -> TraceReports {
+    let mut ticks = interval(REPORT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let report = move |_| {
         let ended = || Status::aborted("too many traces: this one, the oldest, was stopped");
@@ -207,7 +207,7 @@ pub(super) fn own_steps(trace: Trace, node: String) -> Steps {
         .boxed()
 }
 
-fn step(seen: Sighting, node: &str) -> TraceStep {
+fn step(seen: TraceRecord, node: &str) -> TraceStep {
     let time = seen.time.duration_since(UNIX_EPOCH).unwrap_or_default();
     TraceStep {
         time_us: u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
@@ -227,39 +227,39 @@ fn step(seen: Sighting, node: &str) -> TraceStep {
 
 /// Puts the reports of all nodes together, by time. No I/O.
 #[derive(Debug, Default)]
-struct Collator {
+struct TraceMerger {
     /// By time and by arrival, with when each may go on.
     steps: BTreeMap<(u64, u64), (Instant, TraceStep)>,
     arrived: u64,
     bytes: usize,
     omitted: u64,
     /// When each node has reported last.
-    heard: BTreeMap<String, Option<Instant>>,
+    last_report: BTreeMap<String, Option<Instant>>,
 }
 
-impl Collator {
+impl TraceMerger {
     /// `node` should report from now on.
     fn expect(&mut self, node: &str) {
-        self.heard.entry(node.to_owned()).or_default();
+        self.last_report.entry(node.to_owned()).or_default();
     }
 
-    fn has_heard_all(&self) -> bool {
-        self.heard.values().all(Option::is_some)
+    fn all_reported(&self) -> bool {
+        self.last_report.values().all(Option::is_some)
     }
 
     fn add(&mut self, now: Instant, report: TraceResponse) {
-        self.heard
+        self.last_report
             .extend(report.nodes.into_iter().map(|node| (node, Some(now))));
         self.omitted += report.omitted;
         for step in report.steps {
-            if self.bytes >= KEPT {
+            if self.bytes >= MAX_BUFFERED_BYTES {
                 self.omitted += 1;
                 continue;
             }
             self.bytes += step.encoded_len();
             self.arrived += 1;
             self.steps
-                .insert((step.time_us, self.arrived), (now + DELAY, step));
+                .insert((step.time_us, self.arrived), (now + REORDER_DELAY, step));
         }
     }
 
@@ -277,15 +277,15 @@ impl Collator {
             ..TraceResponse::default()
         };
         let before = self.bytes;
-        while before - self.bytes < MESSAGE
+        while before - self.bytes < MESSAGE_BYTES
             && self.has_due(now)
             && let Some((_, (_, step))) = self.steps.pop_first()
         {
             self.bytes -= step.encoded_len();
             message.steps.push(step);
         }
-        for (node, heard) in &self.heard {
-            match heard.is_some_and(|heard| now - heard < SILENCE) {
+        for (node, last_report) in &self.last_report {
+            match last_report.is_some_and(|last_report| now - last_report < SILENCE_TIMEOUT) {
                 true => message.nodes.push(node.clone()),
                 false => message.silent.push(node.clone()),
             }
@@ -312,21 +312,21 @@ mod tests {
     }
 
     #[test]
-    fn contract_a5_steps_come_by_time_and_what_is_missing_is_said() {
-        let (mut collator, start) = (Collator::default(), Instant::now());
-        collator.expect("n3");
-        collator.add(start, report("n2", [3, 2]));
-        assert!(!collator.has_due(start + DELAY / 2));
-        collator.add(start + DELAY / 2, report("n1", [1]));
-        let message = collator.take(start + DELAY * 2);
+    fn contract_a5_steps_are_ordered_by_time_and_gaps_are_reported() {
+        let (mut merger, start) = (TraceMerger::default(), Instant::now());
+        merger.expect("n3");
+        merger.add(start, report("n2", [3, 2]));
+        assert!(!merger.has_due(start + REORDER_DELAY / 2));
+        merger.add(start + REORDER_DELAY / 2, report("n1", [1]));
+        let message = merger.take(start + REORDER_DELAY * 2);
         assert!(message.steps.iter().map(|step| step.time_us).eq(1..=3));
         assert_eq!(message.silent, ["n3"]);
 
-        collator.add(start + SILENCE, report("n1", 0..10_000));
-        let message = collator.take(start + SILENCE + DELAY);
+        merger.add(start + SILENCE_TIMEOUT, report("n1", 0..10_000));
+        let message = merger.take(start + SILENCE_TIMEOUT + REORDER_DELAY);
         assert!(message.steps.len() < 20 && message.omitted > 5000);
         assert_eq!(
-            message.steps.len() + collator.steps.len() + message.omitted as usize,
+            message.steps.len() + merger.steps.len() + message.omitted as usize,
             10_000
         );
         assert_eq!(message.silent, ["n2", "n3"]);

@@ -4,12 +4,12 @@ use std::time::Duration;
 use switchyard_listener::{Domain, Meter};
 use tokio::time::Instant;
 
-use super::window::Window;
+use super::window::RateWindow;
 
 /// Domains that are remembered (contract G3).
-const MOST: usize = 1024;
+const MAX_DOMAINS: usize = 1024;
 /// A domain is forgotten when nothing for it was bounced for so long.
-const MEMORY: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_secs(600);
 
 /// Stanzas that this node has not delivered, by the domain that they were for. Its connection may be on another node, or
 /// there may be none.
@@ -19,13 +19,13 @@ pub(super) struct Bounces(HashMap<Domain, Entry>);
 #[derive(Debug)]
 struct Entry {
     meter: Meter,
-    window: Window,
+    window: RateWindow,
     active: Instant,
 }
 
 /// What was bounced for one domain.
 #[derive(Debug)]
-pub(crate) struct Bounced {
+pub(crate) struct DomainBounces {
     pub(crate) domain: Domain,
     pub(crate) reasons: Vec<(&'static str, u64)>,
     /// Stanzas per second.
@@ -34,14 +34,14 @@ pub(crate) struct Bounced {
 
 impl Bounces {
     pub(super) fn add(&mut self, domain: Domain, reason: &'static str, stanzas: u64) {
-        if self.0.len() >= MOST && !self.0.contains_key(&domain) {
-            self.forget_smaller_half();
+        if self.0.len() >= MAX_DOMAINS && !self.0.contains_key(&domain) {
+            self.evict_smaller_half();
         }
         let entry = self.0.entry(domain).or_insert_with(|| {
             let active = Instant::now();
             Entry {
                 meter: Meter::default(),
-                window: Window::new(active),
+                window: RateWindow::new(active),
                 active,
             }
         });
@@ -49,13 +49,13 @@ impl Bounces {
     }
 
     /// Who writes to ever new domains pushes out none that matters.
-    fn forget_smaller_half(&mut self) {
+    fn evict_smaller_half(&mut self) {
         let mut counts: Vec<_> = self
             .0
             .values()
             .map(|it| it.meter.counts().refused)
             .collect();
-        let median = *counts.select_nth_unstable(MOST / 2).1;
+        let median = *counts.select_nth_unstable(MAX_DOMAINS / 2).1;
         self.0.retain(|_, it| it.meter.counts().refused > median);
     }
 
@@ -65,12 +65,12 @@ impl Bounces {
             if !entry.window.is_idle() {
                 entry.active = now;
             }
-            now - entry.active < MEMORY
+            now - entry.active < RETENTION
         });
     }
 
-    pub(super) fn list(&self) -> Vec<Bounced> {
-        let bounced = self.0.iter().map(|(domain, entry)| Bounced {
+    pub(super) fn list(&self) -> Vec<DomainBounces> {
+        let bounced = self.0.iter().map(|(domain, entry)| DomainBounces {
             domain: domain.clone(),
             reasons: entry.meter.refused(),
             rate: entry.window.rates().refused,
@@ -84,17 +84,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contract_g3_many_domains_take_bounded_room_and_hide_no_busy_one() {
+    fn contract_g3_many_domains_use_bounded_memory_and_evict_no_busy_one() {
         let (mut bounces, busy) = (Bounces::default(), Domain::prepare("busy.example").unwrap());
         bounces.add(busy.clone(), "overloaded", 2);
-        for n in 0..5 * MOST {
+        for n in 0..5 * MAX_DOMAINS {
             bounces.add(
                 Domain::prepare(&format!("d{n}.example")).unwrap(),
                 "unknown_domain",
                 1,
             );
         }
-        assert!(bounces.0.len() <= MOST && bounces.0.contains_key(&busy));
+        assert!(bounces.0.len() <= MAX_DOMAINS && bounces.0.contains_key(&busy));
         for minutes in [0, 1, 2, 3, 14] {
             bounces.sample(Instant::now() + Duration::from_mins(minutes));
             assert_eq!(bounces.list().is_empty(), minutes == 14);

@@ -10,13 +10,13 @@ use switchyard_listener::{
 };
 use tokio::time::Instant;
 
-use super::trend::{Sample, Trend};
+use super::trend::{MeterSample, Trend};
 use super::window::Rates;
 use crate::telemetry::metrics::{Count, DeliveryTimes};
 use crate::telemetry::trace::{Event, Step, Tracer};
 
 /// So many are remembered.
-const MOST: usize = 256;
+const MAX_DEPARTURES: usize = 256;
 
 /// What stanzas are handed to: an outbox, or a link.
 pub(crate) trait Measurable: Send + Sync + 'static {
@@ -47,8 +47,8 @@ impl Measurable for Outbox {
 
 /// A connection whose meter is read.
 #[derive(Debug)]
-pub(super) struct Metered {
-    pub(super) probe: Arc<Probe>,
+pub(super) struct MeteredConnection {
+    pub(super) observer: Arc<ConnectionObserver>,
     connection: Weak<dyn Measurable>,
     /// Outlives the connection: its last stanzas count for the node too.
     meter: Arc<Meter>,
@@ -57,8 +57,8 @@ pub(super) struct Metered {
 
 /// How a connection is doing at this moment.
 #[derive(Debug)]
-pub(crate) struct Reading {
-    pub(crate) who: Arc<Probe>,
+pub(crate) struct ConnectionStats {
+    pub(crate) observer: Arc<ConnectionObserver>,
     pub(crate) meter: Arc<Meter>,
     pub(crate) rates: Rates,
     pub(crate) backlog: Backlog,
@@ -68,11 +68,14 @@ pub(crate) struct Reading {
     pub(crate) floods_since: Option<Instant>,
 }
 
-impl Metered {
-    pub(super) fn new(probe: Arc<Probe>, connection: &Arc<impl Measurable>) -> Self {
+impl MeteredConnection {
+    pub(super) fn new(
+        observer: Arc<ConnectionObserver>,
+        connection: &Arc<impl Measurable>,
+    ) -> Self {
         let weak = Arc::downgrade(connection);
         Self {
-            probe,
+            observer,
             meter: Arc::clone(connection.meter()),
             connection: weak,
             trend: Trend::new(Instant::now()),
@@ -85,7 +88,7 @@ impl Metered {
         let backlog = connection.as_ref().and_then(|it| it.backlog());
         // Who is still being dialled is not slow.
         let waits = backlog.filter(|it| it.bytes > 0 && self.meter.endpoint().is_some());
-        let sample = Sample {
+        let sample = MeterSample {
             counts: self.meter.counts(),
             waiting: waits.map_or(0, |it| it.bytes),
             is_shaped: self.meter.holdup() == Some(Holdup::Shaper),
@@ -101,10 +104,10 @@ impl Metered {
     }
 
     /// `None`: the connection has ended.
-    pub(super) fn reading(&self) -> Option<Reading> {
-        Some(Reading {
+    pub(super) fn stats(&self) -> Option<ConnectionStats> {
+        Some(ConnectionStats {
             backlog: self.connection.upgrade()?.backlog()?,
-            who: Arc::clone(&self.probe),
+            observer: Arc::clone(&self.observer),
             meter: Arc::clone(&self.meter),
             rates: self.trend.window.rates(),
             slow_since: self.trend.slow.since(),
@@ -130,30 +133,30 @@ pub(crate) enum Kind {
 
 /// Knows who one connection is, and passes on what is seen of its stanzas.
 #[derive(Debug)]
-pub(crate) struct Probe {
+pub(crate) struct ConnectionObserver {
     pub(crate) kind: Kind,
     pub(crate) name: Box<str>,
     /// The domain of ours that writes on it, if it is for one.
     pub(crate) own: Option<Domain>,
-    pub(super) sinks: Arc<Sinks>,
+    pub(super) sinks: Arc<ObserverSinks>,
 }
 
 /// Where all probes of a node pass it.
 #[derive(Debug, Default)]
-pub(super) struct Sinks {
+pub(super) struct ObserverSinks {
     pub(super) tracer: Arc<Tracer>,
     pub(super) delivery_times: DeliveryTimes,
     pub(super) refused: Count,
-    pub(super) departures: Mutex<Departures>,
+    pub(super) departures: Mutex<RecentDepartures>,
 }
 
-impl Probe {
-    fn event(&self, step: Step, way: &str) -> Event {
-        Event::new(step, format!("{way} {} {}", self.kind, self.name))
+impl ConnectionObserver {
+    fn event(&self, step: Step, preposition: &str) -> Event {
+        Event::new(step, format!("{preposition} {} {}", self.kind, self.name))
     }
 }
 
-impl Observer for Probe {
+impl Observer for ConnectionObserver {
     fn name(&self) -> &str {
         &self.name
     }
@@ -209,7 +212,7 @@ impl Observer for Probe {
 
 /// The components that have left this node last. A hung one is gone by the time that somebody looks for it.
 #[derive(Debug, Default)]
-struct Departures(VecDeque<Departure>);
+struct RecentDepartures(VecDeque<Departure>);
 
 /// The end of a component's last connection.
 #[derive(Debug, Clone)]
@@ -220,11 +223,11 @@ pub(crate) struct Departure {
     pub(crate) why: String,
 }
 
-impl Departures {
+impl RecentDepartures {
     fn add(&mut self, departure: Departure) {
         self.0.retain(|earlier| earlier.name != departure.name);
         self.0.push_front(departure);
-        self.0.truncate(MOST);
+        self.0.truncate(MAX_DEPARTURES);
     }
 
     fn list(&self) -> Vec<Departure> {

@@ -5,20 +5,23 @@ use parking_lot::{Mutex, MutexGuard};
 use switchyard_listener::{Counts, Delivery, Domain};
 use tokio::time::{Instant, sleep};
 
-use super::bounces::{Bounced, Bounces};
-use super::connection::{Departure, Kind, Measurable, Metered, Probe, Reading, Sinks};
-use super::warnings::Complaints;
-use super::window::{Rates, Window};
+use super::bounces::{Bounces, DomainBounces};
+use super::connection::{
+    ConnectionObserver, ConnectionStats, Departure, Kind, Measurable, MeteredConnection,
+    ObserverSinks,
+};
+use super::warnings::WarningLog;
+use super::window::{RateWindow, Rates};
 use crate::telemetry::metrics::{DeliveryTimes, Metrics};
 use crate::telemetry::trace::Tracer;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// So many components have a value of their own in each metric: those with the largest.
-const LARGEST: usize = 20;
+const TOP_COMPONENTS: usize = 20;
 /// The connections are read once in this time, however often anybody asks (contract G3).
-const FRESH: Duration = Duration::from_secs(1);
-const BY_COMPONENT: [(&str, &str, Read); 7] = [
+const CACHE_TTL: Duration = Duration::from_secs(1);
+const BY_COMPONENT: [(&str, &str, GaugeReader); 7] = [
     (
         "component_received_stanzas_per_second",
         "Stanzas read from a component (busiest components only)",
@@ -59,17 +62,17 @@ const BY_COMPONENT: [(&str, &str, Read); 7] = [
 /// The meters of all connections of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
-    sinks: Arc<Sinks>,
+    sinks: Arc<ObserverSinks>,
     /// Apart from the others, so that no handshake waits while those are read.
-    newcomers: Mutex<Vec<Metered>>,
-    connections: Mutex<Vec<Metered>>,
+    added: Mutex<Vec<MeteredConnection>>,
+    connections: Mutex<Vec<MeteredConnection>>,
     bounces: Mutex<Bounces>,
-    totals: Mutex<Totals>,
+    totals: Mutex<NodeTotals>,
 }
 
 /// The sums of a node at the last sample, links aside.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Totals {
+pub(crate) struct NodeTotals {
     pub(crate) uptime: Duration,
     /// Stanzas in, out and refused, also of connections that have ended.
     pub(crate) counts: Counts,
@@ -88,14 +91,16 @@ impl Meters {
         own: Option<&Domain>,
         connection: &Arc<impl Measurable>,
     ) {
-        let probe = Arc::new(Probe {
+        let observer = Arc::new(ConnectionObserver {
             kind,
             name: name.into(),
             own: own.cloned(),
             sinks: Arc::clone(&self.sinks),
         });
-        if connection.meter().observe(probe.clone()) {
-            self.newcomers.lock().push(Metered::new(probe, connection));
+        if connection.meter().observe(observer.clone()) {
+            self.added
+                .lock()
+                .push(MeteredConnection::new(observer, connection));
         }
     }
 
@@ -126,15 +131,15 @@ impl Meters {
     }
 
     /// All connections that there are.
-    pub(crate) fn readings(&self) -> Vec<Reading> {
+    pub(crate) fn connection_stats(&self) -> Vec<ConnectionStats> {
         self.connections()
             .iter()
-            .filter_map(Metered::reading)
+            .filter_map(MeteredConnection::stats)
             .collect()
     }
 
     /// For whom stanzas were bounced lately.
-    pub(crate) fn bounces(&self) -> Vec<Bounced> {
+    pub(crate) fn bounces(&self) -> Vec<DomainBounces> {
         self.bounces.lock().list()
     }
 
@@ -143,23 +148,23 @@ impl Meters {
         self.sinks.departures.lock().list()
     }
 
-    pub(crate) fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> NodeTotals {
         *self.totals.lock()
     }
 
     /// Takes a sample in each second. Never ends.
     pub(crate) async fn run(self: Arc<Self>) {
         let began = Instant::now();
-        let (mut window, mut complaints) = (Window::new(began), Complaints::default());
+        let (mut window, mut warnings) = (RateWindow::new(began), WarningLog::default());
         loop {
             sleep(INTERVAL).await;
             let now = Instant::now();
-            let mut totals = Totals {
+            let mut totals = NodeTotals {
                 uptime: now - began,
                 counts: window.last(),
-                ..Totals::default()
+                ..NodeTotals::default()
             };
-            complaints.log(now, &self.sample(now, &mut totals));
+            warnings.log(now, &self.sample(now, &mut totals));
             self.bounces.lock().sample(now);
             totals.counts.refused = self.sinks.refused.get();
             window.push(now, totals.counts);
@@ -169,13 +174,13 @@ impl Meters {
     }
 
     /// Adds to `totals` what is new, and gives those who are slow or flood.
-    fn sample(&self, now: Instant, totals: &mut Totals) -> Vec<Reading> {
-        let (mut connections, mut troubled) = (self.connections(), Vec::new());
+    fn sample(&self, now: Instant, totals: &mut NodeTotals) -> Vec<ConnectionStats> {
+        let (mut connections, mut flagged) = (self.connections(), Vec::new());
         connections.retain_mut(|connection| {
             let before = connection.counts();
             let backlog = connection.sample(now);
             let (kind, counts, trend) = (
-                connection.probe.kind,
+                connection.observer.kind,
                 connection.counts(),
                 &connection.trend,
             );
@@ -186,26 +191,26 @@ impl Meters {
                 totals.components += u64::from(kind == Kind::Component && backlog.is_some());
             }
             if trend.slow.since().is_some() || trend.floods.since().is_some() {
-                troubled.extend(connection.reading());
+                flagged.extend(connection.stats());
             }
             // One that has ended may still write its last stanzas.
             backlog.is_some() || counts != before
         });
-        let enough = 2 * connections.len();
-        connections.shrink_to(enough);
-        troubled
+        let capacity = 2 * connections.len();
+        connections.shrink_to(capacity);
+        flagged
     }
 
-    fn connections(&self) -> MutexGuard<'_, Vec<Metered>> {
+    fn connections(&self) -> MutexGuard<'_, Vec<MeteredConnection>> {
         let mut connections = self.connections.lock();
-        let newcomers = std::mem::take(&mut *self.newcomers.lock());
-        connections.extend(newcomers);
+        let added = std::mem::take(&mut *self.added.lock());
+        connections.extend(added);
         connections
     }
 }
 
-type Values = Vec<(String, f64)>;
-type Read = fn(&Reading) -> f64;
+type GaugeValues = Vec<(String, f64)>;
+type GaugeReader = fn(&ConnectionStats) -> f64;
 
 impl Meters {
     /// Adds the busiest and the slowest components, and how long delivery takes.
@@ -217,7 +222,7 @@ impl Meters {
             let traces = meters.tracer().len() as u64;
             scrape.gauge("traces", "Active traces on this node", traces);
             let mut last = last.lock();
-            last.take_if(|(at, _)| at.elapsed() >= FRESH);
+            last.take_if(|(at, _)| at.elapsed() >= CACHE_TTL);
             let (_, all) = last.get_or_insert_with(|| (Instant::now(), meters.by_component()));
             for ((name, help, _), values) in BY_COMPONENT.into_iter().zip(all.clone()) {
                 scrape.gauges(name, help, "domain", values);
@@ -225,18 +230,18 @@ impl Meters {
         });
     }
 
-    fn by_component(&self) -> [Values; BY_COMPONENT.len()] {
-        let mut components = self.readings();
-        components.retain(|it| it.who.kind == Kind::Component);
+    fn by_component(&self) -> [GaugeValues; BY_COMPONENT.len()] {
+        let mut components = self.connection_stats();
+        components.retain(|it| it.observer.kind == Kind::Component);
         BY_COMPONENT.map(|(_, _, read)| largest(&components, read))
     }
 }
 
-fn largest(components: &[Reading], read: Read) -> Values {
-    let values = components.iter().map(|it| (&*it.who.name, read(it)));
+fn largest(components: &[ConnectionStats], read: GaugeReader) -> GaugeValues {
+    let values = components.iter().map(|it| (&*it.observer.name, read(it)));
     let mut values: Vec<_> = values.filter(|(_, value)| *value > 0.0).collect();
     values.sort_by(|one, other| other.1.total_cmp(&one.1));
-    values.truncate(LARGEST);
+    values.truncate(TOP_COMPONENTS);
     // A connection that ends may have the name of its successor.
     values.sort_by_key(|(name, _)| *name);
     values.dedup_by_key(|(name, _)| *name);

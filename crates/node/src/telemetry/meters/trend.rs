@@ -1,27 +1,27 @@
 use switchyard_listener::Counts;
 use tokio::time::Instant;
 
-use super::window::{INTERVALS, Window};
+use super::window::{INTERVALS, RateWindow};
 
 /// So many bytes flood as much as a stanza does.
-const STANZA: f64 = 10.0 * 1024.0;
+const BYTES_PER_STANZA: f64 = 10.0 * 1024.0;
 
 /// Decides from one sample in each second whether a connection is slow, and whether it floods.
 #[derive(Debug)]
 pub(super) struct Trend {
-    pub(super) window: Window,
+    pub(super) window: RateWindow,
     /// Bytes that waited at the last sample.
     waiting: u64,
     /// Bytes that had been written at the first sign that it is slow.
     written_before: u64,
-    pub(super) slow: Condition<2>,
+    pub(super) slow: Hysteresis<2>,
     /// A burst raises the rate for as long as it is in the window, and is no flood.
-    pub(super) floods: Condition<{ INTERVALS + 1 }>,
+    pub(super) floods: Hysteresis<{ INTERVALS + 1 }>,
 }
 
 /// One look at a connection.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Sample {
+pub(super) struct MeterSample {
     pub(super) counts: Counts,
     /// Bytes that wait to be written to it.
     pub(super) waiting: u64,
@@ -33,24 +33,24 @@ pub(super) struct Sample {
 
 /// Begins with so many samples in a row that speak for it, and ends with as many that speak against it.
 #[derive(Debug, Default)]
-pub(super) struct Condition<const SAMPLES: usize> {
+pub(super) struct Hysteresis<const SAMPLES: usize> {
     holds: bool,
-    against: u8,
-    first_sign: Option<Instant>,
+    streak: u8,
+    first_observed: Option<Instant>,
 }
 
 impl Trend {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            window: Window::new(now),
+            window: RateWindow::new(now),
             waiting: 0,
             written_before: 0,
-            slow: Condition::default(),
-            floods: Condition::default(),
+            slow: Hysteresis::default(),
+            floods: Hysteresis::default(),
         }
     }
 
-    pub(super) fn push(&mut self, now: Instant, sample: Sample) {
+    pub(super) fn push(&mut self, now: Instant, sample: MeterSample) {
         let written = sample
             .counts
             .bytes_out
@@ -61,17 +61,17 @@ impl Trend {
         self.waiting = sample.waiting;
         self.window.push(now, sample.counts);
         let rates = self.window.rates();
-        self.slow.see(now, is_behind || rates.full >= 0.5);
-        if self.slow.first_sign == Some(now) {
+        self.slow.observe(now, is_behind || rates.full >= 0.5);
+        if self.slow.first_observed == Some(now) {
             self.written_before = sample.counts.bytes_out;
         }
         // Who has flooded until there was no room left has not ceased to.
-        let is_held_back = rates.held > 0.0 && self.floods.holds;
-        let sent = rates.stanzas_in.max(rates.bytes_in / STANZA);
-        let is_too_fast = sample.flood_rate.is_some_and(|most| sent >= most as f64);
-        self.floods.see(
+        let is_blocked = rates.held > 0.0 && self.floods.holds;
+        let sent = rates.stanzas_in.max(rates.bytes_in / BYTES_PER_STANZA);
+        let is_too_fast = sample.flood_rate.is_some_and(|limit| sent >= limit as f64);
+        self.floods.observe(
             now,
-            is_too_fast || is_held_back || (sample.is_shaped && rates.is_held()),
+            is_too_fast || is_blocked || (sample.is_shaped && rates.is_held()),
         );
     }
 
@@ -82,23 +82,23 @@ impl Trend {
     }
 }
 
-impl<const SAMPLES: usize> Condition<SAMPLES> {
+impl<const SAMPLES: usize> Hysteresis<SAMPLES> {
     /// Since when it has held.
     pub(super) fn since(&self) -> Option<Instant> {
-        self.first_sign.filter(|_| self.holds)
+        self.first_observed.filter(|_| self.holds)
     }
 
-    fn see(&mut self, now: Instant, sign: bool) {
-        if sign && !self.holds && self.against == 0 {
-            self.first_sign = Some(now);
+    fn observe(&mut self, now: Instant, observed: bool) {
+        if observed && !self.holds && self.streak == 0 {
+            self.first_observed = Some(now);
         }
-        self.against = if sign == self.holds {
+        self.streak = if observed == self.holds {
             0
         } else {
-            self.against + 1
+            self.streak + 1
         };
-        if usize::from(self.against) == SAMPLES {
-            (self.holds, self.against) = (sign, 0);
+        if usize::from(self.streak) == SAMPLES {
+            (self.holds, self.streak) = (observed, 0);
         }
     }
 }
@@ -112,12 +112,12 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// A letter for each of twelve seconds, in which `second` changes the sample.
-    fn verdicts(second: impl Fn(u32, &mut Sample)) -> String {
+    fn verdicts(second: impl Fn(u32, &mut MeterSample)) -> String {
         let start = Instant::now();
         let mut trend = Trend::new(start);
-        let mut sample = Sample {
+        let mut sample = MeterSample {
             flood_rate: Some(1000),
-            ..Sample::default()
+            ..MeterSample::default()
         };
         let verdict = |n| {
             second(n, &mut sample);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_a5_slow_is_who_does_not_take_in_a_second_what_waits() {
+    fn contract_a5_a_connection_is_slow_if_its_backlog_takes_over_a_second() {
         let takes = |bytes, until| {
             verdicts(|n, it| {
                 it.waiting = if n < until { 50_000 } else { 0 };
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn contract_a5_a_flood_lasts_and_who_waits_for_another_does_not_flood() {
+    fn contract_a5_bursts_and_blocked_senders_are_not_floods() {
         let sends = |rate, until| {
             verdicts(|n, it| it.counts.stanzas_in += if n < until { rate } else { 0 })
         };

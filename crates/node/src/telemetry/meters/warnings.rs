@@ -4,68 +4,73 @@ use std::time::Duration;
 use switchyard_listener::Holdup;
 use tokio::time::Instant;
 
-use super::connection::{Kind, Reading};
+use super::connection::{ConnectionStats, Kind};
 use crate::units::millis;
 
 /// The same is said of the same name once in this time, however often that connects...
-const AGAIN: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// ...and so many lines are written in it of those who are slow, and as many of those who flood.
-const LINES: usize = 20;
+const MAX_LINES: usize = 20;
 
 /// Names in the log who is slow and who floods.
 #[derive(Debug, Default)]
-pub(super) struct Complaints {
-    components: [Named; 2],
+pub(super) struct WarningLog {
+    components: [WarningLimiter; 2],
     /// Strangers can be slow at will, and take no line from a component.
-    others: [Named; 2],
+    others: [WarningLimiter; 2],
 }
 
 /// Who was named lately, the earliest first.
 #[derive(Debug, Default)]
-struct Named(VecDeque<(Instant, Box<str>)>);
+struct WarningLimiter(VecDeque<(Instant, Box<str>)>);
 
-impl Complaints {
-    pub(super) fn log(&mut self, now: Instant, troubled: &[Reading]) {
-        for (named, is_component) in [(&mut self.components, true), (&mut self.others, false)] {
-            let those = troubled
+impl WarningLog {
+    pub(super) fn log(&mut self, now: Instant, flagged: &[ConnectionStats]) {
+        for (limiter, is_component) in [(&mut self.components, true), (&mut self.others, false)] {
+            let group = flagged
                 .iter()
-                .filter(|it| (it.who.kind == Kind::Component) == is_component);
-            let [slow, floods] = named;
+                .filter(|it| (it.observer.kind == Kind::Component) == is_component);
+            let [slow, floods] = limiter;
             slow.log(
                 now,
-                those.clone().filter_map(|it| Some((it.slow_since?, it))),
+                group.clone().filter_map(|it| Some((it.slow_since?, it))),
                 log_slow,
             );
             floods.log(
                 now,
-                those.filter_map(|it| Some((it.floods_since?, it))),
+                group.filter_map(|it| Some((it.floods_since?, it))),
                 log_flood,
             );
         }
     }
 }
 
-impl Named {
+impl WarningLimiter {
     /// Has `line` written for those whose turn it is, of whom each is in trouble since some time. What is new goes first.
     fn log<'a>(
         &mut self,
         now: Instant,
-        troubled: impl Iterator<Item = (Instant, &'a Reading)>,
-        line: fn(&Reading, u64, usize),
+        flagged: impl Iterator<Item = (Instant, &'a ConnectionStats)>,
+        line: fn(&ConnectionStats, u64, usize),
     ) {
-        let mut troubled: Vec<_> = troubled.collect();
-        troubled.sort_by_key(|(since, _)| now - *since);
-        for (since, reading) in troubled
+        let mut flagged: Vec<_> = flagged.collect();
+        flagged.sort_by_key(|(since, _)| now - *since);
+        for (since, stats) in flagged
             .iter()
-            .filter(|(_, it)| self.admit(now, &it.who.name))
+            .filter(|(_, it)| self.admit(now, &it.observer.name))
         {
-            line(reading, (now - *since).as_secs(), troubled.len() - 1);
+            line(stats, (now - *since).as_secs(), flagged.len() - 1);
         }
     }
 
     fn admit(&mut self, now: Instant, name: &str) -> bool {
-        while self.0.pop_front_if(|(at, _)| now - *at >= AGAIN).is_some() {}
-        let is_due = self.0.len() < LINES && self.0.iter().all(|(_, named)| **named != *name);
+        while self
+            .0
+            .pop_front_if(|(at, _)| now - *at >= REPEAT_INTERVAL)
+            .is_some()
+        {}
+        let is_due =
+            self.0.len() < MAX_LINES && self.0.iter().all(|(_, limiter)| **limiter != *name);
         if is_due {
             self.0.push_back((now, name.into()));
         }
@@ -73,11 +78,11 @@ impl Named {
     }
 }
 
-fn log_slow(it: &Reading, for_s: u64, others: usize) {
-    let (name, peer) = (&it.who.name, address(it));
+fn log_slow(it: &ConnectionStats, for_s: u64, others: usize) {
+    let (name, peer) = (&it.observer.name, address(it));
     let (waiting_bytes, bytes_per_s) = (it.backlog.bytes, it.rates.bytes_out as u64);
     let oldest_ms = it.backlog.oldest.map(|oldest| millis(oldest.elapsed()));
-    match it.who.kind {
+    match it.observer.kind {
         Kind::Component => tracing::warn!(
             event = "component_slow",
             domain = %name, %peer, for_s, waiting_bytes, oldest_ms, bytes_per_s, others, "Component is slow"
@@ -89,12 +94,12 @@ fn log_slow(it: &Reading, for_s: u64, others: usize) {
     }
 }
 
-fn log_flood(it: &Reading, for_s: u64, others: usize) {
-    let (domain, peer) = (&it.who.name, address(it));
+fn log_flood(it: &ConnectionStats, for_s: u64, others: usize) {
+    let (domain, peer) = (&it.observer.name, address(it));
     let [stanzas_per_s, bytes_per_s, refused_per_s] =
         [it.rates.stanzas_in, it.rates.bytes_in, it.rates.refused].map(|it| it as u64);
     let shaped = it.rates.is_held() && it.meter.holdup() == Some(Holdup::Shaper);
-    match it.who.kind {
+    match it.observer.kind {
         Kind::Component => tracing::warn!(
             event = "component_flooding",
             %domain, %peer, for_s, stanzas_per_s, bytes_per_s, refused_per_s, shaped, others, "Component floods"
@@ -106,8 +111,8 @@ fn log_flood(it: &Reading, for_s: u64, others: usize) {
     }
 }
 
-fn address(reading: &Reading) -> Box<str> {
-    reading
+fn address(stats: &ConnectionStats) -> Box<str> {
+    stats
         .meter
         .endpoint()
         .map(|it| it.address)
@@ -119,12 +124,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contract_g3_a_name_has_a_line_in_a_minute_and_all_have_twenty() {
-        let (mut named, start) = (Named::default(), Instant::now());
+    fn contract_g3_warnings_are_limited_per_name_and_in_total() {
+        let (mut limiter, start) = (WarningLimiter::default(), Instant::now());
         let mut lines = |second, names| {
             let now = start + Duration::from_secs(second);
             (0..names)
-                .filter(|name: &u32| named.admit(now, &name.to_string()))
+                .filter(|name: &u32| limiter.admit(now, &name.to_string()))
                 .count()
         };
         assert_eq!(

@@ -9,7 +9,7 @@ pub(super) const INTERVALS: usize = 3;
 
 /// The last samples of a meter. Of an idle one it keeps a single sample.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct RateWindow {
     earlier: VecDeque<(Instant, Counts)>,
     last: (Instant, Counts),
 }
@@ -26,7 +26,7 @@ pub(crate) struct Rates {
     pub(crate) full: f64,
 }
 
-impl Window {
+impl RateWindow {
     /// Of a meter that begins to count `now`.
     pub(super) fn new(now: Instant) -> Self {
         Self {

@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Metric, Registry};
 
-use super::process::Process;
+use super::process::ProcessCollector;
 use crate::version::{COMMIT, VERSION};
 
 /// Names and values of the labels of one sample.
@@ -37,13 +37,13 @@ pub(crate) struct Scrape<'a> {
     result: fmt::Result,
 }
 
-struct Collect<F>(F);
+struct FnCollector<F>(F);
 
 impl Metrics {
     /// No metrics but the version of this program, and those of its process.
     pub(crate) fn new() -> Self {
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(Process));
+        registry.register_collector(Box::new(ProcessCollector));
         let mut metrics = Self { registry };
         metrics.collect(|scrape| {
             // A gauge: in OpenMetrics, an info metric would have the same family name as `switchyard_build`.
@@ -64,7 +64,8 @@ impl Metrics {
 
     /// Adds the metrics of one subsystem. `read` runs at each scrape.
     pub(crate) fn collect(&mut self, read: impl Fn(&mut Scrape<'_>) + Send + Sync + 'static) {
-        self.prefixed().register_collector(Box::new(Collect(read)));
+        self.prefixed()
+            .register_collector(Box::new(FnCollector(read)));
     }
 
     /// Like [`Self::collect`], for a function of a handle.
@@ -187,7 +188,7 @@ impl TextFormat {
     }
 }
 
-impl<F: Fn(&mut Scrape<'_>) + Send + Sync + 'static> Collector for Collect<F> {
+impl<F: Fn(&mut Scrape<'_>) + Send + Sync + 'static> Collector for FnCollector<F> {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let result = Ok(());
         let mut scrape = Scrape { encoder, result };
@@ -196,7 +197,7 @@ impl<F: Fn(&mut Scrape<'_>) + Send + Sync + 'static> Collector for Collect<F> {
     }
 }
 
-impl<F> fmt::Debug for Collect<F> {
+impl<F> fmt::Debug for FnCollector<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Collect")
     }

@@ -9,9 +9,9 @@ use rustix::process::{Resource, getrlimit};
 
 /// The `process_` metrics that every client library of Prometheus has. What `/proc` does not tell is left out.
 #[derive(Debug)]
-pub(super) struct Process;
+pub(super) struct ProcessCollector;
 
-impl Collector for Process {
+impl Collector for ProcessCollector {
     #[cfg(not(target_os = "linux"))]
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         encode_max_fds(encoder)

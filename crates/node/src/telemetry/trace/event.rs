@@ -4,9 +4,9 @@ use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Span, Stanza, StanzaCondition, Tree, may_be_answered};
 
 /// Characters of an attribute that are shown.
-const ATTRIBUTE: usize = 256;
+const MAX_ATTRIBUTE_CHARS: usize = 256;
 /// Bytes of a stanza that are shown, and that are searched for the condition of an error.
-const PAYLOAD: usize = 16 * 1024;
+const MAX_PAYLOAD_BYTES: usize = 16 * 1024;
 const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-stanzas";
 
 /// What a node does with a stanza. The API names it as it is displayed.
@@ -45,7 +45,7 @@ pub(crate) struct Event {
 
 /// A step of one stanza, as a trace keeps it.
 #[derive(Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct TraceRecord {
     pub(crate) time: SystemTime,
     pub(crate) event: Event,
     pub(crate) name: String,
@@ -75,7 +75,7 @@ impl Event {
     }
 }
 
-impl Sighting {
+impl TraceRecord {
     pub(super) fn new(
         time: SystemTime,
         mut event: Event,
@@ -85,10 +85,10 @@ impl Sighting {
     ) -> Self {
         let text = |span: Option<Span>| -> String {
             let value = unescape_attribute(span.map_or(&[][..], |span| span.of(buffer)));
-            value.chars().take(ATTRIBUTE).collect()
+            value.chars().take(MAX_ATTRIBUTE_CHARS).collect()
         };
         let (whole, kind) = (stanza.span.of(buffer), text(stanza.kind_attribute));
-        let front = whole.get(..PAYLOAD).unwrap_or(whole);
+        let front = whole.get(..MAX_PAYLOAD_BYTES).unwrap_or(whole);
         if event.step == Step::Bounced && !may_be_answered(buffer, stanza) {
             event.step = Step::Dropped;
         }
@@ -114,7 +114,7 @@ impl Sighting {
     /// The bytes that it keeps, and those that were parsed for it.
     pub(super) fn cost(&self) -> usize {
         let parsed = if self.kind == "error" {
-            self.bytes.min(PAYLOAD)
+            self.bytes.min(MAX_PAYLOAD_BYTES)
         } else {
             0
         };
@@ -137,5 +137,5 @@ fn condition(stanza: &[u8]) -> Option<String> {
     let error = stanza.children.iter().rfind(|it| it.name() == "error")?;
     let is_condition = |it: &&Tree| it.namespace() == CONDITIONS && it.name() != "text";
     let name = error.children.iter().find(is_condition)?.name();
-    Some(name.chars().take(ATTRIBUTE).collect())
+    Some(name.chars().take(MAX_ATTRIBUTE_CHARS).collect())
 }

@@ -6,7 +6,7 @@ use switchyard_listener::{Span, Stanza};
 
 /// Which stanzas a trace follows. What is left out fits all.
 #[derive(Debug, Default)]
-pub(crate) struct Filter {
+pub(crate) struct TraceFilter {
     pub(crate) from: Option<Address>,
     pub(crate) to: Option<Address>,
     pub(crate) id: Option<String>,
@@ -22,7 +22,7 @@ pub(crate) struct Address {
     resource: String,
 }
 
-impl Filter {
+impl TraceFilter {
     /// Those of `stanzas` that fit. Neighbours with the same addresses cost a comparison.
     pub(super) fn select<'a>(
         &self,
@@ -41,22 +41,23 @@ impl Filter {
             }
             let head @ [from, to, kind] = [stanza.from, stanza.to, stanza.kind_attribute].map(raw);
             last.take_if(|(before, _)| *before != head);
-            let fits = || {
-                self.leads(from, to) || ((self.both || kind == b"error") && self.leads(to, from))
+            let is_match = || {
+                self.matches_direction(from, to)
+                    || ((self.both || kind == b"error") && self.matches_direction(to, from))
             };
-            last.get_or_insert_with(|| (head, fits())).1
+            last.get_or_insert_with(|| (head, is_match())).1
         })
     }
 
-    fn leads(&self, from: &[u8], to: &[u8]) -> bool {
-        self.from.as_ref().is_none_or(|it| it.covers(from))
-            && self.to.as_ref().is_none_or(|it| it.covers(to))
+    fn matches_direction(&self, from: &[u8], to: &[u8]) -> bool {
+        self.from.as_ref().is_none_or(|it| it.matches(from))
+            && self.to.as_ref().is_none_or(|it| it.matches(to))
     }
 }
 
 impl Address {
     /// Prepares only the parts that are asked for: a stanza that is refused for another part is found too.
-    fn covers(&self, raw: &[u8]) -> bool {
+    fn matches(&self, raw: &[u8]) -> bool {
         let parts = jid::split(raw);
         let is_local = |it| jid::prepared_local(it).is_ok_and(|it| it == self.local);
         let is_resource = |it| jid::prepared_resource(it).is_ok_and(|it| it == self.resource);
@@ -96,7 +97,7 @@ mod tests {
         <message id='6' from='a.example'/>";
 
     #[test]
-    fn contract_a5_addresses_fit_in_any_spelling_and_errors_on_their_way_back() {
+    fn contract_a5_addresses_match_in_any_spelling_and_errors_match_in_reverse() {
         let (buffer, stanzas) = (STANZAS.as_bytes(), stanzas_in(STANZAS.as_bytes()));
         for (from, to, id, both, expected) in [
             ("a.example", "B.example", None, false, "0124"),
@@ -107,7 +108,7 @@ mod tests {
             ("a.example", "", None, false, "01246"),
             ("", "bob@b.example", None, false, "1"),
         ] {
-            let filter = Filter {
+            let filter = TraceFilter {
                 from: from.parse().ok(),
                 to: to.parse().ok(),
                 id: id.map(str::to_owned),

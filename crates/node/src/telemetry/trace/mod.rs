@@ -5,6 +5,6 @@ mod event;
 mod filter;
 mod tracer;
 
-pub(crate) use event::{Event, Sighting, Step};
-pub(crate) use filter::{Address, Filter};
-pub(crate) use tracer::{Clearance, Trace, Tracer};
+pub(crate) use event::{Event, Step, TraceRecord};
+pub(crate) use filter::{Address, TraceFilter};
+pub(crate) use tracer::{Trace, TraceAccess, Tracer};

@@ -10,33 +10,33 @@ use parking_lot::{Mutex, RwLock};
 use switchyard_listener::{Delivery, Stanza, jid};
 use tokio::time::Instant;
 
-use super::event::{Event, Sighting};
-use super::filter::Filter;
+use super::event::{Event, TraceRecord};
+use super::filter::TraceFilter;
 use crate::stanzas::stanzas_in;
 
 /// Traces of administrators, and as many of readers.
-const MOST: usize = 8;
+const MAX_TRACES: usize = 8;
 
 /// Bytes that a trace records in a second, and keeps for a reader who does not come.
 const MAX_RECORDED_BYTES: usize = 1_000_000;
 /// A step counts with so many at least: that makes 2000 steps.
-const LEAST: usize = 500;
+const MIN_RECORD_COST: usize = 500;
 /// In each second stanzas are searched for so long (contract G3)...
-const IN_ALL: Duration = Duration::from_millis(200);
+const TOTAL_BUDGET: Duration = Duration::from_millis(200);
 /// ...and those from one domain for so long: a flood hides nobody else.
-const EACH: Duration = Duration::from_millis(50);
+const SENDER_BUDGET: Duration = Duration::from_millis(50);
 
 /// The traces of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
     is_on: AtomicBool,
     /// That of readers and that of administrators, from whom readers take neither places nor time.
-    pools: RwLock<[Pool; 2]>,
+    pools: RwLock<[TracePool; 2]>,
 }
 
 /// Whose trace it is, and what it shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Clearance {
+pub(crate) enum TraceAccess {
     Reader,
     Administrator,
     /// An administrator who has asked for payloads.
@@ -44,15 +44,15 @@ pub(crate) enum Clearance {
 }
 
 #[derive(Debug, Default)]
-struct Pool {
+struct TracePool {
     /// The oldest first.
-    taps: Vec<Arc<Tap>>,
-    time: Mutex<SearchTime>,
+    taps: Vec<Arc<TraceTap>>,
+    time: Mutex<SearchBudget>,
 }
 
 #[derive(Debug)]
-struct Tap {
-    filter: Filter,
+struct TraceTap {
+    filter: TraceFilter,
     with_payload: bool,
     recording: Mutex<Recording>,
 }
@@ -61,22 +61,22 @@ struct Tap {
 #[derive(Debug)]
 pub(crate) struct Trace {
     tracer: Arc<Tracer>,
-    tap: Weak<Tap>,
+    tap: Weak<TraceTap>,
 }
 
 /// A run that is being handed over. Its next step may be made before it is known that this one has worked.
-pub(crate) struct Attempt<'a>(Option<(&'a Tracer, Bytes, u32, SystemTime)>);
+pub(crate) struct PendingStep<'a>(Option<(&'a Tracer, Bytes, u32, SystemTime)>);
 
 impl Tracer {
     /// Begins a trace, and ends the oldest if there are too many: a forgotten one keeps nobody from looking.
-    pub(crate) fn begin(self: &Arc<Self>, filter: Filter, clearance: Clearance) -> Trace {
+    pub(crate) fn begin(self: &Arc<Self>, filter: TraceFilter, access: TraceAccess) -> Trace {
         let mut pools = self.pools.write();
-        let taps = &mut pools[usize::from(clearance != Clearance::Reader)].taps;
-        if taps.len() >= MOST {
+        let taps = &mut pools[usize::from(access != TraceAccess::Reader)].taps;
+        if taps.len() >= MAX_TRACES {
             taps.remove(0);
         }
-        let with_payload = clearance == Clearance::Payloads;
-        let tap = Arc::new(Tap {
+        let with_payload = access == TraceAccess::Payloads;
+        let tap = Arc::new(TraceTap {
             filter,
             with_payload,
             recording: Mutex::default(),
@@ -103,7 +103,7 @@ impl Tracer {
     #[inline]
     pub(crate) fn note(&self, run: &[u8], count: u32, event: impl Fn() -> Event) {
         if self.is_on() && count > 0 {
-            self.search(SystemTime::now(), Run::Whole(run, count), &event);
+            self.search(SystemTime::now(), TracedRun::Whole(run, count), &event);
         }
     }
 
@@ -111,14 +111,18 @@ impl Tracer {
     #[inline]
     pub(crate) fn note_framed(&self, buffer: &[u8], stanzas: &[Stanza], event: impl Fn() -> Event) {
         if self.is_on() {
-            self.search(SystemTime::now(), Run::Framed(buffer, stanzas), &event);
+            self.search(
+                SystemTime::now(),
+                TracedRun::Framed(buffer, stanzas),
+                &event,
+            );
         }
     }
 
     /// Remembers `delivery` and the time, for a step that may fail.
     #[inline]
-    pub(crate) fn attempt(&self, delivery: &Delivery) -> Attempt<'_> {
-        Attempt(self.is_on().then(|| {
+    pub(crate) fn attempt(&self, delivery: &Delivery) -> PendingStep<'_> {
+        PendingStep(self.is_on().then(|| {
             (
                 self,
                 delivery.bytes.clone(),
@@ -129,7 +133,7 @@ impl Tracer {
     }
 
     #[cold]
-    fn search(&self, time: SystemTime, run: Run<'_>, event: &dyn Fn() -> Event) {
+    fn search(&self, time: SystemTime, run: TracedRun<'_>, event: &dyn Fn() -> Event) {
         for pool in self
             .pools
             .read()
@@ -143,62 +147,64 @@ impl Tracer {
 
 /// Stanzas that are to be searched.
 #[derive(Clone, Copy)]
-enum Run<'a> {
+enum TracedRun<'a> {
     /// So many, side by side.
     Whole(&'a [u8], u32),
     /// These, which lie in a buffer.
     Framed(&'a [u8], &'a [Stanza]),
 }
 
-impl Pool {
-    fn search(&self, time: SystemTime, run: Run<'_>, event: &dyn Fn() -> Event) {
+impl TracePool {
+    fn search(&self, time: SystemTime, run: TracedRun<'_>, event: &dyn Fn() -> Event) {
         let began = Instant::now();
         let (front, count) = match run {
-            Run::Whole(run, count) => (run, count.into()),
-            Run::Framed(buffer, stanzas @ [first, ..]) => {
+            TracedRun::Whole(run, count) => (run, count.into()),
+            TracedRun::Framed(buffer, stanzas @ [first, ..]) => {
                 (first.span.of(buffer), stanzas.len() as u64)
             }
-            Run::Framed(_, []) => return,
+            TracedRun::Framed(_, []) => return,
         };
-        let Some(payer) = self.time.lock().payer(began, front) else {
+        let Some(account) = self.time.lock().account(began, front) else {
             return self
                 .taps
                 .iter()
                 .for_each(|tap| tap.recording.lock().omit(count));
         };
         let (buffer, stanzas) = match run {
-            Run::Whole(run, _) => (run, &stanzas_in(run)[..]),
-            Run::Framed(buffer, stanzas) => (buffer, stanzas),
+            TracedRun::Whole(run, _) => (run, &stanzas_in(run)[..]),
+            TracedRun::Framed(buffer, stanzas) => (buffer, stanzas),
         };
-        let mut said = None;
+        let mut cached = None;
         for tap in &self.taps {
             for stanza in tap.filter.select(buffer, stanzas) {
-                let event = said.get_or_insert_with(event);
-                let sighting =
-                    || Sighting::new(time, event.clone(), buffer, stanza, tap.with_payload);
-                tap.recording.lock().add(began, sighting);
+                let event = cached.get_or_insert_with(event);
+                let record =
+                    || TraceRecord::new(time, event.clone(), buffer, stanza, tap.with_payload);
+                tap.recording.lock().add(began, record);
             }
         }
         // A thread that was not run for a while has not used that time: no search takes longer than this.
-        let longest =
+        let max_cost =
             Duration::from_micros(100 * count * self.taps.len() as u64 + front.len() as u64 / 10);
-        self.time.lock().spend(payer, began.elapsed().min(longest));
+        self.time
+            .lock()
+            .spend(account, began.elapsed().min(max_cost));
     }
 }
 
-impl Attempt<'_> {
+impl PendingStep<'_> {
     /// The step has been made.
     #[inline]
     pub(crate) fn note(self, event: impl Fn() -> Event) {
         if let Some((tracer, run, count, time)) = self.0 {
-            tracer.search(time, Run::Whole(&run, count), &event);
+            tracer.search(time, TracedRun::Whole(&run, count), &event);
         }
     }
 }
 
 impl Trace {
     /// What was seen since the last call, and how many steps at most were left out. `None`: newer traces have ended it.
-    pub(crate) fn take(&self) -> Option<(Vec<Sighting>, u64)> {
+    pub(crate) fn take(&self) -> Option<(Vec<TraceRecord>, u64)> {
         Some(self.tap.upgrade()?.recording.lock().take())
     }
 }
@@ -218,7 +224,7 @@ impl Drop for Trace {
 /// What a trace has seen since it was read last.
 #[derive(Debug, Default)]
 struct Recording {
-    sightings: Vec<Sighting>,
+    records: Vec<TraceRecord>,
     kept: usize,
     omitted: u64,
     /// What was recorded in the second that lasts `until` then.
@@ -227,19 +233,19 @@ struct Recording {
 }
 
 impl Recording {
-    /// Keeps what `sighting` makes, or counts it if there is no room.
-    fn add(&mut self, now: Instant, sighting: impl FnOnce() -> Sighting) {
+    /// Keeps what `record` makes, or counts it if there is no room.
+    fn add(&mut self, now: Instant, record: impl FnOnce() -> TraceRecord) {
         if self.until.is_none_or(|until| now >= until) {
             (self.recorded, self.until) = (0, Some(now + Duration::from_secs(1)));
         }
         if self.kept.max(self.recorded) >= MAX_RECORDED_BYTES {
             return self.omit(1);
         }
-        let sighting = sighting();
-        let cost = sighting.cost().max(LEAST);
+        let record = record();
+        let cost = record.cost().max(MIN_RECORD_COST);
         self.kept += cost;
         self.recorded += cost;
-        self.sightings.push(sighting);
+        self.records.push(record);
     }
 
     fn omit(&mut self, steps: u64) {
@@ -247,10 +253,10 @@ impl Recording {
     }
 
     /// What was kept, and how much was not.
-    fn take(&mut self) -> (Vec<Sighting>, u64) {
+    fn take(&mut self) -> (Vec<TraceRecord>, u64) {
         self.kept = 0;
         (
-            std::mem::take(&mut self.sightings),
+            std::mem::take(&mut self.records),
             std::mem::take(&mut self.omitted),
         )
     }
@@ -258,16 +264,16 @@ impl Recording {
 
 /// The time that traces take from routing.
 #[derive(Debug, Default)]
-struct SearchTime {
+struct SearchBudget {
     until: Option<Instant>,
-    in_all: Duration,
+    total: Duration,
     by_sender: HashMap<u64, Duration>,
     keys: RandomState,
 }
 
-impl SearchTime {
+impl SearchBudget {
     /// Who pays for searching `run`; `None`: there is no time left for it.
-    fn payer(&mut self, now: Instant, run: &[u8]) -> Option<u64> {
+    fn account(&mut self, now: Instant, run: &[u8]) -> Option<u64> {
         if self.until.is_none_or(|until| now >= until) {
             *self = Self {
                 until: Some(now + Duration::from_secs(1)),
@@ -276,12 +282,12 @@ impl SearchTime {
         }
         let sender = self.keys.hash_one(sender_of(run));
         let spent = self.by_sender.get(&sender).copied().unwrap_or_default();
-        (self.in_all < IN_ALL && spent < EACH).then_some(sender)
+        (self.total < TOTAL_BUDGET && spent < SENDER_BUDGET).then_some(sender)
     }
 
-    fn spend(&mut self, payer: u64, time: Duration) {
-        self.in_all += time;
-        *self.by_sender.entry(payer).or_default() += time;
+    fn spend(&mut self, account: u64, time: Duration) {
+        self.total += time;
+        *self.by_sender.entry(account).or_default() += time;
     }
 }
 
@@ -304,7 +310,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn contract_g3_a_trace_is_bounded_whether_it_is_read_or_not() {
         let tracer = Arc::new(Tracer::default());
-        let [read, unread] = [(); 2].map(|()| tracer.begin(Filter::default(), Clearance::Reader));
+        let [read, unread] =
+            [(); 2].map(|()| tracer.begin(TraceFilter::default(), TraceAccess::Reader));
         let sizes = |trace: &Trace| trace.take().map(|(seen, omitted)| (seen.len(), omitted));
         let flood = || {
             tracer.note(&STANZA.repeat(1500), 1500, || {
@@ -322,10 +329,11 @@ mod tests {
     }
 
     #[test]
-    fn contract_a5_the_oldest_of_a_kind_makes_room_and_the_last_turns_off_the_light() {
+    fn contract_a5_the_oldest_trace_is_evicted_and_the_last_disables_tracing() {
         let tracer = Arc::new(Tracer::default());
-        let administrator = tracer.begin(Filter::default(), Clearance::Payloads);
-        let readers = [(); MOST + 1].map(|()| tracer.begin(Filter::default(), Clearance::Reader));
+        let administrator = tracer.begin(TraceFilter::default(), TraceAccess::Payloads);
+        let readers = [(); MAX_TRACES + 1]
+            .map(|()| tracer.begin(TraceFilter::default(), TraceAccess::Reader));
         tracer.note(STANZA, 1, || Event::new(Step::Received, ""));
         assert!(readers[0].take().is_none());
         assert_eq!(readers[1].take().unwrap().0[0].payload, "");
@@ -339,13 +347,15 @@ mod tests {
 
     #[test]
     fn contract_g3_a_flood_uses_up_its_own_time_and_four_use_up_all() {
-        let (mut time, start) = (SearchTime::default(), Instant::now());
+        let (mut time, start) = (SearchBudget::default(), Instant::now());
         let mut search = |second, from: &str| {
-            let payer = time.payer(
+            let account = time.account(
                 start + Duration::from_secs(second),
                 format!("<iq from='{from}'/>").as_bytes(),
             );
-            payer.map(|payer| time.spend(payer, EACH)).is_some()
+            account
+                .map(|account| time.spend(account, SENDER_BUDGET))
+                .is_some()
         };
         let searched = ["x@a", "y@a", "b", "c", "d", "e"].map(|from| search(0, from));
         assert_eq!(searched, [true, false, true, true, true, false]);
