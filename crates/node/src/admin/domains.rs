@@ -1,4 +1,4 @@
-//! Answers "is my gateway reachable?" for one domain: in metrics, and at `/readyz/DOMAIN` (contract A7).
+//! Per-domain reachability, exposed as metrics and at `/readyz/DOMAIN` (contract A7).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::telemetry::meters::Endpoints;
 use crate::telemetry::metrics::Scrape;
 use crate::uplink::{Connections, LOSS};
 
-/// Follows the domains that the configuration names.
+/// Monitors the domains that the configuration names.
 pub(crate) struct DomainMonitor {
     switch: Switch,
     uplinks: Arc<Connections>,
@@ -33,7 +33,7 @@ struct DomainCounters {
     uplinks: ReconnectCounter,
 }
 
-/// Counts the connections that replace an earlier one. An additional replica is no reconnect.
+/// Counts connections that replace an earlier one. An additional replica is not a reconnect.
 #[derive(Default)]
 struct ReconnectCounter {
     present: Vec<(Incarnation, RegistrationId)>,
@@ -67,7 +67,7 @@ impl DomainMonitor {
         monitor
     }
 
-    /// Domains that stay keep their counters.
+    /// Updates the set of domains. Those that remain keep their counters.
     pub(crate) fn configure(&self, config: &Config) {
         let mut configured = self.configured.lock();
         let mut previous = std::mem::take(&mut *configured);
@@ -84,7 +84,7 @@ impl DomainMonitor {
         loop {
             let (seen, began) = (routes.generation(), Instant::now());
             self.count_reconnects();
-            // With very many domains, this task takes at most 5 % of a core.
+            // Limits this task to 5 % of a core, however many domains there are.
             sleep(began.elapsed() * 20).await;
             routes.changed(seen).await;
         }
@@ -113,7 +113,8 @@ impl DomainMonitor {
         }
     }
 
-    /// A component that registered `domain` as a prefix is reached below a served host (contract R4).
+    /// Returns the routable address of `domain`. A component that registered it as a prefix is
+    /// reached below a served host (contract R4).
     fn address_of(&self, domain: &Domain) -> Domain {
         let routes = self.switch.registry().routes();
         let is_prefix = |row: &Registration| {
@@ -143,7 +144,7 @@ impl DomainMonitor {
         group.map(|it| it.all.clone()).unwrap_or_default()
     }
 
-    /// How many instances this node can reach, and whether one of them takes traffic.
+    /// Returns the number of instances that this node can reach, and whether any takes traffic.
     fn instances(&self, domain: &Domain) -> (u64, bool) {
         let targets = self
             .switch

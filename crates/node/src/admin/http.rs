@@ -1,4 +1,4 @@
-//! `/healthz`, `/readyz` and `/metrics` over HTTP, for probes and Prometheus (contract A4).
+//! The HTTP server: `/healthz`, `/readyz` and `/metrics`, for probes and Prometheus (contract A4).
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -23,16 +23,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::telemetry::metrics::{Metrics, TextFormat};
 
-/// How long a connection may last, from the accept to the last byte of the one answer that it gets:
-/// whoever says nothing, or does not read, keeps nobody else waiting for longer.
+/// Maximum lifetime of a connection, from accept to the last byte of its single response. Bounds
+/// how long a client that is idle or does not read can occupy a slot.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the pages show.
+/// The data behind the built-in endpoints.
 #[derive(Clone)]
 pub(crate) struct HttpState {
-    /// Asked anew for each `/readyz`.
+    /// Called for each `/readyz` request.
     pub(crate) readiness: Arc<dyn Fn() -> Readiness + Send + Sync>,
-    /// Read anew for each `/metrics`.
+    /// Encoded for each `/metrics` request.
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -40,14 +40,13 @@ pub(crate) struct HttpState {
 #[derive(Debug)]
 pub(crate) struct HttpServer {
     listener: TcpListener,
-    /// How long a connection may last.
     connection_timeout: Duration,
-    /// What is served beside probes and metrics.
+    /// Routes in addition to the probes and metrics.
     extra_routes: Router,
 }
 
 impl HttpServer {
-    /// On a port that is bound; connections wait until [`Self::serve`].
+    /// Wraps a bound listener. No connection is accepted until [`Self::serve`].
     pub(crate) fn new(listener: TcpListener) -> Self {
         Self {
             listener,
@@ -56,7 +55,7 @@ impl HttpServer {
         }
     }
 
-    /// Serves `extra_routes` as well, whose requests have the client's address as [`ConnectInfo`].
+    /// Adds `extra_routes`. Their requests carry the client's address as [`ConnectInfo`].
     pub(crate) fn with(self, extra_routes: Router) -> Self {
         let extra_routes = self.extra_routes.merge(extra_routes);
         Self {
@@ -65,28 +64,24 @@ impl HttpServer {
         }
     }
 
-    /// Where it listens.
-    ///
-    /// # Errors
-    ///
-    /// When the system cannot tell.
+    /// Returns the bound address.
     pub(crate) fn local_addr(&self) -> std::io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Serves until `shutdown`, then ends without waiting for clients. Beyond `max_connections` connections, one
-    /// that has waited for long makes room for each that comes: see [`Crowd`].
+    /// Serves until `shutdown`, then returns without waiting for clients. Above `max_connections`,
+    /// each new connection evicts an old one: see [`Crowd`].
     ///
     /// # Errors
     ///
-    /// When the runtime that this runs on cannot watch the port.
+    /// Fails if the listener cannot be registered with the current runtime.
     pub(crate) async fn serve(
         mut self,
         state: HttpState,
         max_connections: usize,
         shutdown: CancellationToken,
     ) -> std::io::Result<()> {
-        // Another one may have bound it, and end earlier.
+        // The listener may have been bound on another runtime, which can stop earlier.
         self.listener = TcpListener::from_std(self.listener.into_std()?)?;
         let pages = Router::new()
             .route("/healthz", get(healthz))
@@ -116,7 +111,7 @@ impl HttpServer {
     }
 }
 
-/// Answers one request.
+/// Serves one request and closes the connection.
 async fn serve_one(
     stream: TcpStream,
     client: SocketAddr,
@@ -139,7 +134,7 @@ async fn serve_one(
     }
 }
 
-/// Alive: this process answers.
+/// The liveness probe, which succeeds whenever the process responds.
 async fn healthz() -> &'static str {
     "ok\n"
 }
@@ -163,14 +158,14 @@ impl fmt::Debug for HttpState {
     }
 }
 
-/// Whether this node should be sent components, and if not, why.
+/// The response of `/readyz`: whether this node or a domain is ready, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Readiness {
     ready: bool,
     conditions: Vec<Condition>,
 }
 
-/// One thing that must hold, such as "joined the cluster".
+/// One requirement for readiness, such as having joined the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Condition {
     name: &'static str,
@@ -188,12 +183,11 @@ impl Readiness {
         }
     }
 
-    /// All conditions are met.
     pub(crate) const fn is_ready(&self) -> bool {
         self.ready
     }
 
-    /// The reasons of the conditions that are not met, in one line.
+    /// Joins the reasons of all unmet conditions into one line.
     pub(crate) fn why_not(&self) -> String {
         let reasons = self
             .conditions
@@ -220,7 +214,6 @@ impl IntoResponse for Readiness {
 }
 
 impl Condition {
-    /// `name` holds.
     pub(crate) const fn met(name: &'static str) -> Self {
         Self {
             name,
@@ -229,7 +222,6 @@ impl Condition {
         }
     }
 
-    /// `name` does not hold, for `reason`.
     pub(crate) fn unmet(name: &'static str, reason: impl Into<String>) -> Self {
         Self {
             name,
@@ -238,7 +230,7 @@ impl Condition {
         }
     }
 
-    /// `name` holds if `met`; `reason` says why it does not.
+    /// Builds a condition from `met`. `reason` is used only if it is false.
     pub(crate) fn check(name: &'static str, met: bool, reason: &str) -> Self {
         match met {
             true => Self::met(name),
@@ -269,7 +261,7 @@ mod tests {
         let mut silent = Vec::new();
         for _ in 0..100 {
             let mut connection = TcpStream::connect(address).await.unwrap();
-            // Some have begun to speak.
+            // An incomplete request.
             connection
                 .write_all(b"GET /healthz HTTP/1.1\r\n")
                 .await
@@ -286,7 +278,7 @@ mod tests {
             client.read_to_string(&mut response).await.unwrap();
             response
         };
-        // Far less than the time after which a silent connection ends.
+        // Well below the connection timeout, so only eviction can have made room.
         let response = timeout(CONNECTION_TIMEOUT / 2, request).await.unwrap();
         assert!(
             response.starts_with("HTTP/1.1 200 ") && response.ends_with("ok\n"),

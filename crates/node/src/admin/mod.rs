@@ -1,4 +1,9 @@
-//! What operators query: the traffic API, its views and the HTTP server.
+//! The operator's view of a node and its cluster.
+//!
+//! Owns the traffic API (`traffic`), the HTTP server (`http`) with its status page (`page`) and
+//! per-domain checks (`domains`), and the tables that the page shares with `switchyard top`
+//! (`overview`). Calls `router`, `instances`, `uplink`, `federation`, `telemetry`, `api_access` and
+//! `config`. Start at [`traffic::TrafficService`] in `traffic/service.rs`.
 
 pub(crate) mod domains;
 pub(crate) mod http;

@@ -1,3 +1,5 @@
+//! The middleware that applies the access rules and the quota to every API call.
+
 use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,14 +26,13 @@ use super::quota::{CallQuota, QuotaExceeded, UnsentBytes};
 use super::rules::{BEARER, Denial};
 use super::{ApiAccess, Role};
 
-/// The calls whose answers are large.
+/// The calls with large responses, which need a page permit.
 const PAGED_CALLS: [&str; 2] = [
     "/switchyard.registry.v1.Registry/List",
     "/switchyard.traffic.v1.Traffic/Connections",
 ];
 
-/// Sees to the rules of access of the API, which may change at any time, and that nobody has more calls
-/// under way than he may.
+/// Enforces the API's access rules, which can change at any time, and its call quota.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     access: watch::Sender<Arc<ApiAccess>>,
@@ -42,7 +43,6 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// With these rules.
     pub(crate) fn new(access: ApiAccess) -> Self {
         Self {
             access: watch::Sender::new(Arc::new(access)),
@@ -50,12 +50,12 @@ impl Gate {
         }
     }
 
-    /// From the next call on; answers that go on end if they would not be given any more.
+    /// Replaces the rules. Streaming responses end if the new rules deny their call.
     pub(crate) fn set(&self, access: ApiAccess) {
         self.access.send_replace(Arc::new(access));
     }
 
-    /// Calls that were refused, by reason.
+    /// The number of refused calls, by reason.
     pub(crate) fn refused(&self) -> Vec<(String, u64)> {
         let count = |denial: Denial, count: &AtomicU64| {
             (denial.reason().to_owned(), count.load(Ordering::Relaxed))
@@ -67,12 +67,12 @@ impl Gate {
         ]
     }
 
-    /// Calls that are under way.
+    /// The number of calls in progress.
     pub(crate) fn calls(&self) -> usize {
         self.quota.calls()
     }
 
-    /// Bytes of answers that wait to be sent.
+    /// Response bytes waiting to be sent.
     pub(crate) fn unsent(&self) -> usize {
         self.quota.unsent()
     }
@@ -113,7 +113,7 @@ impl Gate {
     }
 }
 
-/// `routes`, behind `gate`.
+/// Wraps `routes` so that every call passes `gate`.
 pub(crate) fn guard(routes: Routes, gate: Arc<Gate>) -> Routes {
     let router = routes.into_axum_router();
     router.layer(from_fn_with_state(gate, authorize)).into()
@@ -121,12 +121,12 @@ pub(crate) fn guard(routes: Routes, gate: Arc<Gate>) -> Routes {
 
 async fn authorize(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -> Response {
     let call = ApiCall::of(&request);
-    // Before the check, so that no change is missed.
+    // Subscribe before the check, so that no change is missed.
     let changes = WatchStream::from_changes(gate.access.subscribe());
     if let Err(denial) = gate.check(&call) {
         return Status::from(denial).into_http();
     }
-    // Without rules anybody may show any token.
+    // Without rules, tokens are not verified and cannot identify a caller.
     let token = call.token().filter(|_| !gate.access.borrow().is_open());
     let permit = match gate.quota.acquire(&call.caller, token) {
         Ok(permit) => permit,
@@ -147,7 +147,7 @@ async fn authorize(State(gate): State<Arc<Gate>>, mut request: Request, next: Ne
     response.map(|response| Body::new(GuardedBody::new(response, call, changes, unsent)))
 }
 
-/// Who calls what.
+/// The path and credentials of one call.
 struct ApiCall {
     authorization: Option<HeaderValue>,
     caller: Caller,
@@ -164,18 +164,17 @@ impl ApiCall {
         }
     }
 
-    /// What comes behind the scheme.
+    /// The bearer token, without the scheme.
     fn token(&self) -> Option<&[u8]> {
         self.authorization.as_ref()?.as_bytes().get(BEARER.len()..)
     }
 
-    /// The role of a caller whom these rules let in.
+    /// The caller's role. Only meaningful after [`Self::check`] has succeeded.
     fn role(&self, access: &ApiAccess) -> Role {
         let authorization = self.authorization.as_ref().map(HeaderValue::as_bytes);
         access.role(authorization, &self.caller).unwrap_or_default()
     }
 
-    /// Whether these rules allow it.
     fn check(&self, access: &ApiAccess) -> Result<(), Denial> {
         let authorization = self.authorization.as_ref();
         let authorization = authorization.map(HeaderValue::as_bytes);
@@ -183,12 +182,12 @@ impl ApiCall {
     }
 }
 
-/// The answer to a call, which may go on for ever (`Watch`): it ends when the rules of access change
-/// and no longer let the caller in, and pauses while too much of it waits to be sent.
+/// A response body, which may be endless (`Watch`). It ends when changed rules deny the call, and
+/// pauses while too much of it is unsent.
 struct GuardedBody {
     response: Body,
     call: ApiCall,
-    /// The rules, whenever they change.
+    /// Yields the rules after each change.
     changes: WatchStream<Arc<ApiAccess>>,
     unsent: Arc<UnsentBytes>,
     is_finished: bool,
@@ -210,7 +209,7 @@ impl GuardedBody {
         }
     }
 
-    /// Why the caller may not go on, once that is so.
+    /// Ready once changed rules deny the call.
     fn poll_denied(&mut self, cx: &mut Context<'_>) -> Poll<Denial> {
         while let Poll::Ready(Some(access)) = Pin::new(&mut self.changes).poll_next(cx) {
             if let Err(denial) = self.call.check(&access) {

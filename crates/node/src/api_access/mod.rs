@@ -1,4 +1,8 @@
-//! Who may ask what of the API (contract A2): readers look, administrators change the cluster.
+//! Authorisation and quotas for the API (contract A2): readers query, and administrators can also
+//! change the cluster.
+//!
+//! Owns the access rules, the roles and the limits on concurrent calls. Calls no other folder.
+//! Start at [`Gate`] in `gate.rs`.
 
 mod gate;
 mod quota;

@@ -1,3 +1,5 @@
+//! Limits concurrent API calls and the response bytes that they buffer (contract G3).
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -16,42 +18,43 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Calls that one connection may have under way.
+/// Concurrent calls per connection.
 pub(crate) const CALLS_OF_CONNECTION: usize = 128;
-/// Calls that one caller may have under way, over all of his connections.
+/// Concurrent calls per caller, across all its connections.
 const MAX_CALLS_PER_CALLER: usize = 512;
-/// Calls that there may be.
+/// Concurrent calls per node.
 const MAX_CALLS: usize = 1024;
-/// Bytes of answers that may wait to be sent, roughly. The more there are, the less of each answer is
-/// made ahead; one message of each always is.
+/// Approximate limit on unsent response bytes. The closer the total is to it, the less each
+/// response may buffer. Every response can always buffer one message.
 const MAX_UNSENT_BYTES: usize = 64 * 1024 * 1024;
-/// Of what is left of these, one answer may have one part in so many.
+/// One response may buffer the remaining budget divided by this.
 const UNSENT_DIVISOR: usize = 8;
-/// As many again there are for connections with fewer calls than this: a dashboard, beside a program that
-/// has gone wild.
+/// Connections with fewer calls than this are exempt from the caller and node limits, up to twice
+/// [`MAX_CALLS`]. This keeps a dashboard working next to a runaway client.
 const RESERVED_CALLS: usize = 32;
-/// A connection with fewer than this is served whatever others do: an operator, beside many such programs.
+/// Connections with fewer calls than this are always served, so that an operator gets through next
+/// to many runaway clients.
 const MIN_RESERVED_CALLS: usize = 2;
-/// Pages of lists that one caller may have unsent, each on a connection of its own.
+/// Unsent list pages per caller. Each connection may have one.
 const MAX_PAGES: usize = 16;
-/// Longest wait for one of these to be read.
+/// How long a call waits for the caller to read one of its pages.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An answer of which so much waits, in bytes, is not made any further: HTTP/2 would take 400 KiB of
-/// each, and all that the caller's window lets it have.
+/// A response pauses once this many bytes are unsent. Otherwise HTTP/2 would buffer 400 KiB per
+/// response, plus whatever the caller's window allows.
 const MAX_UNSENT_PER_RESPONSE: usize = 16 * 1024;
 
-/// How many calls of the API are under way, whose they are, and how many there may be (contract G3).
+/// Counts and limits the API calls in progress.
 ///
-/// A call is under way until its answer has been handed to the system: to the end of a `Watch`, and as
-/// long as the caller does not read.
+/// A call is in progress until its response has been passed to the kernel. That covers the whole of
+/// a `Watch`, and any time in which the caller does not read.
 #[derive(Debug, Default)]
 pub(super) struct CallQuota {
     calls: Mutex<ActiveCalls>,
     refused: AtomicU64,
-    /// Bytes of answers that wait to be sent.
+    /// Response bytes waiting to be sent.
     unsent: AtomicUsize,
-    /// Tells tokens apart, which are not kept.
+    /// Hashes tokens, so that they need not be stored.
     hasher: RandomState,
 }
 
@@ -62,22 +65,23 @@ struct ActiveCalls {
     connections: HashMap<Option<SocketAddr>, CallCount>,
 }
 
-/// Calls of one connection, or of one caller.
+/// The calls in progress of one connection or caller.
 #[derive(Debug)]
 struct CallCount {
     calls: usize,
-    /// For pages of lists, which are large, and made before anybody can know whether they are read.
+    /// Permits for list pages, which are large, and are built before it is known whether the client
+    /// will read them.
     pages: Arc<Semaphore>,
 }
 
-/// The right to have one page unsent: the connection's, and the caller's.
+/// Permission to have one page unsent, from both the connection's and the caller's allowance.
 #[derive(Debug)]
 pub(super) struct PagePermit {
     _of_connection: OwnedSemaphorePermit,
     _of_caller: OwnedSemaphorePermit,
 }
 
-/// Who calls, as far as it can be told: by his certificate, his token or his network.
+/// Identifies a caller by certificate, token or source network, in that order of preference.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum CallerKey {
     Certificate(Arc<[String]>),
@@ -85,7 +89,7 @@ enum CallerKey {
     Network(Option<SourceNetwork>),
 }
 
-/// The place of one call among those that there may be: free again when this is dropped.
+/// One call's slot in the quota, released on drop.
 #[derive(Debug)]
 pub(super) struct CallPermit {
     quota: Arc<CallQuota>,
@@ -94,7 +98,7 @@ pub(super) struct CallPermit {
     pages: [Arc<Semaphore>; 2],
 }
 
-/// A call too many.
+/// The limit that a call would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum QuotaExceeded {
     #[error(
@@ -123,11 +127,7 @@ impl From<QuotaExceeded> for Status {
 }
 
 impl CallQuota {
-    /// Takes a place for a call of `caller`, who has shown a valid `token` perhaps.
-    ///
-    /// # Errors
-    ///
-    /// When there are too many.
+    /// Admits a call of `caller`. `token`, if given, must have been verified.
     pub(super) fn acquire(
         self: &Arc<Self>,
         caller: &Caller,
@@ -147,17 +147,17 @@ impl CallQuota {
         })
     }
 
-    /// Calls under way.
+    /// The number of calls in progress.
     pub(super) fn calls(&self) -> usize {
         self.calls.lock().all
     }
 
-    /// Calls that were refused.
+    /// The number of refused calls.
     pub(super) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Bytes of answers that wait to be sent.
+    /// Response bytes waiting to be sent.
     pub(super) fn unsent(&self) -> usize {
         self.unsent.load(Ordering::Relaxed)
     }
@@ -200,7 +200,7 @@ impl ActiveCalls {
     }
 }
 
-/// Counts one call less, and forgets who has none.
+/// Decrements a call count, and removes the entry at zero.
 fn release<K: Eq + Hash>(counts: &mut HashMap<K, CallCount>, of: K) {
     if let Entry::Occupied(mut entry) = counts.entry(of) {
         entry.get_mut().calls -= 1;
@@ -218,7 +218,7 @@ impl CallCount {
         }
     }
 
-    /// Counts one call more. Gives the right to pages.
+    /// Increments the call count, and returns the page semaphore.
     fn begin(&mut self) -> Arc<Semaphore> {
         self.calls += 1;
         Arc::clone(&self.pages)
@@ -236,14 +236,14 @@ impl CallerKey {
 }
 
 impl CallPermit {
-    /// Waits until the connection has no page of a list unsent, and its caller few, and takes the place of one.
+    /// Waits until the connection has no unsent page, and the caller fewer than [`MAX_PAGES`].
     ///
     /// # Errors
     ///
-    /// When the caller reads none of his pages in time.
+    /// Fails if the caller reads none of its pages within [`PAGE_TIMEOUT`].
     pub(super) async fn page(&self) -> Result<PagePermit, QuotaExceeded> {
         let [of_connection, of_caller] = self.pages.clone().map(Semaphore::acquire_owned);
-        // They are never closed.
+        // The semaphores are never closed.
         let of_connection = of_connection.await.map_err(|_| QuotaExceeded::Pages)?;
         match timeout(PAGE_TIMEOUT, of_caller).await {
             Ok(Ok(of_caller)) => Ok(PagePermit {
@@ -257,17 +257,16 @@ impl CallPermit {
         }
     }
 
-    /// From how many unsent bytes on an answer is not made any further.
+    /// The number of unsent bytes at which a response pauses, given the node's remaining budget.
     fn unsent_limit(&self) -> usize {
         (MAX_UNSENT_BYTES.saturating_sub(self.quota.unsent()) / UNSENT_DIVISOR).max(1)
     }
 
-    /// Counts bytes that wait to be sent.
     fn add_unsent(&self, bytes: usize) {
         self.quota.unsent.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Counts bytes that have been sent, or never will be.
+    /// Releases bytes that were sent or discarded.
     fn remove_unsent(&self, bytes: usize) {
         self.quota.unsent.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -282,7 +281,7 @@ impl Drop for CallPermit {
     }
 }
 
-/// What of an answer waits to be sent. The call has its place until the last of it is gone.
+/// The unsent bytes of one response. Holds the call's permit until the last of them is dropped.
 #[derive(Debug)]
 pub(super) struct UnsentBytes {
     bytes: AtomicUsize,
@@ -291,14 +290,13 @@ pub(super) struct UnsentBytes {
     _page: Option<PagePermit>,
 }
 
-/// A part of an answer, which tells when it is no longer kept.
+/// A chunk of a response that releases its bytes from the count on drop.
 struct TrackedChunk {
     bytes: Bytes,
     unsent: Arc<UnsentBytes>,
 }
 
 impl UnsentBytes {
-    /// Nothing yet of the call that has `permit`, and `page` if it is for one.
     pub(super) fn new(permit: CallPermit, page: Option<PagePermit>) -> Arc<Self> {
         Arc::new(Self {
             bytes: AtomicUsize::new(0),
@@ -308,7 +306,7 @@ impl UnsentBytes {
         })
     }
 
-    /// Ready when the answer may go on.
+    /// Ready when the response may produce another frame.
     pub(super) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
         let has_capacity = || {
             self.bytes.load(Ordering::Acquire)
@@ -318,14 +316,14 @@ impl UnsentBytes {
             return Poll::Ready(());
         }
         self.waker.register(cx.waker());
-        // What was sent before the waker was there has woken nobody.
+        // Check again: bytes may have been sent before the waker was registered.
         match has_capacity() {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
     }
 
-    /// The same bytes, counted for as long as anybody keeps them.
+    /// Wraps `bytes` so that they count as unsent until the last reference is dropped.
     pub(super) fn count(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         if bytes.is_empty() {
             return bytes;
@@ -365,7 +363,7 @@ mod tests {
         }
     }
 
-    /// The calls that a connection gets, and why it gets no more.
+    /// Acquires permits for one connection until it is refused.
     fn fill(quota: &Arc<CallQuota>, caller: &Caller) -> (Vec<CallPermit>, QuotaExceeded) {
         let mut permits = Vec::new();
         loop {

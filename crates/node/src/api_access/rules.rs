@@ -1,13 +1,15 @@
+//! Maps tokens and client certificates to roles, and calls to the role that they require.
+
 use strum::{EnumString, VariantNames};
 use subtle::{Choice, ConstantTimeEq};
 use switchyard_listener::Secret;
 use switchyard_registry::{Caller, carries};
 use tonic::Status;
 
-/// What comes before a token in the `authorization` of a request.
+/// The prefix of a token in the `authorization` header.
 pub(crate) const BEARER: &str = "Bearer ";
-/// What a reader may call: services, or methods of them. Everything else is for administrators,
-/// what a later version adds included.
+/// The services and methods open to readers. Everything else requires an administrator, including
+/// calls added later.
 const READ_CALLS: [&str; 8] = [
     "/grpc.health.v1.Health/",
     "/grpc.reflection.",
@@ -19,22 +21,21 @@ const READ_CALLS: [&str; 8] = [
     "/switchyard.traffic.v1.Traffic/Waiting",
 ];
 
-/// Who may ask what. The default: everybody everything, as on a port that only this machine
-/// reaches.
+/// The access rules. The default allows everything, which suits a port on loopback.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ApiAccess {
     /// `[[api.tokens]]`
     pub(crate) tokens: Vec<(Secret, Role)>,
-    /// What client certificates are good for; `None`: nobody is asked for one.
+    /// The roles of client certificates. `None` if no certificate is requested.
     pub(crate) certificates: Option<CertificateRoles>,
 }
 
-/// What the holders of verified certificates may do.
+/// The roles granted to verified client certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct CertificateRoles {
-    /// `api.tls.client_role`: any of them.
+    /// `api.tls.client_role`: the role of any certificate.
     pub(crate) all: Role,
-    /// `api.tls.admins`: DNS names in certificates whose holders are administrators.
+    /// `api.tls.admins`: the DNS names that make a certificate an administrator's.
     pub(crate) admins: Vec<String>,
 }
 
@@ -53,16 +54,13 @@ pub(crate) enum Denial {
 }
 
 impl ApiAccess {
-    /// Whether everybody may do everything.
+    /// Whether no credentials are configured, so that every call is allowed.
     pub(crate) fn is_open(&self) -> bool {
         self.tokens.is_empty() && self.certificates.is_none()
     }
 
-    /// Whether `caller`, who shows `authorization` (RFC 6750 §2.1) perhaps, may call `path`.
-    ///
-    /// # Errors
-    ///
-    /// Why not.
+    /// Checks whether `caller` may call `path`. `authorization` is the request's header (RFC 6750
+    /// §2.1).
     pub(crate) fn check(
         &self,
         authorization: Option<&[u8]>,
@@ -91,7 +89,7 @@ impl ApiAccess {
         role.ok_or(Denial::NoCredentials)
     }
 
-    /// Takes as long for any token of a length, right or wrong.
+    /// Compares in constant time for tokens of equal length.
     fn role_of_token(&self, authorization: &[u8]) -> Option<Role> {
         let (scheme, presented) = authorization.split_at_checked(BEARER.len())?;
         if !scheme.eq_ignore_ascii_case(BEARER.as_bytes()) {
@@ -116,7 +114,7 @@ impl ApiAccess {
 }
 
 impl Denial {
-    /// The label of metrics.
+    /// The value of the metric label.
     pub(super) const fn reason(self) -> &'static str {
         match self {
             Self::NoCredentials | Self::WrongToken => "unauthenticated",
@@ -134,19 +132,20 @@ impl From<Denial> for Status {
     }
 }
 
-/// What somebody may do over the API.
+/// What a caller may do over the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum Role {
-    /// Look: `Lookup`, `List`, `Watch`, `Status`, connections, traces without payloads, health, reflection.
+    /// `Lookup`, `List`, `Watch`, `Status`, connections, traces without payloads, health and
+    /// reflection.
     #[default]
     Read,
-    /// That, and change the cluster.
+    /// Every call, including those that change the cluster.
     Admin,
 }
 
 impl Role {
-    /// What it takes to call `path`, `/PACKAGE.SERVICE/METHOD`.
+    /// Returns the role required to call `path`, which is `/PACKAGE.SERVICE/METHOD`.
     pub(crate) fn for_call(path: &str) -> Self {
         let is_read = |call: &&str| match call.ends_with(['/', '.']) {
             true => path.starts_with(call),
@@ -232,7 +231,7 @@ mod tests {
                 "{token:?} {caller:?}"
             );
         }
-        // Without rules, whoever reaches the port may do everything.
+        // Without rules, every call is allowed.
         ApiAccess::default().check(None, &nobody, DRAIN).unwrap();
     }
 

@@ -1,3 +1,5 @@
+//! Renders a log event as text, logfmt or JSON, and escapes its values.
+
 use std::fmt;
 use std::fmt::Write;
 
@@ -6,23 +8,23 @@ use tracing::field::{Field, Visit};
 
 use crate::config::LogFormat;
 
-/// The names of all crates of this program begin with this.
+/// The common prefix of this program's crate names.
 pub(super) const OWN_TARGET_PREFIX: &str = "switchyard";
-/// The keys that every line for machines begins with. A field of such a name gets `_` behind it.
+/// The keys that start every logfmt or JSON line. A field with such a name gets a `_` suffix.
 const RESERVED_KEYS: [&str; 5] = ["time", "level", "msg", "target", "event"];
 
-/// One event of the log.
+/// One log event.
 #[derive(Debug)]
 pub(super) struct LogLine {
     level: Level,
-    /// The module that speaks.
+    /// The module that logged it.
     target: &'static str,
     /// The stable snake_case name of this kind of line. The text format omits it.
     event: String,
     pub(super) fields: LogFields,
 }
 
-/// What an event or a span says.
+/// The message and fields of an event or span.
 #[derive(Debug, Default)]
 pub(super) struct LogFields {
     message: String,
@@ -33,25 +35,25 @@ pub(super) struct LogFields {
 enum FieldValue {
     /// A number, `true` or `false`, which is never quoted.
     Literal(String),
-    /// Something that displays itself, such as an address. It is quoted unless it is one word.
+    /// A `Display` or `Debug` value, such as an address. It is quoted unless it is one word.
     Formatted(String),
     /// A string, which is always quoted.
     Text(String),
 }
 
-/// Where lines go.
+/// What standard error is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogSink {
     /// A file or a pipe.
     File,
     /// A terminal, where levels have colours.
     Terminal,
-    /// The journal of systemd, which takes the priority from the start of a line, and notes the time itself.
+    /// The systemd journal, which parses a priority prefix and adds its own timestamp.
     Journal,
 }
 
 impl LogLine {
-    /// A line without values.
+    /// Creates a line without fields.
     pub(super) fn new(level: Level, target: &'static str, event: &str, message: &str) -> Self {
         let fields = LogFields {
             message: message.to_owned(),
@@ -77,7 +79,7 @@ impl LogLine {
         }
     }
 
-    /// Appends it to `out`, with its line end.
+    /// Appends the line to `out`, including the newline.
     pub(super) fn render(
         &self,
         out: &mut String,
@@ -85,7 +87,7 @@ impl LogLine {
         sink: LogSink,
         time: &str,
     ) -> fmt::Result {
-        // The priorities are those of syslog, the colours those of ANSI.
+        // Syslog priorities and ANSI colours.
         let (priority, colour) = match self.level {
             Level::ERROR => (3, 31),
             Level::WARN => (4, 33),
@@ -111,7 +113,7 @@ impl LogLine {
     }
 
     fn text(&self, out: &mut String) -> fmt::Result {
-        // Names of modules are for developers.
+        // Only developers need the module name.
         if self.level > Level::INFO || !self.target.starts_with(OWN_TARGET_PREFIX) {
             write!(out, "{}: ", self.target)?;
         }
@@ -161,7 +163,7 @@ fn suffix(name: &str) -> &'static str {
 }
 
 impl LogFields {
-    /// Adds those values of `outer` whose names are not here yet.
+    /// Adds the fields of `outer` that are not already set.
     pub(super) fn inherit(&mut self, outer: &Self) {
         for (name, value) in &outer.values {
             if self.values.iter().all(|(own, _)| own != name) {
@@ -227,7 +229,7 @@ impl fmt::Display for FieldValue {
     }
 }
 
-/// A string as JSON writes it, which parsers of logfmt read as well.
+/// Displays a string in JSON syntax, which logfmt parsers also accept.
 struct Quoted<'a>(&'a str);
 
 impl fmt::Display for Quoted<'_> {
@@ -243,8 +245,8 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Writes `character` so that it cannot end a line, command a terminal, or turn the text around. That is more than JSON
-/// asks for.
+/// Escapes characters that could end a line, control a terminal or change the text direction. This
+/// is stricter than JSON requires.
 fn escape(out: &mut impl Write, character: char) -> fmt::Result {
     match character {
         '\n' => out.write_str("\\n"),

@@ -1,4 +1,7 @@
-//! The log, on standard error: one line for each event, whatever its values hold.
+//! The log on standard error: exactly one line per event, whatever its values contain.
+//!
+//! Owns the `tracing` subscriber, the level filter and the line formats. Calls `config` and
+//! `version`. Start at [`init`] in this file.
 
 mod line;
 mod output;
@@ -14,19 +17,20 @@ use self::output::LineLayer;
 use crate::config::{Config, LogLevel};
 use crate::version::{COMMIT, VERSION};
 
-/// The target of the first line. Whoever logs nothing but warnings needs to know whose they are, too.
+/// The target of the startup line, which is logged at every level so that warnings can be
+/// attributed to a build and a node.
 const START_TARGET: &str = "switchyard::start";
 
-/// Decides what is logged and how, from [`init`] on.
+/// A handle to change the log level and format after [`init`].
 pub(crate) struct Logging {
     filter: reload::Handle<EnvFilter, Registry>,
 }
 
-/// Logs from here on as `config` says, and first of all which build this is.
+/// Installs the subscriber for `config`, and logs the startup line.
 ///
 /// # Errors
 ///
-/// When the process logs already.
+/// Fails if a subscriber is already installed.
 pub(crate) fn init(config: &Config) -> Result<Logging, TryInitError> {
     output::set_format(config.log.format);
     let (layer, filter) = reload::Layer::new(filter(config.general.loglevel));
@@ -42,13 +46,15 @@ pub(crate) fn init(config: &Config) -> Result<Logging, TryInitError> {
     Ok(Logging { filter })
 }
 
-/// Logs text at `info`, or as `RUST_LOG` says, for a command without a configuration file.
+/// Installs a text subscriber at `info` or the `RUST_LOG` level, for commands without a
+/// configuration file.
 pub(crate) fn init_default() -> Result<(), TryInitError> {
     let filter = filter(LogLevel::default());
     Registry::default().with(filter).with(LineLayer).try_init()
 }
 
-/// Says why the program ends, at every log level. Where a machine reads the log, that is a line like all others.
+/// Reports why the program exits, regardless of the log level. If a machine reads the log, the
+/// message is formatted as log lines.
 pub(crate) fn last_words(message: &str) {
     if !output::is_machine_read() {
         return eprintln!("{message}");
@@ -63,7 +69,7 @@ pub(crate) fn last_words(message: &str) {
     }
 }
 
-/// A panic, too, is one line where a machine reads the log.
+/// Installs a hook that logs a panic as one line if a machine reads the log.
 fn log_panics() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -76,7 +82,7 @@ fn log_panics() {
 }
 
 impl Logging {
-    /// Logs from here on as `config` says.
+    /// Applies the level and format of `config`.
     pub(crate) fn set(&self, config: &Config) {
         output::set_format(config.log.format);
         if let Err(error) = self.filter.reload(filter(config.general.loglevel)) {
@@ -89,14 +95,15 @@ impl Logging {
     }
 }
 
-/// What is logged at `level`. `RUST_LOG` has the last word.
+/// Builds the filter for `level`. `RUST_LOG` takes precedence.
 fn filter(level: LogLevel) -> EnvFilter {
     let rust_log = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
     EnvFilter::new(directives(level.filter(), &rust_log))
 }
 
-/// A level speaks of this program, in `RUST_LOG` as well: a library says nothing unless it is `rust_log` by name. Libraries
-/// do not bound what strangers make them say, and openraft calls each attempt to reach a peer that is down an error.
+/// A bare level, also in `RUST_LOG`, applies only to this program; a library logs only if
+/// `rust_log` names it. Libraries do not rate-limit the messages that unauthenticated clients can
+/// cause, and openraft logs an error for each attempt to reach a peer that is down.
 fn directives(mut level: LevelFilter, rust_log: &str) -> String {
     let mut by_name = String::new();
     for directive in rust_log

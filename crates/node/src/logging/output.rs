@@ -1,4 +1,4 @@
-//! Standard error, of which a process has one.
+//! The `tracing` layer, and the process-wide state of its output on standard error.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::sync::LazyLock;
@@ -17,17 +17,16 @@ use crate::config::LogFormat;
 static FORMAT: RwLock<LogFormat> = RwLock::new(LogFormat::Text);
 static SINK: LazyLock<LogSink> = LazyLock::new(sink);
 
-/// Lines have this format from here on.
 pub(super) fn set_format(format: LogFormat) {
     *FORMAT.write() = format;
 }
 
-/// Whether a line in another shape would be misread.
+/// Whether a program parses the log, so that every line must be in the log format.
 pub(super) fn is_machine_read() -> bool {
     *FORMAT.read() != LogFormat::Text || *SINK == LogSink::Journal
 }
 
-/// Writes `line` in one piece. A log that cannot be written is no reason to stop routing.
+/// Writes `line` with one call. Errors are ignored, because a broken log must not stop routing.
 pub(super) fn write(line: &LogLine) {
     let (mut time, mut text) = (String::new(), String::new());
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
@@ -36,8 +35,8 @@ pub(super) fn write(line: &LogLine) {
 }
 
 fn sink() -> LogSink {
-    // Children of a service inherit the variable, wherever their output goes: it has to name this very stream
-    // (systemd.exec(5)).
+    // Children of a service inherit the variable even if their output is redirected, so it must
+    // match this stream's device and inode (systemd.exec(5)).
     if let (Ok(journal), Ok(own)) = (std::env::var("JOURNAL_STREAM"), rustix::fs::fstat(stderr()))
         && journal == format!("{}:{}", own.st_dev, own.st_ino)
     {
@@ -50,8 +49,9 @@ fn sink() -> LogSink {
     }
 }
 
-/// Writes each event as a [`LogLine`], with the fields of the spans that it is in. The formats of `tracing_subscriber` do
-/// not quote what is given by `Display`, and have neither logfmt nor priorities.
+/// Writes each event as a [`LogLine`], including the fields of its enclosing spans. The formatters
+/// of `tracing_subscriber` do not quote `Display` values, and support neither logfmt nor journal
+/// priorities.
 pub(super) struct LineLayer;
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LineLayer {

@@ -4,6 +4,6 @@
 
 tonic::include_proto!("switchyard.traffic.v1");
 
-/// Describes the service to clients that ask.
+/// The file descriptors for gRPC reflection.
 pub(crate) const DESCRIPTOR_SET: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/traffic_descriptor.bin"));

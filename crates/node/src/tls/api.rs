@@ -1,3 +1,5 @@
+//! TLS for the API: the server configuration and the client's dialer.
+
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -18,12 +20,12 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
 
 use super::{ALPN, PortTls, explain_with};
 
-/// How the API is served as `identity`. With `clients`, who may show a certificate of these
-/// authorities: whether he must is decided for each call, which can be answered in words.
+/// Builds the API's server configuration. With `clients`, a client may present a certificate from
+/// these CAs. Whether it needs one is decided per call, where the error can explain itself.
 ///
 /// # Errors
 ///
-/// When the parts do not fit together.
+/// Fails if rustls rejects the certificates or CRLs.
 pub(crate) fn api_server(
     identity: Identity,
     clients: Option<(TrustAnchors, RevocationLists)>,
@@ -53,18 +55,18 @@ pub(crate) fn api_server(
     })
 }
 
-/// How a client of the API knows that it talks to the right server.
+/// How an API client authenticates the server.
 #[derive(Clone)]
 pub(crate) enum ServerTrust {
-    /// One of these has issued its certificate, for the host that was asked for.
+    /// One of these CAs must have issued the certificate, for the requested host.
     Authorities(TrustAnchors),
-    /// It has this very certificate: the client has read it from the server's own file.
+    /// The server must present exactly this certificate, read from the server's own file.
     Certificate(CertificateDer<'static>),
-    /// It has the cluster secret of these CAs. Any node will do, at any host.
+    /// The CAs derived from the cluster secret. Any node is accepted, at any host.
     Cluster(TrustAnchors),
 }
 
-/// Connects a client of the API in TLS.
+/// Connects an API client over TLS.
 #[derive(Clone)]
 pub(crate) struct ApiDialer {
     client: Arc<ClientConfig>,
@@ -73,11 +75,11 @@ pub(crate) struct ApiDialer {
 }
 
 impl ApiDialer {
-    /// To the server at `host`, which `trust` is to recognise; as `identity`, if it is asked for.
+    /// Creates a dialer that verifies `host` with `trust`, and presents `identity` on request.
     ///
     /// # Errors
     ///
-    /// In words.
+    /// Fails if `host` is not a valid server name, or rustls rejects the configuration.
     pub(crate) fn new(
         host: &str,
         trust: ServerTrust,
@@ -141,7 +143,7 @@ impl Dialer for ApiDialer {
     }
 }
 
-/// Knows a server by its very certificate, whoever has issued it and for whatever host.
+/// Accepts exactly one certificate, regardless of its issuer and names.
 #[derive(Debug)]
 struct PinnedVerifier {
     certificate: CertificateDer<'static>,

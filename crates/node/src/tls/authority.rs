@@ -10,33 +10,32 @@ use rcgen::{
 };
 use sha1::{Digest, Sha1};
 
-/// Where clients on the same machine find every node.
+/// The loopback names that every node certificate includes.
 pub(crate) const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Clocks of other machines may be behind.
+/// Allows for clocks that are behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
-/// An authority outlives what it issues.
+/// Long enough to outlive the certificates that the CA issues.
 const CA_VALIDITY_DAYS: u32 = 3650;
 
-/// Issues certificates. It is made of its key alone: what else is in its certificate follows.
+/// A CA. Its name and parameters are derived from its key.
 pub(crate) struct Authority(Issuer<'static, KeyPair>);
 
-/// Whose certificate it is.
+/// The subject of a certificate.
 pub(crate) enum Subject<'a> {
-    /// A node, reached at these hosts by clients of its API.
+    /// A node's name, and the hosts at which API clients reach it.
     Node(&'a str, &'a [String]),
     /// A client of the API.
     Operator(&'a str),
 }
 
 impl Authority {
-    /// The authority with this key.
     pub(crate) fn new(key: KeyPair) -> Self {
         Self(Issuer::new(ca_params(&key), key))
     }
 
-    /// The certificate of the authority with this key, PEM.
+    /// Returns the self-signed certificate of the CA with `key`, as PEM.
     pub(crate) fn certificate(key: &KeyPair) -> Result<String, Error> {
         let mut params = ca_params(key);
         set_validity(&mut params, days_from_now(CA_VALIDITY_DAYS));
@@ -48,8 +47,8 @@ impl Authority {
         id(self.0.key())
     }
 
-    /// A certificate for the CA `other`, which may be this one, as PEM. It never expires, and leaves room for a
-    /// cross-signed CA below it.
+    /// A certificate for the CA `other`, which may be this one, as PEM. It never expires, and
+    /// leaves room for a cross-signed CA below it.
     pub(super) fn certify(&self, other: &Self) -> Result<String, Error> {
         let mut params = ca_params(other.0.key());
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
@@ -59,7 +58,7 @@ impl Authority {
         Ok(params.signed_by(other.0.key(), &self.0)?.pem())
     }
 
-    /// A certificate for the holder of `key`, PEM.
+    /// Issues a certificate for `key`, as PEM.
     pub(crate) fn issue(
         &self,
         subject: &Subject<'_>,
@@ -72,7 +71,7 @@ impl Authority {
         params.subject_alt_names = vec![SanType::DnsName(name.try_into()?)];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if let Subject::Node(_, hosts) = subject {
-            // A node is a server and a client of the others.
+            // A node is both a server and a client to its peers.
             params
                 .extended_key_usages
                 .push(ExtendedKeyUsagePurpose::ServerAuth);
@@ -92,7 +91,7 @@ impl Authority {
 
 fn ca_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
-    // Two authorities never have the same name. Nodes of all versions must derive the same one.
+    // The name is unique to the key. Nodes of all versions must derive the same one.
     let name = format!("Switchyard CA {}", id(key));
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

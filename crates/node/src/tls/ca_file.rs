@@ -1,3 +1,5 @@
+//! A server verifier that follows changes to a CA file.
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,7 +11,8 @@ use tokio_rustls::rustls::client::danger::{ServerCertVerified, ServerCertVerifie
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, Error};
 
-/// Verifies servers with the CAs that a file holds at each handshake, so that a new CA needs no restart.
+/// Verifies servers with the CAs that a file holds at each handshake, so that a new CA needs no
+/// restart.
 #[derive(Debug)]
 pub(crate) struct CaFile {
     path: PathBuf,

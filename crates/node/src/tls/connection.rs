@@ -1,3 +1,6 @@
+//! An accepted gRPC connection, and the middleware that moves it from the unauthenticated to the
+//! authenticated limiter (contract G4).
+
 use std::io;
 use std::io::IoSlice;
 use std::pin::Pin;
@@ -17,31 +20,30 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::server::Connected;
 
-/// How long a client may take for what HTTP/2 begins with. From there on, pings tell whether it lives.
+/// Deadline for the HTTP/2 client preface. After it, pings detect dead clients.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The length of that (RFC 9113 §3.4).
+/// RFC 9113 §3.4.
 const PREFACE_LEN: usize = 24;
 
-/// A connection that was accepted, in TLS or not; its requests carry a [`ConnectionInfo`]. Breaks when it
-/// has to make room for another.
+/// An accepted connection, with or without TLS. Its requests carry a [`ConnectionInfo`]. Once it is
+/// evicted, any I/O that would block fails.
 pub(crate) struct GrpcConnection {
     stream: Box<dyn PeerStream>,
     info: ConnectionInfo,
     preface: Option<Preface>,
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// The only one for long: what requests have of it does not keep its place.
+    /// The only lasting strong reference, so that requests do not keep the slot occupied.
     _permit: Arc<Guest>,
 }
 
-/// What a client has to say at once.
+/// The part of the HTTP/2 preface that has not arrived yet.
 struct Preface {
     missing: usize,
     deadline: Pin<Box<Sleep>>,
 }
 
 impl GrpcConnection {
-    /// Gives the place of `permit` back when it ends. Whoever makes a call that is answered joins
-    /// those who are `authenticated`.
+    /// Holds `permit` until dropped. The first successful call moves it to `authenticated`.
     pub(super) fn new(
         stream: impl PeerStream + 'static,
         caller: Caller,
@@ -66,8 +68,8 @@ impl GrpcConnection {
         }
     }
 
-    /// What becomes of an operation that would have to wait: nothing any more, once the connection
-    /// has been sent away.
+    /// Handles an operation that would block: stays pending, or fails if the connection was
+    /// evicted.
     fn wait<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         let evicted = self.evicted.as_mut().poll(cx);
         evicted.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
@@ -75,7 +77,7 @@ impl GrpcConnection {
 }
 
 impl Preface {
-    /// Takes note of bytes that have arrived; whether that is all of it.
+    /// Counts received bytes. Returns whether the preface is complete.
     fn advance(&mut self, bytes: usize) -> bool {
         self.missing = self.missing.saturating_sub(bytes);
         self.missing == 0
@@ -152,17 +154,17 @@ impl AsyncWrite for GrpcConnection {
     }
 }
 
-/// Who is at the other end of a connection, as its requests know it.
+/// The request extension that identifies the connection and its caller.
 #[derive(Clone)]
 pub(crate) struct ConnectionInfo {
     caller: Caller,
     permit: Weak<Guest>,
-    /// Those who are no strangers.
+    /// The limiter for authenticated connections.
     authenticated: Arc<Crowd>,
 }
 
 impl ConnectionInfo {
-    /// Takes the connection out of the reach of strangers (contract G4).
+    /// Moves the connection to the limiter where unauthenticated clients cannot evict it.
     fn mark_authenticated(&self) {
         if let Some(permit) = self.permit.upgrade() {
             permit.join(&self.authenticated);
@@ -170,13 +172,13 @@ impl ConnectionInfo {
     }
 }
 
-/// Among the extensions of an answer: whoever gets it is a stranger still, though he was answered.
+/// A response extension: this response does not authenticate the connection, even if it succeeds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stranger;
 
-/// `routes` for connections of [`incoming`](super::incoming()): a request has its [`Caller`] among its
-/// extensions, and a connection on which a call has succeeded is no stranger's any more. Goes around
-/// everything that may refuse a call.
+/// Wraps `routes` for connections from [`incoming`](super::incoming()). Adds the [`Caller`] to each
+/// request's extensions, and marks a connection as authenticated when a call succeeds. Must be
+/// outside every layer that can refuse a call.
 pub(crate) fn welcome(routes: Routes) -> Routes {
     routes
         .into_axum_router()
@@ -184,8 +186,8 @@ pub(crate) fn welcome(routes: Routes) -> Routes {
         .into()
 }
 
-/// `routes` behind everything that may refuse a call: whoever gets here is no stranger any more, however long
-/// his answer takes.
+/// Marks a connection as authenticated as soon as a request reaches `routes`, however long the
+/// response takes. Must be inside every layer that can refuse a call.
 pub(crate) fn let_in(routes: Routes) -> Routes {
     let mark = |request: Request, next: Next| {
         if let Some(info) = request.extensions().get::<ConnectionInfo>() {
@@ -202,7 +204,7 @@ async fn track_authentication(mut request: Request, next: Next) -> Response {
         request.extensions_mut().insert(info.caller.clone());
     }
     let response = next.run(request).await;
-    // What fails at once says so in the headers; an answer that has begun has none there.
+    // An immediate failure has its status in the headers; a response that has started does not.
     let refused = Status::from_header_map(response.headers());
     let has_succeeded = refused.is_none_or(|status| status.code() == tonic::Code::Ok)
         && response.extensions().get::<Stranger>().is_none();
@@ -265,7 +267,7 @@ mod tests {
         connection.read_exact(&mut [0; PREFACE_LEN]).await.unwrap();
         let silent = connection.read(&mut [0]).await.unwrap_err();
         assert_eq!(silent.kind(), io::ErrorKind::ConnectionAborted);
-        // A client that does not read, likewise.
+        // The same for a client that does not read.
         connection.write_all(&[0; 64]).await.unwrap();
         let stuck = connection.write(&[0]).await.unwrap_err();
         assert_eq!(stuck.kind(), io::ErrorKind::ConnectionAborted);

@@ -1,3 +1,5 @@
+//! The client side of TLS between nodes.
+
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,17 +15,17 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{LiveServer, PeerTls, Revocable, explain_with};
 
-/// Connects to peers in TLS, and sees that each is the node that it should be.
+/// Connects to peers over TLS, and verifies that each is the expected node.
 #[derive(Clone)]
 pub(crate) struct TlsDialer {
     tls: watch::Receiver<PeerTls>,
-    /// The same, for what becomes of connections.
+    /// The port's view of the same configuration, used to close connections after a revocation.
     port: LiveServer,
     log: Arc<LogLimit>,
 }
 
 impl TlsDialer {
-    /// Speaks TLS as `tls` says at the time of each connection.
+    /// Each connection uses the value of `tls` that is current when it is opened.
     pub(crate) fn new(tls: watch::Receiver<PeerTls>, port: LiveServer) -> Self {
         Self {
             tls,
@@ -56,7 +58,7 @@ impl Dialer for TlsDialer {
         let (dialer, peer) = (self.clone(), peer.clone());
         Box::pin(async move {
             let stream = TcpStream::connect(&peer.address).await?;
-            // Messages are small, and each is waited for.
+            // Messages are small and latency-sensitive.
             stream.set_nodelay(true)?;
             dialer.speak(Box::new(stream), &peer).await
         })
@@ -73,7 +75,7 @@ impl Dialer for TlsDialer {
             port.mark_unchanged();
             let client = dialer.tls.borrow().client(peer.name.as_deref());
             let client = Arc::new(client.map_err(io::Error::other)?);
-            // Not looked at: a node is known by its name, wherever it runs.
+            // A placeholder: the verifier checks the node's name, not its host.
             let host = ServerName::from(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
             let connecting = TlsConnector::from(client).connect(host, stream);
             match connecting.await {

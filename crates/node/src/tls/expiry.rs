@@ -1,4 +1,4 @@
-//! When the certificates that a node uses expire, and saying so in time (contract A6).
+//! Warns about expiring certificates, in the log and in `cluster status` (contract A6).
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -11,34 +11,37 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
-/// Seconds of a day.
+/// Seconds per day.
 const DAY: u64 = 24 * 3600;
 
-/// How often the clock is read. A timer for the moment itself would miss a clock that is set, and a machine that sleeps.
+/// How often the clock is read. A single timer would miss clock changes and suspends.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The log warns when so many thirtieths of the notice period are left: days, for a long-lived certificate.
+/// The log warns when this many thirtieths of the warning period are left. For a long-lived
+/// certificate, these are days.
 const REMINDER_STEPS: [u64; 3] = [1, 7, 30];
-/// That one has expired is repeated after so many seconds: whoever looks for the cause of a fault reads the log's end.
+/// How often an expired certificate is logged again, so that it appears near the end of the log.
 const REPEAT_SECONDS: u64 = 600;
-/// The status names at most this many certificates per node. The log and the metrics have all of them.
+/// The status names at most this many certificates per node. The log and the metrics have all of
+/// them.
 const MAX_NAMED: usize = 10;
 
-/// How long before its expiry a certificate with a lifetime of so many seconds raises a warning. ACME clients renew when
-/// a third is left, so a quarter means that renewal is overdue. `deploy/prometheus/alerts.yml` has the same rule.
+/// Returns the warning period of a certificate that is valid for `lifetime` seconds. ACME clients
+/// renew when a third is left, so a quarter means that renewal is overdue.
+/// `deploy/prometheus/alerts.yml` has the same rule.
 pub(crate) fn notice(lifetime: u64) -> Duration {
     Duration::from_secs((lifetime / 4).min(30 * DAY))
 }
 
-/// A file of certificates that the configuration names, as it was when it was read. Of several certificates in it, the
-/// one that expires first stands for all.
+/// A configured certificate file, as last read. If it has several certificates, the fields describe
+/// the one that expires first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct CertificateFile {
-    /// What it is for: the key that names it, such as `cluster.tls.certfile`.
+    /// The configuration key that names the file, such as `cluster.tls.certfile`.
     pub(crate) key: String,
     pub(crate) file: PathBuf,
-    /// Whose the certificate is: its first DNS name, or its common name.
+    /// The certificate's first DNS name, or else its common name.
     pub(crate) subject: String,
-    /// The last second in which it is valid, counted from 1970.
+    /// The last second of its validity, as Unix time.
     pub(crate) not_after: u64,
     /// The length of its validity period, in seconds.
     pub(crate) lifetime: u64,
@@ -47,7 +50,7 @@ pub(crate) struct CertificateFile {
 }
 
 impl CertificateFile {
-    /// One that is valid for `days` from 1970 on.
+    /// A certificate that is valid for `days` from the Unix epoch.
     #[cfg(test)]
     fn lasting(days: u64) -> Self {
         Self {
@@ -70,28 +73,28 @@ impl CertificateFile {
         self.not_after.saturating_sub(now) <= notice(self.lifetime).as_secs()
     }
 
-    /// Within how many days from `now` (seconds since 1970) it expires, one at least. `None`: it has expired.
+    /// The days left at the Unix time `now`, rounded up and at least one. `None` if it has expired.
     pub(crate) fn days_left(&self, now: u64) -> Option<u64> {
         Some(self.not_after.checked_sub(now)?.div_ceil(DAY).max(1))
     }
 }
 
-/// The certificates that a node uses now. All clones follow reloads.
+/// The certificates that a node currently uses. Clones share the list.
 #[derive(Debug, Clone)]
 pub(crate) struct CertificateFiles(watch::Sender<Vec<CertificateFile>>);
 
 impl CertificateFiles {
-    /// Those that a node starts with.
     pub(crate) fn new(files: Vec<CertificateFile>) -> Self {
         Self(watch::Sender::new(files))
     }
 
-    /// Replaces them all.
+    /// Replaces the list after a reload.
     pub(crate) fn set(&self, files: Vec<CertificateFile>) {
         self.0.send_replace(files);
     }
 
-    /// Those to export as metrics. A superseded certificate is left out before it would raise an alert.
+    /// Returns the certificates to export as metrics. A superseded one is left out before it would
+    /// raise an alert.
     pub(crate) fn list(&self) -> Vec<CertificateFile> {
         let now = UnixTime::now().as_secs();
         let mut files = self.0.borrow().clone();
@@ -99,7 +102,7 @@ impl CertificateFiles {
         files
     }
 
-    /// Logs those that expire soon, or have expired.
+    /// Logs certificates that expire soon or have expired. Never returns.
     pub(crate) async fn remind(self) -> Infallible {
         let mut files = self.0.subscribe();
         let mut reminders = Reminders::default();
@@ -130,13 +133,13 @@ fn log(certificate: &CertificateFile, now: u64) {
     }
 }
 
-/// Decides when the log speaks of a certificate.
+/// Decides when to log a certificate.
 #[derive(Debug, Default)]
 struct Reminders {
     logged: HashMap<CertificateFile, ReminderStage>,
 }
 
-/// A stretch of time in which a certificate is spoken of once.
+/// A period in which a certificate is logged once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReminderStage {
     Within { step: u64 },
@@ -144,7 +147,7 @@ enum ReminderStage {
 }
 
 impl Reminders {
-    /// Those of `files` that are to be spoken of at `now`, in seconds since 1970.
+    /// Returns the `files` to log at the Unix time `now`.
     fn due<'a>(&mut self, files: &'a [CertificateFile], now: u64) -> Vec<&'a CertificateFile> {
         let before = std::mem::take(&mut self.logged);
         let mut due = Vec::new();
@@ -176,7 +179,7 @@ fn stage(file: &CertificateFile, now: u64) -> Option<ReminderStage> {
     Some(ReminderStage::Within { step })
 }
 
-/// What `cluster status` says about `certificates` at `now`, in seconds since 1970.
+/// Returns the `cluster status` findings for `certificates` at the Unix time `now`.
 pub(crate) fn findings(certificates: &[CertificateFile], now: u64) -> Findings {
     let mut due: Vec<_> = certificates
         .iter()

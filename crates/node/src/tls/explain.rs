@@ -1,3 +1,5 @@
+//! Turns TLS handshake errors into messages that say what to fix.
+
 use std::io;
 
 use switchyard_listener::tls::explain as explain_generally;
@@ -18,7 +20,7 @@ pub(super) fn explain_with(trusts_secret: bool, error: &io::Error) -> String {
     format!("{cause}: give all nodes the same cluster.secret_file or cluster.secret_env")
 }
 
-/// Why a TLS handshake failed, in words, with what to do; "it" is the other side.
+/// Explains why a TLS handshake failed, and how to fix it.
 pub(crate) fn explain(error: &io::Error) -> String {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
     match tls {

@@ -1,3 +1,5 @@
+//! The accept loop of the peer and API ports.
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,25 +17,24 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{GrpcConnection, LiveServer, PortTls, Revocable, explain_with};
 
-/// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections that are ready and wait for the server.
+/// Established connections that may wait for the gRPC server.
 const READY_QUEUE: usize = 16;
 
-/// How many connections a port may have at once. Beyond that, those of the source with the most of
-/// them make room for others: see [`Crowd`].
+/// The limits on a port's concurrent connections. Above a limit, the source with the most
+/// connections loses one: see [`Crowd`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MostConnections {
-    /// On which a call has succeeded: strangers cannot use them up.
+    /// Connections on which a call has succeeded. Unauthenticated clients cannot use these up.
     pub(crate) known: usize,
-    /// Of anybody else.
+    /// All other connections.
     pub(crate) strangers: usize,
 }
 
-/// A port of a node.
+/// The state that the accept loop shares with its handshake tasks.
 #[derive(Clone)]
 struct GrpcPort {
-    /// For log lines.
+    /// Names the port in log lines.
     purpose: &'static str,
     tls: Option<LiveServer>,
     unauthenticated: Arc<Crowd>,
@@ -42,9 +43,9 @@ struct GrpcPort {
     log: Arc<LogLimit>,
 }
 
-/// The connections that `listener` accepts, each after its TLS handshake if there is to be one.
-/// Handshakes do not wait for each other. Their requests are for [`welcome`](super::welcome). Ends
-/// when it is dropped.
+/// Accepts connections, and yields each after its TLS handshake, if any. Handshakes run
+/// concurrently. The routes must be wrapped in [`welcome`](super::welcome). Dropping the stream
+/// stops the loop.
 ///
 /// Must be called within a tokio runtime.
 pub(crate) fn incoming(
@@ -93,7 +94,7 @@ impl GrpcPort {
             };
             return self.enqueue(stream, caller, permit).await;
         };
-        // What changes from here on, the connection hears of.
+        // Mark the configuration as seen, so that the connection notices every later reload.
         let mut tls = tls.clone();
         let current = tls.borrow_and_update().clone();
         let port = self.clone();
@@ -152,7 +153,7 @@ impl GrpcPort {
 
     fn log_handshake_error(&self, tls: &PortTls, address: SocketAddr, error: &io::Error) {
         match error.kind() {
-            // Whoever only sees whether the port is open is no misdeed.
+            // Probably a port check, which is not worth a warning.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 tracing::debug!(%address, %error, "Connection closed during the TLS handshake");
             }
@@ -176,7 +177,7 @@ impl GrpcPort {
     }
 }
 
-/// The names in the certificate by which the other side has proved who it is.
+/// Returns the DNS names in the client's verified certificate.
 fn names(stream: &TlsStream<TcpStream>) -> Option<Arc<[String]>> {
     let (_, session) = stream.get_ref();
     let own = session.peer_certificates()?.first()?;
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
     use crate::tls::api_server;
 
-    /// Who says nothing makes room for others long before his handshake takes too long.
+    /// Idle clients are evicted well before the handshake timeout.
     #[tokio::test]
     async fn contract_g4_idle_handshakes_do_not_block_new_clients() {
         let own = rcgen::generate_simple_self_signed(["node1".to_owned()]).unwrap();
@@ -234,7 +235,7 @@ mod tests {
         let mut clients = Vec::new();
         for _ in 0..100 {
             clients.push(TcpStream::connect(address).await.unwrap());
-            // Its server reads, until the connection breaks.
+            // Read as the server would, until the connection is evicted.
             let mut connection = ready.next().await.unwrap().unwrap();
             tokio::spawn(async move { connection.read(&mut [0]).await });
         }

@@ -1,8 +1,11 @@
-//! TLS on the ports of peers and of the API (contract A2): who connects, and to whom.
+//! TLS on the peer and API ports (contract A2).
 //!
-//! A node's certificate carries its `node.name` as a DNS name. The dialling side sees that the
-//! certificate is that of the node it wants ([`TlsDialer`]); the serving side hands the names of
-//! the certificate to the services ([`mod@incoming`]), which see that nobody speaks as another.
+//! Owns accepting and dialling gRPC connections, the cluster secret and its CA, and certificate
+//! expiry. Calls no other folder. Start at [`PeerTls`] in `peer_tls.rs`, then `incoming.rs`.
+//!
+//! A node's certificate carries its `node.name` as a DNS name. The client checks that the
+//! certificate belongs to the expected node ([`TlsDialer`]). The server passes the certificate's
+//! names to the services ([`mod@incoming`]), which check that no node impersonates another.
 
 mod api;
 pub(crate) mod authority;

@@ -1,3 +1,5 @@
+//! Verifies the certificates of peers, as a client and as a server.
+
 use std::sync::Arc;
 
 use switchyard_listener::signature_methods;
@@ -14,17 +16,18 @@ use tokio_rustls::rustls::{CertificateError, DistinguishedName, Error, OtherErro
 
 use super::ClusterCa;
 
-/// Verifies that the other side is a node of the cluster: by its name, not by the host it runs on.
-/// Its certificate must be good for both sides of a connection, which tells nodes from clients of
-/// the API that have a certificate of the same authority.
+/// Verifies that a peer is a cluster node, by its name rather than its host. A client's certificate
+/// must also be valid for a server, which distinguishes nodes from API clients that have a
+/// certificate from the same CA.
 #[derive(Debug, Clone)]
 pub(super) struct NodeVerifier {
-    /// Those of the secret and those of `[cluster.tls]`, whose CRLs must not apply to the former.
+    /// The CAs of the secret and those of `[cluster.tls]`. They are separate, because the CRLs of
+    /// the latter must not apply to the former.
     issuers: Arc<[Issuers]>,
     /// The names of all trusted CAs.
     subjects: Arc<[DistinguishedName]>,
     has_secret: bool,
-    /// Its `node.name`; `None`: any node will do.
+    /// The expected `node.name`. `None` accepts any node.
     expected: Option<String>,
 }
 
@@ -35,7 +38,7 @@ pub(super) struct Issuers {
     pub(super) clients: Arc<dyn ClientCertVerifier>,
 }
 
-/// A certificate that is fine, but another node's.
+/// A valid certificate of another node.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the peer's certificate is for {found}, not for {expected}: see cluster.members, cluster.seeds and \
@@ -96,7 +99,7 @@ impl NodeVerifier {
         }
     }
 
-    /// The verdict of the first set of CAs that knows the chain's issuer.
+    /// Returns the result from the first set of CAs that knows the chain's issuer.
     fn verify_with_issuers<T>(
         &self,
         verify: impl Fn(&Issuers) -> Result<T, Error>,
@@ -115,7 +118,7 @@ impl NodeVerifier {
     ) -> Result<ServerCertVerified, Error> {
         check_chain_length(intermediates)?;
         let names = dns_names(end_entity);
-        // The chain is verified for a name that the certificate has; which one matters is below.
+        // Verify the chain for any name in the certificate. The expected name is checked below.
         let own = names
             .iter()
             .find_map(|name| ServerName::try_from(&**name).ok());

@@ -1,3 +1,5 @@
+//! The TLS configuration between nodes, built from `[cluster.tls]`, the cluster secret, or both.
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -12,14 +14,14 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig, 
 use super::node_verifier::{Issuers, NodeVerifier};
 use super::{ALPN, NodeCertificate, PortTls};
 
-/// Mutual TLS between the nodes of a cluster: TLS 1.3 alone, since all of them are of one kind.
+/// Mutual TLS between nodes. Only TLS 1.3 is enabled, because both ends are Switchyard.
 #[derive(Clone)]
 pub(crate) struct PeerTls {
     port: PortTls,
     identity: Arc<PeerIdentity>,
     /// The DNS names of the certificate.
     names: Arc<[String]>,
-    /// Of any node of the cluster.
+    /// Accepts any node of the cluster.
     verifier: NodeVerifier,
 }
 
@@ -30,7 +32,7 @@ pub(crate) struct PeerFiles {
     issuers: Issuers,
 }
 
-/// Why there is no TLS between nodes.
+/// The certificates do not form a usable configuration.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot set up TLS with these certificates: {0}")]
 pub(crate) struct PeerTlsError(String);
@@ -42,11 +44,11 @@ impl PeerTlsError {
 }
 
 impl PeerFiles {
-    /// For the node that `identity` is, among those whose certificates `anchors` have issued.
+    /// Presents `identity`, and trusts peers whose certificates `anchors` have issued.
     ///
     /// # Errors
     ///
-    /// When the parts do not fit together.
+    /// Fails if rustls rejects the CAs or CRLs.
     pub(crate) fn new(
         identity: Identity,
         anchors: &TrustAnchors,
@@ -56,12 +58,8 @@ impl PeerFiles {
         Ok(Self { identity, issuers })
     }
 
-    /// Sees that the revocation lists say something of this node's own certificate: with those of another
-    /// authority, or expired ones, no node would let another one in.
-    ///
-    /// # Errors
-    ///
-    /// What is wrong with them.
+    /// Checks that current CRLs cover this node's own certificate. With expired CRLs, or those of
+    /// another CA, every node would reject its peers.
     pub(crate) fn check_lists(&self) -> Result<(), PeerTlsError> {
         let chain = &self.identity.certified_key().cert;
         let Some((end_entity, intermediates)) = chain.split_first() else {
@@ -80,11 +78,11 @@ impl PeerFiles {
 }
 
 impl PeerTls {
-    /// For a node with certificate files, a cluster secret, or both.
+    /// Builds the configuration from certificate files, a cluster secret, or both.
     ///
     /// # Errors
     ///
-    /// When the parts do not fit together.
+    /// Fails if there is no CA to trust, or rustls rejects the configuration.
     pub(crate) fn new(
         files: Option<&PeerFiles>,
         from_secret: Option<&Arc<NodeCertificate>>,
@@ -113,12 +111,12 @@ impl PeerTls {
         &self.names
     }
 
-    /// For the port that peers connect to.
+    /// The configuration of the peer port.
     pub(crate) fn port(&self) -> &PortTls {
         &self.port
     }
 
-    /// For a connection to the node called `name`; `None`: to any node of the cluster.
+    /// The client configuration for the node `name`, or for any node if it is `None`.
     pub(super) fn client(&self, name: Option<&str>) -> Result<ClientConfig, Error> {
         let mut client = ClientConfig::builder_with_provider(Arc::clone(provider()))
             .with_protocol_versions(&[&TLS13])?
@@ -126,7 +124,7 @@ impl PeerTls {
             .with_custom_certificate_verifier(Arc::new(self.verifier.expecting(name)))
             .with_client_cert_resolver(Arc::<PeerIdentity>::clone(&self.identity));
         client.alpn_protocols = vec![ALPN.to_vec()];
-        // Nodes are told apart by their certificates, not by the name that is asked for.
+        // Nodes are identified by their certificates, not by SNI.
         client.enable_sni = false;
         client.resumption = Resumption::disabled();
         Ok(client)
@@ -142,7 +140,7 @@ fn server(
         .with_client_cert_verifier(Arc::new(verifier.clone()))
         .with_cert_resolver(Arc::<PeerIdentity>::clone(identity));
     server.alpn_protocols = vec![ALPN.to_vec()];
-    // Whoever comes back proves again who it is.
+    // Disable resumption, so that every connection is authenticated again.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     Ok(Arc::new(server))
@@ -156,8 +154,8 @@ impl fmt::Debug for PeerTls {
 
 /// The certificates that a node can present to its peers.
 ///
-/// A node has both while the cluster moves between `[cluster.tls]` and a secret. It then chooses by the CAs that the
-/// peer lists in the handshake (RFC 8446 §4.2.4).
+/// A node has both while the cluster moves between `[cluster.tls]` and a secret. It then chooses by
+/// the CAs that the peer lists in the handshake (RFC 8446 §4.2.4).
 #[derive(Debug)]
 struct PeerIdentity {
     from_files: Option<Identity>,
@@ -165,7 +163,7 @@ struct PeerIdentity {
 }
 
 impl PeerIdentity {
-    /// The DNS names in any of them.
+    /// The DNS names of all these certificates.
     fn dns_names(&self) -> Arc<[String]> {
         let from_secret = self.from_secret.as_ref().map(|it| it.identity());
         let all = self.from_files.iter().chain(&from_secret);

@@ -1,3 +1,6 @@
+//! A port's reloadable TLS configuration, and the stream wrapper that applies a reload to open
+//! connections.
+
 use std::io;
 use std::io::IoSlice;
 use std::pin::Pin;
@@ -16,30 +19,31 @@ use super::explain;
 /// HTTP/2, as gRPC uses it (RFC 9113 §3.2).
 pub(super) const ALPN: &[u8] = b"h2";
 
-/// How a port speaks TLS from the next connection on, and whether those that are open go on.
+/// Follows reloads of a port's configuration. New connections use the current value, and open ones
+/// are verified against it.
 pub(crate) type LiveServer = watch::Receiver<PortTls>;
 
-/// How a port speaks TLS.
+/// The TLS configuration of a port.
 #[derive(Clone)]
 pub(crate) struct PortTls {
     pub(crate) server: Arc<ServerConfig>,
-    /// What verifies certificates of the other side; `None`: nobody is asked for one.
+    /// Verifies client certificates. `None` if none is requested.
     pub(crate) clients: Option<Arc<dyn ClientCertVerifier>>,
-    /// Whether the other side is verified by the cluster secret.
+    /// Whether clients are verified with the cluster secret.
     pub(super) trusts_secret: bool,
 }
 
-/// A connection in TLS that ends when a reload makes the other side's certificate worthless: what was
-/// revoked must not go on over what was opened before.
+/// A TLS stream that fails when a reload invalidates the peer's certificate, so that a revocation
+/// also affects open connections.
 pub(super) struct Revocable<S> {
     stream: S,
-    /// Ready, with the reason, when the connection must end; none: it must already.
+    /// Resolves with the reason when the connection must close. `None` after it has resolved.
     revoked: Option<BoxFuture<'static, io::Error>>,
 }
 
 impl<S> Revocable<S> {
-    /// `tls` has been seen as it was when the certificates in `chain` were accepted; a chain of none
-    /// proves nothing, and is not looked at again.
+    /// The value of `tls` that accepted `chain` must be marked as seen. A missing or empty chain is
+    /// never verified again.
     pub(super) fn new(
         stream: S,
         tls: watch::Receiver<PortTls>,
@@ -54,7 +58,8 @@ impl<S> Revocable<S> {
     }
 }
 
-/// Verifies `chain` after each reload, as of now: that it expires meanwhile ends no connection.
+/// Verifies `chain` after each reload. It uses the time of its first poll, so that expiry alone
+/// closes no connection.
 async fn until_revoked(
     mut tls: watch::Receiver<PortTls>,
     chain: Vec<CertificateDer<'static>>,
@@ -95,7 +100,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         };
         let polled = Pin::new(stream).poll_read(cx, buffer);
-        // tokio sees to it that there is nothing to read now and then, however much is sent.
+        // Tokio's cooperative scheduling makes reads return `Pending` regularly, even under load.
         if polled.is_pending()
             && let Poll::Ready(error) = revoked.as_mut().poll(cx)
         {

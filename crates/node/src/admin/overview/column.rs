@@ -1,3 +1,5 @@
+//! The columns of the connection table, and how its rows are searched and sorted.
+
 use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::time::Duration;
@@ -7,7 +9,8 @@ use clap::ValueEnum;
 use crate::admin::traffic::proto::Connection;
 use crate::units;
 
-/// Causes come before their effects: a hundred servers that are down do not hide one slow component.
+/// Sort order of states. Causes come before effects, so that a hundred servers that are down do not
+/// hide one slow component.
 const STATES: [&str; 10] = [
     "slow",
     "floods",
@@ -78,7 +81,7 @@ pub(crate) enum Column {
     Why,
 }
 
-/// What a connection has in a column.
+/// A cell before formatting.
 #[derive(PartialEq, PartialOrd)]
 enum CellValue<'a> {
     Text(&'a str),
@@ -88,16 +91,17 @@ enum CellValue<'a> {
 }
 
 impl Column {
-    /// Those that only some tables need. See [`Self::for_instances`].
+    /// The columns that only some tables need. See [`Self::for_instances`].
     pub(crate) const OF_INSTANCES: [Self; 4] =
         [Self::Instance, Self::Policy, Self::Role, Self::Resumed];
 
-    /// All of them, from left to right.
+    /// All columns, from left to right.
     pub(crate) fn all() -> &'static [Self] {
         Self::value_variants()
     }
 
-    /// The columns about instances that `rows` needs: none unless a component is replicated or has resumed.
+    /// Returns the instance columns that `rows` needs: none unless a component is replicated or has
+    /// resumed.
     pub(crate) fn for_instances(rows: &[&Connection]) -> Vec<Self> {
         let (mut names, mut instances) = (
             HashSet::new(),
@@ -112,7 +116,6 @@ impl Column {
         Self::OF_INSTANCES.into_iter().filter(is_needed).collect()
     }
 
-    /// What stands above it.
     pub(crate) fn heading(self) -> String {
         match self {
             Self::In => "IN/s".to_owned(),
@@ -124,7 +127,7 @@ impl Column {
         }
     }
 
-    /// What it says, in a few words.
+    /// A short description, taken from the command-line help.
     pub(crate) fn meaning(self) -> String {
         let help = self
             .to_possible_value()
@@ -132,12 +135,12 @@ impl Column {
         help.unwrap_or_default()
     }
 
-    /// Figures are aligned to the right, and the largest comes first.
+    /// Whether the column is numeric. Such columns are right-aligned and sort in descending order.
     pub(crate) fn is_figure(self) -> bool {
         !matches!(self.value(&Connection::default()), CellValue::Text(_))
     }
 
-    /// What it shows of `connection`. A dash stands for zero, so that the eye finds the other figures.
+    /// Formats the cell for `connection`. Zero is shown as a dash, so that other values stand out.
     pub(crate) fn text(self, connection: &Connection) -> String {
         match self.value(connection) {
             _ if self == Self::State => state(connection),
@@ -149,7 +152,7 @@ impl Column {
         }
     }
 
-    /// Which of two comes first.
+    /// Compares two rows in this column's default order.
     fn compare(self, a: &Connection, b: &Connection) -> Ordering {
         if self == Self::State {
             let busy = |it: &Connection| it.stanzas_in_rate + it.stanzas_out_rate;
@@ -190,7 +193,7 @@ impl Column {
     }
 }
 
-/// A link carries what others send, so it comes after them.
+/// The sort key for a state. Links carry other connections' traffic, so they come last.
 fn rank(connection: &Connection) -> (Option<usize>, bool) {
     let state = STATES.iter().position(|it| *it == connection.state);
     (state, connection.kind == "link")
@@ -207,22 +210,23 @@ fn state(connection: &Connection) -> String {
     }
 }
 
-/// Milliseconds, for people.
+/// Formats milliseconds for display.
 pub(super) fn duration(millis: u64) -> String {
     units::duration(Duration::from_millis(millis))
 }
 
-/// Which connections somebody wants to see, and in which order.
+/// A viewer's search and sort order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Selection {
-    /// Words, each of which has to occur in the name, kind, node, state or address, in any case.
+    /// Words that must all occur in the name, kind, node, state or address. Case-insensitive.
     pub(crate) search: String,
     pub(crate) sort: Column,
     pub(crate) reverse: bool,
 }
 
 impl Selection {
-    /// Those of `connections` that are wanted. Equals are sorted by name, so that they keep their places.
+    /// Filters and sorts `connections`. Ties are ordered by name, so that rows keep their position
+    /// between refreshes.
     pub(crate) fn of<'a>(&self, connections: &'a [Connection]) -> Vec<&'a Connection> {
         let search = self.search.to_lowercase();
         let words: Vec<_> = search.split_whitespace().collect();
@@ -238,7 +242,7 @@ impl Selection {
         rows
     }
 
-    /// Whether the largest or the gravest comes first.
+    /// Whether the largest or most severe row comes first.
     pub(crate) fn is_descending(&self) -> bool {
         (self.sort.is_figure() || self.sort == Column::State) != self.reverse
     }

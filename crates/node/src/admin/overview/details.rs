@@ -1,10 +1,12 @@
+//! The title and the detail view of one connection.
+
 use std::cmp::Reverse;
 
 use super::column::{Column, duration};
 use crate::admin::traffic::proto::Connection;
 use crate::units::{bytes, count};
 
-/// The name of a connection, for where its kind does not stand beside it.
+/// A display name that also conveys the connection's kind.
 pub(crate) fn title(connection: &Connection) -> String {
     let name = &connection.name;
     match connection.kind.as_str() {
@@ -16,7 +18,7 @@ pub(crate) fn title(connection: &Connection) -> String {
     }
 }
 
-/// Finds a connection again in the next snapshot.
+/// A key that identifies the connection across snapshots.
 pub(crate) fn identity(it: &Connection) -> String {
     // Awaited instances have no address that tells them apart.
     let awaited = if it.role == "awaited" {
@@ -27,7 +29,7 @@ pub(crate) fn identity(it: &Connection) -> String {
     [&*it.kind, &it.name, &it.node, &it.own, &it.address, awaited].join(" ")
 }
 
-/// All that is known of a connection, as labels with their texts.
+/// Returns everything known about a connection, as pairs of label and text.
 pub(crate) fn details(it: &Connection) -> Vec<(&'static str, String)> {
     let state = match (Column::State.text(it), it.why.as_str()) {
         (state, "") => state,

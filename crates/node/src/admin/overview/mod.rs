@@ -1,4 +1,5 @@
-//! The cluster at a glance, pure: what `switchyard top` and the page show, in the same words and in the same order.
+//! The tables of `switchyard top` and the status page, so that both use the same wording and order.
+//! No I/O.
 
 mod column;
 mod details;

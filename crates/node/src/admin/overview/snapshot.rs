@@ -1,3 +1,5 @@
+//! A snapshot of the cluster, with the node table and the findings derived from it.
+
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -13,12 +15,12 @@ use crate::admin::traffic::proto::{
 };
 use crate::units::{bytes, count};
 
-/// The most connections that a node tells of.
+/// The largest number of connections that a node returns.
 const MAX_CONNECTIONS: u32 = 10_000;
-/// So many connections are fetched in a second at most: a large cluster is asked less often.
+/// Limits the refresh rate, so that a large cluster is polled less often.
 const CONNECTIONS_PER_SECOND: f64 = 2_500.0;
 
-/// What one node has said of the cluster at one moment.
+/// Cluster status and connections, as one node reported them at one moment.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct Snapshot {
     pub(crate) status: StatusResponse,
@@ -26,14 +28,15 @@ pub(crate) struct Snapshot {
     pub(crate) traffic: ConnectionsResponse,
 }
 
-/// Something that an operator should know, in words.
+/// A message for the operator, with its severity.
 #[derive(Debug, Serialize)]
 pub(crate) struct Finding {
     pub(crate) level: Level,
     pub(crate) text: String,
 }
 
-/// Every node that has tried to connect reports the uplink. Keeps the open connection, or else a failure.
+/// Deduplicates uplinks, which every node reports that has tried to connect. Keeps the open
+/// connection, or else a failure.
 fn keep_one_row_per_uplink(rows: &mut Vec<Connection>) {
     let mut uplinks: Vec<_> = rows
         .iter()
@@ -57,7 +60,7 @@ fn keep_one_row_per_uplink(rows: &mut Vec<Connection>) {
 }
 
 impl Snapshot {
-    /// Asks for all connections, since any of them may be searched for or sorted to the top.
+    /// A request for all connections, since any of them may match a search or sort to the top.
     pub(crate) fn request() -> ConnectionsRequest {
         ConnectionsRequest {
             limit: MAX_CONNECTIONS,
@@ -65,7 +68,7 @@ impl Snapshot {
         }
     }
 
-    /// The status is shown even if the connections cannot be had: it may say why.
+    /// Keeps `status` even if listing the connections failed, because it may explain the failure.
     pub(crate) fn new(
         mut status: StatusResponse,
         traffic: Result<ConnectionsResponse, impl Display>,
@@ -83,13 +86,13 @@ impl Snapshot {
         Self { status, traffic }
     }
 
-    /// How long it serves before the next one is made.
+    /// How long to use this snapshot before fetching the next.
     pub(crate) fn lifetime(&self) -> Duration {
         let seconds = self.traffic.connections.len() as f64 / CONNECTIONS_PER_SECOND;
         Duration::from_secs_f64(seconds.max(1.0))
     }
 
-    /// The nodes, those in trouble first.
+    /// Returns the node table, most severe first.
     pub(crate) fn nodes(&self) -> Vec<NodeRow> {
         let traffic = |name: &str| self.traffic.nodes.iter().find(|it| it.node == name);
         let nodes = self.status.nodes.iter();
@@ -100,7 +103,7 @@ impl Snapshot {
         rows
     }
 
-    /// What is wrong with the cluster, and what the snapshot lacks; the gravest first.
+    /// Returns the cluster's problems and any gaps in this snapshot, most severe first.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let mut warnings = self.status.warnings.clone();
         let mut silent = self.traffic.silent.clone();
@@ -129,7 +132,7 @@ impl Snapshot {
             .collect()
     }
 
-    /// All of it in a few words, such as "1 problem, 2 slow".
+    /// A one-line summary, such as "1 problem, 2 slow".
     pub(crate) fn verdict(&self) -> Finding {
         let findings = self.findings();
         let found = |level| findings.iter().filter(|it| it.level == level).count();
@@ -194,7 +197,8 @@ pub(crate) struct NodeRow {
 }
 
 impl NodeRow {
-    /// Each with whether its column has figures. Those on the right can be spared first.
+    /// Each heading, and whether its column is numeric. The least important columns are on the
+    /// right.
     pub(crate) const HEADINGS: [(&str, bool); 11] = [
         ("NODE", false),
         ("ROLE", false),
@@ -209,7 +213,7 @@ impl NodeRow {
         ("ADDRESS", false),
     ];
 
-    /// Of `node`, with its `traffic` if it has answered.
+    /// `traffic` is `None` if the node did not respond.
     fn new(node: &Node, traffic: Option<&NodeTraffic>) -> Self {
         let (level, state) = match (node.alive, traffic) {
             (_, None) if is_down(node) => (Level::Problem, "down"),
@@ -236,12 +240,13 @@ impl NodeRow {
     }
 }
 
-/// Whether the status says why a node does not answer. The lease of a dead one runs on for some seconds.
+/// Whether the status shows `node` as down. `alive` is not enough, because a dead node's lease
+/// lasts a few more seconds.
 const fn is_down(node: &Node) -> bool {
     !node.alive || !node.problem.is_empty()
 }
 
-/// How much attention something needs.
+/// The severity of a row or finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
@@ -254,7 +259,7 @@ impl Level {
     /// A connection that causes trouble is a problem; one that suffers from it is a warning.
     pub(crate) fn of(connection: &Connection) -> Self {
         match connection.state.as_str() {
-            // `quiet` is a domain without a connection.
+            // `quiet`, a domain without a connection, counts as a warning.
             "ok" => Self::Ok,
             "slow" | "floods" | "down" => Self::Problem,
             _ => Self::Warning,

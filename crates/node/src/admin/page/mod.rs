@@ -1,4 +1,4 @@
-//! The page on the HTTP port: the cluster and its last hour, to look at.
+//! The read-only status page on the HTTP port, which shows the cluster and its last hour.
 
 mod proto;
 mod recorder;

@@ -1,3 +1,5 @@
+//! Records the cluster-wide traffic totals of the last hour, for the page's charts.
+
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,12 +16,11 @@ use super::proto::{ReadRequest, ReadResponse, Sample, Totals, history_server};
 use crate::admin::traffic::{FanOut, TrafficService};
 use crate::units::millis;
 
-/// From one sample to the next.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const RETENTION: Duration = Duration::from_secs(3600);
 const MAX_SAMPLES: usize = (RETENTION.as_secs() / SAMPLE_INTERVAL.as_secs()) as usize + 1;
 
-/// Keeps the last hour of the whole cluster on this node, so that it is there when another node has died.
+/// Keeps the history of the whole cluster on every node, so that it survives a node's failure.
 #[derive(Clone)]
 pub(crate) struct Recorder {
     registry: Registry,
@@ -28,7 +29,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// It records nothing until [`Self::run`].
+    /// Creates a recorder, which is idle until [`Self::run`].
     pub(crate) fn new(registry: Registry, traffic: TrafficService) -> Self {
         Self {
             registry,
@@ -37,19 +38,20 @@ impl Recorder {
         }
     }
 
-    /// Answers the recorders of other nodes.
+    /// The gRPC service that other nodes' recorders call.
     pub(crate) fn service(&self) -> HistoryServer<Self> {
         HistoryServer::new(self.clone()).max_decoding_message_size(LONGEST_QUESTION)
     }
 
-    /// The last hour, the oldest first.
+    /// Returns the samples of the last hour, oldest first.
     pub(super) fn samples(&self) -> Vec<Sample> {
         self.history.lock().samples(Instant::now())
     }
 
-    /// Takes over what the others remember, and then a sample at each step.
+    /// Inherits the history of other nodes, then takes a sample at each interval.
     pub(crate) async fn run(self) -> Infallible {
-        // Before it has joined, the node may not know the others. One that cannot join has a history too.
+        // The node may not know its peers before it has joined. The timeout lets a node that cannot
+        // join record its own history.
         let _ = timeout(
             SAMPLE_INTERVAL,
             self.registry.incarnation().wait_for(Option::is_some),
@@ -64,7 +66,7 @@ impl Recorder {
         }
     }
 
-    /// Says whether any other node has answered.
+    /// Takes one sample. Returns whether any other node responded.
     async fn sample(&self, inherit: bool) -> bool {
         let request = ReadRequest {
             node: self.registry.node_id().0,
@@ -113,17 +115,17 @@ impl history_server::History for Recorder {
     }
 }
 
-/// The sums of the cluster over the last hour, pure.
+/// The samples of the last hour. No I/O.
 #[derive(Debug, Default)]
 struct SampleHistory {
-    /// The oldest first, each with the moment at which it had the age that it says.
+    /// Oldest first, each with the instant that its `age_ms` is relative to.
     samples: VecDeque<(Instant, Sample)>,
-    /// What each node has said last.
+    /// The last totals that each node reported.
     totals: BTreeMap<String, Totals>,
 }
 
 impl SampleHistory {
-    /// Adds a sample from what each node of the cluster has said, if it has answered.
+    /// Adds a sample from each node's totals. `None` stands for a node that did not respond.
     fn record(&mut self, now: Instant, nodes: &BTreeMap<String, Option<Totals>>) {
         self.totals.retain(|node, _| nodes.contains_key(node));
         let (mut sample, mut is_complete) = (Sample::default(), true);
@@ -133,7 +135,7 @@ impl SampleHistory {
                 Some(before) if is_same_process(totals, &before) => {
                     add(&mut sample, totals, &before)
                 }
-                // It has run for long, and nobody knows when it carried all that.
+                // A long-running node seen for the first time has no baseline for a rate.
                 None if totals.uptime_ms > millis(2 * SAMPLE_INTERVAL) => is_complete = false,
                 _ => add(&mut sample, totals, &Totals::default()),
             }
@@ -146,14 +148,14 @@ impl SampleHistory {
         }
     }
 
-    /// Takes the samples of another node for its own, if that remembers more.
+    /// Adopts another node's samples if it has more of them.
     fn inherit(&mut self, now: Instant, samples: Vec<Sample>) {
         if (self.samples.len() + 1..=MAX_SAMPLES).contains(&samples.len()) {
             self.samples = samples.into_iter().map(|sample| (now, sample)).collect();
         }
     }
 
-    /// Those of the hour before `now`, the oldest first.
+    /// Returns the samples of the hour before `now`, oldest first.
     fn samples(&self, now: Instant) -> Vec<Sample> {
         let samples = self.samples.iter().map(|(then, sample)| Sample {
             age_ms: sample.age_ms.saturating_add(millis(now - *then)),
@@ -165,7 +167,7 @@ impl SampleHistory {
     }
 }
 
-/// Whether the node has not started anew in between.
+/// Whether the node has not restarted between the two reports.
 const fn is_same_process(now: &Totals, before: &Totals) -> bool {
     now.uptime_ms >= before.uptime_ms
 }
@@ -185,7 +187,7 @@ fn add(sample: &mut Sample, now: &Totals, before: &Totals) {
 mod tests {
     use super::*;
 
-    /// Of a node that has read 100 stanzas in each of its `seconds`.
+    /// The totals of a node that has read 100 stanzas per second for `seconds`.
     fn totals(seconds: u64) -> Totals {
         Totals {
             uptime_ms: seconds * 1000,

@@ -1,4 +1,5 @@
-//! What `page.html` fetches. The two change together: programs use the API.
+//! Builds the JSON that `page.html` fetches. The format is private to the page and changes with it;
+//! programs use the API.
 
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use crate::admin::overview::{
 use crate::admin::traffic::TrafficService;
 use crate::admin::traffic::proto::Connection;
 
-/// After an answer the reporter rests for so many times as long as it took, and so long at least (contract G3).
+/// The pause after each response: a multiple of the time it took, and a minimum (contract G3).
 const COOLDOWN: (u32, Duration) = (3, Duration::from_millis(5));
 
-/// Rows in each table. The search and the order are applied before, to all of them.
+/// Rows per table. Search and sorting are applied before this limit.
 const MAX_ROWS: usize = 50;
 const COLUMNS: [Column; 10] = [
     Column::Name,
@@ -33,7 +34,7 @@ const COLUMNS: [Column; 10] = [
     Column::Address,
 ];
 
-/// Answers the viewers of the page one after the other. However many they are, they share one snapshot.
+/// Serves the page's viewers one at a time, from one shared snapshot.
 pub(crate) struct Reporter {
     registry: Registry,
     traffic: TrafficService,
@@ -41,14 +42,14 @@ pub(crate) struct Reporter {
     requests: mpsc::Receiver<PageRequest>,
 }
 
-/// What a viewer wants to see, and where the JSON goes.
+/// A viewer's selection, and the channel for the JSON response.
 pub(crate) struct PageRequest {
     pub(super) selection: Selection,
     pub(super) response: oneshot::Sender<String>,
 }
 
 impl Reporter {
-    /// A reporter, and the way to it.
+    /// Returns a reporter and the sender for its requests.
     pub(crate) fn new(
         registry: Registry,
         traffic: TrafficService,
@@ -66,7 +67,7 @@ impl Reporter {
         )
     }
 
-    /// Runs for as long as anybody can ask. While nobody does, it does nothing and keeps nothing.
+    /// Runs until all senders are dropped. Without requests it fetches and keeps nothing.
     pub(crate) async fn run(mut self) {
         while let Some(first) = self.requests.recv().await {
             let snapshot = self.snapshot().await;
@@ -89,13 +90,13 @@ impl Reporter {
     async fn respond(&self, request: PageRequest, snapshot: &Snapshot) {
         let start = Instant::now();
         let json = content(snapshot, &request.selection, &self.recorder.samples()).to_string();
-        // The viewer may have gone.
+        // The viewer may have disconnected.
         let _ = request.response.send(json);
         sleep((start.elapsed() * COOLDOWN.0).max(COOLDOWN.1)).await;
     }
 }
 
-/// All that the page shows to a viewer who wants `selection`.
+/// Builds the page's data for `selection`.
 fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Value {
     let rows = selection.of(&snapshot.traffic.connections);
     json!({
@@ -116,7 +117,8 @@ fn content(snapshot: &Snapshot, selection: &Selection, samples: &[Sample]) -> Va
     })
 }
 
-/// The first connections that cause trouble, whatever is searched for: on a phone the tables are far down.
+/// The first few problem connections, regardless of the search. On a phone, the tables are far down
+/// the page.
 fn top_problems(snapshot: &Snapshot) -> Value {
     let rows = Selection::default().of(&snapshot.traffic.connections);
     let top_problems = rows
@@ -148,7 +150,7 @@ fn row(it: &Connection, columns: &[Column]) -> Value {
     json!({ "id": identity(it), "level": Level::of(it), "cells": cells.collect::<Value>(), "why": it.why, "details": details(it) })
 }
 
-/// Without names, which would be most of an hour's bytes.
+/// Encodes a sample as an array, because field names would dominate the size of the history.
 fn sample(it: &Sample) -> Value {
     let short = |rate: f32| (f64::from(rate) * 100.0).round() / 100.0;
     let [read, written, refused] =

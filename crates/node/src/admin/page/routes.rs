@@ -1,4 +1,4 @@
-//! Who may see the page, pure.
+//! The HTTP routes of the status page, and their access check.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -21,7 +21,7 @@ use crate::admin::overview::{Column, Selection};
 use crate::config::{Http, PageAccess};
 
 const PAGE: &str = include_str!("page.html");
-/// Characters of a search that count.
+/// Longer searches are truncated.
 const MAX_SEARCH_CHARS: usize = 256;
 const HEADERS: [(&str, &str); 3] = [
     ("cache-control", "no-store"),
@@ -29,10 +29,11 @@ const HEADERS: [(&str, &str); 3] = [
     ("x-content-type-options", "nosniff"),
 ];
 
-/// By these a proxy says that it asks for somebody else.
+/// Headers that show that a proxy forwarded the request.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
-/// The browser runs the page's own script and style and nothing else, and turns no text into markup.
+/// The content security policy. It allows only the page's own script and style, and forbids turning
+/// text into markup.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
     format!(
         "default-src 'none'; script-src '{}'; style-src '{}'; connect-src 'self'; img-src data:; \
@@ -42,7 +43,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// `/` and what it fetches from the `reporter`, for those whom `http` lets see it.
+/// Serves `/` and `/page.json` to the clients that `http` allows.
 pub(crate) fn routes(http: Http, reporter: mpsc::Sender<PageRequest>) -> Router {
     Router::new()
         .route("/", get(page))
@@ -73,7 +74,7 @@ async fn content(
 ) -> Response {
     let selection = selection(&query.unwrap_or_default());
     let (response, json) = oneshot::channel();
-    // If the reporter has ended, the question is dropped, and with it the way for the answer.
+    // If the reporter has stopped, the request is dropped, which closes the response channel.
     drop(
         reporter
             .send(PageRequest {
@@ -101,7 +102,7 @@ fn selection(query: &str) -> Selection {
     selection
 }
 
-/// Names the content of the page's one `element` in a content security policy.
+/// Returns the CSP hash of the page's only `element`.
 fn hash_of(element: &str) -> String {
     let (_, rest) = PAGE.split_once(&format!("<{element}>")).unwrap_or_default();
     let (content, _) = rest
@@ -110,7 +111,7 @@ fn hash_of(element: &str) -> String {
     format!("sha256-{}", BASE64_STANDARD.encode(Sha256::digest(content)))
 }
 
-/// Why a request does not get the page.
+/// Why a request for the page is denied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum PageDenial {
     #[error("The page is turned off: see page in [http].")]
@@ -127,7 +128,7 @@ enum PageDenial {
     UnknownHost,
 }
 
-/// Whether `http` lets a request with `headers` from `peer` see the page.
+/// Checks whether `http` allows a request with `headers` from `peer`.
 fn check_access(http: &Http, peer: IpAddr, headers: &HeaderMap) -> Result<(), PageDenial> {
     let host = host(headers);
     let address = host.parse::<IpAddr>().ok();
@@ -135,20 +136,23 @@ fn check_access(http: &Http, peer: IpAddr, headers: &HeaderMap) -> Result<(), Pa
         .page_hosts
         .iter()
         .any(|it| it.eq_ignore_ascii_case(&host));
-    // A proxy on this machine makes everybody a local peer. It was meant to only if its name is listed.
+    // A proxy on this machine makes every client look local. That counts as intended only if the
+    // host name is listed.
     let is_proxied = PROXY_HEADERS.iter().any(|it| headers.contains_key(*it))
         || address.is_some_and(|it| !it.to_canonical().is_loopback() && !it.is_unspecified());
     let is_local = peer.to_canonical().is_loopback() && (is_listed || !is_proxied);
     match http.page {
         PageAccess::Off => Err(PageDenial::Off),
         PageAccess::Local if !is_local => Err(PageDenial::NotLocal),
-        // Any web site can point its own name at this port, and have the operator's browser read it (DNS rebinding).
+        // Other names are refused: any web site can point its own name at this port and have the
+        // operator's browser read it (DNS rebinding).
         _ if is_listed || address.is_some() || host == "localhost" => Ok(()),
         _ => Err(PageDenial::UnknownHost),
     }
 }
 
-/// Without port and brackets; empty if it is none. Browsers always say it.
+/// Returns the `Host` header without port and brackets, or an empty string if it is invalid. A
+/// missing header counts as `localhost`, because browsers always send one.
 fn host(headers: &HeaderMap) -> String {
     let Some(host) = headers.get(HOST) else {
         return "localhost".to_owned();

@@ -1,3 +1,5 @@
+//! Disconnects a component or drains one of its instances, at an operator's request.
+
 use std::time::Duration;
 
 use switchyard_listener::Domain;
@@ -17,16 +19,16 @@ use crate::router::Switch;
 const DEFAULT_DRAIN_SECONDS: u32 = 30;
 const MAX_DRAIN_SECONDS: u32 = 3600;
 
-/// Ends the connections and the awaited instances of one component, for an operator.
+/// Ends the connections and the awaited instances of one component.
 pub(super) struct Disconnection<'a> {
-    /// Where the component is reached.
+    /// The component's routable domain.
     domain: String,
     switch: &'a Switch,
     registry: &'a Registry,
 }
 
 impl<'a> Disconnection<'a> {
-    /// Of the component at the domain `name`, or else of the one with that prefix (contract R4).
+    /// Selects the component at the domain `name`, or else the one with that prefix (contract R4).
     pub(super) fn new(name: &Domain, switch: &'a Switch, registry: &'a Registry) -> Self {
         let registrations = |domain: &str| registry.components_at(&DomainKey::prepared(domain));
         let is_prefix = |below: &String| {
@@ -52,9 +54,10 @@ impl<'a> Disconnection<'a> {
         }
     }
 
-    /// On the node called `at`, or on all. Those are asked too of which this node's table does not know that they have it.
+    /// Disconnects on the node named `at`, or on all nodes. Nodes without a known registration are
+    /// called too, because this node's table may be stale.
     pub(super) async fn in_cluster(&self, at: Option<&str>) -> Result<DisconnectResponse, Status> {
-        // First, so that none of them resumes on a node that has been asked already.
+        // Dismiss first, so that no instance resumes on a node that has already been called.
         let dismissed = self.dismiss_absent(at).await;
         let is_selected = |node: &str| at.is_none_or(|at| at == node);
         let mut registrations = self.registrations();
@@ -80,11 +83,12 @@ impl<'a> Disconnection<'a> {
             .flat_map(|it| it.nodes)
             .collect();
         nodes.sort();
-        // The operator's next command should not list them. Without a majority the table does not change.
+        // Wait, so that the operator's next command does not list them. The wait is bounded,
+        // because the table cannot change without a quorum.
         registrations.retain(|(node, _)| nodes.contains(node));
         let _in_time = timeout(PEER_TIMEOUT, self.until_unregistered(&registrations)).await;
         let mut dismissed = dismissed?;
-        // An instance may have left its node just before that was asked.
+        // An instance may have lost its connection just before its node was called.
         dismissed.extend(self.dismiss_absent(at).await?);
         Ok(DisconnectResponse {
             nodes,
@@ -93,7 +97,8 @@ impl<'a> Disconnection<'a> {
         })
     }
 
-    /// Dismisses the instances that have no connection and could return. Returns the ids of the awaited ones.
+    /// Dismisses the instances that have no connection and could return. Returns the ids of the
+    /// awaited ones.
     async fn dismiss_absent(&self, at: Option<&str>) -> Result<Vec<String>, Status> {
         let mut awaited = self.instances();
         awaited.retain(|it| is_awaited(it) && at.is_none_or(|at| at == it.node));

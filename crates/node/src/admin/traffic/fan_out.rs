@@ -1,3 +1,5 @@
+//! Sends one request to several peers concurrently.
+
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -6,24 +8,24 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-/// How long another node may take to answer.
+/// How long a peer may take to respond.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Other nodes of the cluster, which are asked the same at the same time.
+/// A set of peers to call.
 pub(crate) struct FanOut<'a> {
     registry: &'a Registry,
     pub(super) nodes: Vec<NodeInfo>,
 }
 
-/// What they have said.
+/// The responses of a [`FanOut`].
 pub(crate) struct FanOutResult<T> {
     pub(crate) responses: Vec<T>,
-    /// Names of those that did not answer.
+    /// The names of the peers that failed or timed out.
     pub(crate) silent: Vec<String>,
 }
 
 impl<'a> FanOut<'a> {
-    /// All that are alive, as far as this node knows.
+    /// Selects all peers that this node considers alive.
     pub(crate) fn all(registry: &'a Registry) -> Self {
         Self::new(registry, |_| true)
     }
@@ -37,7 +39,7 @@ impl<'a> FanOut<'a> {
         }
     }
 
-    /// Takes a second at most.
+    /// Calls all selected peers. Takes at most [`PEER_TIMEOUT`].
     pub(crate) async fn call<T, F>(self, call: impl Fn(Channel) -> F) -> FanOutResult<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -60,7 +62,7 @@ impl<'a> FanOut<'a> {
     }
 }
 
-/// Leaves the first `max`, and gives how many there were beside them.
+/// Truncates `items` to `max`, and returns the number removed.
 pub(super) fn truncate_counting<T>(items: &mut Vec<T>, max: usize) -> u64 {
     let removed = items.len().saturating_sub(max) as u64;
     items.truncate(max);

@@ -1,3 +1,6 @@
+//! Lists the connections of this node or the cluster. Concurrent callers share one round of
+//! requests.
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,19 +21,20 @@ use crate::router::Switch;
 use crate::units::millis;
 use crate::uplink::Connections;
 
-/// Connections in an answer, unless the question says otherwise, and at most.
+/// The default and the maximum number of rows in a response.
 const DEFAULT_LIMIT: usize = 1000;
 const MAX_LIMIT: usize = 10_000;
-/// Of these, domains without a connection: who writes to ever new ones hides no connection.
+/// Limits the rows for domains without a connection, so that a sender that writes to many domains
+/// cannot displace real connections.
 const MAX_DOMAIN_ROWS: usize = 50;
-/// Bytes that so many can have.
+/// The maximum encoded size of a response with [`MAX_LIMIT`] rows.
 pub(crate) const LONGEST_ANSWER: usize = 32 * 1024 * 1024;
-/// From one round to the next, and for each row of it: however many ask, the nodes are left in peace for most of the time
-/// (contract G3).
+/// The pause between rounds: a fixed part, and a part per row. It bounds the load on the nodes,
+/// however many clients call (contract G3).
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_PER_ROW: Duration = Duration::from_micros(25);
 
-/// Lists connections.
+/// Implements the `Connections` call.
 pub(super) struct ConnectionLister {
     switch: Switch,
     federation: Arc<Federation>,
@@ -39,11 +43,11 @@ pub(super) struct ConnectionLister {
     last: Arc<Mutex<ListingRound>>,
 }
 
-/// One question to all nodes.
+/// One request to all nodes, and its merged result.
 struct ListingRound {
     began: Instant,
     name: Option<String>,
-    /// `None`: it has failed.
+    /// `None` if the round failed.
     response: Option<Arc<ConnectionsResponse>>,
     pause: Duration,
 }
@@ -74,7 +78,7 @@ impl ConnectionLister {
         self: &Arc<Self>,
         request: ConnectionsRequest,
     ) -> Result<ConnectionsResponse, Status> {
-        // Links and uplinks have names that are no domains.
+        // The names of links and uplinks are not always domains.
         let name = request
             .domain
             .map(|name| Domain::prepare(&name).map_or(name, |it| self.name_at(it.as_str())));
@@ -106,7 +110,7 @@ impl ConnectionLister {
         })
     }
 
-    /// What all nodes say in a round that begins after this call.
+    /// Returns the result of a round that begins after this call.
     async fn round(
         self: &Arc<Self>,
         name: Option<String>,
@@ -121,7 +125,7 @@ impl ConnectionLister {
             return Ok(Arc::clone(response));
         }
         let lister = Arc::clone(self);
-        // Others wait for it, whether this caller does or not.
+        // Spawned, so that the round completes for other callers if this one is cancelled.
         let round = tokio::spawn(async move {
             sleep_until(last.began + last.pause).await;
             (last.began, last.name, last.response) = (Instant::now(), name.clone(), None);
@@ -173,13 +177,14 @@ impl ConnectionLister {
         Ok(all)
     }
 
-    /// The connections of this node, and a row for each domain for which something waits apart or was bounced here.
+    /// Lists this node's connections, plus a row for each domain that has a pending queue or recent
+    /// bounces here.
     pub(super) async fn list_node(
         self: &Arc<Self>,
         name: Option<String>,
     ) -> Result<ConnectionsResponse, Status> {
         let lister = Arc::clone(self);
-        // Peers ask on the threads that route stanzas.
+        // Requests from peers arrive on the threads that route stanzas, which must not block.
         let counting = spawn_blocking(move || {
             let mut connections = lister.local_rows();
             connections.retain(|row| matches_name(row, name.as_deref()));
@@ -242,7 +247,7 @@ impl ConnectionLister {
         found
     }
 
-    /// What the component at `domain` is called: by its prefix, if it has one (contract R4).
+    /// Returns the name of the component at `domain`: its prefix, if it has one (contract R4).
     fn name_at(&self, domain: &str) -> String {
         let listing = self.registry.routes().listing(domain);
         let awaited = listing.seats.first().map(|it| &it.registration);

@@ -1,8 +1,5 @@
-//! What becomes of stanzas at this moment, for operators: `proto/switchyard/traffic/v1/traffic.proto`.
-//!
-//! - `service`: the calls; `others`: how the other nodes are asked; `disconnection`: ends the connections of a component
-//! - `lister`: all connections; `rows`: what is said of each; `remotes`: streams to other servers
-//! - `node_trace`, `cluster_trace`: a trace of this node, and of all; `collator`: puts their steps in order
+//! The traffic API (`proto/switchyard/traffic/v1/traffic.proto`): connections, queues, traces,
+//! disconnects and drains. `service` implements the calls, and `fan_out` repeats them on peers.
 
 mod disconnection;
 mod fan_out;

@@ -1,4 +1,4 @@
-//! What is said of each connection, and how what several nodes know of one comes together. No I/O.
+//! Builds the rows of the connection listing, and merges those of several nodes. No I/O.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -15,12 +15,12 @@ use crate::telemetry::meters::{
 };
 use crate::units::{bytes, count, duration, millis};
 
-/// The kind of a row that stands for no connection.
+/// The kind of a row for a domain without a connection.
 pub(super) const DOMAIN: &str = "domain";
-/// The kind of a row that only explains another.
+/// The kind of a row that records a disconnect. It is merged into its domain's row.
 const DEPARTURE: &str = "departure";
 
-/// `Connection.state`, in the order in which an operator should look: causes before their effects.
+/// `Connection.state`, in sort order: causes before their effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
 enum State {
@@ -89,7 +89,7 @@ pub(super) fn from_stats(stats: &ConnectionStats) -> Connection {
     }
 }
 
-/// What its own node can say of an open connection.
+/// Returns the state of an open connection and the reason, as far as its own node can tell.
 fn state_of(stats: &ConnectionStats) -> (State, String) {
     let rates = &stats.rates;
     let slow = stats.slow_rate.map(|rate| match rate {
@@ -219,8 +219,9 @@ fn by_reason(counts: &[(&str, u64)]) -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// The rows of all nodes as an operator sees them. What waits or was bounced for a domain, wherever, counts for its
-/// connection; of several, for an awaited instance, or else for the one that has most waiting itself.
+/// Merges the rows of all nodes. A domain's pending and bounced stanzas, on any node, are added to
+/// its connection. If it has several, they go to an awaited instance, or else to the connection
+/// with the largest backlog.
 pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
     let (domains, mut rows): (Vec<_>, Vec<_>) = rows
         .into_iter()
@@ -244,7 +245,7 @@ pub(super) fn merged(rows: Vec<Connection>) -> Vec<Connection> {
             None => rows.push(domain),
         }
     }
-    // The latest has the last word.
+    // Oldest first, so that the most recent departure wins.
     departures.sort_by_key(|departure| Reverse(departure.state_ms));
     for departure in departures {
         let row = indexes
@@ -274,7 +275,7 @@ fn add(row: &mut Connection, domain: Connection) {
     }
 }
 
-/// Adds to state and words what only the sum of all nodes shows.
+/// Completes the state and reason with what only the cluster-wide totals show.
 fn finalize(row: &mut Connection) {
     let has_errors = row.refused_rate > 0.0 || row.bounced_rate > 0.0;
     let state = match row.state.parse() {
@@ -314,7 +315,7 @@ fn failures(reasons: &BTreeMap<String, u64>, what: &str) -> Option<String> {
     ))
 }
 
-/// Those in trouble first, then the busiest.
+/// Sorts by state, then by backlog and traffic.
 pub(super) fn sort(rows: &mut [Connection]) {
     rows.sort_by_cached_key(|row| {
         let state = row.state.parse().unwrap_or(State::Ok);

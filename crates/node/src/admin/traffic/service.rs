@@ -1,4 +1,4 @@
-//! Streams to other servers and uplinks, in the words of the API.
+//! The gRPC service of the traffic API, served to API clients and to peers.
 
 use std::cmp::Reverse;
 use std::pin::Pin;
@@ -30,12 +30,12 @@ use crate::telemetry::trace::TraceAccess;
 use crate::units::millis;
 use crate::uplink::Connections;
 
-/// Queues in an answer.
+/// Maximum number of queues in a response.
 const MAX_QUEUES: usize = 1000;
-/// Streams in an answer.
+/// Maximum number of streams in a response.
 const MAX_STREAMS: usize = 10_000;
 
-/// Answers for this node, or for the cluster.
+/// Implements the traffic API for one [`Scope`].
 #[derive(Clone)]
 pub(crate) struct TrafficService {
     switch: Switch,
@@ -46,17 +46,17 @@ pub(crate) struct TrafficService {
     scope: Scope,
 }
 
-/// Whom an answer is about, and who may ask.
+/// Which nodes a response covers, and who may call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// This node; for its peers.
+    /// This node only. Served to peers.
     Node,
-    /// All nodes; for whoever may read the API.
+    /// All nodes. Served to API clients.
     Cluster,
 }
 
 impl TrafficService {
-    /// One that answers for the cluster.
+    /// Creates the service with [`Scope::Cluster`].
     pub(crate) fn new(
         switch: Switch,
         federation: Arc<Federation>,
@@ -79,7 +79,7 @@ impl TrafficService {
         }
     }
 
-    /// The service, for a server on the port that `scope` is for.
+    /// Returns a gRPC server for `scope`.
     pub(crate) fn server(&self, scope: Scope) -> TrafficServer<Self> {
         TrafficServer::new(Self {
             scope,
@@ -87,7 +87,7 @@ impl TrafficService {
         })
     }
 
-    /// What `Connections` answers on the API.
+    /// Runs the `Connections` call for the whole cluster.
     pub(crate) async fn cluster_connections(
         &self,
         request: ConnectionsRequest,
@@ -95,12 +95,12 @@ impl TrafficService {
         self.lister.list_cluster(request).await
     }
 
-    /// The sums of this node, a second old at most.
+    /// Returns this node's totals, which are at most a second old.
     pub(crate) fn local_traffic(&self) -> NodeTraffic {
         self.lister.local_traffic()
     }
 
-    /// What waits at this node.
+    /// Lists this node's pending queues.
     fn local_queues(&self, request: &WaitingRequest) -> Result<Vec<Queue>, Status> {
         let domain = request.domain.as_deref().map(prepared).transpose()?;
         let queues = self.switch.queues().into_iter();
@@ -115,7 +115,7 @@ impl TrafficService {
         Ok(queues.collect())
     }
 
-    /// The streams between this node and servers of elsewhere, and its uplinks.
+    /// Lists this node's s2s streams and uplinks.
     fn local_remotes(&self, request: &RemotesRequest) -> Result<Vec<Remote>, Status> {
         let domain = request.domain.as_deref().map(prepared).transpose()?;
         let streams = self.federation.status().into_iter();
@@ -131,7 +131,7 @@ impl TrafficService {
             .collect())
     }
 
-    /// Who asks, if only peers may.
+    /// On the peer port, checks that the caller is the cluster member `node`.
     fn check_peer(&self, caller: &Caller, node: u64) -> Result<(), Status> {
         match self.scope {
             Scope::Cluster => Ok(()),
@@ -146,7 +146,7 @@ impl TrafficService {
         at.is_none_or(|at| at == self.registry.name())
     }
 
-    /// The other nodes, or the one called `at`, if the answer is for the whole cluster.
+    /// Selects the peers to call: all of them, or the one named `at`. None in [`Scope::Node`].
     fn fan_out(&self, at: Option<&str>) -> FanOut<'_> {
         FanOut::new(&self.registry, |node| {
             self.scope == Scope::Cluster && at.is_none_or(|at| at == &*node.name)
@@ -368,7 +368,8 @@ impl Traffic for TrafficService {
         let request = request.into_inner();
         let remote = prepared(&request.domain)?;
         let wanted = request.from.as_deref().map(prepared).transpose()?;
-        // Whoever names nobody asks about the way there: any domain of ours will do, and may be in no DNS.
+        // Without `from`, only the outbound path is tested. Any local domain serves for that, even
+        // one that is not in DNS.
         let checks_reverse_path = wanted.is_some();
         let own = self
             .switch
@@ -414,7 +415,7 @@ fn remote(stream: StreamStatus, node: &str) -> Remote {
     }
 }
 
-/// Whoever has an uplink writes to all others by that.
+/// The only test step for a domain with an uplink, which carries all its remote traffic.
 fn uplink_test_step(connected: Result<String, String>, own: &Domain, remote: &Domain) -> TestStep {
     let failed = connected.is_err();
     let (text, remedy) = match connected {

@@ -1,4 +1,5 @@
-//! What a trace sees on this node, in the words of the API.
+//! The `Trace` calls: turns this node's trace records into reports, and merges the reports of all
+//! nodes in time order.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,31 +19,32 @@ use super::proto::traffic_client::TrafficClient;
 use super::proto::{TraceRequest, TraceResponse, TraceStep};
 use crate::telemetry::trace::{Address, Trace, TraceFilter, TraceRecord};
 
-/// Seconds that a trace lasts unless it says otherwise, and at most.
+/// The default and the maximum duration of a trace.
 const DEFAULT_SECONDS: u32 = 60;
 const MAX_SECONDS: u32 = 3600;
-/// So often the caller hears that the trace lives, and nodes are called that do not report.
+/// The interval of keep-alive messages to the caller, and of retries to nodes that do not report.
 const HEARTBEAT: Duration = Duration::from_millis(500);
-/// How long the caller may take to read the rest.
+/// How long the caller may take to read the remaining steps after the trace has ended.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node reports so often, also when it has seen nothing.
+/// A node reports at this interval, even if it has recorded nothing.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
-/// A step waits so long for earlier ones, which other nodes report at moments of their own.
+/// How long a step is buffered, so that earlier steps from other nodes can arrive.
 const REORDER_DELAY: Duration = Duration::from_millis(250);
-/// A node that has not reported for so long is not looking.
+/// A node that has not reported for this long is listed as silent.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes of steps that are kept for a reader who is slow, and that one message has (contract G3).
+/// The buffer for a slow reader, and the size at which a message is cut (contract G3).
 const MAX_BUFFERED_BYTES: usize = 4 * 1024 * 1024;
 const MESSAGE_BYTES: usize = 16 * 1024;
 
-/// A trace on all nodes, for one caller of the API. The nodes are read whether the caller reads or not: their connections
-/// serve other callers too.
+/// A cluster-wide trace for one API client. Reports are read even while the client does not read,
+/// because other calls share the connections to the nodes.
 pub(super) struct ClusterTrace {
     registry: Registry,
     request: TraceRequest,
     with_payload: bool,
-    /// By the names of their nodes. This node's own come at each tick, and so keep the time.
+    /// Keyed by node name. This node's stream yields at every interval, so it also acts as the
+    /// timer.
     reports: StreamMap<String, TraceReports>,
     merger: TraceMerger,
 }
@@ -50,7 +52,8 @@ pub(super) struct ClusterTrace {
 type ReportSender = mpsc::Sender<Result<TraceResponse, Status>>;
 
 impl ClusterTrace {
-    /// The steps of `own` with those of all other nodes, until the time is up or the stream is dropped.
+    /// Merges `own` with the reports of all other nodes, until the duration elapses or the returned
+    /// stream is dropped.
     pub(super) fn start(
         registry: Registry,
         request: TraceRequest,
@@ -111,7 +114,7 @@ impl ClusterTrace {
             0 => DEFAULT_SECONDS,
             seconds => seconds.min(MAX_SECONDS),
         };
-        // What happens in the last moment is reported a tick later.
+        // Steps of the last moment are reported one interval later.
         let end = Instant::now() + Duration::from_secs(seconds.into()) + REPORT_INTERVAL;
         let mut next_heartbeat = Instant::now();
         while let now = Instant::now()
@@ -142,7 +145,7 @@ impl ClusterTrace {
         Ok(())
     }
 
-    /// Calls the nodes that have joined or come back, and gives the time.
+    /// Starts the trace on nodes that have joined or returned. Returns the current time.
     fn call_missing(&mut self) -> Instant {
         for node in FanOut::new(&self.registry, |node| {
             !self.reports.contains_key(&*node.name)
@@ -188,7 +191,7 @@ pub(super) fn filter(request: &TraceRequest) -> Result<TraceFilter, Status> {
     })
 }
 
-/// The reports of `trace` on the node of that name. The first comes at once.
+/// Reports `trace` periodically under the name `node`. The first report is immediate.
 pub(super) fn local_reports(trace: Trace, node: String) -> TraceReports {
     let mut ticks = interval(REPORT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -225,20 +228,20 @@ fn step(seen: TraceRecord, node: &str) -> TraceStep {
     }
 }
 
-/// Puts the reports of all nodes together, by time. No I/O.
+/// Merges the reports of all nodes in time order. No I/O.
 #[derive(Debug, Default)]
 struct TraceMerger {
-    /// By time and by arrival, with when each may go on.
+    /// Keyed by timestamp and arrival order. The instant is when the step becomes due.
     steps: BTreeMap<(u64, u64), (Instant, TraceStep)>,
     arrived: u64,
     bytes: usize,
     omitted: u64,
-    /// When each node has reported last.
+    /// When each node last reported.
     last_report: BTreeMap<String, Option<Instant>>,
 }
 
 impl TraceMerger {
-    /// `node` should report from now on.
+    /// Lists `node` as silent until it reports.
     fn expect(&mut self, node: &str) {
         self.last_report.entry(node.to_owned()).or_default();
     }
@@ -270,7 +273,7 @@ impl TraceMerger {
             .is_some_and(|(due, _)| *due <= now)
     }
 
-    /// One message of what is due.
+    /// Takes one message's worth of due steps.
     fn take(&mut self, now: Instant) -> TraceResponse {
         let mut message = TraceResponse {
             omitted: std::mem::take(&mut self.omitted),

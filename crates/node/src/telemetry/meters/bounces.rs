@@ -1,3 +1,5 @@
+//! Counts recently undelivered stanzas by destination domain.
+
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -6,13 +8,13 @@ use tokio::time::Instant;
 
 use super::window::RateWindow;
 
-/// Domains that are remembered (contract G3).
+/// Maximum number of tracked domains (contract G3).
 const MAX_DOMAINS: usize = 1024;
-/// A domain is forgotten when nothing for it was bounced for so long.
+/// A domain is removed after this long without a bounce.
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// Stanzas that this node has not delivered, by the domain that they were for. Its connection may be on another node, or
-/// there may be none.
+/// Stanzas that this node did not deliver, by destination domain. The domain's connection may be on
+/// another node, or may not exist.
 #[derive(Debug, Default)]
 pub(super) struct Bounces(HashMap<Domain, Entry>);
 
@@ -23,7 +25,7 @@ struct Entry {
     active: Instant,
 }
 
-/// What was bounced for one domain.
+/// The bounce counts of one domain.
 #[derive(Debug)]
 pub(crate) struct DomainBounces {
     pub(crate) domain: Domain,
@@ -48,7 +50,8 @@ impl Bounces {
         entry.meter.count_refused(reason, stanzas);
     }
 
-    /// Who writes to ever new domains pushes out none that matters.
+    /// Evicts the domains with the fewest bounces, so that a sender that writes to many domains
+    /// does not displace a busy one.
     fn evict_smaller_half(&mut self) {
         let mut counts: Vec<_> = self
             .0

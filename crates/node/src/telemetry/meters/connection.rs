@@ -1,3 +1,5 @@
+//! The telemetry of one connection: its sampled statistics, and the observer that feeds traces.
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -15,17 +17,16 @@ use super::window::Rates;
 use crate::telemetry::metrics::{Count, DeliveryTimes};
 use crate::telemetry::trace::{Event, Step, Tracer};
 
-/// So many are remembered.
 const MAX_DEPARTURES: usize = 256;
 
-/// What stanzas are handed to: an outbox, or a link.
+/// An outbox or a peer link whose traffic can be sampled.
 pub(crate) trait Measurable: Send + Sync + 'static {
     fn meter(&self) -> &Arc<Meter>;
 
-    /// What waits to be written; `None`: the connection has ended for good.
+    /// The data waiting to be written, or `None` once the connection has ended permanently.
     fn backlog(&self) -> Option<Backlog>;
 
-    /// Stanzas per second from it that are a flood.
+    /// The inbound stanzas per second that count as a flood.
     fn flood_rate(&self) -> Option<u64> {
         None
     }
@@ -45,17 +46,17 @@ impl Measurable for Outbox {
     }
 }
 
-/// A connection whose meter is read.
+/// A connection that is being sampled.
 #[derive(Debug)]
 pub(super) struct MeteredConnection {
     pub(super) observer: Arc<ConnectionObserver>,
     connection: Weak<dyn Measurable>,
-    /// Outlives the connection: its last stanzas count for the node too.
+    /// Outlives the connection, so that its last stanzas count towards the node's totals.
     meter: Arc<Meter>,
     pub(super) trend: Trend,
 }
 
-/// How a connection is doing at this moment.
+/// The current statistics of a connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionStats {
     pub(crate) observer: Arc<ConnectionObserver>,
@@ -63,7 +64,7 @@ pub(crate) struct ConnectionStats {
     pub(crate) rates: Rates,
     pub(crate) backlog: Backlog,
     pub(crate) slow_since: Option<Instant>,
-    /// Bytes per second that it has taken since then.
+    /// Bytes written per second since `slow_since`.
     pub(crate) slow_rate: Option<u64>,
     pub(crate) floods_since: Option<Instant>,
 }
@@ -82,11 +83,11 @@ impl MeteredConnection {
         }
     }
 
-    /// Takes a sample, and gives what waits. `None`: the connection has ended.
+    /// Takes a sample. Returns the backlog, or `None` if the connection has ended.
     pub(super) fn sample(&mut self, now: Instant) -> Option<Backlog> {
         let connection = self.connection.upgrade();
         let backlog = connection.as_ref().and_then(|it| it.backlog());
-        // Who is still being dialled is not slow.
+        // A connection that is still being established is not slow.
         let waits = backlog.filter(|it| it.bytes > 0 && self.meter.endpoint().is_some());
         let sample = MeterSample {
             counts: self.meter.counts(),
@@ -98,12 +99,12 @@ impl MeteredConnection {
         backlog
     }
 
-    /// At the last sample.
+    /// The counts at the last sample.
     pub(super) const fn counts(&self) -> Counts {
         self.trend.window.last()
     }
 
-    /// `None`: the connection has ended.
+    /// Returns `None` if the connection has ended.
     pub(super) fn stats(&self) -> Option<ConnectionStats> {
         Some(ConnectionStats {
             backlog: self.connection.upgrade()?.backlog()?,
@@ -117,31 +118,31 @@ impl MeteredConnection {
     }
 }
 
-/// What a connection is for. The API names it as it is displayed.
+/// The kind of a connection. Its `Display` text appears in the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::AsRefStr)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Kind {
     Component,
-    /// A stream from another server.
+    /// An inbound stream from a remote server.
     S2sIn,
-    /// A stream to another server.
+    /// An outbound stream to a remote server.
     S2sOut,
     Uplink,
-    /// To another node and from it.
+    /// Both directions of a peer link.
     Link,
 }
 
-/// Knows who one connection is, and passes on what is seen of its stanzas.
+/// Identifies one connection, and forwards its events to traces and metrics.
 #[derive(Debug)]
 pub(crate) struct ConnectionObserver {
     pub(crate) kind: Kind,
     pub(crate) name: Box<str>,
-    /// The domain of ours that writes on it, if it is for one.
+    /// The local domain that sends on this connection, if there is exactly one.
     pub(crate) own: Option<Domain>,
     pub(super) sinks: Arc<ObserverSinks>,
 }
 
-/// Where all probes of a node pass it.
+/// The destinations that all observers of a node share.
 #[derive(Debug, Default)]
 pub(super) struct ObserverSinks {
     pub(super) tracer: Arc<Tracer>,
@@ -210,11 +211,12 @@ impl Observer for ConnectionObserver {
     }
 }
 
-/// The components that have left this node last. A hung one is gone by the time that somebody looks for it.
+/// The components that most recently disconnected from this node. A hung component is often gone
+/// before an operator looks for it.
 #[derive(Debug, Default)]
 struct RecentDepartures(VecDeque<Departure>);
 
-/// The end of a component's last connection.
+/// When and why a component's last connection ended.
 #[derive(Debug, Clone)]
 pub(crate) struct Departure {
     pub(crate) name: Box<str>,

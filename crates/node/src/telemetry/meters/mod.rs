@@ -1,11 +1,6 @@
-//! Who is slow, who floods (contract A5). Each connection counts for itself, in a `Meter`; here all of them are read once
-//! in a second, apart from the stanzas' way.
-//!
-//! - `panel`: [`Meters`], all of a node; `metered`: one connection; `observer`: what sees its stanzas
-//! - `window`: rates; `trend`: when somebody is slow or floods, pure; `warnings`: what the log says of it
-//! - `bounces`: for whom stanzas were not delivered; `departures`: who has gone, and why
-//! - `stream_status`: the state of s2s streams and uplinks
-//! - `export`: what Prometheus is told
+//! Connection statistics, and detection of slow and flooding connections (contract A5). Each
+//! connection counts into its own `Meter`; [`Meters`] samples them every second, off the routing
+//! path.
 
 mod bounces;
 mod connection;

@@ -1,3 +1,5 @@
+//! Samples all connections of a node every second, and exports the results as metrics.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +19,9 @@ use crate::telemetry::trace::Tracer;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// So many components have a value of their own in each metric: those with the largest.
+/// Each per-component metric exports only this many components: those with the largest values.
 const TOP_COMPONENTS: usize = 20;
-/// The connections are read once in this time, however often anybody asks (contract G3).
+/// Scrapes within this time share one reading of the connections (contract G3).
 const CACHE_TTL: Duration = Duration::from_secs(1);
 const BY_COMPONENT: [(&str, &str, GaugeReader); 7] = [
     (
@@ -63,27 +65,29 @@ const BY_COMPONENT: [(&str, &str, GaugeReader); 7] = [
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
     sinks: Arc<ObserverSinks>,
-    /// Apart from the others, so that no handshake waits while those are read.
+    /// Newly added connections. A separate lock keeps handshakes from waiting while `connections`
+    /// is sampled.
     added: Mutex<Vec<MeteredConnection>>,
     connections: Mutex<Vec<MeteredConnection>>,
     bounces: Mutex<Bounces>,
     totals: Mutex<NodeTotals>,
 }
 
-/// The sums of a node at the last sample, links aside.
+/// A node's totals at the last sample, excluding peer links.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct NodeTotals {
     pub(crate) uptime: Duration,
-    /// Stanzas in, out and refused, also of connections that have ended.
+    /// Stanzas read, written and refused, including those of closed connections.
     pub(crate) counts: Counts,
     pub(crate) rates: Rates,
     pub(crate) components: u64,
-    /// In outboxes.
+    /// Bytes queued in outboxes.
     pub(crate) waiting_bytes: u64,
 }
 
 impl Meters {
-    /// Reads the meter of `connection` until it ends, and shows its stanzas to traces. Only the first call counts.
+    /// Samples `connection` until it ends, and makes its stanzas visible to traces. Further calls
+    /// for the same connection have no effect.
     pub(crate) fn add(
         &self,
         kind: Kind,
@@ -104,7 +108,7 @@ impl Meters {
         }
     }
 
-    /// Counts `delivery`, which does not get `to` a domain, for that and for its sender.
+    /// Counts `delivery` as undelivered, for its sender and for the destination `to`.
     pub(crate) fn count_refused(
         &self,
         delivery: &Delivery,
@@ -125,12 +129,12 @@ impl Meters {
         &self.sinks.tracer
     }
 
-    /// How long the stanzas that this node has read took until they were written.
+    /// The time from reading a stanza on this node until it is written.
     pub(crate) fn delivery_times(&self) -> DeliveryTimes {
         self.sinks.delivery_times.clone()
     }
 
-    /// All connections that there are.
+    /// Returns the statistics of all open connections.
     pub(crate) fn connection_stats(&self) -> Vec<ConnectionStats> {
         self.connections()
             .iter()
@@ -138,12 +142,12 @@ impl Meters {
             .collect()
     }
 
-    /// For whom stanzas were bounced lately.
+    /// Returns the recent bounces by destination.
     pub(crate) fn bounces(&self) -> Vec<DomainBounces> {
         self.bounces.lock().list()
     }
 
-    /// The components that have gone last.
+    /// Returns the most recently disconnected components.
     pub(crate) fn departures(&self) -> Vec<Departure> {
         self.sinks.departures.lock().list()
     }
@@ -152,7 +156,7 @@ impl Meters {
         *self.totals.lock()
     }
 
-    /// Takes a sample in each second. Never ends.
+    /// Takes a sample every second. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let began = Instant::now();
         let (mut window, mut warnings) = (RateWindow::new(began), WarningLog::default());
@@ -173,7 +177,8 @@ impl Meters {
         }
     }
 
-    /// Adds to `totals` what is new, and gives those who are slow or flood.
+    /// Samples every connection and adds its new counts to `totals`. Returns the connections that
+    /// are slow or flooding.
     fn sample(&self, now: Instant, totals: &mut NodeTotals) -> Vec<ConnectionStats> {
         let (mut connections, mut flagged) = (self.connections(), Vec::new());
         connections.retain_mut(|connection| {
@@ -193,7 +198,7 @@ impl Meters {
             if trend.slow.since().is_some() || trend.floods.since().is_some() {
                 flagged.extend(connection.stats());
             }
-            // One that has ended may still write its last stanzas.
+            // A closed connection may still be writing its last stanzas.
             backlog.is_some() || counts != before
         });
         let capacity = 2 * connections.len();
@@ -213,7 +218,7 @@ type GaugeValues = Vec<(String, f64)>;
 type GaugeReader = fn(&ConnectionStats) -> f64;
 
 impl Meters {
-    /// Adds the busiest and the slowest components, and how long delivery takes.
+    /// Registers the delivery latency and the metrics of the busiest and slowest components.
     pub(crate) fn export(self: &Arc<Self>, metrics: &mut Metrics) {
         let help = "Time from reading a stanza until its write to the destination is confirmed";
         metrics.register("delivery_duration_seconds", help, self.delivery_times());
@@ -242,7 +247,7 @@ fn largest(components: &[ConnectionStats], read: GaugeReader) -> GaugeValues {
     let mut values: Vec<_> = values.filter(|(_, value)| *value > 0.0).collect();
     values.sort_by(|one, other| other.1.total_cmp(&one.1));
     values.truncate(TOP_COMPONENTS);
-    // A connection that ends may have the name of its successor.
+    // A closing connection may have the same name as its successor.
     values.sort_by_key(|(name, _)| *name);
     values.dedup_by_key(|(name, _)| *name);
     values

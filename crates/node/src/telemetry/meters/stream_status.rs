@@ -72,7 +72,8 @@ impl Endpoints {
         }
     }
 
-    /// The local and the remote name. An incoming stream serves every local domain, so its local name is empty.
+    /// The local and the remote name. An incoming stream serves every local domain, so its local
+    /// name is empty.
     pub(crate) fn names(&self) -> (String, String) {
         match self {
             Self::Outgoing { own, remote } => (own.to_string(), remote.to_string()),

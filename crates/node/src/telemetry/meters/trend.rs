@@ -1,37 +1,39 @@
+//! Decides whether a connection is slow or flooding. No I/O.
+
 use switchyard_listener::Counts;
 use tokio::time::Instant;
 
 use super::window::{INTERVALS, RateWindow};
 
-/// So many bytes flood as much as a stanza does.
+/// This many bytes count as one stanza towards the flood rate.
 const BYTES_PER_STANZA: f64 = 10.0 * 1024.0;
 
-/// Decides from one sample in each second whether a connection is slow, and whether it floods.
+/// The slow and flooding state of one connection, derived from one sample per second.
 #[derive(Debug)]
 pub(super) struct Trend {
     pub(super) window: RateWindow,
-    /// Bytes that waited at the last sample.
+    /// Queued bytes at the last sample.
     waiting: u64,
-    /// Bytes that had been written at the first sign that it is slow.
+    /// Total bytes written when the connection first appeared slow.
     written_before: u64,
     pub(super) slow: Hysteresis<2>,
-    /// A burst raises the rate for as long as it is in the window, and is no flood.
+    /// Needs more samples than the window has, so that a single burst is not a flood.
     pub(super) floods: Hysteresis<{ INTERVALS + 1 }>,
 }
 
-/// One look at a connection.
+/// One sample of a connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct MeterSample {
     pub(super) counts: Counts,
-    /// Bytes that wait to be written to it.
+    /// Bytes queued for it.
     pub(super) waiting: u64,
-    /// What has held it up last was its shaper.
+    /// Whether its shaper was the last reason that it was blocked.
     pub(super) is_shaped: bool,
-    /// Stanzas per second that are a flood.
+    /// The stanzas per second that count as a flood.
     pub(super) flood_rate: Option<u64>,
 }
 
-/// Begins with so many samples in a row that speak for it, and ends with as many that speak against it.
+/// A flag that changes only after `SAMPLES` consecutive samples disagree with it.
 #[derive(Debug, Default)]
 pub(super) struct Hysteresis<const SAMPLES: usize> {
     holds: bool,
@@ -55,8 +57,9 @@ impl Trend {
             .counts
             .bytes_out
             .saturating_sub(self.window.last().bytes_out);
-        // It has not taken in a second what was waiting then. The age of what waits would also blame a component that has
-        // just come back, and a link that carries what has waited for somebody else.
+        // Behind means that the previous sample's backlog was not written within a second. Using
+        // the backlog's age would also flag a component that has just reconnected, and a link that
+        // carries stanzas which were queued elsewhere.
         let is_behind = sample.waiting > 0 && written < self.waiting;
         self.waiting = sample.waiting;
         self.window.push(now, sample.counts);
@@ -65,7 +68,7 @@ impl Trend {
         if self.slow.first_observed == Some(now) {
             self.written_before = sample.counts.bytes_out;
         }
-        // Who has flooded until there was no room left has not ceased to.
+        // A sender stays marked as flooding while backpressure blocks it.
         let is_blocked = rates.held > 0.0 && self.floods.holds;
         let sent = rates.stanzas_in.max(rates.bytes_in / BYTES_PER_STANZA);
         let is_too_fast = sample.flood_rate.is_some_and(|limit| sent >= limit as f64);
@@ -75,7 +78,8 @@ impl Trend {
         );
     }
 
-    /// Bytes per second since it is slow. The system takes them in steps, between which seconds may pass.
+    /// Bytes written per second since the connection became slow. Averaged over that whole time,
+    /// because the kernel accepts data in steps that can be seconds apart.
     pub(super) fn slow_rate(&self) -> Option<u64> {
         let seconds = self.slow.since()?.elapsed().as_secs().max(1);
         Some((self.window.last().bytes_out - self.written_before) / seconds)
@@ -83,7 +87,7 @@ impl Trend {
 }
 
 impl<const SAMPLES: usize> Hysteresis<SAMPLES> {
-    /// Since when it has held.
+    /// If the flag is set, the time of the first sample that led to it.
     pub(super) fn since(&self) -> Option<Instant> {
         self.first_observed.filter(|_| self.holds)
     }
@@ -111,7 +115,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A letter for each of twelve seconds, in which `second` changes the sample.
+    /// Runs twelve samples, each updated by `second`. Returns one letter per sample: `S` for slow,
+    /// `F` for flooding.
     fn verdicts(second: impl Fn(u32, &mut MeterSample)) -> String {
         let start = Instant::now();
         let mut trend = Trend::new(start);

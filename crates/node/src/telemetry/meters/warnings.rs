@@ -1,3 +1,5 @@
+//! Rate-limited log warnings about slow and flooding connections.
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -7,20 +9,21 @@ use tokio::time::Instant;
 use super::connection::{ConnectionStats, Kind};
 use crate::units::millis;
 
-/// The same is said of the same name once in this time, however often that connects...
+/// Each kind of warning is logged once per name in this time, even across reconnects.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// ...and so many lines are written in it of those who are slow, and as many of those who flood.
+/// Maximum number of warnings of each kind per [`REPEAT_INTERVAL`].
 const MAX_LINES: usize = 20;
 
-/// Names in the log who is slow and who floods.
+/// Logs slow and flooding connections. Each pair of limiters has one for either kind of warning.
 #[derive(Debug, Default)]
 pub(super) struct WarningLog {
     components: [WarningLimiter; 2],
-    /// Strangers can be slow at will, and take no line from a component.
+    /// Limited separately, so that a deliberately slow remote server cannot suppress warnings about
+    /// components.
     others: [WarningLimiter; 2],
 }
 
-/// Who was named lately, the earliest first.
+/// The names logged recently, oldest first.
 #[derive(Debug, Default)]
 struct WarningLimiter(VecDeque<(Instant, Box<str>)>);
 
@@ -46,7 +49,8 @@ impl WarningLog {
 }
 
 impl WarningLimiter {
-    /// Has `line` written for those whose turn it is, of whom each is in trouble since some time. What is new goes first.
+    /// Calls `line` for the connections that the limit admits. Each comes with the start of its
+    /// problem, and the most recent problem is logged first.
     fn log<'a>(
         &mut self,
         now: Instant,

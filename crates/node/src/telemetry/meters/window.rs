@@ -1,20 +1,22 @@
+//! Derives rates from the last few samples of a meter.
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use switchyard_listener::Counts;
 use tokio::time::Instant;
 
-/// Rates are over so many intervals between samples.
+/// The number of sampling intervals that rates are averaged over.
 pub(super) const INTERVALS: usize = 3;
 
-/// The last samples of a meter. Of an idle one it keeps a single sample.
+/// A sliding window of samples. An idle meter keeps only one.
 #[derive(Debug)]
 pub(super) struct RateWindow {
     earlier: VecDeque<(Instant, Counts)>,
     last: (Instant, Counts),
 }
 
-/// [`Counts`] per second; times as a share, from 0 to 1.
+/// [`Counts`] per second. Durations become a fraction of the time, from 0 to 1.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct Rates {
     pub(crate) stanzas_in: f64,
@@ -27,7 +29,7 @@ pub(crate) struct Rates {
 }
 
 impl RateWindow {
-    /// Of a meter that begins to count `now`.
+    /// Creates the window of a meter that starts counting at `now`.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             earlier: VecDeque::new(),
@@ -59,7 +61,8 @@ impl RateWindow {
         let Some((from, first)) = self.earlier.front() else {
             return Rates::default();
         };
-        // One stanza in the first millisecond of a connection is not a thousand in a second.
+        // At least a second, so that one stanza in a connection's first millisecond does not count
+        // as 1000 per second.
         let seconds = (*until - *from).as_secs_f64().max(1.0);
         let rate = |of: fn(&Counts) -> u64| of(last).saturating_sub(of(first)) as f64 / seconds;
         let share = |of: fn(&Counts) -> Duration| {
@@ -78,7 +81,7 @@ impl RateWindow {
 }
 
 impl Rates {
-    /// Whether the connection was not read for most of the time.
+    /// Whether reading was blocked at least half of the time.
     pub(crate) fn is_held(&self) -> bool {
         self.held >= 0.5
     }

@@ -1,3 +1,5 @@
+//! Exports the metrics of the `listener` and `registry` crates.
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -7,7 +9,7 @@ use switchyard_registry::Registry;
 
 use super::{Metrics, Scrape};
 
-/// Writes what `listeners` count, labelled with their addresses.
+/// Writes the metrics of `listeners`, labelled with their addresses.
 pub(crate) fn scrape_listeners(
     scrape: &mut Scrape<'_>,
     listeners: &[(SocketAddr, Arc<ListenerMetrics>)],
@@ -28,7 +30,7 @@ pub(crate) fn scrape_listeners(
     scrape.counters("stream_errors", help, "condition", errors);
 }
 
-/// Adds where Raft stands on this node, and how long it takes.
+/// Registers the metrics for this node's Raft state and latencies.
 pub(crate) fn add_raft(metrics: &mut Metrics, registry: &Registry) {
     let (watched, lost) = (registry.clone(), registry.quorum_lost());
     metrics.collect(move |scrape| {

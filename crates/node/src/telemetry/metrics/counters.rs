@@ -1,3 +1,5 @@
+//! A counter and a histogram that are updated without locks.
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,23 +26,22 @@ const BOUNDS: [u64; 14] = [
     600_000_000,
 ];
 
-/// A count that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub(crate) struct Count(AtomicU64);
 
 impl Count {
-    /// Adds `n`.
     pub(crate) fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// The count so far.
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// A histogram that counts a whole run of stanzas at once; the library's takes a lock for each. Clones count together.
+/// A histogram of delivery latency that records many stanzas at once; that of `prometheus_client`
+/// takes a lock for each observation. Clones share their buckets.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeliveryTimes(Arc<Buckets>);
 
@@ -51,7 +52,7 @@ struct Buckets {
 }
 
 impl DeliveryTimes {
-    /// Each of so many stanzas has taken `time`.
+    /// Records `stanzas` observations of `time`.
     pub(crate) fn add(&self, stanzas: u64, time: Duration) {
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS.iter().take_while(|bound| micros > **bound).count();

@@ -1,3 +1,5 @@
+//! The metrics registry and its text exposition formats.
+
 use std::fmt::{self, Display};
 
 use prometheus_client::collector::Collector;
@@ -15,23 +17,23 @@ use crate::version::{COMMIT, VERSION};
 /// Names and values of the labels of one sample.
 type Labels = Vec<(&'static str, String)>;
 
-/// Every metric of this process. Names begin with `switchyard_`, but for the usual `process_`; those of counters end
-/// in `_total`.
+/// All metrics of this process. Names start with `switchyard_`, except for the standard `process_`
+/// metrics. Counter names end in `_total`.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     registry: Registry,
 }
 
-/// How values are written.
+/// The exposition format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TextFormat {
     /// OpenMetrics 1.0.0.
     OpenMetrics,
-    /// Prometheus 0.0.4, which everything reads.
+    /// Prometheus 0.0.4, which every scraper supports.
     Prometheus,
 }
 
-/// Takes the current values of one collector. Names lack the prefix, and `_total`.
+/// Encodes the current values of one collector. Names are given without the prefix and `_total`.
 pub(crate) struct Scrape<'a> {
     encoder: DescriptorEncoder<'a>,
     result: fmt::Result,
@@ -40,13 +42,14 @@ pub(crate) struct Scrape<'a> {
 struct FnCollector<F>(F);
 
 impl Metrics {
-    /// No metrics but the version of this program, and those of its process.
+    /// Creates a registry with only the build and process metrics.
     pub(crate) fn new() -> Self {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(ProcessCollector));
         let mut metrics = Self { registry };
         metrics.collect(|scrape| {
-            // A gauge: in OpenMetrics, an info metric would have the same family name as `switchyard_build`.
+            // A gauge: in OpenMetrics, an info metric would have the same family name as
+            // `switchyard_build`.
             let labels = vec![("version", VERSION.into()), ("commit", COMMIT.into())];
             let help = "Version and commit of this node";
             scrape.labelled_gauges("build_info", help, [(labels, 1_u64)]);
@@ -56,8 +59,8 @@ impl Metrics {
         metrics
     }
 
-    /// Adds a metric of `prometheus_client`, such as a `Histogram`, of which whoever measures keeps a clone; `name`
-    /// without prefix.
+    /// Registers a `prometheus_client` metric, such as a `Histogram`, of which the caller keeps a
+    /// clone. `name` is given without the prefix.
     pub(crate) fn register(&mut self, name: &'static str, help: &'static str, metric: impl Metric) {
         self.prefixed().register(name, help, metric);
     }
@@ -68,7 +71,7 @@ impl Metrics {
             .register_collector(Box::new(FnCollector(read)));
     }
 
-    /// Like [`Self::collect`], for a function of a handle.
+    /// Like [`Self::collect`], but passes a clone of `source` to `read`.
     pub(crate) fn collect_from<T: Clone + Send + Sync + 'static>(
         &mut self,
         source: &T,
@@ -78,7 +81,7 @@ impl Metrics {
         self.collect(move |scrape| read(&source, scrape));
     }
 
-    /// All values as of now.
+    /// Encodes the current values.
     pub(crate) fn encode(&self, format: TextFormat) -> Result<String, fmt::Error> {
         let mut page = String::new();
         match format {
@@ -158,10 +161,10 @@ fn labelled<V>(
 }
 
 impl TextFormat {
-    /// The one to answer with, where a request has this `Accept`.
+    /// Selects the format for a request's `Accept` header.
     pub(crate) fn accepted(accept: &str) -> Self {
         let accept = accept.to_ascii_lowercase();
-        // Of what weight: 1, unless something else is said (RFC 9110 §12.5.1).
+        // The quality value defaults to 1 (RFC 9110 §12.5.1).
         let weight = |of: &str| {
             let ranges = accept.split(',').map(str::trim);
             let weights = ranges.filter(|range| range.starts_with(of)).map(|range| {
@@ -179,7 +182,6 @@ impl TextFormat {
         }
     }
 
-    /// Its `Content-Type`.
     pub(crate) const fn content_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -252,7 +254,7 @@ mod tests {
                 "Application/OpenMetrics-Text; version=1.0.0",
                 TextFormat::OpenMetrics,
             ),
-            // As Prometheus asks.
+            // The header that Prometheus sends.
             (
                 "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2,*/*;q=0.1",
                 TextFormat::OpenMetrics,

@@ -1,5 +1,5 @@
-//! What a node counts, for Prometheus: each value is read when it is asked for, from whoever
-//! counts it, so that counting costs an atomic increment and no more.
+//! Prometheus metrics. Values are read from their owners at scrape time, so counting costs only an
+//! atomic increment.
 
 mod collectors;
 mod counters;

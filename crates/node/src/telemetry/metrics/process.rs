@@ -1,3 +1,5 @@
+//! The standard `process_` metrics of Prometheus client libraries.
+
 use std::fmt;
 
 use prometheus_client::collector::Collector;
@@ -7,7 +9,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use rustix::process::{Resource, getrlimit};
 
-/// The `process_` metrics that every client library of Prometheus has. What `/proc` does not tell is left out.
+/// Reads them from `/proc`, and omits those that are unavailable.
 #[derive(Debug)]
 pub(super) struct ProcessCollector;
 
@@ -65,7 +67,7 @@ impl Collector for ProcessCollector {
     }
 }
 
-/// The only one that needs no `/proc`.
+/// The only metric that does not need `/proc`.
 fn encode_max_fds(mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return Ok(());

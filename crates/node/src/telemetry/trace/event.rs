@@ -1,49 +1,51 @@
+//! The steps of a stanza, and the record that a trace keeps of each.
+
 use std::time::SystemTime;
 
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Span, Stanza, StanzaCondition, Tree, may_be_answered};
 
-/// Characters of an attribute that are shown.
+/// Longer attribute values are truncated.
 const MAX_ATTRIBUTE_CHARS: usize = 256;
-/// Bytes of a stanza that are shown, and that are searched for the condition of an error.
+/// Only this much of a stanza is shown, or searched for an error condition.
 const MAX_PAYLOAD_BYTES: usize = 16 * 1024;
 const CONDITIONS: &str = "urn:ietf:params:xml:ns:xmpp-stanzas";
 
-/// What a node does with a stanza. The API names it as it is displayed.
+/// What a node does with a stanza. Its `Display` text appears in the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum Step {
-    /// It was read from a connection.
+    /// Read from a connection.
     Received,
-    /// Its destination cannot take it now.
+    /// Put in a pending queue, because its destination cannot take it yet.
     Waiting,
-    /// The link to another node has taken it.
+    /// Accepted by a peer link.
     Forwarded,
-    /// It is in the outbox of its destination.
+    /// Put in the outbox of its destination.
     Queued,
-    /// A link or an outbox has given it back.
+    /// Returned by a link or an outbox.
     Returned,
-    /// It was written to its destination.
+    /// Written to its destination.
     Delivered,
-    /// The router's own entity has taken it.
+    /// Handled by a served host.
     Handled,
-    /// It was answered with an error.
+    /// Returned to its sender as an error.
     Bounced,
-    /// It was not delivered, and nobody is told (contract V5).
+    /// Discarded without a bounce (contract V5).
     Dropped,
 }
 
-/// A step of some stanzas.
+/// A step that applies to one or more stanzas.
 #[derive(Debug, Clone)]
 pub(crate) struct Event {
     pub(crate) step: Step,
-    /// From whom, to whom or why.
+    /// The source, the destination or the reason.
     pub(crate) detail: String,
-    /// The name of a condition, or empty.
+    /// The name of the error condition, or empty.
     pub(crate) error: String,
 }
 
-/// A step of one stanza, as a trace keeps it.
+/// One recorded step of one stanza.
 #[derive(Debug)]
 pub(crate) struct TraceRecord {
     pub(crate) time: SystemTime,
@@ -66,7 +68,7 @@ impl Event {
         }
     }
 
-    /// The stanzas are bounced, but for those that must not be answered: these are dropped.
+    /// A bounce. It is recorded as a drop for stanzas that must not be bounced.
     pub(crate) fn refused(condition: StanzaCondition, text: &str) -> Self {
         Self {
             error: condition.name().to_owned(),
@@ -111,7 +113,8 @@ impl TraceRecord {
         }
     }
 
-    /// The bytes that it keeps, and those that were parsed for it.
+    /// The record's cost against the limits: the bytes that it stores, plus those parsed to build
+    /// it.
     pub(super) fn cost(&self) -> usize {
         let parsed = if self.kind == "error" {
             self.bytes.min(MAX_PAYLOAD_BYTES)
@@ -131,7 +134,8 @@ impl TraceRecord {
     }
 }
 
-/// The condition of an error stanza. Its text is content, which not everybody may see.
+/// Extracts the condition of an error stanza. The error text is omitted, because it is payload,
+/// which not every caller may see.
 fn condition(stanza: &[u8]) -> Option<String> {
     let stanza = Tree::read(stanza)?;
     let error = stanza.children.iter().rfind(|it| it.name() == "error")?;

@@ -1,20 +1,22 @@
+//! Selects the stanzas that a trace records.
+
 use std::str::FromStr;
 
 use switchyard_listener::jid::{self, JidError, PreparedJid};
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Span, Stanza};
 
-/// Which stanzas a trace follows. What is left out fits all.
+/// Matches stanzas by address and id. An unset field matches everything.
 #[derive(Debug, Default)]
 pub(crate) struct TraceFilter {
     pub(crate) from: Option<Address>,
     pub(crate) to: Option<Address>,
     pub(crate) id: Option<String>,
-    /// All that goes the other way fits too. Errors that do so always fit.
+    /// Also match the reverse direction. Errors always match in reverse.
     pub(crate) both: bool,
 }
 
-/// A prepared JID whose missing parts fit all.
+/// A prepared JID whose empty parts match anything.
 #[derive(Debug, Clone)]
 pub(crate) struct Address {
     local: String,
@@ -23,7 +25,8 @@ pub(crate) struct Address {
 }
 
 impl TraceFilter {
-    /// Those of `stanzas` that fit. Neighbours with the same addresses cost a comparison.
+    /// Returns the matching `stanzas`. Consecutive stanzas with the same addresses cost only a
+    /// comparison.
     pub(super) fn select<'a>(
         &self,
         buffer: &'a [u8],
@@ -56,7 +59,8 @@ impl TraceFilter {
 }
 
 impl Address {
-    /// Prepares only the parts that are asked for: a stanza that is refused for another part is found too.
+    /// Prepares only the parts that are compared, so that a stanza still matches if another part of
+    /// its JID is invalid.
     fn matches(&self, raw: &[u8]) -> bool {
         let parts = jid::split(raw);
         let is_local = |it| jid::prepared_local(it).is_ok_and(|it| it == self.local);
@@ -71,7 +75,7 @@ impl FromStr for Address {
     type Err = JidError;
 
     fn from_str(text: &str) -> Result<Self, JidError> {
-        // Addresses are read as they stand in an attribute.
+        // The JID parser expects an escaped attribute value.
         let raw = text.replace('&', "&amp;");
         let parts = jid::check(raw.as_bytes())?;
         let prepared = PreparedJid::prepare(&parts)?;

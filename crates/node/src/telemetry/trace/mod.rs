@@ -1,5 +1,5 @@
-//! Follows stanzas through this node while an operator looks (contract A5). While nobody does, a step costs one look at a
-//! flag for a whole run of stanzas.
+//! Traces stanzas through this node for an operator (contract A5). Without an active trace, each
+//! step costs one flag check per run of stanzas.
 
 mod event;
 mod filter;

@@ -1,3 +1,5 @@
+//! The active traces of a node, with their limits on memory and CPU time (contract G3).
+
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,38 +16,39 @@ use super::event::{Event, TraceRecord};
 use super::filter::TraceFilter;
 use crate::stanzas::stanzas_in;
 
-/// Traces of administrators, and as many of readers.
+/// Concurrent traces per pool.
 const MAX_TRACES: usize = 8;
 
-/// Bytes that a trace records in a second, and keeps for a reader who does not come.
+/// The bytes that a trace records per second, and the most that it buffers unread.
 const MAX_RECORDED_BYTES: usize = 1_000_000;
-/// A step counts with so many at least: that makes 2000 steps.
+/// The minimum cost of a record, which limits a trace to 2000 steps per second.
 const MIN_RECORD_COST: usize = 500;
-/// In each second stanzas are searched for so long (contract G3)...
+/// Time per second that a pool may spend searching stanzas.
 const TOTAL_BUDGET: Duration = Duration::from_millis(200);
-/// ...and those from one domain for so long: a flood hides nobody else.
+/// The share of one sender domain, so that a flood cannot hide other senders.
 const SENDER_BUDGET: Duration = Duration::from_millis(50);
 
-/// The traces of a node.
+/// Passes the steps of stanzas to all active traces.
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
     is_on: AtomicBool,
-    /// That of readers and that of administrators, from whom readers take neither places nor time.
+    /// One pool for readers and one for administrators, so that readers cannot use up the
+    /// administrators' slots or time.
     pools: RwLock<[TracePool; 2]>,
 }
 
-/// Whose trace it is, and what it shows.
+/// Who started a trace, and what it may show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TraceAccess {
     Reader,
     Administrator,
-    /// An administrator who has asked for payloads.
+    /// An administrator's trace that includes payloads.
     Payloads,
 }
 
 #[derive(Debug, Default)]
 struct TracePool {
-    /// The oldest first.
+    /// Oldest first.
     taps: Vec<Arc<TraceTap>>,
     time: Mutex<SearchBudget>,
 }
@@ -57,18 +60,20 @@ struct TraceTap {
     recording: Mutex<Recording>,
 }
 
-/// Records until it is dropped.
+/// A handle to an active trace, which ends on drop.
 #[derive(Debug)]
 pub(crate) struct Trace {
     tracer: Arc<Tracer>,
     tap: Weak<TraceTap>,
 }
 
-/// A run that is being handed over. Its next step may be made before it is known that this one has worked.
+/// A run of stanzas, captured before it is handed over. The time is taken early, because the next
+/// step can happen before this one is known to have succeeded.
 pub(crate) struct PendingStep<'a>(Option<(&'a Tracer, Bytes, u32, SystemTime)>);
 
 impl Tracer {
-    /// Begins a trace, and ends the oldest if there are too many: a forgotten one keeps nobody from looking.
+    /// Starts a trace. A full pool evicts its oldest trace, so that forgotten traces cannot block
+    /// new ones.
     pub(crate) fn begin(self: &Arc<Self>, filter: TraceFilter, access: TraceAccess) -> Trace {
         let mut pools = self.pools.write();
         let taps = &mut pools[usize::from(access != TraceAccess::Reader)].taps;
@@ -89,7 +94,7 @@ impl Tracer {
         }
     }
 
-    /// How many traces there are.
+    /// The number of active traces.
     pub(crate) fn len(&self) -> usize {
         self.pools.read().iter().map(|pool| pool.taps.len()).sum()
     }
@@ -99,7 +104,7 @@ impl Tracer {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Notes a step of the `count` stanzas in `run`.
+    /// Records a step of the `count` stanzas in `run`.
     #[inline]
     pub(crate) fn note(&self, run: &[u8], count: u32, event: impl Fn() -> Event) {
         if self.is_on() && count > 0 {
@@ -107,7 +112,7 @@ impl Tracer {
         }
     }
 
-    /// Notes a step of `stanzas`, which lie in `buffer`.
+    /// Records a step of `stanzas`, whose spans refer to `buffer`.
     #[inline]
     pub(crate) fn note_framed(&self, buffer: &[u8], stanzas: &[Stanza], event: impl Fn() -> Event) {
         if self.is_on() {
@@ -119,7 +124,7 @@ impl Tracer {
         }
     }
 
-    /// Remembers `delivery` and the time, for a step that may fail.
+    /// Captures `delivery` and the time, for a step that may fail.
     #[inline]
     pub(crate) fn attempt(&self, delivery: &Delivery) -> PendingStep<'_> {
         PendingStep(self.is_on().then(|| {
@@ -145,12 +150,12 @@ impl Tracer {
     }
 }
 
-/// Stanzas that are to be searched.
+/// The stanzas to search.
 #[derive(Clone, Copy)]
 enum TracedRun<'a> {
-    /// So many, side by side.
+    /// Consecutive stanzas that are not framed yet, and their count.
     Whole(&'a [u8], u32),
-    /// These, which lie in a buffer.
+    /// Framed stanzas and their buffer.
     Framed(&'a [u8], &'a [Stanza]),
 }
 
@@ -183,7 +188,8 @@ impl TracePool {
                 tap.recording.lock().add(began, record);
             }
         }
-        // A thread that was not run for a while has not used that time: no search takes longer than this.
+        // Cap the charge at the longest that a search can take, so that time in which the thread
+        // was descheduled does not count.
         let max_cost =
             Duration::from_micros(100 * count * self.taps.len() as u64 + front.len() as u64 / 10);
         self.time
@@ -193,7 +199,7 @@ impl TracePool {
 }
 
 impl PendingStep<'_> {
-    /// The step has been made.
+    /// Records the step, once it has succeeded.
     #[inline]
     pub(crate) fn note(self, event: impl Fn() -> Event) {
         if let Some((tracer, run, count, time)) = self.0 {
@@ -203,7 +209,8 @@ impl PendingStep<'_> {
 }
 
 impl Trace {
-    /// What was seen since the last call, and how many steps at most were left out. `None`: newer traces have ended it.
+    /// Takes the new records, and an upper bound on the number of omitted steps. Returns `None` if
+    /// the trace was evicted.
     pub(crate) fn take(&self) -> Option<(Vec<TraceRecord>, u64)> {
         Some(self.tap.upgrade()?.recording.lock().take())
     }
@@ -221,19 +228,19 @@ impl Drop for Trace {
     }
 }
 
-/// What a trace has seen since it was read last.
+/// The unread records of a trace.
 #[derive(Debug, Default)]
 struct Recording {
     records: Vec<TraceRecord>,
     kept: usize,
     omitted: u64,
-    /// What was recorded in the second that lasts `until` then.
+    /// The cost recorded in the second that ends at `until`.
     recorded: usize,
     until: Option<Instant>,
 }
 
 impl Recording {
-    /// Keeps what `record` makes, or counts it if there is no room.
+    /// Stores the result of `record`, or counts it as omitted if a limit is reached.
     fn add(&mut self, now: Instant, record: impl FnOnce() -> TraceRecord) {
         if self.until.is_none_or(|until| now >= until) {
             (self.recorded, self.until) = (0, Some(now + Duration::from_secs(1)));
@@ -252,7 +259,7 @@ impl Recording {
         self.omitted += steps;
     }
 
-    /// What was kept, and how much was not.
+    /// Takes the records and the number of omitted steps.
     fn take(&mut self) -> (Vec<TraceRecord>, u64) {
         self.kept = 0;
         (
@@ -262,7 +269,7 @@ impl Recording {
     }
 }
 
-/// The time that traces take from routing.
+/// Limits the time that traces take from routing.
 #[derive(Debug, Default)]
 struct SearchBudget {
     until: Option<Instant>,
@@ -272,7 +279,7 @@ struct SearchBudget {
 }
 
 impl SearchBudget {
-    /// Who pays for searching `run`; `None`: there is no time left for it.
+    /// Returns the account to charge for searching `run`, or `None` if the budget is used up.
     fn account(&mut self, now: Instant, run: &[u8]) -> Option<u64> {
         if self.until.is_none_or(|until| now >= until) {
             *self = Self {
@@ -291,7 +298,8 @@ impl SearchBudget {
     }
 }
 
-/// The domain of the first `from`, found without parsing, which is what costs the time. It may be wrong.
+/// Guesses the domain of the first `from` without parsing, because parsing is the cost to be
+/// limited. The result may be wrong.
 fn sender_of(run: &[u8]) -> Option<&[u8]> {
     let front = run.get(..4096).unwrap_or(run);
     let (quote, value) = front

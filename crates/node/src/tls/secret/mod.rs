@@ -1,5 +1,5 @@
-//! Certificates from `cluster.secret_file` (contract A2). Every node derives the same CA from the secret and issues
-//! its own certificate, so the handshake is ordinary mutual TLS.
+//! Certificates from `cluster.secret_file` (contract A2). Every node derives the same CA from the
+//! secret and issues its own certificate, so the handshake is ordinary mutual TLS.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::authority::{Authority, LOCAL_HOSTS, Subject};
 
-/// Anybody who reaches the peer port sees a certificate, and can test guesses against it offline.
+/// Any client of the peer port sees a certificate, and can test guesses against it offline.
 const MIN_CHARS: usize = 32;
 /// The HKDF context. Nodes of all versions must derive the same key, so it cannot change.
 const CONTEXT: &[u8] = b"switchyard cluster CA v1";
@@ -48,7 +48,8 @@ pub(crate) struct ClusterSecret(Secret);
 pub(crate) struct TooShort;
 
 impl ClusterSecret {
-    /// Drops surrounding whitespace, so that a file and a variable with the same text give the same secret.
+    /// Drops surrounding whitespace, so that a file and a variable with the same text give the same
+    /// secret.
     pub(crate) fn new(secret: &Secret) -> Result<Self, TooShort> {
         let text = secret.expose().trim_start_matches('\u{feff}').trim();
         match text.chars().count() >= MIN_CHARS {
@@ -65,8 +66,8 @@ impl ClusterSecret {
         Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
-    /// The CA's key. Ed25519 takes any 32 bytes as a key and signs deterministically, so all nodes also arrive at the
-    /// same CA certificate.
+    /// The CA's key. Ed25519 takes any 32 bytes as a key and signs deterministically, so all nodes
+    /// also arrive at the same CA certificate.
     fn ca_key(&self) -> anyhow::Result<KeyPair> {
         let mut seed = [0; 32];
         Salt::new(HKDF_SHA256, &[])
@@ -84,8 +85,8 @@ impl ClusterSecret {
 
 /// The CA of a secret, or the two CAs of a rotation.
 ///
-/// The first CA issues certificates, and the second cross-signs the first. A peer or client that trusts either one
-/// therefore accepts the chain, and nodes can change secrets in any order.
+/// The first CA issues certificates, and the second cross-signs the first. A peer or client that
+/// trusts either one therefore accepts the chain, and nodes can change secrets in any order.
 pub(crate) struct ClusterCa {
     issuer: Authority,
     /// The issuer's certificate from the second CA, as PEM. Empty with one secret.
@@ -122,7 +123,7 @@ impl ClusterCa {
         })
     }
 
-    /// What clients must trust, as PEM.
+    /// The root certificates that clients must trust, as PEM.
     pub(crate) fn pem(&self) -> &str {
         &self.roots
     }
@@ -141,7 +142,8 @@ impl ClusterCa {
         &self.subjects
     }
 
-    /// A new key with its chain. The key is on P-256, because many clients cannot use Ed25519 in a handshake.
+    /// A new key with its chain. The key is on P-256, because many clients cannot use Ed25519 in a
+    /// handshake.
     fn issue(
         &self,
         subject: &Subject<'_>,
@@ -158,7 +160,8 @@ impl ClusterCa {
 
 /// The certificate that a node issues to itself, shared by all ports that present it.
 ///
-/// Each handshake checks its age. Unlike a timer, that also works after a suspend or a change of the clock.
+/// Each handshake checks its age. Unlike a timer, that also works after a suspend or a change of
+/// the clock.
 pub(crate) struct NodeCertificate {
     ca: ClusterCa,
     node: String,
@@ -222,7 +225,7 @@ impl NodeCertificate {
         current.0.clone()
     }
 
-    /// `server`, changed to follow the renewals of this certificate.
+    /// Changes `server` to present this certificate, including its renewals.
     pub(crate) fn serve(self: &Arc<Self>, server: Arc<ServerConfig>) -> Arc<ServerConfig> {
         let mut server = Arc::unwrap_or_clone(server);
         server.cert_resolver = Arc::<Self>::clone(self);
@@ -247,7 +250,7 @@ impl ResolvesServerCert for NodeCertificate {
     }
 }
 
-/// Compares what it is configured with: renewals change nothing.
+/// Compares the CA and names only, so that a renewal is not a configuration change.
 impl PartialEq for NodeCertificate {
     fn eq(&self, other: &Self) -> bool {
         self.ca.pem() == other.ca.pem() && self.names().eq(other.names())
