@@ -81,6 +81,6 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LineLayer {
                 line.fields.inherit(fields);
             }
         }
-        output::write(&line);
+        write(&line);
     }
 }

@@ -39,11 +39,11 @@ pub(crate) struct Reporter {
     registry: Registry,
     traffic: TrafficService,
     recorder: Recorder,
-    requests: mpsc::Receiver<PageRequest>,
+    requests: mpsc::Receiver<ViewerRequest>,
 }
 
 /// A viewer's selection, and the channel for the JSON response.
-pub(crate) struct PageRequest {
+pub(crate) struct ViewerRequest {
     pub(super) selection: Selection,
     pub(super) response: oneshot::Sender<String>,
 }
@@ -54,7 +54,7 @@ impl Reporter {
         registry: Registry,
         traffic: TrafficService,
         recorder: Recorder,
-    ) -> (Self, mpsc::Sender<PageRequest>) {
+    ) -> (Self, mpsc::Sender<ViewerRequest>) {
         let (sender, requests) = mpsc::channel(1);
         (
             Self {
@@ -87,7 +87,7 @@ impl Reporter {
         Snapshot::new(status, traffic.map_err(|it| it.message().to_owned()))
     }
 
-    async fn respond(&self, request: PageRequest, snapshot: &Snapshot) {
+    async fn respond(&self, request: ViewerRequest, snapshot: &Snapshot) {
         let start = Instant::now();
         let json = content(snapshot, &request.selection, &self.recorder.samples()).to_string();
         // The viewer may have disconnected.

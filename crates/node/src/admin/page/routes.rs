@@ -16,7 +16,7 @@ use clap::ValueEnum;
 use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, oneshot};
 
-use super::reporter::PageRequest;
+use super::reporter::ViewerRequest;
 use crate::admin::overview::{Column, Selection};
 use crate::config::{Http, PageAccess};
 
@@ -44,7 +44,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Serves `/` and `/page.json` to the clients that `http` allows.
-pub(crate) fn routes(http: Http, reporter: mpsc::Sender<PageRequest>) -> Router {
+pub(crate) fn routes(http: Http, reporter: mpsc::Sender<ViewerRequest>) -> Router {
     Router::new()
         .route("/", get(page))
         .route("/page.json", get(content))
@@ -69,7 +69,7 @@ async fn page() -> impl IntoResponse {
 }
 
 async fn content(
-    State(reporter): State<mpsc::Sender<PageRequest>>,
+    State(reporter): State<mpsc::Sender<ViewerRequest>>,
     RawQuery(query): RawQuery,
 ) -> Response {
     let selection = selection(&query.unwrap_or_default());
@@ -77,7 +77,7 @@ async fn content(
     // If the reporter has stopped, the request is dropped, which closes the response channel.
     drop(
         reporter
-            .send(PageRequest {
+            .send(ViewerRequest {
                 selection,
                 response,
             })

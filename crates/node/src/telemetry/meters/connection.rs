@@ -214,7 +214,7 @@ impl Observer for ConnectionObserver {
 /// The components that most recently disconnected from this node. A hung component is often gone
 /// before an operator looks for it.
 #[derive(Debug, Default)]
-struct RecentDepartures(VecDeque<Departure>);
+pub(super) struct RecentDepartures(VecDeque<Departure>);
 
 /// When and why a component's last connection ended.
 #[derive(Debug, Clone)]
@@ -232,7 +232,7 @@ impl RecentDepartures {
         self.0.truncate(MAX_DEPARTURES);
     }
 
-    fn list(&self) -> Vec<Departure> {
+    pub(super) fn list(&self) -> Vec<Departure> {
         self.0.iter().cloned().collect()
     }
 }
