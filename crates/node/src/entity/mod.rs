@@ -1,15 +1,9 @@
 //! The router's own entity: what answers for the served hosts (contract H).
 
-mod component_table;
-mod disco_info;
 mod disco_items;
-mod item_lists;
-mod ping;
-mod query;
-mod reply;
-mod result_set;
-mod uptime;
-mod version;
+mod info;
+mod iq;
+mod item_cache;
 
 use std::sync::Arc;
 
@@ -18,11 +12,9 @@ use bytes::Bytes;
 use switchyard_listener::{Domain, Outbox, StanzaCondition};
 use tokio::time::Instant;
 
-use self::component_table::ComponentTable;
-use self::item_lists::{ItemLists, Variant};
-use self::query::Query;
-use self::reply::Reply;
-use self::result_set::Wanted;
+use self::disco_items::Wanted;
+use self::iq::{Query, Reply};
+use self::item_cache::{ComponentTable, ItemLists, Variant};
 use crate::config::Disco;
 
 /// Answers for the served hosts.
@@ -101,20 +93,22 @@ impl Entity {
         let reply = Reply::to(&query);
         let disco = self.disco.load_full();
         let written = match (query.namespace.as_str(), query.name.as_str()) {
-            (disco_info::NAMESPACE | disco_items::NAMESPACE, "query") if query.node.is_some() => {
+            (info::DISCO_INFO_NS | disco_items::DISCO_ITEMS_NS, "query")
+                if query.node.is_some() =>
+            {
                 return Answer::Error(StanzaCondition::ItemNotFound, "there is no such node here");
             }
-            (disco_info::NAMESPACE, "query") => {
-                reply.with(0, |writer| disco_info::write(writer, &disco.server_info))
-            }
-            (disco_items::NAMESPACE, "query") => {
+            (info::DISCO_INFO_NS, "query") => reply.with(0, |writer| {
+                info::write_disco_info(writer, &disco.server_info)
+            }),
+            (disco_items::DISCO_ITEMS_NS, "query") => {
                 return self.items(request, reply, disco, table, asker).await;
             }
-            (ping::NAMESPACE, "ping") => reply.with(0, |_| Ok(())),
-            (version::NAMESPACE, "query") => reply.with(0, version::write),
-            (uptime::NAMESPACE, "query") => {
-                reply.with(0, |writer| uptime::write(writer, self.started.elapsed()))
-            }
+            (info::PING_NS, "ping") => reply.with(0, |_| Ok(())),
+            (info::VERSION_NS, "query") => reply.with(0, info::write_version),
+            (info::UPTIME_NS, "query") => reply.with(0, |writer| {
+                info::write_uptime(writer, self.started.elapsed())
+            }),
             _ => return UNKNOWN,
         };
         written.map_or(Answer::FAILED, Answer::Result)
@@ -157,8 +151,7 @@ impl Entity {
 #[cfg(test)]
 mod tests {
     use switchyard_listener::OutboxLimits;
-    use switchyard_registry::Registration;
-    use switchyard_registry::{DomainKey, Incarnation, Name, NodeId, RegistrationId};
+    use switchyard_registry::{DomainKey, Incarnation, Name, NodeId, Registration, RegistrationId};
 
     use super::*;
     use crate::config::ServerInfo;

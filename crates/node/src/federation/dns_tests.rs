@@ -17,9 +17,10 @@ use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::Reply::{Closed, Empty, Fails, Good, NotOffered, Silent, Slow};
-use super::FailureKind::{self, Dns, Unknown, Unreachable};
-use super::dialler::Dialler;
-use super::names::{Names, RESOLUTION};
+use super::FailureKind;
+use super::FailureKind::{Dns, Unknown, Unreachable};
+use super::dialer::Dialler;
+use super::dns::{Names, RESOLUTION};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Reply {

@@ -7,10 +7,10 @@ use dashmap::mapref::entry::Entry;
 use switchyard_listener::{CloseReason, Delivery, Outbox, Pace, Stanza, StreamEnd, jid};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::common::{Common, Own, PATIENCE, busy, stopping, too_slow};
-use super::dialler::{Dialler, WRITE_TIMEOUT};
-use super::failure::{Failure, FailureKind};
-use super::state::{Pair, RemoteStream, State};
+use super::context::{Common, Own, PATIENCE};
+use super::dialer::{Dialler, WRITE_TIMEOUT};
+use super::failure::{Failure, FailureKind, busy, stopping, too_slow};
+use super::outgoing::{Pair, RemoteStream, State};
 use crate::telemetry::meters::Kind;
 
 /// The pause after a first failure; it grows to ten times as much.

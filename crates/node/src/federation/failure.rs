@@ -63,3 +63,25 @@ impl From<DialError> for Failure {
         Self::new(kind, error.to_string())
     }
 }
+
+pub(super) fn too_slow() -> Failure {
+    Failure::new(
+        FailureKind::Timeout,
+        "timed out connecting to the remote server",
+    )
+}
+
+/// Others have to be reached, and it has taken long enough.
+pub(super) fn busy() -> Failure {
+    Failure::new(
+        FailureKind::Busy,
+        "too many outgoing connection attempts: the oldest was cancelled",
+    )
+}
+
+pub(super) fn stopping() -> Failure {
+    Failure::new(
+        FailureKind::Timeout,
+        "this node shut down before it reached the remote server",
+    )
+}

@@ -5,30 +5,25 @@
 //! - `dialler`: from a domain to a stream; `failure`: why there is none; `streams`: those that there are; `generation`: which of
 //!   them end together
 
-mod checkup;
-mod common;
-mod dialler;
+mod context;
+mod diagnosis;
+mod dialer;
+mod dns;
 mod driver;
 mod failure;
-mod generation;
 mod keys;
-mod names;
+mod outgoing;
 mod policy;
-mod reach;
 mod settings;
-mod state;
-mod status;
 mod streams;
-mod targets;
 
 #[cfg(test)]
 mod dns_tests;
 
-pub(crate) use checkup::Step;
+pub(crate) use diagnosis::Step;
 pub(crate) use driver::Answering;
 pub(crate) use failure::FailureKind;
 pub(crate) use keys::Keys;
-pub(crate) use policy::Policy;
-pub(crate) use reach::Reach;
+pub(crate) use policy::{Policy, Reach};
 pub(crate) use settings::{Address, Settings};
 pub(crate) use streams::Federation;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use switchyard_listener::tls::{Certificates, DialTls, TlsMode, Wanted};
 use switchyard_listener::{DialbackSecret, Domain};
 
-use super::policy::Policy;
-use super::reach::Reach;
+use super::policy::{Policy, Reach};
 
 /// How servers of elsewhere are dealt with: `[s2s]`.
 #[derive(Debug, Clone)]

@@ -10,16 +10,15 @@ use switchyard_listener::{
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::checkup::{Checkup, Step};
-use super::common::{Common, PATIENCE, busy, too_slow};
-use super::dialler::Dialler;
+use super::context::{Common, PATIENCE};
+use super::diagnosis::{Checkup, Step};
+use super::dialer::Dialler;
 use super::driver::{Answering, Driver};
-use super::failure::{Failure, FailureKind};
+use super::failure::{Failure, FailureKind, busy, too_slow};
 use super::keys::Keys;
+use super::outgoing::{Pair, State};
 use super::settings::Settings;
-use super::state::{Pair, State};
-use super::status;
-use crate::telemetry::meters::{Kind, Meters, StreamStatus};
+use crate::telemetry::meters::{Endpoints, Kind, Meters, Phase, StreamStatus};
 
 /// Keys that are asked about at the same time.
 const ASKED: usize = 256;
@@ -39,8 +38,6 @@ pub(crate) struct Federation {
     /// Servers that have connected here.
     visits: Mutex<Vec<Weak<Visit>>>,
 }
-
-// === impl Federation ===
 
 impl Federation {
     /// With at most so many connections to others.
@@ -145,10 +142,10 @@ impl Federation {
             .common
             .streams
             .iter()
-            .map(|it| status::outgoing(it.key(), it.value()));
+            .map(|it| outgoing(it.key(), it.value()));
         let mut found: Vec<_> = to.collect();
         let from = self.visits();
-        found.extend(from.iter().flat_map(|visit| status::incoming(visit)));
+        found.extend(from.iter().flat_map(|visit| incoming(visit)));
         found
     }
 
@@ -286,4 +283,45 @@ impl Federation {
             }
         }
     }
+}
+
+fn outgoing(pair: &Pair, state: &State) -> StreamStatus {
+    let now = Instant::now();
+    let endpoints = Endpoints::Outgoing {
+        own: pair.own.clone(),
+        remote: pair.remote.clone(),
+    };
+    match state {
+        State::Failed { until, pause, why } => {
+            let lasts = (now + *pause).saturating_duration_since(*until);
+            StreamStatus {
+                failure: Some(why.to_string()),
+                retry_in: Some(until.saturating_duration_since(now)),
+                ..StreamStatus::new(endpoints, Phase::Failed, lasts, None)
+            }
+        }
+        State::Open(stream) => {
+            let reached = stream.reached();
+            let phase = reached.map_or(Phase::Connecting, |_| Phase::Open);
+            let lasts = now - reached.map_or(stream.since, |(since, _)| since);
+            StreamStatus {
+                proof: reached.map(|(_, proof)| proof),
+                failure: stream.last_failure.as_ref().map(|why| why.to_string()),
+                ..StreamStatus::new(endpoints, phase, lasts, Some(&stream.outbox))
+            }
+        }
+    }
+}
+
+/// One status for each domain that is authenticated on the connection.
+fn incoming(visit: &Visit) -> impl Iterator<Item = StreamStatus> {
+    let lasts = visit.since().elapsed();
+    visit.proven().into_iter().map(move |(remote, proof)| {
+        let address = visit.peer().to_string();
+        let endpoints = Endpoints::Incoming { remote, address };
+        StreamStatus {
+            proof: Some(proof),
+            ..StreamStatus::new(endpoints, Phase::Open, lasts, None)
+        }
+    })
 }

@@ -1,7 +1,9 @@
-use switchyard_registry::{Incarnation, NodeId};
+//! Who is at the two ends of a link.
+
+use switchyard_registry::{Incarnation, NodeId, NodeInfo};
 use tonic::{Code, Status};
 
-use super::{Life, PeersConfig, proto};
+use super::{PeersConfig, proto};
 
 /// The versions of the protocol that this program speaks. Neighbouring releases of Switchyard must
 /// have one in common (rolling upgrades).
@@ -9,6 +11,37 @@ const VERSIONS: std::ops::RangeInclusive<u32> = 1..=1;
 
 /// Sequence numbers of an honest sender stay below.
 const MAX_SEQ: u64 = u64::MAX / 2;
+
+/// A life of this node in its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Life {
+    /// Chosen when the cluster was formed; nodes of different clusters refuse each other.
+    pub(crate) cluster_id: String,
+    /// The life.
+    pub(crate) incarnation: Incarnation,
+}
+
+/// The other end of a link.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Peer {
+    /// Its identity.
+    pub(crate) node: NodeId,
+    /// The life of it that the link leads to.
+    pub(crate) incarnation: Incarnation,
+    /// `node.name`, for people.
+    pub(crate) name: String,
+}
+
+impl Peer {
+    /// The node `id` as the registry describes it.
+    pub(crate) fn new(id: NodeId, info: &NodeInfo) -> Self {
+        Self {
+            node: id,
+            incarnation: info.incarnation,
+            name: info.name.to_string(),
+        }
+    }
+}
 
 /// A hello that this node can serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,30 +7,19 @@
 
 mod batch;
 mod config;
-mod counters;
-mod destination;
-mod ends;
+mod frame;
 mod hello;
-mod lineup;
-mod parcel;
 mod peers;
 pub(crate) mod proto;
 mod receiving;
-mod returns;
 mod sending;
-mod transport;
 
-pub(crate) use config::{PeersConfig, Timings, WindowLimits};
-pub(crate) use counters::LinkCounters;
-pub(crate) use destination::{ConnectionRef, Destination};
-pub(crate) use ends::{Life, Peer};
-pub(crate) use lineup::Lineup;
-pub(crate) use parcel::Parcel;
+pub(crate) use batch::{ConnectionRef, Destination, Lineup, Parcel, ReturnReason, Returns};
+pub(crate) use config::{PeersConfig, Timings, WindowLimits, tune};
+pub(crate) use hello::{Life, Peer};
 pub(crate) use peers::Peers;
 pub(crate) use receiving::{LocalDelivery, Outcome};
-pub(crate) use returns::{ReturnReason, Returns};
-pub(crate) use sending::{Link, LinkEvents, LinkStatus, SendError};
-pub(crate) use transport::tune;
+pub(crate) use sending::{Link, LinkCounters, LinkEvents, LinkStatus, SendError};
 
 #[cfg(test)]
 mod tests;

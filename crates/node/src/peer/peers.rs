@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::ends::Peer;
+use super::hello::Peer;
 use super::proto::link_server::LinkServer;
 use super::receiving::{LinkService, Receivers};
 use super::sending::{Driver, Link, LinkEvents, LinkStatus, Links};

@@ -22,7 +22,7 @@ const PIECE: usize = 256 * 1024;
 /// # Errors
 ///
 /// `UNAVAILABLE`: this node does not reach it within `patience` either.
-pub(in super::super) async fn relay(
+pub(super) async fn relay(
     address: String,
     patience: Duration,
     requests: Streaming<DetourRequest>,
@@ -35,7 +35,7 @@ pub(in super::super) async fn relay(
     let (passing, over) = oneshot::channel::<()>();
     tokio::spawn(async move {
         tokio::select! {
-            () = pass_on(requests, write) => {}
+            () = copy_to_peer(requests, write) => {}
             () = end => {}
         }
         drop(passing);
@@ -46,7 +46,7 @@ pub(in super::super) async fn relay(
 }
 
 /// Ends when the call does, or the peer takes nothing any more.
-async fn pass_on(mut requests: Streaming<DetourRequest>, mut to: OwnedWriteHalf) {
+async fn copy_to_peer(mut requests: Streaming<DetourRequest>, mut to: OwnedWriteHalf) {
     while let Ok(Some(request)) = requests.message().await {
         let written = timeout(STUCK, to.write_all(&request.octets)).await;
         if !matches!(written, Ok(Ok(()))) {

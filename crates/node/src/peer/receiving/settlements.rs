@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use switchyard_listener::{Consignor, Portion, Progress};
 use switchyard_registry::Incarnation;
 
-use super::receive_error::ReceiveError;
 use crate::peer::hello::StreamId;
 use crate::peer::{LocalDelivery, proto};
 
@@ -341,4 +340,17 @@ fn partials<'a>(parcels: impl Iterator<Item = (&'a u64, &'a Progress)>) -> Vec<p
             bytes: progress.bytes as u64,
         })
         .collect()
+}
+
+/// Why a batch was not processed to its end, or not at all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ReceiveError {
+    #[error("received stanza batch {got}, expected {expected}")]
+    Gap { expected: u64, got: u64 },
+    #[error("a destination is not a valid domain")]
+    MalformedDestination,
+    #[error("a later stream of the same sender is being served")]
+    Superseded,
+    #[error("a stanza batch names a destination that is not in its frame")]
+    UnknownDestination,
 }

@@ -1,25 +1,34 @@
-use std::pin::pin;
+//! Runs all parts of an HTTP/2 client connection in one task.
+//!
+//! As separate tasks, the request body and the connection wake each other several times for each batch, and tokio wakes
+//! a second thread for them.
+
+use std::error::Error;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use futures::future::BoxFuture;
+use futures::{Stream, StreamExt};
+use hyper::rt::Executor;
+use switchyard_listener::WhenWoken;
 use switchyard_registry::{Connector, Dialer, Incarnation};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
-use tonic::Streaming;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status, Streaming};
 use tracing::{debug, warn};
 
-use super::detour_dialer::DetourDialer;
-use super::direct::until_direct;
 use super::link::{Link, Links};
-use super::link_error::{LinkError, Remedy};
-use super::one_task::OneTask;
-use super::outgoing::Outgoing;
+use super::relay::{DetourDialer, until_direct};
+use super::window::Violation;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::link_response::Frame;
-use crate::peer::proto::{LinkResponse, Welcome};
-use crate::peer::{Life, PeersConfig, batch, hello, transport};
+use crate::peer::proto::{LinkRequest, LinkResponse, Welcome, link_request};
+use crate::peer::{Life, PeersConfig, config, frame, hello, proto};
 
 /// Keeps one link connected for as long as the peer lives.
 pub(crate) struct Driver {
@@ -180,7 +189,7 @@ impl Driver {
 
     fn endpoint(&self) -> Result<Endpoint, LinkError> {
         let address = self.link.address();
-        transport::endpoint(&address, &self.config.timings).ok_or(LinkError::Address(address))
+        config::endpoint(&address, &self.config.timings).ok_or(LinkError::Address(address))
     }
 
     fn connector(&self, by: Option<Arc<Link>>) -> Connector {
@@ -269,7 +278,7 @@ impl Driver {
             Some(Frame::Reject(reject)) => self.link.reject(&reject)?,
             Some(Frame::Congestion(congestion)) => {
                 let to = congestion.destination.as_ref();
-                if let Some(to) = to.and_then(batch::decode_destination) {
+                if let Some(to) = to.and_then(frame::decode_destination) {
                     self.link.set_congested(&to, congestion.congested);
                 }
             }
@@ -278,5 +287,131 @@ impl Driver {
             None => {}
         }
         Ok(())
+    }
+}
+
+/// The requests of one stream: a hello, then whatever the link has to send.
+///
+/// The transport takes the next batch when it has sent the one before. Until then parcels gather
+/// in the window, so that batches grow with the load, and the link knows which are unsent.
+struct Outgoing {
+    link: Arc<Link>,
+    stream: u64,
+    batch_bytes: usize,
+    hello: Option<proto::Hello>,
+}
+
+impl Outgoing {
+    /// `stream`: the number with which the link began it.
+    fn new(link: Arc<Link>, stream: u64, batch_bytes: usize, hello: proto::Hello) -> Self {
+        Self {
+            link,
+            stream,
+            batch_bytes,
+            hello: Some(hello),
+        }
+    }
+}
+
+impl Stream for Outgoing {
+    type Item = LinkRequest;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<LinkRequest>> {
+        let frame = match self.hello.take() {
+            Some(hello) => Poll::Ready(Some(link_request::Frame::Hello(hello))),
+            None => self
+                .link
+                .poll_batch(self.stream, self.batch_bytes, cx.waker())
+                .map(|batch| batch.map(link_request::Frame::Batch)),
+        };
+        frame.map(|frame| frame.map(|frame| LinkRequest { frame: Some(frame) }))
+    }
+}
+
+/// Why an attempt to open a link failed, or an open one ended.
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error("{0:?} is not an address")]
+    Address(String),
+    /// tonic itself says no more than "transport error".
+    #[error("cannot connect: {}", .0.root_cause())]
+    Connect(anyhow::Error),
+    #[error("the peer can be reached directly again")]
+    Direct,
+    #[error("the peer closed the stream")]
+    Closed,
+    #[error("this node rejoined as a new incarnation")]
+    NewLife,
+    #[error("the peer sent an unexpected frame")]
+    Frame,
+    #[error("the peer rejoined as incarnation {0}")]
+    PeersNewLife(Incarnation),
+    #[error("{} ({:?})", .0.message(), .0.code())]
+    Status(#[from] Status),
+    #[error("the peer did not answer in time")]
+    TimedOut,
+    #[error(transparent)]
+    Violation(#[from] Violation),
+}
+
+/// What to do about a [`LinkError`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Remedy {
+    /// The two ends disagree on what was sent: start a new sequence, then retry.
+    Abandon,
+    /// The life of the peer that the link leads to is over.
+    Retire,
+    /// Try again soon.
+    Retry,
+    /// Try again, but tell the operator and give it time.
+    RetrySlowly,
+}
+
+impl LinkError {
+    /// Another way may lead to the peer: on this one, it was not heard at all.
+    fn is_of_the_way(&self) -> bool {
+        match self {
+            Self::Closed | Self::Connect(_) | Self::TimedOut => true,
+            // What broke the connection is its source; what the peer says has none.
+            Self::Status(status) => status.source().is_some(),
+            _ => false,
+        }
+    }
+
+    fn remedy(&self) -> Remedy {
+        match self {
+            Self::Closed | Self::Connect(_) | Self::Direct | Self::NewLife | Self::TimedOut => {
+                Remedy::Retry
+            }
+            Self::Address(_) | Self::Frame => Remedy::RetrySlowly,
+            Self::PeersNewLife(_) => Remedy::Retire,
+            Self::Violation(_) => Remedy::Abandon,
+            Self::Status(status) => match status.code() {
+                Code::FailedPrecondition => Remedy::Retire,
+                Code::InvalidArgument => Remedy::Abandon,
+                Code::NotFound | Code::PermissionDenied | Code::Unimplemented => {
+                    Remedy::RetrySlowly
+                }
+                _ => Remedy::Retry,
+            },
+        }
+    }
+}
+
+/// The task ends when this is dropped and all its futures have ended. One connection has only a few.
+struct OneTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+
+impl OneTask {
+    fn spawn() -> Self {
+        let (sender, futures) = mpsc::unbounded_channel::<BoxFuture<'static, ()>>();
+        let all = UnboundedReceiverStream::new(futures).for_each_concurrent(None, |it| it);
+        tokio::spawn(WhenWoken::new(Box::pin(all)));
+        Self(sender)
+    }
+}
+
+impl Executor<BoxFuture<'static, ()>> for OneTask {
+    fn execute(&self, future: BoxFuture<'static, ()>) {
+        let _runtime_is_stopping = self.0.send(future);
     }
 }

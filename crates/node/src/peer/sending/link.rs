@@ -5,6 +5,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use strum::VariantArray;
 use switchyard_listener::{Backlog, Meter, Outbox};
 use switchyard_registry::{Name, NodeId, PeerAddress, RegistrationId};
 use tokio::sync::Notify;
@@ -13,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::link_state::{LinkState, Phase, Returned};
 use super::window::Violation;
-use crate::peer::ends::Peer;
-use crate::peer::hello::Position;
-use crate::peer::{Destination, Lineup, LinkCounters, Parcel, PeersConfig, Returns, proto};
+use crate::peer::hello::{Peer, Position};
+use crate::peer::{Destination, Lineup, Parcel, PeersConfig, ReturnReason, Returns, proto};
 use crate::signal::Signal;
 use crate::telemetry::meters::Measurable;
+use crate::telemetry::metrics::Count;
 
 /// A task that has waited for room for some time ignores wake-ups for an eighth of that time, within these limits.
 const MIN_DEBOUNCE: Duration = Duration::from_millis(2);
@@ -447,5 +448,37 @@ impl Link {
             self.room.notify_waiters();
         }
         result
+    }
+}
+
+/// What all links of this node have carried.
+#[derive(Debug, Default)]
+pub(crate) struct LinkCounters {
+    /// How often a link to a peer was opened.
+    pub(crate) opened: Count,
+    /// What was sent to peers, repetitions included.
+    pub(crate) sent: Traffic,
+    /// What came from peers, repetitions included.
+    pub(crate) received: Traffic,
+    /// Stanzas that came back, by their [`ReturnReason`].
+    pub(crate) returned: [Count; ReturnReason::VARIANTS.len()],
+}
+
+/// Stanzas and their bytes.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) stanzas: Count,
+    pub(crate) bytes: Count,
+}
+
+impl Traffic {
+    /// Adds the stanzas of `batch` and their bytes, and gives both.
+    pub(crate) fn add(&self, batch: &proto::Batch) -> (u64, u64) {
+        let parcels = batch.parcels.iter();
+        let stanzas = parcels.clone().map(|parcel| u64::from(parcel.count)).sum();
+        let bytes = parcels.map(|parcel| parcel.stanzas.len() as u64).sum();
+        self.stanzas.add(stanzas);
+        self.bytes.add(bytes);
+        (stanzas, bytes)
     }
 }

@@ -6,7 +6,7 @@ use switchyard_listener::{Backlog, Outbox, OutboxAccount, OutboxShare, Portion};
 use super::flows::Flows;
 use super::held;
 use super::held::Held;
-use crate::peer::{Destination, Parcel, WindowLimits, batch, proto};
+use crate::peer::{Destination, Parcel, WindowLimits, frame, proto};
 
 /// Bytes charged per parcel beyond its length: its entry here, and its flow.
 const PARCEL_OVERHEAD: usize = 512;
@@ -159,7 +159,7 @@ impl Window {
         let first_seq = self.first + start as u64;
         Some(proto::Batch {
             ack_now: self.flow_limit() < SMALL_FLOW,
-            ..batch::encode(first_seq, self.rejects_seen, parcels)
+            ..frame::encode(first_seq, self.rejects_seen, parcels)
         })
     }
 

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 
-use super::super::{
+use crate::peer::{
     Destination, Life, Lineup, Link, LocalDelivery, Outcome, Parcel, Peer, Peers, PeersConfig,
     ReturnReason, Returns, SendError, tune,
 };

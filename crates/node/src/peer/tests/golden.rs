@@ -3,10 +3,11 @@
 use prost::Message;
 use switchyard_registry::{Incarnation, NodeId};
 
-use super::super::hello::{self, Position};
-use super::super::{Life, PeersConfig, batch, proto};
 use super::fixture::{destination, parcel_of};
 use crate::golden;
+use crate::peer::frame;
+use crate::peer::hello::Position;
+use crate::peer::{Life, PeersConfig, hello, proto};
 
 #[test]
 fn a_hello_is_said_and_heard_as_before() {
@@ -39,10 +40,10 @@ fn a_hello_is_said_and_heard_as_before() {
 #[test]
 fn a_batch_is_written_and_read_as_before() {
     let parcels = [0, 1, 0].map(|to| parcel_of(destination(to), 1, 20, 2));
-    let written = batch::encode(8, 9, parcels.iter()).encode_to_vec();
+    let written = frame::encode(8, 9, parcels.iter()).encode_to_vec();
     let golden = golden::read("link_batch.bin", &written);
     assert_eq!(written, golden);
     let read = proto::Batch::decode(&*golden).unwrap().destinations;
-    let read: Vec<_> = read.iter().filter_map(batch::decode_destination).collect();
+    let read: Vec<_> = read.iter().filter_map(frame::decode_destination).collect();
     assert_eq!(read, [destination(0), destination(1)]);
 }

@@ -9,14 +9,17 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
-use super::super::hello::{self, Position};
-use super::super::proto::link_client::LinkClient;
-use super::super::proto::{Hello, LinkRequest, link_request::Frame};
-use super::super::sending::LinkState;
-use super::super::transport::endpoint;
-use super::super::{Link, Outcome, PeersConfig, ReturnReason, SendError, Timings, WindowLimits};
 use super::fixture::{Node, STANZA, destination, life, parcel, parcel_of, send, until_open};
 use super::proxy::Proxy;
+use crate::peer::config::endpoint;
+use crate::peer::hello::Position;
+use crate::peer::proto::link_client::LinkClient;
+use crate::peer::proto::link_request::Frame;
+use crate::peer::proto::{Hello, LinkRequest};
+use crate::peer::sending::LinkState;
+use crate::peer::{
+    Link, Outcome, PeersConfig, ReturnReason, SendError, Timings, WindowLimits, hello,
+};
 
 /// Two nodes, and a link from the first to the second.
 async fn pair() -> (Node, Node, Arc<Link>) {

@@ -1,9 +1,9 @@
 //! Links as models, and over real sockets.
 
+mod authentication;
 mod fixture;
 mod golden;
-mod handing_back;
 mod links;
 mod model;
-mod names;
 mod proxy;
+mod returns;

@@ -12,14 +12,14 @@ use switchyard_listener::{Delivery, Portion, Progress, Receipt};
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::time::Instant;
 
-use super::super::hello::StreamId;
-use super::super::proto::{self, link_response::Frame};
-use super::super::{
-    Destination, LocalDelivery, Outcome, Parcel, PeersConfig, ReturnReason, WindowLimits, hello,
-};
 use super::fixture::{STANZA, destination, id, life, parcel_of};
+use crate::peer::hello::StreamId;
+use crate::peer::proto::{self, link_response::Frame};
 use crate::peer::receiving::{ReceiveError, Receivers};
 use crate::peer::sending::{LinkState, Phase};
+use crate::peer::{
+    Destination, LocalDelivery, Outcome, Parcel, PeersConfig, ReturnReason, WindowLimits, hello,
+};
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::Mutex;
 use switchyard_registry::{Incarnation, NodeId};
 
-use super::super::{Parcel, Peer, Peers, PeersConfig, ReturnReason, Returns};
 use super::fixture::{Node, destination, parcel};
+use crate::peer::{Parcel, Peer, Peers, PeersConfig, ReturnReason, Returns};
 
 /// Notes of each return how many links were busy then.
 #[derive(Default)]

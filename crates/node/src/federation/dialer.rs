@@ -3,17 +3,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::stream::{BoxStream, FuturesUnordered};
+use futures::{StreamExt, stream};
 use switchyard_listener::tls::{TlsMode, Wanted, server_name};
 use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verdict, ask};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use super::dns::{self, Found, Names, RESOLUTION, Target};
 use super::failure::{Failure, FailureKind};
-use super::names::{self, Found, Names, RESOLUTION};
 use super::settings::Settings;
-use super::targets::Target;
 
 /// How much later the next address of a server is tried while the one before has not answered (RFC 8305 §5).
 const NEXT: Duration = Duration::from_millis(250);
@@ -93,7 +92,7 @@ impl Dialler<'_> {
             let detail = format!("{}, port {}: {failure}", target.host, target.port);
             last = Some(Failure::new(failure.kind, detail));
         }
-        Err(last.unwrap_or_else(names::not_offered))
+        Err(last.unwrap_or_else(dns::not_offered))
     }
 
     async fn try_target(&self, target: &Target, errand: &Errand<'_>) -> Result<Done, Failure> {
@@ -186,7 +185,7 @@ impl Dialler<'_> {
                     },
                     Ok(Some(Err(failure))) => unresolved = Some(failure),
                     Ok(None) => is_resolving = false,
-                    Err(_) => (is_resolving, unresolved) = (false, Some(names::timed_out())),
+                    Err(_) => (is_resolving, unresolved) = (false, Some(dns::timed_out())),
                 },
                 Some(attempt) = attempts.next() => {
                     let error = match attempt {
@@ -207,7 +206,7 @@ impl Dialler<'_> {
             }
         }
         let failure = refused.or(timed_out).or(forbidden).or(unresolved);
-        Err(failure.unwrap_or_else(|| names::no_address(&target.host)))
+        Err(failure.unwrap_or_else(|| dns::no_address(&target.host)))
     }
 
     async fn attempt(&self, address: SocketAddr, start: Instant) -> std::io::Result<TcpStream> {

@@ -7,12 +7,11 @@ use switchyard_listener::{CloseReason, Domain, Established, Pace};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout};
 
-use super::common::{Common, PATIENCE, too_slow};
-use super::dialler::{Dialler, Reached, WRITE_TIMEOUT};
-use super::failure::{Failure, FailureKind};
-use super::names;
+use super::context::{Common, PATIENCE};
+use super::dialer::{Dialler, Reached, WRITE_TIMEOUT};
+use super::dns::{self, Target};
+use super::failure::{Failure, FailureKind, too_slow};
 use super::settings::Settings;
-use super::targets::Target;
 
 /// Reaches the server of a domain as for a stanza, and tells each step, for operators.
 pub(super) struct Checkup {
@@ -137,7 +136,7 @@ impl Checkup {
         if !found.targets.is_empty() {
             self.tell("DNS", described(&found.targets)).await;
         }
-        let mut last = ("DNS", names::not_offered());
+        let mut last = ("DNS", dns::not_offered());
         let mut targets = dialler.candidates(&found);
         while let Some(target) = targets.next().await {
             match self.try_target(&dialler, &target).await {
@@ -158,7 +157,7 @@ impl Checkup {
             ..*dialler
         };
         match own.targets().await {
-            Ok(found) if found.targets.is_empty() => self.fail(BACK, names::not_offered()).await,
+            Ok(found) if found.targets.is_empty() => self.fail(BACK, dns::not_offered()).await,
             Ok(found) => {
                 self.tell(BACK, format!("DNS points to {}", described(&found.targets)))
                     .await

@@ -5,35 +5,175 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select};
 use futures::stream::{FuturesUnordered, StreamExt, unfold};
-use futures::{FutureExt, Stream};
+use futures::{FutureExt, Stream, stream};
 use parking_lot::Mutex;
 use switchyard_listener::{Consignor, WhenWoken};
-use switchyard_registry::{Incarnation, NodeId};
-use tokio::time::{Instant, Sleep, sleep};
-use tonic::{Status, Streaming};
+use switchyard_registry::{Caller, Incarnation, NodeId, PeerGate};
+use tokio::sync::watch;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
+use tracing::debug;
 
-use super::link_service::LinkService;
-use super::pace::Pace;
-use super::receive_error::ReceiveError;
-use super::receiver::Receiver;
-use super::settlements::{News, Settlements};
-use crate::peer::hello::StreamId;
+use super::ack_schedule::Pace;
+use super::receivers::{Receiver, Receivers};
+use super::relay::relay;
+use super::settlements::{News, ReceiveError, Settlements};
+use crate::peer::hello::{Refusal, StreamId};
 use crate::peer::proto::link_response::Frame;
-use crate::peer::proto::{LinkRequest, LinkResponse, link_request};
-use crate::peer::{Destination, batch, proto};
+use crate::peer::proto::{DetourRequest, DetourResponse, LinkRequest, LinkResponse, link_request};
+use crate::peer::sending::Links;
+use crate::peer::{
+    Destination, Life, LinkCounters, LocalDelivery, PeersConfig, frame, hello, proto,
+};
 use crate::telemetry::meters::Measurable;
 
+/// How long a peer may take to say hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// So many batches that have arrived already are processed before one report for all.
 const MAX_BATCHES_PER_REPORT: usize = 8;
 
-pub(crate) type Removed = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// The receiving end of all links to this node, for the server on `cluster.listen`.
+#[derive(Clone)]
+pub(crate) struct LinkService {
+    pub(crate) config: Arc<PeersConfig>,
+    pub(crate) life: watch::Receiver<Option<Life>>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) receivers: Arc<Receivers>,
+    pub(crate) local: Arc<dyn LocalDelivery>,
+    pub(crate) counters: Arc<LinkCounters>,
+    pub(crate) closed: CancellationToken,
+}
+
+impl LinkService {
+    fn accept(
+        &self,
+        hello: &proto::Hello,
+        requests: Streaming<LinkRequest>,
+    ) -> Result<Incoming, Refusal> {
+        let mut service = self.clone();
+        let own = service.life.borrow_and_update().clone();
+        let accepted = hello::check(hello, &self.config, own.as_ref())?;
+        let (receiver, welcome) = self
+            .receivers
+            .open(hello, &accepted, &self.local)
+            .map_err(|_: ReceiveError| Refusal::Superseded)?;
+        let stream = (receiver, accepted.stream);
+        let life = accepted.receiver;
+        let removed = until_sender_removed(self.config.gate.clone(), accepted.sender);
+        let removed = Box::pin(removed);
+        Ok(Incoming::new(
+            service,
+            accepted.sender,
+            life,
+            requests,
+            stream,
+            welcome,
+            removed,
+        ))
+    }
+}
+
+#[tonic::async_trait]
+impl proto::link_server::Link for LinkService {
+    type OpenStream = Pin<Box<dyn Stream<Item = Result<LinkResponse, Status>> + Send>>;
+    type DetourStream = Pin<Box<dyn Stream<Item = Result<DetourResponse, Status>> + Send>>;
+
+    async fn open(
+        &self,
+        request: Request<Streaming<LinkRequest>>,
+    ) -> Result<Response<Self::OpenStream>, Status> {
+        let caller = Caller::of(request.extensions());
+        let mut requests = request.into_inner();
+        let first = first(&mut requests).await?;
+        let Some(link_request::Frame::Hello(hello)) = first.and_then(|request| request.frame)
+        else {
+            return Err(Status::invalid_argument(
+                "the first request must be a hello",
+            ));
+        };
+        let sender = hello.sender.as_ref().map_or("", |sender| &sender.name);
+        check_sender(&self.config, &caller, &hello)?;
+        match self.accept(&hello, requests) {
+            Ok(incoming) => {
+                debug!(peer = sender, "Peer opened its link");
+                Ok(Response::new(Box::pin(incoming.into_responses())))
+            }
+            Err(refusal) => {
+                debug!(peer = sender, %refusal, "Refused a link");
+                Err(refusal.into())
+            }
+        }
+    }
+
+    async fn detour(
+        &self,
+        request: Request<Streaming<DetourRequest>>,
+    ) -> Result<Response<Self::DetourStream>, Status> {
+        let caller = Caller::of(request.extensions());
+        let mut requests = request.into_inner();
+        let DetourRequest { from, to, .. } = first(&mut requests).await?.unwrap_or_default();
+        if let Some(gate) = &self.config.gate {
+            gate.check_member(&caller, NodeId(from))?;
+        }
+        if to == self.config.node.0 {
+            return Ok(Response::new(Box::pin(stream::empty())));
+        }
+        let link = self.links.read().get(&NodeId(to)).cloned();
+        let link = link.ok_or_else(|| Status::unavailable(format!("no link to node {to}")))?;
+        let patience = self.config.timings.connect;
+        let closed = self.closed.clone().cancelled_owned();
+        let removed = until_sender_removed(self.config.gate.clone(), NodeId(from));
+        let end = select(Box::pin(closed), Box::pin(removed)).map(drop);
+        let relayed = relay(link.address(), patience, requests, end);
+        Ok(Response::new(Box::pin(relayed.await?)))
+    }
+}
+
+/// What comes first on a stream, from whoever has opened it.
+async fn first<T>(requests: &mut Streaming<T>) -> Result<Option<T>, Status> {
+    timeout(HELLO_TIMEOUT, requests.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("no hello in time"))?
+}
+
+/// Ready when `sender` may send no longer.
+async fn until_sender_removed(gate: Option<PeerGate>, sender: NodeId) {
+    match gate {
+        Some(gate) => gate.until_removed(sender).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Sees that the sender is a member of the cluster, the one whose name and whose identity it gives
+/// (contract G1): what it sends is written to components as it is.
+pub(crate) fn check_sender(
+    config: &PeersConfig,
+    caller: &Caller,
+    hello: &proto::Hello,
+) -> Result<(), Status> {
+    let Some(gate) = &config.gate else {
+        return Ok(());
+    };
+    let sender = hello.sender.clone().unwrap_or_default();
+    let name = gate.check_member(caller, NodeId(sender.id))?;
+    if name != sender.name {
+        return Err(Status::permission_denied(format!(
+            "node {} is called {name}, not {}",
+            sender.id, sender.name
+        )));
+    }
+    Ok(())
+}
+
+type Removed = Pin<Box<dyn Future<Output = ()> + Send>>;
 type Relief = Pin<Box<dyn Future<Output = Destination> + Send>>;
 
 /// One stream from a peer, on the receiving side. Works when its responses are polled, and so ends
 /// when the transport drops them.
-pub(crate) struct Incoming {
+struct Incoming {
     service: LinkService,
     sender: NodeId,
     ended: WhenWoken<BoxFuture<'static, Status>>,
@@ -58,7 +198,7 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    pub(crate) fn new(
+    fn new(
         service: LinkService,
         sender: NodeId,
         life: Incarnation,
@@ -88,7 +228,7 @@ impl Incoming {
     }
 
     /// What the peer is answered, to the end of the stream.
-    pub(crate) fn into_responses(self) -> impl Stream<Item = Result<LinkResponse, Status>> + Send {
+    fn into_responses(self) -> impl Stream<Item = Result<LinkResponse, Status>> + Send {
         unfold(self, |mut incoming| async move {
             let response = incoming.next().await?;
             Some((response, incoming))
@@ -296,7 +436,7 @@ async fn until_removed(removed: &mut Option<WhenWoken<Removed>>) {
 
 fn congestion(to: &Destination, congested: bool) -> LinkResponse {
     response(Frame::Congestion(proto::Congestion {
-        destination: Some(batch::encode_destination(to)),
+        destination: Some(frame::encode_destination(to)),
         congested,
     }))
 }

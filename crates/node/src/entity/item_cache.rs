@@ -2,12 +2,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use switchyard_registry::Registration;
+use switchyard_registry::{Registration, Routes};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
-use super::component_table::ComponentTable;
 use super::disco_items::Items;
 use crate::config::Disco;
 
@@ -140,5 +139,24 @@ async fn wait_until(due: Option<Instant>) {
         && due > Instant::now() + MOMENT
     {
         sleep_until(due).await;
+    }
+}
+
+/// What the entity lists: every component of the cluster.
+pub(crate) trait ComponentTable: Send + Sync + 'static {
+    /// Goes up with each change, once it can be seen.
+    fn generation(&self) -> u64;
+
+    /// Every registration, in any order.
+    fn list(&self) -> Vec<Registration>;
+}
+
+impl ComponentTable for Routes {
+    fn generation(&self) -> u64 {
+        self.generation()
+    }
+
+    fn list(&self) -> Vec<Registration> {
+        self.list()
     }
 }

@@ -11,12 +11,11 @@ use switchyard_listener::{
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::dns::Names;
 use super::failure::{Failure, FailureKind};
-use super::generation::Generation;
 use super::keys::Keys;
-use super::names::Names;
+use super::outgoing::{Generation, Pair, RemoteStream, State};
 use super::settings::Settings;
-use super::state::{Pair, RemoteStream, State};
 use crate::telemetry::meters::Meters;
 
 /// How long a stanza waits until its server is reached (contract F8).
@@ -114,26 +113,4 @@ impl Common {
             Arc::clone(&self.outboxes),
         ))
     }
-}
-
-pub(super) fn too_slow() -> Failure {
-    Failure::new(
-        FailureKind::Timeout,
-        "timed out connecting to the remote server",
-    )
-}
-
-/// Others have to be reached, and it has taken long enough.
-pub(super) fn busy() -> Failure {
-    Failure::new(
-        FailureKind::Busy,
-        "too many outgoing connection attempts: the oldest was cancelled",
-    )
-}
-
-pub(super) fn stopping() -> Failure {
-    Failure::new(
-        FailureKind::Timeout,
-        "this node shut down before it reached the remote server",
-    )
 }

@@ -8,8 +8,8 @@ use switchyard_registry::{
 };
 use tonic::Code;
 
-use super::super::PeersConfig;
-use super::super::proto::{Hello, Sender};
+use crate::peer::PeersConfig;
+use crate::peer::proto::{Hello, Sender};
 use crate::peer::receiving::check_sender;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

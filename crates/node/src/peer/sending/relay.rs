@@ -1,11 +1,13 @@
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use switchyard_registry::{Connector, Dialer, NodeId, PeerAddress, PeerStream};
 use tokio::io::{AsyncWriteExt, DuplexStream, WriteHalf, duplex, split};
+use tokio::time::{sleep, timeout};
 use tokio_util::io::ReaderStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
@@ -13,25 +15,27 @@ use tonic::transport::Channel;
 use super::link::Link;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::{DetourRequest, DetourResponse};
-use crate::peer::{PeersConfig, transport};
-
-/// Connects to one peer by way of another.
-#[derive(Clone)]
-pub(in super::super) struct DetourDialer {
-    pub(in super::super) config: Arc<PeersConfig>,
-    /// The peer that is meant.
-    pub(in super::super) to: NodeId,
-    /// The link to the one that passes everything on.
-    pub(in super::super) by: Arc<Link>,
-}
+use crate::peer::{PeersConfig, config};
 
 /// Octets that may be under way in this process, each way.
 const BUFFER: usize = 256 * 1024;
+/// From one look at the direct way to the next.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// Connects to one peer by way of another.
+#[derive(Clone)]
+pub(super) struct DetourDialer {
+    pub(super) config: Arc<PeersConfig>,
+    /// The peer that is meant.
+    pub(super) to: NodeId,
+    /// The link to the one that passes everything on.
+    pub(super) by: Arc<Link>,
+}
 
 impl DetourDialer {
     async fn connect(self) -> anyhow::Result<DuplexStream> {
         let peer = self.by.peer_address();
-        let endpoint = transport::endpoint(&peer.address, &self.config.timings);
+        let endpoint = config::endpoint(&peer.address, &self.config.timings);
         let endpoint = endpoint.ok_or_else(|| anyhow::anyhow!("not an address"))?;
         let connector = Connector::new(Arc::clone(&self.config.dialer), peer);
         let channel = endpoint.connect_with_connector(connector).await?;
@@ -86,4 +90,41 @@ impl Dialer for DetourDialer {
             dialer.speak(Box::new(stream), &peer).await
         })
     }
+}
+
+/// Ready when this node reaches the peer of `link` directly again, which it does now by way of `by`.
+pub(super) async fn until_direct(config: &PeersConfig, link: &Link, by: &Link) {
+    let mut told = false;
+    while !is_reached(config, link).await {
+        if !std::mem::replace(&mut told, true) {
+            let (peer, by) = (&link.peer().name, &by.peer().name);
+            tracing::warn!(
+                event = "peer_relayed",
+                peer,
+                by,
+                "Peer is reachable only through a relay node"
+            );
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn is_reached(config: &PeersConfig, link: &Link) -> bool {
+    let (peer, timings) = (link.peer_address(), &config.timings);
+    let Some(endpoint) = config::endpoint(&peer.address, timings) else {
+        return false;
+    };
+    let connector = Connector::new(Arc::clone(&config.dialer), peer);
+    let asked = async {
+        let channel = endpoint.connect_with_connector(connector).await.ok()?;
+        let request = DetourRequest {
+            from: config.node.0,
+            to: link.peer().node.0,
+            ..DetourRequest::default()
+        };
+        let mut client = LinkClient::new(channel);
+        client.detour(tokio_stream::once(request)).await.ok()
+    };
+    let answer = timeout(timings.connect + timings.handshake, asked).await;
+    answer.is_ok_and(|answer| answer.is_some())
 }

@@ -1,32 +1,45 @@
 //! Service Discovery (XEP-0030), information about the router itself.
+//!
+//! XMPP Ping (XEP-0199): the answer is an empty result.
+//!
+//! Software Version (XEP-0092).
+//!
+//! Last Activity (XEP-0012) of a server: how long it has been up.
 
 use std::io;
+use std::time::Duration;
 
 use quick_xml::events::BytesText;
 
-use super::reply::Payload;
-use super::{disco_items, ping, result_set, uptime, version};
+use super::disco_items;
+use super::iq::Payload;
 use crate::config::ServerInfo;
 
 /// `http://jabber.org/protocol/disco#info`
-pub(super) const NAMESPACE: &str = "http://jabber.org/protocol/disco#info";
+pub(super) const DISCO_INFO_NS: &str = "http://jabber.org/protocol/disco#info";
+/// `urn:xmpp:ping`
+pub(super) const PING_NS: &str = "urn:xmpp:ping";
+/// `jabber:iq:version`
+pub(super) const VERSION_NS: &str = "jabber:iq:version";
+/// `jabber:iq:last`
+pub(super) const UPTIME_NS: &str = "jabber:iq:last";
 
 /// What the entity implements, sorted.
 const FEATURES: [&str; 6] = [
-    NAMESPACE,
-    disco_items::NAMESPACE,
-    result_set::NAMESPACE,
-    uptime::NAMESPACE,
-    version::NAMESPACE,
-    ping::NAMESPACE,
+    DISCO_INFO_NS,
+    disco_items::DISCO_ITEMS_NS,
+    disco_items::RSM_NS,
+    UPTIME_NS,
+    VERSION_NS,
+    PING_NS,
 ];
 
 /// Writes identity and features (contract H1: the identity that MongooseIM has), and the contact
 /// addresses (XEP-0157) if there are any.
-pub(super) fn write(writer: &mut Payload, contacts: &[ServerInfo]) -> io::Result<()> {
+pub(super) fn write_disco_info(writer: &mut Payload, contacts: &[ServerInfo]) -> io::Result<()> {
     writer
         .create_element("query")
-        .with_attribute(("xmlns", NAMESPACE))
+        .with_attribute(("xmlns", DISCO_INFO_NS))
         .write_inner_content(|query| {
             query
                 .create_element("identity")
@@ -79,5 +92,32 @@ fn write_field(writer: &mut Payload, name: &str, kind: &str, values: &[String]) 
             }
             Ok(())
         })?;
+    Ok(())
+}
+
+/// Writes name and version of this software.
+pub(super) fn write_version(writer: &mut Payload) -> io::Result<()> {
+    writer
+        .create_element("query")
+        .with_attribute(("xmlns", VERSION_NS))
+        .write_inner_content(|query| {
+            query
+                .create_element("name")
+                .write_text_content(BytesText::new("Switchyard"))?;
+            query
+                .create_element("version")
+                .write_text_content(BytesText::new(env!("CARGO_PKG_VERSION")))?;
+            Ok(())
+        })?;
+    Ok(())
+}
+
+/// Writes the uptime in whole seconds.
+pub(super) fn write_uptime(writer: &mut Payload, uptime: Duration) -> io::Result<()> {
+    let seconds = uptime.as_secs().to_string();
+    writer
+        .create_element("query")
+        .with_attributes([("xmlns", UPTIME_NS), ("seconds", seconds.as_str())])
+        .write_empty()?;
     Ok(())
 }
