@@ -14,7 +14,7 @@ use switchyard_listener::Domain;
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_registry::{DomainKey, Registration};
 
-use super::iq::Payload;
+use super::iq::PayloadWriter;
 use crate::config::Disco;
 
 /// `http://jabber.org/protocol/disco#items`
@@ -27,15 +27,15 @@ pub(super) const RSM_NS: &str = "http://jabber.org/protocol/rsm";
 
 /// The addresses that a host lists, each once, sorted, and written already: an answer is a copy.
 #[derive(Debug, Default)]
-pub(super) struct Items {
+pub(super) struct ItemList {
     addresses: Vec<String>,
     /// An `<item/>` for each.
-    written: String,
-    /// Where each ends in `written`.
+    xml: String,
+    /// Where each ends in `xml`.
     ends: Vec<usize>,
 }
 
-impl Items {
+impl ItemList {
     /// What `host` lists (contract H2): these components, the subdomains among them under this host, and the extra
     /// domains.
     pub(super) fn new(
@@ -54,24 +54,24 @@ impl Items {
         addresses.extend(settings.extra_domains.iter().map(Domain::to_string));
         let mut items = Self::default();
         for address in addresses {
-            items.written.push_str("<item jid=\"");
-            items.written.push_str(&escape(&*address));
-            items.written.push_str("\"/>");
-            items.ends.push(items.written.len());
+            items.xml.push_str("<item jid=\"");
+            items.xml.push_str(&escape(&*address));
+            items.xml.push_str("\"/>");
+            items.ends.push(items.xml.len());
             items.addresses.push(address);
         }
         items
     }
 
-    /// The items of an answer: those behind `wanted.after`, as many as are wanted and fit in.
-    pub(super) fn page(&self, wanted: &Wanted) -> Range<usize> {
-        let start = wanted.after.as_ref().map_or(0, |after| {
+    /// The items of an answer: those behind `paging.after`, as many as are wanted and fit in.
+    pub(super) fn page(&self, paging: &PageRequest) -> Range<usize> {
+        let start = paging.after.as_ref().map_or(0, |after| {
             self.addresses.partition_point(|address| address <= after)
         });
-        let most = self.offset(start) + PAGE_BYTES;
-        let fitting = self.ends.partition_point(|end| *end <= most);
-        let wanted = start.saturating_add(wanted.max.unwrap_or(usize::MAX));
-        start..fitting.min(wanted).max(start)
+        let max_end = self.offset(start) + PAGE_BYTES;
+        let fitting = self.ends.partition_point(|end| *end <= max_end);
+        let requested_end = start.saturating_add(paging.max.unwrap_or(usize::MAX));
+        start..fitting.min(requested_end).max(start)
     }
 
     /// How many bytes the items of a page take.
@@ -83,13 +83,13 @@ impl Items {
     pub(super) fn write(
         &self,
         page: &Range<usize>,
-        is_asked: bool,
-        writer: &mut Payload,
+        has_set: bool,
+        writer: &mut PayloadWriter,
     ) -> io::Result<()> {
         let items = self.offset(page.start)..self.offset(page.end);
-        let items = self.written.get(items).unwrap_or_default();
+        let items = self.xml.get(items).unwrap_or_default();
         let count = self.addresses.len();
-        let position = (is_asked || page.len() < count).then(|| Page {
+        let position = (has_set || page.len() < count).then(|| PageInfo {
             ends: self.ends_of(page),
             count,
         });
@@ -108,7 +108,7 @@ impl Items {
         Some((addresses.first()?, addresses.last()?, page.start))
     }
 
-    /// Where the item with this number begins in `written`.
+    /// Where the item with this number begins in `xml`.
     fn offset(&self, item: usize) -> usize {
         let before = item.checked_sub(1).and_then(|before| self.ends.get(before));
         before.copied().unwrap_or(0)
@@ -117,9 +117,9 @@ impl Items {
 
 /// Which part of a list an asker wants.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Wanted {
+pub(super) struct PageRequest {
     /// There is a `<set/>` in the question.
-    pub(super) is_asked: bool,
+    pub(super) has_set: bool,
     /// At most so many items.
     pub(super) max: Option<usize>,
     /// The last item of the page before.
@@ -130,46 +130,46 @@ pub(super) struct Wanted {
 
 /// Where a page lies in the whole list.
 #[derive(Debug)]
-struct Page<'a> {
+struct PageInfo<'a> {
     /// The first and the last item, and the position of the first, unless the page is empty.
     ends: Option<(&'a str, &'a str, usize)>,
     /// Items in the whole list.
     count: usize,
 }
 
-impl Wanted {
+impl PageRequest {
     /// Reads it from a whole iq stanza that the framer has found well-formed.
     pub(super) fn parse(stanza: &[u8]) -> Self {
-        let mut wanted = Self::default();
+        let mut paging = Self::default();
         let Ok(stanza) = std::str::from_utf8(stanza) else {
-            return wanted;
+            return paging;
         };
         let mut reader = NsReader::from_str(stanza);
         while let Ok((namespace, event)) = reader.read_resolved_event() {
-            let ours = namespace == ResolveResult::Bound(Namespace(RSM_NS));
+            let is_rsm = namespace == ResolveResult::Bound(Namespace(RSM_NS));
             match event {
-                Event::Start(start) if ours => match start.local_name().as_ref() {
-                    "set" => wanted.is_asked = true,
-                    "max" => wanted.max = text(&mut reader, &start).trim().parse().ok(),
-                    "after" => wanted.after = Some(text(&mut reader, &start)),
-                    _ => wanted.is_unsupported = true,
+                Event::Start(start) if is_rsm => match start.local_name().as_ref() {
+                    "set" => paging.has_set = true,
+                    "max" => paging.max = text(&mut reader, &start).trim().parse().ok(),
+                    "after" => paging.after = Some(text(&mut reader, &start)),
+                    _ => paging.is_unsupported = true,
                 },
-                Event::Empty(empty) if ours => match empty.local_name().as_ref() {
-                    "set" => wanted.is_asked = true,
+                Event::Empty(empty) if is_rsm => match empty.local_name().as_ref() {
+                    "set" => paging.has_set = true,
                     "max" | "after" => {}
-                    _ => wanted.is_unsupported = true,
+                    _ => paging.is_unsupported = true,
                 },
                 Event::Eof => break,
                 _ => {}
             }
         }
-        wanted
+        paging
     }
 }
 
-impl Page<'_> {
+impl PageInfo<'_> {
     /// Writes the `<set/>` of an answer.
-    fn write(&self, writer: &mut Payload) -> io::Result<()> {
+    fn write(&self, writer: &mut PayloadWriter) -> io::Result<()> {
         writer
             .create_element("set")
             .with_attribute(("xmlns", RSM_NS))
@@ -204,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    fn items(count: usize) -> Items {
+    fn items(count: usize) -> ItemList {
         let disco = Disco {
             extra_domains: (0..count)
                 .map(|number| Domain::prepare(&format!("c{number:06}.example")).unwrap())
@@ -212,36 +212,36 @@ mod tests {
             ..Disco::default()
         };
         let host = Domain::prepare("example.org").unwrap();
-        Items::new(&disco, &host, Vec::new())
+        ItemList::new(&disco, &host, Vec::new())
     }
 
     #[test]
-    fn contract_g3_a_list_of_any_length_comes_in_bounded_pages_and_whole() {
+    fn contract_g3_bounded_pages_cover_a_list_of_any_length() {
         for (count, max) in [(0, None), (10, None), (10, Some(3)), (50_000, None)] {
             let items = items(count);
-            let mut wanted = Wanted {
+            let mut paging = PageRequest {
                 max,
-                ..Wanted::default()
+                ..PageRequest::default()
             };
             let mut seen = 0;
             loop {
-                let page = items.page(&wanted);
+                let page = items.page(&paging);
                 assert_eq!(page.start, seen);
-                let mut writer = Payload::new(Vec::new());
+                let mut writer = PayloadWriter::new(Vec::new());
                 items.write(&page, false, &mut writer).unwrap();
                 assert!(writer.into_inner().len() < PAGE_BYTES + 1024);
                 seen = page.end;
                 let Some((_, last, _)) = items.ends_of(&page) else {
                     break;
                 };
-                wanted.after = Some(last.to_owned());
+                paging.after = Some(last.to_owned());
             }
             assert_eq!(seen, count);
         }
     }
 
     #[test]
-    fn contract_h2_a_prefix_that_has_no_room_under_a_host_is_not_listed_there() {
+    fn contract_h2_a_prefix_that_is_too_long_for_a_host_is_not_listed() {
         let prefix = Registration {
             name: Name::of_prefix(DomainKey::prepared(format!("{}a", "a.".repeat(120)))),
             node: NodeId(1),
@@ -256,7 +256,7 @@ mod tests {
         };
         for (host, count) in [("b.org", 1), ("too.long.org", 0)] {
             let host = Domain::prepare(host).unwrap();
-            let items = Items::new(&Disco::default(), &host, vec![prefix.clone()]);
+            let items = ItemList::new(&Disco::default(), &host, vec![prefix.clone()]);
             assert_eq!(items.addresses.len(), count, "{host}");
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quick_xml::events::BytesText;
 
 use super::disco_items;
-use super::iq::Payload;
+use super::iq::PayloadWriter;
 use crate::config::ServerInfo;
 
 /// `http://jabber.org/protocol/disco#info`
@@ -36,7 +36,10 @@ const FEATURES: [&str; 6] = [
 
 /// Writes identity and features (contract H1: the identity that MongooseIM has), and the contact
 /// addresses (XEP-0157) if there are any.
-pub(super) fn write_disco_info(writer: &mut Payload, contacts: &[ServerInfo]) -> io::Result<()> {
+pub(super) fn write_disco_info(
+    writer: &mut PayloadWriter,
+    contacts: &[ServerInfo],
+) -> io::Result<()> {
     writer
         .create_element("query")
         .with_attribute(("xmlns", DISCO_INFO_NS))
@@ -65,7 +68,7 @@ pub(super) fn write_disco_info(writer: &mut Payload, contacts: &[ServerInfo]) ->
 }
 
 /// The extended information form of XEP-0157 (XEP-0128).
-fn write_contacts(writer: &mut Payload, contacts: &[ServerInfo]) -> io::Result<()> {
+fn write_contacts(writer: &mut PayloadWriter, contacts: &[ServerInfo]) -> io::Result<()> {
     writer
         .create_element("x")
         .with_attributes([("xmlns", "jabber:x:data"), ("type", "result")])
@@ -80,7 +83,12 @@ fn write_contacts(writer: &mut Payload, contacts: &[ServerInfo]) -> io::Result<(
     Ok(())
 }
 
-fn write_field(writer: &mut Payload, name: &str, kind: &str, values: &[String]) -> io::Result<()> {
+fn write_field(
+    writer: &mut PayloadWriter,
+    name: &str,
+    kind: &str,
+    values: &[String],
+) -> io::Result<()> {
     writer
         .create_element("field")
         .with_attributes([("var", name), ("type", kind)])
@@ -96,7 +104,7 @@ fn write_field(writer: &mut Payload, name: &str, kind: &str, values: &[String]) 
 }
 
 /// Writes name and version of this software.
-pub(super) fn write_version(writer: &mut Payload) -> io::Result<()> {
+pub(super) fn write_version(writer: &mut PayloadWriter) -> io::Result<()> {
     writer
         .create_element("query")
         .with_attribute(("xmlns", VERSION_NS))
@@ -113,7 +121,7 @@ pub(super) fn write_version(writer: &mut Payload) -> io::Result<()> {
 }
 
 /// Writes the uptime in whole seconds.
-pub(super) fn write_uptime(writer: &mut Payload, uptime: Duration) -> io::Result<()> {
+pub(super) fn write_uptime(writer: &mut PayloadWriter, uptime: Duration) -> io::Result<()> {
     let seconds = uptime.as_secs().to_string();
     writer
         .create_element("query")

@@ -9,7 +9,7 @@ use quick_xml::writer::Writer;
 
 /// What an iq request asks for: its addresses and its payload element.
 #[derive(Debug, Default)]
-pub(super) struct Query {
+pub(super) struct IqRequest {
     /// Namespace of the payload.
     pub(super) namespace: String,
     /// Local name of the payload.
@@ -24,7 +24,7 @@ pub(super) struct Query {
     pub(super) id: Option<String>,
 }
 
-impl Query {
+impl IqRequest {
     /// Reads a whole iq stanza that the framer has found well-formed. `None` if it has no payload.
     pub(super) fn parse(stanza: &[u8]) -> Option<Self> {
         let mut reader = NsReader::from_str(std::str::from_utf8(stanza).ok()?);
@@ -33,11 +33,11 @@ impl Query {
         loop {
             match reader.read_resolved_event().ok()? {
                 (namespace, Event::Start(start) | Event::Empty(start)) if inside => {
-                    query.take_payload(&namespace, &start)?;
+                    query.read_payload(&namespace, &start)?;
                     return Some(query);
                 }
                 (_, Event::Start(start)) => {
-                    query.take_addresses(&start)?;
+                    query.read_addresses(&start)?;
                     inside = true;
                 }
                 (_, Event::Text(_)) => {}
@@ -46,14 +46,14 @@ impl Query {
         }
     }
 
-    fn take_addresses(&mut self, start: &BytesStart<'_>) -> Option<()> {
+    fn read_addresses(&mut self, start: &BytesStart<'_>) -> Option<()> {
         self.from = attribute(start, "from")?;
         self.to = attribute(start, "to")?;
         self.id = attribute(start, "id")?;
         Some(())
     }
 
-    fn take_payload(
+    fn read_payload(
         &mut self,
         namespace: &ResolveResult<'_>,
         start: &BytesStart<'_>,
@@ -82,16 +82,16 @@ fn attribute(start: &BytesStart<'_>, name: &str) -> Option<Option<String>> {
 
 /// An iq result on its way to the asker.
 #[derive(Debug)]
-pub(super) struct Reply<'a> {
+pub(super) struct IqResult<'a> {
     attributes: Vec<(&'static str, &'a str)>,
 }
 
 /// Where payloads are written.
-pub(super) type Payload = Writer<Vec<u8>>;
+pub(super) type PayloadWriter = Writer<Vec<u8>>;
 
-impl<'a> Reply<'a> {
+impl<'a> IqResult<'a> {
     /// The result for `query`, addressed to its asker (RFC 6120 §8.2.3).
-    pub(super) fn to(query: &'a Query) -> Self {
+    pub(super) fn to(query: &'a IqRequest) -> Self {
         let addresses = [("from", &query.to), ("to", &query.from), ("id", &query.id)];
         let mut attributes = vec![("type", "result")];
         attributes.extend(
@@ -106,7 +106,7 @@ impl<'a> Reply<'a> {
     pub(super) fn with(
         self,
         length: usize,
-        payload: impl FnOnce(&mut Payload) -> io::Result<()>,
+        payload: impl FnOnce(&mut PayloadWriter) -> io::Result<()>,
     ) -> io::Result<Bytes> {
         let mut writer = Writer::new(Vec::with_capacity(512 + length));
         writer

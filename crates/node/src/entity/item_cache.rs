@@ -7,33 +7,33 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
-use super::disco_items::Items;
+use super::disco_items::ItemList;
 use crate::config::Disco;
 
 /// Lists that are kept: for so many hosts, or for half as many where users see other ones.
-const KEPT: usize = 8;
+const MAX_LISTS: usize = 8;
 /// After a list was made, the next is not begun before this many times as long: a table that changes
 /// all the time costs a tenth of a thread.
-const REST: u32 = 9;
+const COOLDOWN_FACTOR: u32 = 9;
 /// And never longer than this.
-const LONGEST_REST: Duration = Duration::from_secs(1);
+const MAX_COOLDOWN: Duration = Duration::from_secs(1);
 /// Bytes of items per second that all askers get together: some percent of a processor.
-const RATE: u64 = 64 * 1024 * 1024;
+const MAX_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 /// Debts below this are not waited for: timers are not finer.
-const MOMENT: Duration = Duration::from_millis(1);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// What the hosts list, made once for each state of the table (contract G3).
 ///
 /// Askers are served one after the other, each for one question at a time. So whoever asks again and
 /// again waits for himself and for others who ask, and nobody else does.
 #[derive(Debug, Default)]
-pub(super) struct ItemLists {
-    served: Mutex<Served>,
+pub(super) struct ItemCache {
+    state: Mutex<CacheState>,
 }
 
 /// Which list.
 #[derive(Debug, Clone)]
-pub(super) struct Variant {
+pub(super) struct ItemListKey {
     pub(super) settings: Arc<Disco>,
     pub(super) host: Domain,
     pub(super) shows_hidden: bool,
@@ -42,54 +42,54 @@ pub(super) struct Variant {
 }
 
 #[derive(Debug, Default)]
-struct Served {
+struct CacheState {
     /// The latest last.
-    lists: Vec<List>,
+    lists: Vec<CachedList>,
     /// When another may be made.
-    rested: Option<Instant>,
+    next_build_at: Option<Instant>,
     /// When what was handed out is paid for.
-    paid: Option<Instant>,
+    next_send_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct List {
-    variant: Variant,
+struct CachedList {
+    key: ItemListKey,
     /// Of the table, before it was read.
     generation: u64,
-    items: Arc<Items>,
+    items: Arc<ItemList>,
 }
 
-impl ItemLists {
+impl ItemCache {
     /// The list of `table` as it is now or a moment later. `None` if it could not be made.
     pub(super) async fn get(
         &self,
-        variant: Variant,
+        key: ItemListKey,
         table: &Arc<impl ComponentTable>,
-    ) -> Option<Arc<Items>> {
-        let asked_at = table.generation();
-        let mut served = self.served.lock().await;
-        if let Some(items) = served.find(&variant, asked_at) {
+    ) -> Option<Arc<ItemList>> {
+        let requested_generation = table.generation();
+        let mut state = self.state.lock().await;
+        if let Some(items) = state.find(&key, requested_generation) {
             return Some(items);
         }
-        wait_until(served.rested).await;
-        let begun = Instant::now();
+        wait_until(state.next_build_at).await;
+        let started = Instant::now();
         // Before the table is read. One list serves all who have asked until now.
         let generation = table.generation();
-        let (making, table) = (variant.clone(), Arc::clone(table));
+        let (build_key, table) = (key.clone(), Arc::clone(table));
         // Apart from the threads that route.
-        let made = spawn_blocking(move || {
+        let built = spawn_blocking(move || {
             let is_shown = |component: &Registration| {
-                (making.shows_hidden || !component.hidden)
-                    && (making.shows_internal || !component.internal)
+                (build_key.shows_hidden || !component.hidden)
+                    && (build_key.shows_internal || !component.internal)
             };
             let shown = table.list().into_iter().filter(is_shown);
-            Items::new(&making.settings, &making.host, shown)
+            ItemList::new(&build_key.settings, &build_key.host, shown)
         });
-        let items = Arc::new(made.await.ok()?);
-        let rest = (begun.elapsed() * REST).min(LONGEST_REST);
-        served.rested = Some(Instant::now() + rest);
-        served.keep(List {
-            variant,
+        let items = Arc::new(built.await.ok()?);
+        let cooldown = (started.elapsed() * COOLDOWN_FACTOR).min(MAX_COOLDOWN);
+        state.next_build_at = Some(Instant::now() + cooldown);
+        state.insert(CachedList {
+            key,
             generation,
             items: Arc::clone(&items),
         });
@@ -97,36 +97,40 @@ impl ItemLists {
     }
 
     /// Waits for the turn of an asker who gets so many bytes.
-    pub(super) async fn turn(&self, bytes: usize) {
-        let mut served = self.served.lock().await;
-        wait_until(served.paid).await;
+    pub(super) async fn throttle(&self, bytes: usize) {
+        let mut state = self.state.lock().await;
+        wait_until(state.next_send_at).await;
         let now = Instant::now();
-        let paid = served.paid.map_or(now, |paid| paid.max(now));
-        served.paid = Some(paid + Duration::from_nanos(bytes as u64 * 1_000_000_000 / RATE));
+        let next_send_at = state
+            .next_send_at
+            .map_or(now, |next_send_at| next_send_at.max(now));
+        state.next_send_at = Some(
+            next_send_at
+                + Duration::from_nanos(bytes as u64 * 1_000_000_000 / MAX_BYTES_PER_SECOND),
+        );
     }
 }
 
-impl Served {
-    fn find(&self, variant: &Variant, generation: u64) -> Option<Arc<Items>> {
-        let is_it = |list: &&List| list.generation >= generation && list.variant.is(variant);
-        let list = self.lists.iter().find(is_it)?;
+impl CacheState {
+    fn find(&self, key: &ItemListKey, generation: u64) -> Option<Arc<ItemList>> {
+        let is_match = |list: &&CachedList| list.generation >= generation && list.key.matches(key);
+        let list = self.lists.iter().find(is_match)?;
         Some(Arc::clone(&list.items))
     }
 
-    fn keep(&mut self, list: List) {
-        self.lists.retain(|kept| {
-            !kept.variant.is(&list.variant)
-                && Arc::ptr_eq(&kept.variant.settings, &list.variant.settings)
+    fn insert(&mut self, list: CachedList) {
+        self.lists.retain(|cached| {
+            !cached.key.matches(&list.key) && Arc::ptr_eq(&cached.key.settings, &list.key.settings)
         });
-        if self.lists.len() == KEPT {
+        if self.lists.len() == MAX_LISTS {
             self.lists.remove(0);
         }
         self.lists.push(list);
     }
 }
 
-impl Variant {
-    fn is(&self, other: &Self) -> bool {
+impl ItemListKey {
+    fn matches(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.settings, &other.settings)
             && (self.shows_hidden, self.shows_internal)
                 == (other.shows_hidden, other.shows_internal)
@@ -136,7 +140,7 @@ impl Variant {
 
 async fn wait_until(due: Option<Instant>) {
     if let Some(due) = due
-        && due > Instant::now() + MOMENT
+        && due > Instant::now() + TIMER_RESOLUTION
     {
         sleep_until(due).await;
     }

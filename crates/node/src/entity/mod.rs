@@ -12,16 +12,16 @@ use bytes::Bytes;
 use switchyard_listener::{Domain, Outbox, StanzaCondition};
 use tokio::time::Instant;
 
-use self::disco_items::Wanted;
-use self::iq::{Query, Reply};
-use self::item_cache::{ComponentTable, ItemLists, Variant};
+use self::disco_items::PageRequest;
+use self::iq::{IqRequest, IqResult};
+use self::item_cache::{ComponentTable, ItemCache, ItemListKey};
 use crate::config::Disco;
 
 /// Answers for the served hosts.
 #[derive(Debug)]
 pub(crate) struct Entity {
     disco: ArcSwap<Disco>,
-    lists: ItemLists,
+    item_cache: ItemCache,
     started: Instant,
 }
 
@@ -63,7 +63,7 @@ impl Entity {
     pub(crate) fn new(disco: Disco) -> Self {
         Self {
             disco: ArcSwap::from_pointee(disco),
-            lists: ItemLists::default(),
+            item_cache: ItemCache::default(),
             started: Instant::now(),
         }
     }
@@ -73,24 +73,24 @@ impl Entity {
         self.disco.store(Arc::new(disco));
     }
 
-    /// Answers an iq request (contract H1). A long answer waits until there is room for it in `asker`.
+    /// Answers an iq request (contract H1). A long answer waits until there is room for it in `requester`.
     pub(crate) async fn answer(
         &self,
         request: Request<'_>,
         table: &Arc<impl ComponentTable>,
-        asker: &Outbox,
+        requester: &Outbox,
     ) -> Answer {
         const UNKNOWN: Answer = Answer::Error(
             StanzaCondition::ServiceUnavailable,
             "the router offers service discovery, ping, version and uptime",
         );
-        let Some(query) = Query::parse(request.stanza) else {
+        let Some(query) = IqRequest::parse(request.stanza) else {
             return UNKNOWN;
         };
         if !(request.is_get && request.to_bare_host) {
             return UNKNOWN;
         }
-        let reply = Reply::to(&query);
+        let reply = IqResult::to(&query);
         let disco = self.disco.load_full();
         let written = match (query.namespace.as_str(), query.name.as_str()) {
             (info::DISCO_INFO_NS | disco_items::DISCO_ITEMS_NS, "query")
@@ -102,7 +102,7 @@ impl Entity {
                 info::write_disco_info(writer, &disco.server_info)
             }),
             (disco_items::DISCO_ITEMS_NS, "query") => {
-                return self.items(request, reply, disco, table, asker).await;
+                return self.items(request, reply, disco, table, requester).await;
             }
             (info::PING_NS, "ping") => reply.with(0, |_| Ok(())),
             (info::VERSION_NS, "query") => reply.with(0, info::write_version),
@@ -118,32 +118,32 @@ impl Entity {
     async fn items(
         &self,
         request: Request<'_>,
-        reply: Reply<'_>,
+        reply: IqResult<'_>,
         settings: Arc<Disco>,
         table: &Arc<impl ComponentTable>,
-        asker: &Outbox,
+        requester: &Outbox,
     ) -> Answer {
-        let wanted = Wanted::parse(request.stanza);
-        if wanted.is_unsupported {
+        let paging = PageRequest::parse(request.stanza);
+        if paging.is_unsupported {
             return Answer::Error(
                 StanzaCondition::FeatureNotImplemented,
                 "only forward paging is supported: use <max/> and <after/>",
             );
         }
-        let variant = Variant {
+        let key = ItemListKey {
             shows_hidden: !request.from_user || settings.users_can_see_hidden_services,
             shows_internal: !request.from_outside,
             settings,
             host: request.host.clone(),
         };
-        let Some(items) = self.lists.get(variant, table).await else {
+        let Some(items) = self.item_cache.get(key, table).await else {
             return Answer::FAILED;
         };
-        let page = items.page(&wanted);
+        let page = items.page(&paging);
         let length = items.length(&page);
-        asker.wait_for_room(length).await;
-        self.lists.turn(length).await;
-        let written = reply.with(length, |writer| items.write(&page, wanted.is_asked, writer));
+        requester.wait_for_room(length).await;
+        self.item_cache.throttle(length).await;
+        let written = reply.with(length, |writer| items.write(&page, paging.has_set, writer));
         written.map_or(Answer::FAILED, Answer::Result)
     }
 }
@@ -213,9 +213,9 @@ mod tests {
                 ..component("internal.example", false, false)
             },
         ]);
-        let asker = Outbox::new(OutboxLimits::default());
+        let requester = Outbox::new(OutboxLimits::default());
         let entity = Entity::new(settings);
-        entity.answer(request, &Arc::new(table), &asker).await
+        entity.answer(request, &Arc::new(table), &requester).await
     }
 
     fn settings(users_can_see_hidden_services: bool) -> Disco {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_h1_the_reply_goes_back_to_the_asker_under_its_id() {
+    async fn contract_h1_the_result_is_addressed_to_the_requester_with_its_id() {
         let reply = ask("<ping xmlns='urn:xmpp:ping'/>").await;
         for part in ["type=\"result\"", "id=\"a&amp;b\"", "from=\"example.org\""] {
             assert!(reply.contains(part), "{part} in {reply}");
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_h1_info_version_and_uptime_are_answered() {
+    async fn contract_h1_info_version_and_uptime_are_supported() {
         let info = ask("<query xmlns='http://jabber.org/protocol/disco#info'/>").await;
         assert!(
             info.contains("category=\"server\" type=\"im\" name=\"Switchyard\""),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contract_h1_what_the_router_does_not_offer_is_refused() {
+    async fn contract_h1_unsupported_requests_get_errors() {
         assert_eq!(
             ask("<query xmlns='jabber:iq:roster'/>").await,
             "ServiceUnavailable"

@@ -11,29 +11,29 @@ use switchyard_listener::{
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::dns::Names;
-use super::failure::{Failure, FailureKind};
+use super::dns::ServerResolver;
+use super::failure::{FailureKind, S2sFailure};
 use super::keys::Keys;
-use super::outgoing::{Generation, Pair, RemoteStream, State};
+use super::outgoing::{DomainPair, PairState, RemoteStream, StreamGeneration};
 use super::settings::Settings;
 use crate::telemetry::meters::Meters;
 
 /// How long a stanza waits until its server is reached (contract F8).
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Servers that are dialled at the same time, at most.
-const DIALLED: usize = 4096;
+const MAX_DIALING: usize = 4096;
 
 /// What all streams to servers of elsewhere have in common.
-pub(super) struct Common {
+pub(super) struct FederationContext {
     /// `None`: there is no federation.
     pub(super) settings: ArcSwapOption<Settings>,
     pub(super) keys: Keys,
-    pub(super) names: Names,
-    pub(super) streams: DashMap<Pair, State>,
+    pub(super) resolver: ServerResolver,
+    pub(super) streams: DashMap<DomainPair, PairState>,
     /// Servers that are being dialled, and those that are written to. Where there are too many, the domain of ours with
     /// the most of them loses its oldest (contract F9).
-    pub(super) dialled: Arc<Crowd<Own>>,
-    pub(super) reached: Arc<Crowd<Own>>,
+    pub(super) dialing: Arc<Crowd<LocalDomainKey>>,
+    pub(super) established: Arc<Crowd<LocalDomainKey>>,
     /// What waits to be written on them.
     outboxes: Arc<OutboxAccount>,
     pub(super) metrics: Arc<ListenerMetrics>,
@@ -43,26 +43,26 @@ pub(super) struct Common {
     /// Whatever is not written by now never is.
     pub(super) stop: CancellationToken,
     /// The streams that are there before the next one begins.
-    generation: Mutex<Generation>,
+    generation: Mutex<StreamGeneration>,
 }
 
 /// A domain of ours that has others dialled.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Own(pub(super) Domain);
+pub(super) struct LocalDomainKey(pub(super) Domain);
 
-impl fmt::Display for Own {
+impl fmt::Display for LocalDomainKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl Source for Own {
+impl Source for LocalDomainKey {
     fn site(&self) -> Self {
         self.clone()
     }
 }
 
-impl Common {
+impl FederationContext {
     /// With at most `connections`.
     pub(super) fn new(
         keys: Keys,
@@ -70,16 +70,16 @@ impl Common {
         meters: Arc<Meters>,
         outboxes: Arc<OutboxAccount>,
     ) -> Self {
-        let dialled = (connections / 2).min(DIALLED);
+        let dialing = (connections / 2).min(MAX_DIALING);
         let stop = CancellationToken::new();
         Self {
-            generation: Mutex::new(Generation::new(&stop)),
+            generation: Mutex::new(StreamGeneration::new(&stop)),
             settings: ArcSwapOption::empty(),
             keys,
-            names: Names::default(),
+            resolver: ServerResolver::default(),
             streams: DashMap::default(),
-            dialled: Crowd::of("outgoing s2s connection attempts", dialled),
-            reached: Crowd::of("outgoing s2s streams", connections - dialled),
+            dialing: Crowd::of("outgoing s2s connection attempts", dialing),
+            established: Crowd::of("outgoing s2s streams", connections - dialing),
             outboxes,
             metrics: Arc::default(),
             meters,
@@ -90,20 +90,20 @@ impl Common {
     }
 
     /// How servers are dealt with now.
-    pub(super) fn settings(&self) -> Result<Arc<Settings>, Failure> {
-        let off = || Failure::new(FailureKind::Refused, "federation is disabled");
+    pub(super) fn settings(&self) -> Result<Arc<Settings>, S2sFailure> {
+        let off = || S2sFailure::new(FailureKind::Refused, "federation is disabled");
         self.settings.load_full().ok_or_else(off)
     }
 
     /// A stream that is to be opened.
-    pub(super) fn new_stream(&self, last_failure: Option<Arc<Failure>>) -> Arc<RemoteStream> {
+    pub(super) fn new_stream(&self, last_failure: Option<Arc<S2sFailure>>) -> Arc<RemoteStream> {
         let token = self.generation.lock().token();
         RemoteStream::new(self.new_outbox(), token, last_failure)
     }
 
     /// Begins another generation, and gives the one before.
-    pub(super) fn next_generation(&self) -> Generation {
-        let next = Generation::new(&self.stop);
+    pub(super) fn next_generation(&self) -> StreamGeneration {
+        let next = StreamGeneration::new(&self.stop);
         std::mem::replace(&mut *self.generation.lock(), next)
     }
 

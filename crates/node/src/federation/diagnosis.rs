@@ -7,19 +7,19 @@ use switchyard_listener::{CloseReason, Domain, Established, Pace};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout};
 
-use super::context::{Common, PATIENCE};
-use super::dialer::{Dialler, Reached, WRITE_TIMEOUT};
-use super::dns::{self, Target};
-use super::failure::{Failure, FailureKind, too_slow};
+use super::context::{CONNECT_TIMEOUT, FederationContext};
+use super::dialer::{ConnectedSocket, ServerDialer, WRITE_TIMEOUT};
+use super::dns::{self, ServerTarget};
+use super::failure::{FailureKind, S2sFailure, connect_timed_out};
 use super::settings::Settings;
 
 /// Reaches the server of a domain as for a stanza, and tells each step, for operators.
-pub(super) struct Checkup {
-    pub(super) common: Arc<Common>,
+pub(super) struct Diagnosis {
+    pub(super) context: Arc<FederationContext>,
     pub(super) own: Domain,
     pub(super) remote: Domain,
     /// Whether `own` is to be found from there as well.
-    pub(super) looks_back: bool,
+    pub(super) checks_return_path: bool,
     pub(super) steps: Sender<Step>,
 }
 
@@ -28,13 +28,13 @@ pub(super) struct Checkup {
 pub(crate) struct Step {
     pub(crate) name: &'static str,
     /// What was found, or why it goes no further.
-    pub(crate) outcome: Result<String, Failure>,
+    pub(crate) outcome: Result<String, S2sFailure>,
 }
 
 /// The step that looks from there to here.
-const BACK: &str = "return";
+const RETURN_STEP: &str = "return";
 /// Lets a step that runs into the deadline report its own failure.
-const REPORTING: Duration = Duration::from_secs(1);
+const REPORT_GRACE: Duration = Duration::from_secs(1);
 const INSTALL_ROOTS: &str = "fix this node: install CA certificates (Debian: apt-get install ca-certificates), or name a CA \
                              bundle in s2s.outgoing.tls.cacertfile or SSL_CERT_FILE";
 
@@ -46,7 +46,7 @@ impl Step {
             return Some(remedy.to_owned());
         }
         Some(match failure.kind {
-            _ if self.name == BACK => format!(
+            _ if self.name == RETURN_STEP => format!(
                 "fix your DNS: {remote} cannot send or reply to {own} until an SRV record _xmpp-server._tcp.{own} \
                  points to a [[listen.s2s]] port of this cluster"
             ),
@@ -96,87 +96,93 @@ impl Step {
     }
 }
 
-impl Checkup {
+impl Diagnosis {
     /// Until somebody is no longer interested, or it takes longer than a stanza would wait.
-    pub(super) async fn run_in_time(self) {
+    pub(super) async fn run_with_timeout(self) {
         let tested = tokio::select! {
-            tested = timeout(PATIENCE + REPORTING, self.run()) => tested,
+            tested = timeout(CONNECT_TIMEOUT + REPORT_GRACE, self.run()) => tested,
             () = self.steps.closed() => return,
         };
         if tested.is_err() {
-            self.fail("connection", too_slow()).await;
+            self.report_failure("connection", connect_timed_out()).await;
         }
     }
 
     async fn run(&self) {
-        let Ok(settings) = self.common.settings() else {
+        let Ok(settings) = self.context.settings() else {
             let why =
                 "federation is disabled: the configuration has neither [s2s] nor [[listen.s2s]]";
             return self
-                .fail("policy", Failure::new(FailureKind::Forbidden, why))
+                .report_failure("policy", S2sFailure::new(FailureKind::Forbidden, why))
                 .await;
         };
         if !settings.policy.admits_pair(&self.own, &self.remote) {
             let why = "s2s.host_policy, s2s.default_policy or host_config.s2s denies it";
             return self
-                .fail("policy", Failure::new(FailureKind::Forbidden, why))
+                .report_failure("policy", S2sFailure::new(FailureKind::Forbidden, why))
                 .await;
         }
-        let dialler = Dialler {
-            names: &self.common.names,
+        let dialer = ServerDialer {
+            resolver: &self.context.resolver,
             settings: &settings,
             own: &self.own,
             remote: &self.remote,
-            deadline: Instant::now() + PATIENCE,
+            deadline: Instant::now() + CONNECT_TIMEOUT,
         };
-        let found = match dialler.targets().await {
+        let found = match dialer.targets().await {
             Ok(found) => found,
-            Err(failure) => return self.fail("DNS", failure).await,
+            Err(failure) => return self.report_failure("DNS", failure).await,
         };
         if !found.targets.is_empty() {
-            self.tell("DNS", described(&found.targets)).await;
+            self.report_success("DNS", describe_targets(&found.targets))
+                .await;
         }
         let mut last = ("DNS", dns::not_offered());
-        let mut targets = dialler.candidates(&found);
+        let mut targets = dialer.candidates(&found);
         while let Some(target) = targets.next().await {
-            match self.try_target(&dialler, &target).await {
-                Ok(()) => return self.look_back(&dialler).await,
+            match self.try_target(&dialer, &target).await {
+                Ok(()) => return self.check_return_path(&dialer).await,
                 Err(failed) => last = failed,
             }
         }
-        self.fail(last.0, last.1).await;
+        self.report_failure(last.0, last.1).await;
     }
 
     /// Whether the other side finds us, too. Where it was found without DNS, it may have been told where we are.
-    async fn look_back(&self, dialler: &Dialler<'_>) {
-        if !self.looks_back || dialler.settings.addresses.contains_key(&self.remote) {
+    async fn check_return_path(&self, dialer: &ServerDialer<'_>) {
+        if !self.checks_return_path || dialer.settings.addresses.contains_key(&self.remote) {
             return;
         }
-        let own = Dialler {
+        let own = ServerDialer {
             remote: &self.own,
-            ..*dialler
+            ..*dialer
         };
         match own.targets().await {
-            Ok(found) if found.targets.is_empty() => self.fail(BACK, dns::not_offered()).await,
-            Ok(found) => {
-                self.tell(BACK, format!("DNS points to {}", described(&found.targets)))
-                    .await
+            Ok(found) if found.targets.is_empty() => {
+                self.report_failure(RETURN_STEP, dns::not_offered()).await
             }
-            Err(failure) => self.fail(BACK, failure).await,
+            Ok(found) => {
+                self.report_success(
+                    RETURN_STEP,
+                    format!("DNS points to {}", describe_targets(&found.targets)),
+                )
+                .await
+            }
+            Err(failure) => self.report_failure(RETURN_STEP, failure).await,
         }
     }
 
     async fn try_target(
         &self,
-        dialler: &Dialler<'_>,
-        target: &Target,
-    ) -> Result<(), (&'static str, Failure)> {
-        let at = |failure: Failure| {
+        dialer: &ServerDialer<'_>,
+        target: &ServerTarget,
+    ) -> Result<(), (&'static str, S2sFailure)> {
+        let at = |failure: S2sFailure| {
             let detail = format!("{}, port {}: {failure}", target.host, target.port);
-            Failure::new(failure.kind, detail)
+            S2sFailure::new(failure.kind, detail)
         };
-        let reached = dialler.reach(target).await;
-        let Reached { socket, mode } = reached.map_err(|failure| {
+        let connected = dialer.connect_target(target).await;
+        let ConnectedSocket { socket, mode } = connected.map_err(|failure| {
             let step = match failure.kind {
                 FailureKind::Unknown | FailureKind::Dns => "DNS",
                 _ => "connection",
@@ -185,17 +191,17 @@ impl Checkup {
         })?;
         let peer = socket.peer_addr().map(|peer| peer.to_string());
         let peer = peer.unwrap_or_else(|_| target.host.clone());
-        self.tell("connection", format!("connected to {peer}"))
+        self.report_success("connection", format!("connected to {peer}"))
             .await;
-        let spoken = dialler.spoken(mode, &dialler.settings.tls.wanted);
-        let spoken = spoken.map_err(|failure| ("TLS", at(failure)))?;
-        let dialled = spoken
-            .open(socket, self.common.keys.secret(), dialler.deadline)
+        let options = dialer.dial_options(mode, &dialer.settings.tls.wanted);
+        let options = options.map_err(|failure| ("TLS", at(failure)))?;
+        let opened = options
+            .open(socket, self.context.keys.secret(), dialer.deadline)
             .await;
-        let established = dialled.map_err(|error| {
-            let mut failure = at(Failure::from(error));
+        let established = opened.map_err(|error| {
+            let mut failure = at(S2sFailure::from(error));
             if let Wanted::Proof(proof) | Wanted::ProofOrSelfSigned(proof) =
-                &dialler.settings.tls.wanted
+                &dialer.settings.tls.wanted
                 && proof.is_empty()
                 && failure.kind == FailureKind::Tls
             {
@@ -207,20 +213,20 @@ impl Checkup {
             };
             (step, failure)
         })?;
-        self.tell("TLS", self.secured(dialler.settings, &established))
+        self.report_success("TLS", self.describe_tls(dialer.settings, &established))
             .await;
         let proof = established.proof();
         let own = &self.own;
-        self.tell(
+        self.report_success(
             "authentication",
             format!("authenticated as {own} by {proof}"),
         )
         .await;
-        self.end(established).await;
+        self.close(established).await;
         Ok(())
     }
 
-    fn secured(&self, settings: &Settings, established: &Established) -> String {
+    fn describe_tls(&self, settings: &Settings, established: &Established) -> String {
         let Some(version) = established.tls_version() else {
             return "none: the stream is not encrypted".to_owned();
         };
@@ -241,38 +247,44 @@ impl Checkup {
     }
 
     /// Ends the stream as one on which nothing is left to write.
-    async fn end(&self, established: Established) {
-        let outbox = self.common.new_outbox();
+    async fn close(&self, established: Established) {
+        let outbox = self.context.new_outbox();
         outbox.close(CloseReason::Ended);
-        let metrics = Arc::clone(&self.common.metrics);
-        let pace = Pace {
-            keepalive: PATIENCE,
+        let metrics = Arc::clone(&self.context.metrics);
+        let timings = Pace {
+            keepalive: CONNECT_TIMEOUT,
             write_timeout: WRITE_TIMEOUT,
-            idle: PATIENCE,
+            idle: CONNECT_TIMEOUT,
         };
-        let running = established.run(outbox, metrics, pace, drop, self.common.stop.child_token());
+        let running = established.run(
+            outbox,
+            metrics,
+            timings,
+            drop,
+            self.context.stop.child_token(),
+        );
         let _end = running.await;
     }
 
-    async fn tell(&self, name: &'static str, found: String) {
+    async fn report_success(&self, name: &'static str, found: String) {
         let outcome = Ok(found);
         // Whoever asked may have gone.
-        let _heard = self.steps.send(Step { name, outcome }).await;
+        let _receiver_gone = self.steps.send(Step { name, outcome }).await;
     }
 
-    async fn fail(&self, name: &'static str, failure: Failure) {
+    async fn report_failure(&self, name: &'static str, failure: S2sFailure) {
         let outcome = Err(failure);
-        let _heard = self.steps.send(Step { name, outcome }).await;
+        let _receiver_gone = self.steps.send(Step { name, outcome }).await;
     }
 }
 
-fn described(targets: &[Target]) -> String {
-    let described = targets.iter().map(|target| {
+fn describe_targets(targets: &[ServerTarget]) -> String {
+    let describe_targets = targets.iter().map(|target| {
         let how = match target.is_direct {
             true => " (direct TLS)",
             false => "",
         };
         format!("{}, port {}{how}", target.host, target.port)
     });
-    described.collect::<Vec<_>>().join("; ")
+    describe_targets.collect::<Vec<_>>().join("; ")
 }

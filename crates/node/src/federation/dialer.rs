@@ -10,26 +10,26 @@ use switchyard_listener::{Claim, Dial, DialbackSecret, Domain, Established, Verd
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::dns::{self, Found, Names, RESOLUTION, Target};
-use super::failure::{Failure, FailureKind};
+use super::dns::{self, DNS_TIMEOUT, ServerResolver, ServerTarget, TargetList};
+use super::failure::{FailureKind, S2sFailure};
 use super::settings::Settings;
 
 /// How much later the next address of a server is tried while the one before has not answered (RFC 8305 §5).
-const NEXT: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long the lookup of the other IP version may still take after a server has refused or ignored a connection.
-const LATE_ADDRESSES: Duration = Duration::from_secs(2);
+const LATE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Of one server so many addresses are tried at most, and so many servers of one domain: whoever has a domain says how many
 /// there are, and each takes a socket.
-const ADDRESSES: usize = 4;
-const SERVERS: usize = 8;
+const MAX_ADDRESSES: usize = 4;
+const MAX_TARGETS: usize = 8;
 /// A negotiation may take as long as so many slow answers, not counting the wait for the dialback verdict.
-const ANSWERS: u32 = 2;
+const NEGOTIATION_TIMEOUT_FACTOR: u32 = 2;
 /// A server that takes nothing for so long is given up.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Finds the server of a domain and speaks to it.
-pub(super) struct Dialler<'a> {
-    pub(super) names: &'a Names,
+pub(super) struct ServerDialer<'a> {
+    pub(super) resolver: &'a ServerResolver,
     pub(super) settings: &'a Settings,
     pub(super) own: &'a Domain,
     pub(super) remote: &'a Domain,
@@ -38,29 +38,29 @@ pub(super) struct Dialler<'a> {
 }
 
 /// A server that has accepted a connection.
-pub(super) struct Reached {
+pub(super) struct ConnectedSocket {
     pub(super) socket: TcpStream,
     pub(super) mode: TlsMode,
 }
 
 /// What a server is dialled for.
-enum Errand<'a> {
-    Write(&'a DialbackSecret),
-    Ask(&'a Claim),
+enum DialPurpose<'a> {
+    Send(&'a DialbackSecret),
+    Verify(&'a Claim),
 }
 
 /// What has come of it.
-enum Done {
+enum DialOutcome {
     Open(Box<Established>),
-    Answered(Verdict),
+    Verified(Verdict),
 }
 
-impl Dialler<'_> {
+impl ServerDialer<'_> {
     /// Opens a stream on which stanzas may be written.
-    pub(super) async fn open(&self, secret: &DialbackSecret) -> Result<Established, Failure> {
-        match self.run(&Errand::Write(secret)).await? {
-            Done::Open(established) => Ok(*established),
-            Done::Answered(_) => Err(Failure::new(
+    pub(super) async fn open(&self, secret: &DialbackSecret) -> Result<Established, S2sFailure> {
+        match self.run(&DialPurpose::Send(secret)).await? {
+            DialOutcome::Open(established) => Ok(*established),
+            DialOutcome::Verified(_) => Err(S2sFailure::new(
                 FailureKind::Refused,
                 "the server sent an unexpected reply",
             )),
@@ -69,10 +69,10 @@ impl Dialler<'_> {
 
     /// Asks whether the key of `claim` is right. Whoever answers at the place that DNS names is believed: that is what
     /// dialback means.
-    pub(super) async fn ask(&self, claim: &Claim) -> Result<Verdict, Failure> {
-        match self.run(&Errand::Ask(claim)).await? {
-            Done::Answered(verdict) => Ok(verdict),
-            Done::Open(_) => Err(Failure::new(
+    pub(super) async fn verify(&self, claim: &Claim) -> Result<Verdict, S2sFailure> {
+        match self.run(&DialPurpose::Verify(claim)).await? {
+            DialOutcome::Verified(verdict) => Ok(verdict),
+            DialOutcome::Open(_) => Err(S2sFailure::new(
                 FailureKind::Refused,
                 "the server sent an unexpected reply",
             )),
@@ -80,59 +80,63 @@ impl Dialler<'_> {
     }
 
     /// Tries one server after the other, until one serves.
-    async fn run(&self, errand: &Errand<'_>) -> Result<Done, Failure> {
+    async fn run(&self, purpose: &DialPurpose<'_>) -> Result<DialOutcome, S2sFailure> {
         let mut last = None;
         let found = self.targets().await?;
         let mut targets = self.candidates(&found);
         while let Some(target) = targets.next().await {
-            let failure = match self.try_target(&target, errand).await {
+            let failure = match self.try_target(&target, purpose).await {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
             let detail = format!("{}, port {}: {failure}", target.host, target.port);
-            last = Some(Failure::new(failure.kind, detail));
+            last = Some(S2sFailure::new(failure.kind, detail));
         }
         Err(last.unwrap_or_else(dns::not_offered))
     }
 
-    async fn try_target(&self, target: &Target, errand: &Errand<'_>) -> Result<Done, Failure> {
-        let Reached { socket, mode } = self.reach(target).await?;
-        Ok(match errand {
-            Errand::Write(secret) => {
-                let spoken = self.spoken(mode, &self.settings.tls.wanted)?;
-                Done::Open(Box::new(
-                    spoken
+    async fn try_target(
+        &self,
+        target: &ServerTarget,
+        purpose: &DialPurpose<'_>,
+    ) -> Result<DialOutcome, S2sFailure> {
+        let ConnectedSocket { socket, mode } = self.connect_target(target).await?;
+        Ok(match purpose {
+            DialPurpose::Send(secret) => {
+                let options = self.dial_options(mode, &self.settings.tls.wanted)?;
+                DialOutcome::Open(Box::new(
+                    options
                         .open(socket, DialbackSecret::clone(secret), self.deadline)
                         .await?,
                 ))
             }
-            Errand::Ask(claim) => {
-                let spoken = self.spoken(mode, &Wanted::Any)?;
-                Done::Answered(ask(socket, &spoken, Claim::clone(claim)).await?)
+            DialPurpose::Verify(claim) => {
+                let options = self.dial_options(mode, &Wanted::Any)?;
+                DialOutcome::Verified(ask(socket, &options, Claim::clone(claim)).await?)
             }
         })
     }
 
     /// Where the server may be, in the order in which to try.
-    pub(super) async fn targets(&self) -> Result<Found, Failure> {
+    pub(super) async fn targets(&self) -> Result<TargetList, S2sFailure> {
         if let Some(address) = self.settings.addresses.get(self.remote) {
-            return Ok(Found::only(Target {
+            return Ok(TargetList::only(ServerTarget {
                 host: address.ip.to_string(),
                 port: address.port,
                 is_direct: address.is_direct || self.settings.mode == TlsMode::Tls,
             }));
         }
-        self.names.targets(self.remote, self.settings).await
+        self.resolver.targets(self.remote, self.settings).await
     }
 
     /// The targets in `found`, then those from SRV answers that were too slow for it.
-    pub(super) fn candidates<'b>(&'b self, found: &'b Found) -> BoxStream<'b, Target> {
+    pub(super) fn candidates<'b>(&'b self, found: &'b TargetList) -> BoxStream<'b, ServerTarget> {
         let late = async move {
             let mut late = Vec::new();
             if found.is_partial
                 && let Ok(Ok(all)) = timeout_at(
                     self.deadline,
-                    self.names.all_targets(self.remote, self.settings),
+                    self.resolver.all_targets(self.remote, self.settings),
                 )
                 .await
             {
@@ -144,12 +148,15 @@ impl Dialler<'_> {
         let early = stream::iter(found.targets.clone());
         early
             .chain(stream::once(late).flatten())
-            .take(SERVERS)
+            .take(MAX_TARGETS)
             .boxed()
     }
 
     /// Connects to the first address that answers.
-    pub(super) async fn reach(&self, target: &Target) -> Result<Reached, Failure> {
+    pub(super) async fn connect_target(
+        &self,
+        target: &ServerTarget,
+    ) -> Result<ConnectedSocket, S2sFailure> {
         let socket = self.connect(target).await?;
         let mode = match (target.is_direct, self.settings.mode) {
             (true, _) => TlsMode::Tls,
@@ -157,14 +164,14 @@ impl Dialler<'_> {
             (false, TlsMode::Tls) => TlsMode::StartTlsRequired,
             (false, mode) => mode,
         };
-        Ok(Reached { socket, mode })
+        Ok(ConnectedSocket { socket, mode })
     }
 
     /// Tries addresses as their DNS answers arrive, so that an unanswered query for one IP version delays nothing.
-    async fn connect(&self, target: &Target) -> Result<TcpStream, Failure> {
-        let is_given = self.settings.addresses.contains_key(self.remote);
-        let mut lookups = self.names.addresses(&target.host, self.settings);
-        let (mut is_resolving, mut dns_deadline) = (true, Instant::now() + RESOLUTION);
+    async fn connect(&self, target: &ServerTarget) -> Result<TcpStream, S2sFailure> {
+        let is_configured = self.settings.addresses.contains_key(self.remote);
+        let mut lookups = self.resolver.addresses(&target.host, self.settings);
+        let (mut is_resolving, mut dns_deadline) = (true, Instant::now() + DNS_TIMEOUT);
         let mut attempts = FuturesUnordered::new();
         let (mut started, mut next_start) = (0, Instant::now());
         // Reported in this order of preference.
@@ -173,14 +180,14 @@ impl Dialler<'_> {
             tokio::select! {
                 found = timeout_at(dns_deadline, lookups.next()), if is_resolving => match found {
                     Ok(Some(Ok(addresses))) => for ip in addresses {
-                        if !is_given && !self.settings.reach.admits(ip) {
+                        if !is_configured && !self.settings.reach.admits(ip) {
                             let detail = "DNS gives a loopback, link-local or multicast address, which only \
                                           s2s.outgoing.address may name";
-                            forbidden = Some(Failure::new(FailureKind::Forbidden, detail));
-                        } else if started < ADDRESSES {
+                            forbidden = Some(S2sFailure::new(FailureKind::Forbidden, detail));
+                        } else if started < MAX_ADDRESSES {
                             let start = next_start.max(Instant::now());
                             attempts.push(self.attempt(SocketAddr::new(ip, target.port), start));
-                            (started, next_start) = (started + 1, start + NEXT);
+                            (started, next_start) = (started + 1, start + ATTEMPT_DELAY);
                         }
                     },
                     Ok(Some(Err(failure))) => unresolved = Some(failure),
@@ -194,12 +201,12 @@ impl Dialler<'_> {
                     };
                     // Other errors suggest that this node lacks the IP version, and needs the other answer.
                     if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::TimedOut) {
-                        dns_deadline = dns_deadline.min(Instant::now() + LATE_ADDRESSES);
+                        dns_deadline = dns_deadline.min(Instant::now() + LATE_ADDRESS_TIMEOUT);
                     }
                     if error.kind() == ErrorKind::TimedOut {
-                        timed_out = Some(Failure::new(FailureKind::Timeout, "the connection attempt timed out"));
+                        timed_out = Some(S2sFailure::new(FailureKind::Timeout, "the connection attempt timed out"));
                     } else {
-                        refused = Some(Failure::new(FailureKind::Unreachable, format!("no connection: {error}")));
+                        refused = Some(S2sFailure::new(FailureKind::Unreachable, format!("no connection: {error}")));
                     }
                 }
                 else => break,
@@ -219,7 +226,7 @@ impl Dialler<'_> {
     }
 
     /// How a server that has accepted is spoken to.
-    pub(super) fn spoken(&self, mode: TlsMode, wanted: &Wanted) -> Result<Dial, Failure> {
+    pub(super) fn dial_options(&self, mode: TlsMode, wanted: &Wanted) -> Result<Dial, S2sFailure> {
         let mode = match (mode, wanted) {
             // Without TLS there is no certificate that could prove anything.
             (TlsMode::StartTls, Wanted::Proof(_) | Wanted::ProofOrSelfSigned(_)) => {
@@ -233,12 +240,12 @@ impl Dialler<'_> {
         tls.wanted = wanted.clone();
         let client = tls.client(self.remote.as_str(), identity);
         let mut client =
-            client.map_err(|error| Failure::new(FailureKind::Tls, error.to_string()))?;
+            client.map_err(|error| S2sFailure::new(FailureKind::Tls, error.to_string()))?;
         if mode == TlsMode::Tls {
             client.alpn_protocols = vec![b"xmpp-server".to_vec()];
         }
-        let unnamed = || {
-            Failure::new(
+        let invalid_name = || {
+            S2sFailure::new(
                 FailureKind::Unknown,
                 "the domain is not a valid TLS server name",
             )
@@ -248,14 +255,14 @@ impl Dialler<'_> {
             remote: self.remote.clone(),
             mode,
             tls: Arc::new(client),
-            name: server_name(self.remote.as_str()).ok_or_else(unnamed)?,
+            name: server_name(self.remote.as_str()).ok_or_else(invalid_name)?,
             has_certificate: identity.is_some(),
             state_timeout: settings.state_timeout,
             write_timeout: WRITE_TIMEOUT,
             // White space now and then is no progress.
             deadline: self
                 .deadline
-                .min(Instant::now() + settings.state_timeout * ANSWERS),
+                .min(Instant::now() + settings.state_timeout * NEGOTIATION_TIMEOUT_FACTOR),
         })
     }
 }

@@ -13,11 +13,11 @@ use switchyard_listener::tls::rustls::pki_types::ServerName;
 use switchyard_listener::tls::{TlsMode, server_name};
 use tokio::time::{sleep, timeout};
 
-use super::failure::{Failure, FailureKind};
+use super::failure::{FailureKind, S2sFailure};
 use super::settings::Settings;
 
 /// Time limit of a lookup, retries included. It is below the delivery timeout, so that the error names DNS.
-pub(super) const RESOLUTION: Duration = Duration::from_secs(15);
+pub(super) const DNS_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an unanswered `_xmpp-server` query delays the fallback to the domain's own address.
 const FALLBACK_DELAY: Duration = Duration::from_millis(1500);
 /// How long outstanding SRV queries may take once there is a target to try.
@@ -27,19 +27,19 @@ const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
 
 /// Asks DNS where the server of a domain is, as the system does (`/etc/resolv.conf`).
 #[derive(Default)]
-pub(super) struct Names(ArcSwapOption<TokioResolver>);
+pub(super) struct ServerResolver(ArcSwapOption<TokioResolver>);
 
 /// Where the server of a domain may be.
-pub(super) struct Found {
+pub(super) struct TargetList {
     /// In the order in which to try.
-    pub(super) targets: Vec<Target>,
-    /// An SRV query was still unanswered: [`Names::all_targets`] may find more.
+    pub(super) targets: Vec<ServerTarget>,
+    /// An SRV query was still unanswered: [`ServerResolver::all_targets`] may find more.
     pub(super) is_partial: bool,
 }
 
 /// One place where a server of a domain may be, from an SRV record or without one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct ServerTarget {
     /// A name in ASCII, or an address.
     pub(super) host: String,
     pub(super) port: u16,
@@ -49,27 +49,27 @@ pub(super) struct Target {
 
 /// A target with what its SRV record says of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Record {
+struct SrvRecord {
     priority: u16,
     weight: u16,
-    target: Target,
+    target: ServerTarget,
 }
 
 /// What DNS says about a service of a domain.
 #[derive(Clone)]
-enum Service {
+enum SrvAnswer {
     /// Here it is.
-    At(Vec<Record>),
+    Records(Vec<SrvRecord>),
     /// The domain does not offer it: the target is `.` (RFC 2782).
     NotOffered,
     /// There are no records.
-    Unsaid,
+    NoRecords,
     /// Nobody knows.
     Failed(NetError),
 }
 
-impl Found {
-    pub(super) fn only(target: Target) -> Self {
+impl TargetList {
+    pub(super) fn only(target: ServerTarget) -> Self {
         Self {
             targets: vec![target],
             is_partial: false,
@@ -77,7 +77,7 @@ impl Found {
     }
 }
 
-impl Names {
+impl ServerResolver {
     #[cfg(test)]
     pub(super) fn with_resolver(resolver: TokioResolver) -> Self {
         Self(ArcSwapOption::from_pointee(resolver))
@@ -88,7 +88,7 @@ impl Names {
         &self,
         domain: &Domain,
         settings: &Settings,
-    ) -> Result<Found, Failure> {
+    ) -> Result<TargetList, S2sFailure> {
         self.search(domain, settings, SRV_GRACE).await
     }
 
@@ -97,7 +97,7 @@ impl Names {
         &self,
         domain: &Domain,
         settings: &Settings,
-    ) -> Result<Found, Failure> {
+    ) -> Result<TargetList, S2sFailure> {
         self.search(domain, settings, settings.dns_timeout).await
     }
 
@@ -106,8 +106,8 @@ impl Names {
         domain: &Domain,
         settings: &Settings,
         grace: Duration,
-    ) -> Result<Found, Failure> {
-        let itself = |host: String| Target {
+    ) -> Result<TargetList, S2sFailure> {
+        let fallback = |host: String| ServerTarget {
             host,
             port: settings.port,
             is_direct: settings.mode == TlsMode::Tls,
@@ -115,28 +115,30 @@ impl Names {
         let name = match server_name(domain.as_str()) {
             Some(ServerName::DnsName(name)) => name.as_ref().to_owned(),
             Some(ServerName::IpAddress(address)) => {
-                return Ok(Found::only(itself(IpAddr::from(address).to_string())));
+                return Ok(TargetList::only(fallback(
+                    IpAddr::from(address).to_string(),
+                )));
             }
             _ => return Err(unknown("the domain is not a valid DNS name")),
         };
         let direct = self
-            .service(&name, "_xmpps-server", true, settings)
+            .lookup_srv(&name, "_xmpps-server", true, settings)
             .shared();
-        let usual = self
-            .service(&name, "_xmpp-server", false, settings)
+        let starttls = self
+            .lookup_srv(&name, "_xmpp-server", false, settings)
             .shared();
         let has_address = async {
-            let _answered = timeout(FALLBACK_DELAY, usual.clone()).await;
+            let _timed_out = timeout(FALLBACK_DELAY, starttls.clone()).await;
             self.has_address(&name, settings).await
         };
-        let has_address = timeout(RESOLUTION, has_address)
+        let has_address = timeout(DNS_TIMEOUT, has_address)
             .map(|found| found.unwrap_or_else(|_| Err(timed_out())))
             .shared();
         let has_target = async {
             tokio::select! {
                 biased;
-                Service::At(_) = direct.clone() => {}
-                Service::At(_) = usual.clone() => {}
+                SrvAnswer::Records(_) = direct.clone() => {}
+                SrvAnswer::Records(_) = starttls.clone() => {}
                 Ok(()) = has_address.clone() => {}
                 else => return,
             }
@@ -144,49 +146,53 @@ impl Names {
         };
         tokio::select! {
             biased;
-            _ = futures::future::join(direct.clone(), usual.clone()) => {}
-            _ = timeout(RESOLUTION, has_target) => {}
+            _ = futures::future::join(direct.clone(), starttls.clone()) => {}
+            _ = timeout(DNS_TIMEOUT, has_target) => {}
         }
-        let answers = (direct.peek().cloned(), usual.peek().cloned());
+        let answers = (direct.peek().cloned(), starttls.peek().cloned());
         let is_partial = answers.0.is_none() || answers.1.is_none();
-        let ordered = |records| in_order(records, |most| fastrand::u32(..=most));
+        let ordered = |records| order_records(records, |max| fastrand::u32(..=max));
         let targets = match answers {
-            (Some(Service::At(direct)), Some(Service::At(usual))) => {
-                ordered([direct, usual].concat())
+            (Some(SrvAnswer::Records(direct)), Some(SrvAnswer::Records(starttls))) => {
+                ordered([direct, starttls].concat())
             }
-            (Some(Service::At(some)), _) | (_, Some(Service::At(some))) => ordered(some),
-            (None, Some(Service::NotOffered)) => Vec::new(),
-            (_, Some(Service::NotOffered)) => return Err(not_offered()),
+            (Some(SrvAnswer::Records(some)), _) | (_, Some(SrvAnswer::Records(some))) => {
+                ordered(some)
+            }
+            (None, Some(SrvAnswer::NotOffered)) => Vec::new(),
+            (_, Some(SrvAnswer::NotOffered)) => return Err(not_offered()),
             // RFC 6120 §3.2.1, step 9. Without an SRV answer, a missing address does not prove that there is no server.
-            (_, usual) => match (has_address.await, usual) {
-                (Ok(()), _) => vec![itself(name.clone())],
+            (_, starttls) => match (has_address.await, starttls) {
+                (Ok(()), _) => vec![fallback(name.clone())],
                 (Err(_), None) => return Err(timed_out()),
-                (Err(_), Some(Service::Failed(error))) => return Err(dns(&name, &error)),
+                (Err(_), Some(SrvAnswer::Failed(error))) => {
+                    return Err(lookup_failed(&name, &error));
+                }
                 (Err(failure), _) => return Err(failure),
             },
         };
-        Ok(Found {
+        Ok(TargetList {
             targets,
             is_partial,
         })
     }
 
-    async fn service(
+    async fn lookup_srv(
         &self,
         name: &str,
         service: &str,
         is_direct: bool,
         settings: &Settings,
-    ) -> Service {
+    ) -> SrvAnswer {
         let resolver = match self.resolver(settings) {
             Ok(resolver) => resolver,
-            Err(error) => return Service::Failed(error),
+            Err(error) => return SrvAnswer::Failed(error),
         };
         let query = format!("{service}._tcp.{name}.");
         let lookup = match resolver.lookup(query, RecordType::SRV).await {
             Ok(lookup) => lookup,
-            Err(error) if error.is_no_records_found() => return Service::Unsaid,
-            Err(error) => return Service::Failed(error),
+            Err(error) if error.is_no_records_found() => return SrvAnswer::NoRecords,
+            Err(error) => return SrvAnswer::Failed(error),
         };
         let answers = lookup.answers().iter();
         let found = answers.filter_map(|record| match &record.data {
@@ -195,10 +201,10 @@ impl Names {
         });
         let found: Vec<_> = found.collect();
         let offered = found.iter().filter(|srv| !srv.target.is_root());
-        let records = offered.map(|srv| Record {
+        let records = offered.map(|srv| SrvRecord {
             priority: srv.priority,
             weight: srv.weight,
-            target: Target {
+            target: ServerTarget {
                 host: srv.target.to_ascii(),
                 port: srv.port,
                 is_direct,
@@ -206,9 +212,9 @@ impl Names {
         });
         let records: Vec<_> = records.collect();
         match (records.is_empty(), found.is_empty()) {
-            (false, _) => Service::At(records),
-            (true, false) => Service::NotOffered,
-            (true, true) => Service::Unsaid,
+            (false, _) => SrvAnswer::Records(records),
+            (true, false) => SrvAnswer::NotOffered,
+            (true, true) => SrvAnswer::NoRecords,
         }
     }
 
@@ -217,7 +223,7 @@ impl Names {
         &self,
         host: &str,
         settings: &Settings,
-    ) -> impl Stream<Item = Result<Vec<IpAddr>, Failure>> + Unpin {
+    ) -> impl Stream<Item = Result<Vec<IpAddr>, S2sFailure>> + Unpin {
         if let Ok(address) = host.parse() {
             return futures::stream::iter([Ok(vec![address])]).left_stream();
         }
@@ -239,7 +245,7 @@ impl Names {
         lookups.right_stream()
     }
 
-    async fn has_address(&self, host: &str, settings: &Settings) -> Result<(), Failure> {
+    async fn has_address(&self, host: &str, settings: &Settings) -> Result<(), S2sFailure> {
         let mut failure = no_address(host);
         let mut lookups = self.addresses(host, settings);
         while let Some(found) = lookups.next().await {
@@ -257,8 +263,10 @@ impl Names {
         host: &str,
         kind: RecordType,
         settings: &Settings,
-    ) -> Result<Vec<IpAddr>, Failure> {
-        let resolver = self.resolver(settings).map_err(|error| dns(host, &error))?;
+    ) -> Result<Vec<IpAddr>, S2sFailure> {
+        let resolver = self
+            .resolver(settings)
+            .map_err(|error| lookup_failed(host, &error))?;
         let query = format!("{}.", host.trim_end_matches('.'));
         match resolver.lookup(query, kind).await {
             Ok(found) => Ok(found
@@ -267,12 +275,12 @@ impl Names {
                 .filter_map(|record| record.data.ip_addr())
                 .collect()),
             Err(error) if error.is_no_records_found() => Ok(Vec::new()),
-            Err(error) => Err(dns(host, &error)),
+            Err(error) => Err(lookup_failed(host, &error)),
         }
     }
 
     /// Begins anew: its settings may have changed.
-    pub(super) fn forget(&self) {
+    pub(super) fn reset(&self) {
         self.0.store(None);
     }
 
@@ -290,44 +298,47 @@ impl Names {
     }
 }
 
-pub(super) fn timed_out() -> Failure {
+pub(super) fn timed_out() -> S2sFailure {
     let detail = "DNS lookup timed out: check the resolver in /etc/resolv.conf of this node";
-    Failure::new(FailureKind::Dns, detail)
+    S2sFailure::new(FailureKind::Dns, detail)
 }
 
-pub(super) fn no_address(host: &str) -> Failure {
+pub(super) fn no_address(host: &str) -> S2sFailure {
     unknown(&format!("DNS has no address for {host}"))
 }
 
-pub(super) fn not_offered() -> Failure {
+pub(super) fn not_offered() -> S2sFailure {
     unknown("the domain's SRV record says that it does not federate")
 }
 
-fn unknown(detail: &str) -> Failure {
-    Failure::new(FailureKind::Unknown, detail)
+fn unknown(detail: &str) -> S2sFailure {
+    S2sFailure::new(FailureKind::Unknown, detail)
 }
 
-fn dns(name: &str, error: &NetError) -> Failure {
-    Failure::new(
+fn lookup_failed(name: &str, error: &NetError) -> S2sFailure {
+    S2sFailure::new(
         FailureKind::Dns,
         format!("DNS lookup of {name} failed: {error}"),
     )
 }
 
 /// Puts records into the order in which they are to be tried: by priority, and among equals at random by weight
-/// (RFC 2782). Those of both services make one list (XEP-0368 §3). `chance(n)` gives a number up to `n`.
-fn in_order(mut records: Vec<Record>, mut chance: impl FnMut(u32) -> u32) -> Vec<Target> {
+/// (RFC 2782). Those of both services make one list (XEP-0368 §3). `random(n)` gives a number up to `n`.
+fn order_records(
+    mut records: Vec<SrvRecord>,
+    mut random: impl FnMut(u32) -> u32,
+) -> Vec<ServerTarget> {
     // Those without weight come first, so that they have a chance at all.
     records.sort_by_key(|record| (record.priority, record.weight > 0));
     let mut order = Vec::with_capacity(records.len());
     while let Some(first) = records.first() {
         let priority = first.priority;
-        let equals = records.partition_point(|record| record.priority == priority);
+        let same_priority = records.partition_point(|record| record.priority == priority);
         let weights = records
             .iter()
-            .take(equals)
+            .take(same_priority)
             .map(|record| u32::from(record.weight));
-        let drawn = chance(weights.clone().sum());
+        let drawn = random(weights.clone().sum());
         let mut sum = 0;
         let chosen = weights.clone().position(|weight| {
             sum += weight;
@@ -342,21 +353,21 @@ fn in_order(mut records: Vec<Record>, mut chance: impl FnMut(u32) -> u32) -> Vec
 mod tests {
     use super::*;
 
-    fn record(host: &str, priority: u16, weight: u16) -> Record {
-        let target = Target {
+    fn record(host: &str, priority: u16, weight: u16) -> SrvRecord {
+        let target = ServerTarget {
             host: host.to_owned(),
             port: 5269,
             is_direct: false,
         };
-        Record {
+        SrvRecord {
             priority,
             weight,
             target,
         }
     }
 
-    fn order(records: &[Record], chance: impl FnMut(u32) -> u32) -> String {
-        let order = in_order(records.to_vec(), chance);
+    fn order(records: &[SrvRecord], random: impl FnMut(u32) -> u32) -> String {
+        let order = order_records(records.to_vec(), random);
         order.into_iter().map(|target| target.host).collect()
     }
 
@@ -369,12 +380,12 @@ mod tests {
             record("c", 10, 40),
         ];
         assert_eq!(order(&records, |_| 0), "abcd");
-        assert_eq!(order(&records, |most| most), "cbad");
-        assert_eq!(order(&records, |most| most.min(1)), "bcad");
+        assert_eq!(order(&records, |max| max), "cbad");
+        assert_eq!(order(&records, |max| max.min(1)), "bcad");
         assert_eq!(order(&[], |_| 0), "");
         // Over many draws, as often as the weights say.
         let first_is_b =
-            (0..=100).filter(|drawn| order(&records, |most| *drawn.min(&most)).starts_with('b'));
+            (0..=100).filter(|drawn| order(&records, |max| *drawn.min(&max)).starts_with('b'));
         assert_eq!(first_is_b.count(), 60);
     }
 }

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 use self::Reply::{Closed, Empty, Fails, Good, NotOffered, Silent, Slow};
 use super::FailureKind;
 use super::FailureKind::{Dns, Unknown, Unreachable};
-use super::dialer::Dialler;
-use super::dns::{Names, RESOLUTION};
+use super::dialer::ServerDialer;
+use super::dns::{DNS_TIMEOUT, ServerResolver};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Reply {
@@ -97,7 +97,7 @@ async fn connect(zone: Zone) -> Result<(), FailureKind> {
     tokio::spawn(serve_dns(socket.into(), zone, open, closed));
     let config = ResolverConfig::from_name_servers(vec![name_server]);
     let mut resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-    resolver.options_mut().timeout = RESOLUTION * 2;
+    resolver.options_mut().timeout = DNS_TIMEOUT * 2;
 
     let text = "[node]\nname = \"n\"\n[s2s.outgoing.tls]\nverify_mode = \"none\"";
     let config = crate::config::parse(Path::new("n.toml"), text)
@@ -107,17 +107,17 @@ async fn connect(zone: Zone) -> Result<(), FailureKind> {
     settings.reach.loopback = true;
     let has_srv = zone[..2].iter().any(|reply| matches!(reply, Good | Slow));
     settings.port = if has_srv { closed } else { open };
-    let dialler = Dialler {
-        names: &Names::with_resolver(resolver.build().unwrap()),
+    let dialer = ServerDialer {
+        resolver: &ServerResolver::with_resolver(resolver.build().unwrap()),
         settings: &settings,
         own: &Domain::prepare("own.test").unwrap(),
         remote: &Domain::prepare("far.test").unwrap(),
-        deadline: Instant::now() + RESOLUTION * 2,
+        deadline: Instant::now() + DNS_TIMEOUT * 2,
     };
-    let found = dialler.targets().await.map_err(|failure| failure.kind)?;
-    let (mut targets, mut last) = (dialler.candidates(&found), Unknown);
+    let found = dialer.targets().await.map_err(|failure| failure.kind)?;
+    let (mut targets, mut last) = (dialer.candidates(&found), Unknown);
     while let Some(target) = targets.next().await {
-        match dialler.reach(&target).await {
+        match dialer.connect_target(&target).await {
             Ok(_) => return Ok(()),
             Err(failure) => last = failure.kind,
         }
@@ -128,7 +128,7 @@ async fn connect(zone: Zone) -> Result<(), FailureKind> {
 /// No case may wait for an unanswered query to time out.
 async fn expect(outcome: Result<(), FailureKind>, zones: &[Zone]) {
     let cases = zones.iter().map(|&zone| async move {
-        let found = timeout(RESOLUTION - Duration::from_secs(1), connect(zone)).await;
+        let found = timeout(DNS_TIMEOUT - Duration::from_secs(1), connect(zone)).await;
         assert_eq!(found, Ok(outcome), "{zone:?}");
     });
     futures::future::join_all(cases).await;

@@ -7,15 +7,15 @@ use dashmap::mapref::entry::Entry;
 use switchyard_listener::{CloseReason, Delivery, Outbox, Pace, Stanza, StreamEnd, jid};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::context::{Common, Own, PATIENCE};
-use super::dialer::{Dialler, WRITE_TIMEOUT};
-use super::failure::{Failure, FailureKind, busy, stopping, too_slow};
-use super::outgoing::{Pair, RemoteStream, State};
+use super::context::{CONNECT_TIMEOUT, FederationContext, LocalDomainKey};
+use super::dialer::{ServerDialer, WRITE_TIMEOUT};
+use super::failure::{FailureKind, S2sFailure, busy, connect_timed_out, shutting_down};
+use super::outgoing::{DomainPair, PairState, RemoteStream};
 use crate::telemetry::meters::Kind;
 
 /// The pause after a first failure; it grows to ten times as much.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// White space is written when nothing else was for so long.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
@@ -33,17 +33,17 @@ pub(crate) trait Answering: Send + Sync + 'static {
 }
 
 /// Keeps one stream for as long as there is something to write.
-pub(super) struct Driver<A> {
-    pub(super) common: Arc<Common>,
-    pub(super) pair: Pair,
-    pub(super) answering: Arc<A>,
+pub(super) struct OutgoingStreamDriver<A> {
+    pub(super) context: Arc<FederationContext>,
+    pub(super) pair: DomainPair,
+    pub(super) bounces: Arc<A>,
     /// The pause before this attempt.
-    pub(super) pause: Duration,
+    pub(super) retry_delay: Duration,
     /// Since when no stream has lasted.
-    pub(super) restless_since: Option<Instant>,
+    pub(super) flapping_since: Option<Instant>,
 }
 
-impl<A: Answering> Driver<A> {
+impl<A: Answering> OutgoingStreamDriver<A> {
     pub(super) async fn run(mut self, mut stream: Arc<RemoteStream>) {
         loop {
             let mut end = match self.serve(&stream).await {
@@ -52,18 +52,18 @@ impl<A: Answering> Driver<A> {
             };
             // Nobody knows whether that has arrived: it is never sent again (contract F8).
             let unacknowledged = std::mem::take(&mut end.unacknowledged);
-            self.answer(&stream, unacknowledged, FailureKind::Unconfirmed);
-            let lasted = stream.reached().map(|(since, _)| since.elapsed());
-            let rest = FIRST_PAUSE.saturating_sub(lasted.unwrap_or_default());
-            self.restless_since = match rest.is_zero() {
+            self.bounce(&stream, unacknowledged, FailureKind::Unconfirmed);
+            let lasted = stream.open_since().map(|(since, _)| since.elapsed());
+            let rest = MIN_RETRY_DELAY.saturating_sub(lasted.unwrap_or_default());
+            self.flapping_since = match rest.is_zero() {
                 true => None,
-                false => self.restless_since.or_else(|| Some(Instant::now())),
+                false => self.flapping_since.or_else(|| Some(Instant::now())),
             };
             if let Some(failure) = self.failure(&stream, &end) {
                 return self.fail(&stream, end.unwritten, failure);
             }
-            self.pause = Duration::ZERO;
-            let successor = self.succeed(&stream.outbox, end.unwritten);
+            self.retry_delay = Duration::ZERO;
+            let successor = self.replace_stream(&stream.outbox, end.unwritten);
             stream.outbox.settle();
             match successor {
                 Some(successor) => stream = successor,
@@ -71,63 +71,63 @@ impl<A: Answering> Driver<A> {
             }
             tokio::select! {
                 () = sleep(rest) => {}
-                () = stream.generation.abandon.cancelled() => {}
+                () = stream.generation.abort.cancelled() => {}
             }
         }
     }
 
     /// Why no new stream is to follow one that was open, if so.
-    fn failure(&self, stream: &RemoteStream, end: &StreamEnd) -> Option<Failure> {
-        if stream.generation.abandon.is_cancelled() {
-            return Some(stopping());
+    fn failure(&self, stream: &RemoteStream, end: &StreamEnd) -> Option<S2sFailure> {
+        if stream.generation.abort.is_cancelled() {
+            return Some(shutting_down());
         }
         if end.is_stuck {
-            return Some(Failure::new(
+            return Some(S2sFailure::new(
                 FailureKind::Timeout,
                 "its server stopped reading",
             ));
         }
         let has_more = !end.unwritten.is_empty() || stream.outbox.queued_bytes() > 0;
-        let is_restless = |since: Instant| since.elapsed() >= PATIENCE;
-        if has_more && self.restless_since.is_some_and(is_restless) {
+        let is_flapping = |since: Instant| since.elapsed() >= CONNECT_TIMEOUT;
+        if has_more && self.flapping_since.is_some_and(is_flapping) {
             let detail = "its server ends each stream at once";
-            return Some(Failure::new(FailureKind::Timeout, detail));
+            return Some(S2sFailure::new(FailureKind::Timeout, detail));
         }
-        let is_in_vain = stream.outbox.meter().stanzas_out() == 0 && has_more;
+        let made_no_progress = stream.outbox.meter().stanzas_out() == 0 && has_more;
         let detail = || format!("its server ended the stream: {}", end.reason);
-        is_in_vain.then(|| Failure::new(FailureKind::Refused, detail()))
+        made_no_progress.then(|| S2sFailure::new(FailureKind::Refused, detail()))
     }
 
     /// Dials the server, and writes to it until the stream ends.
-    async fn serve(&self, stream: &RemoteStream) -> Result<StreamEnd, Failure> {
-        let Pair { own, remote } = &self.pair;
-        let common = &self.common;
-        let settings = common.settings()?;
-        common
+    async fn serve(&self, stream: &RemoteStream) -> Result<StreamEnd, S2sFailure> {
+        let DomainPair { own, remote } = &self.pair;
+        let context = &self.context;
+        let settings = context.settings()?;
+        context
             .meters
             .add(Kind::S2sOut, remote.as_str(), Some(own), &stream.outbox);
-        let guest = common.dialled.admit(Own(own.clone())).await;
-        let dialler = Dialler {
-            names: &common.names,
+        let permit = context.dialing.admit(LocalDomainKey(own.clone())).await;
+        let dialer = ServerDialer {
+            resolver: &context.resolver,
             settings: &settings,
             own,
             remote,
-            deadline: Instant::now() + PATIENCE,
+            deadline: Instant::now() + CONNECT_TIMEOUT,
         };
-        let secret = common.keys.secret();
+        let secret = context.keys.secret();
         let established = tokio::select! {
-            opened = timeout(PATIENCE, dialler.open(&secret)) => opened.unwrap_or_else(|_| Err(too_slow()))?,
-            () = guest.sent_away() => return Err(busy()),
-            () = stream.generation.abandon.cancelled() => return Err(stopping()),
+            opened = timeout(CONNECT_TIMEOUT, dialer.open(&secret)) => opened.unwrap_or_else(|_| Err(connect_timed_out()))?,
+            () = permit.sent_away() => return Err(busy()),
+            () = stream.generation.abort.cancelled() => return Err(shutting_down()),
         };
-        guest.join(&common.reached);
-        stream.opened(established.proof());
+        permit.join(&context.established);
+        stream.mark_open(established.proof());
         tracing::info!(
             event = "s2s_out_connected",
             %own, %remote,
             "Stream to a remote domain is open"
         );
-        let pace = Pace {
+        let timings = Pace {
             keepalive: KEEPALIVE,
             write_timeout: WRITE_TIMEOUT,
             idle: settings.stream_timeout,
@@ -137,15 +137,15 @@ impl<A: Answering> Driver<A> {
             .limit_stanzas(settings.max_stanza_size)
             .run(
                 Arc::clone(&stream.outbox),
-                Arc::clone(&common.metrics),
-                pace,
-                self.refuse(),
-                stream.generation.abandon.child_token(),
+                Arc::clone(&context.metrics),
+                timings,
+                self.bounce_oversized(),
+                stream.generation.abort.child_token(),
             );
         let mut running = pin!(running);
         let end = tokio::select! {
             end = &mut running => end,
-            () = guest.sent_away() => {
+            () = permit.sent_away() => {
                 stream.outbox.close(CloseReason::Ended);
                 running.await
             }
@@ -160,30 +160,34 @@ impl<A: Answering> Driver<A> {
 
     /// Routes the server's bounces if they are between the two domains of the stream.
     fn route_bounces(&self) -> impl Fn(Bytes, &Stanza) + Send + Sync + use<A> {
-        let (Pair { own, remote }, answering) = (self.pair.clone(), Arc::clone(&self.answering));
+        let (DomainPair { own, remote }, bounces) = (self.pair.clone(), Arc::clone(&self.bounces));
         move |bytes, stanza| {
             let [from, to] =
                 [stanza.sender_in(&bytes), stanza.recipient_in(&bytes)].map(jid::prepared_domain);
             if from.as_ref() == Ok(&remote) && to.as_ref() == Ok(&own) {
-                answering.route_bounce(Delivery::reply(bytes, 1));
+                bounces.route_bounce(Delivery::reply(bytes, 1));
             }
         }
     }
 
     /// What answers stanzas that the server does not take for their length.
-    fn refuse(&self) -> impl Fn(Vec<Delivery>) + Send + Sync + use<A> {
-        let (common, answering) = (Arc::clone(&self.common), Arc::clone(&self.answering));
-        move |long| {
-            let answering = Arc::clone(&answering);
-            common
+    fn bounce_oversized(&self) -> impl Fn(Vec<Delivery>) + Send + Sync + use<A> {
+        let (context, bounces) = (Arc::clone(&self.context), Arc::clone(&self.bounces));
+        move |oversized| {
+            let bounces = Arc::clone(&bounces);
+            context
                 .tasks
-                .spawn(answering.answer(long, FailureKind::TooLong));
+                .spawn(bounces.answer(oversized, FailureKind::TooLong));
         }
     }
 
     /// A stream has ended. What it has not written goes on a new one, before everything that is younger.
-    fn succeed(&self, outbox: &Outbox, unwritten: Vec<Delivery>) -> Option<Arc<RemoteStream>> {
-        let Entry::Occupied(mut entry) = self.common.streams.entry(self.pair.clone()) else {
+    fn replace_stream(
+        &self,
+        outbox: &Outbox,
+        unwritten: Vec<Delivery>,
+    ) -> Option<Arc<RemoteStream>> {
+        let Entry::Occupied(mut entry) = self.context.streams.entry(self.pair.clone()) else {
             return None;
         };
         // Under the lock of the entry: whoever finds the old one closed finds the new one behind it.
@@ -192,48 +196,51 @@ impl<A: Answering> Driver<A> {
             entry.remove();
             return None;
         }
-        let successor = self.common.new_stream(None);
+        let successor = self.context.new_stream(None);
         for delivery in rest {
             // Cannot fail: it was just made.
             let _taken = successor.outbox.push_reply(delivery);
         }
-        entry.insert(State::Open(Arc::clone(&successor)));
+        entry.insert(PairState::Open(Arc::clone(&successor)));
         Some(successor)
     }
 
-    fn fail(&self, stream: &RemoteStream, unwritten: Vec<Delivery>, failure: Failure) {
-        let Pair { own, remote } = &self.pair;
-        if let Some(suppressed) = self.common.log.admit() {
+    fn fail(&self, stream: &RemoteStream, unwritten: Vec<Delivery>, failure: S2sFailure) {
+        let DomainPair { own, remote } = &self.pair;
+        if let Some(suppressed) = self.context.log.admit() {
             tracing::warn!(
                 event = "s2s_out_failed",
                 %own, %remote, reason = %failure, suppressed,
                 "Remote domain not reached"
             );
         }
-        let settings = self.common.settings.load();
-        let longest = settings.as_ref();
-        let longest = longest.map_or(LONGEST_PAUSE, |it| it.max_retry_delay.min(LONGEST_PAUSE));
-        let pause = (self.pause * 2).clamp(FIRST_PAUSE.min(longest), longest);
+        let settings = self.context.settings.load();
+        let max_delay = settings.as_ref();
+        let max_delay = max_delay.map_or(MAX_RETRY_DELAY, |it| {
+            it.max_retry_delay.min(MAX_RETRY_DELAY)
+        });
+        let retry_delay = (self.retry_delay * 2).clamp(MIN_RETRY_DELAY.min(max_delay), max_delay);
         let kind = failure.kind;
-        let failed = State::Failed {
+        let failed = PairState::Failed {
             // A server that hangs is not away for longer than one that refuses (contract F4).
-            until: (stream.since + pause).max(Instant::now() + FIRST_PAUSE.min(pause)),
-            pause,
+            until: (stream.since + retry_delay)
+                .max(Instant::now() + MIN_RETRY_DELAY.min(retry_delay)),
+            retry_delay,
             why: Arc::new(failure),
         };
-        self.common.streams.insert(self.pair.clone(), failed);
+        self.context.streams.insert(self.pair.clone(), failed);
         let rest = unwritten
             .into_iter()
             .chain(stream.outbox.finish())
             .collect();
         stream.outbox.settle();
-        self.answer(stream, rest, kind);
+        self.bounce(stream, rest, kind);
     }
 
-    fn answer(&self, stream: &RemoteStream, deliveries: Vec<Delivery>, why: FailureKind) {
-        let (answering, generation) = (Arc::clone(&self.answering), stream.generation.clone());
-        self.common.tasks.spawn(async move {
-            answering.answer(deliveries, why).await;
+    fn bounce(&self, stream: &RemoteStream, deliveries: Vec<Delivery>, why: FailureKind) {
+        let (bounces, generation) = (Arc::clone(&self.bounces), stream.generation.clone());
+        self.context.tasks.spawn(async move {
+            bounces.answer(deliveries, why).await;
             drop(generation);
         });
     }

@@ -29,14 +29,14 @@ pub(crate) enum FailureKind {
 
 /// The same with what an operator wants to know.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct S2sFailure {
     pub(crate) kind: FailureKind,
     pub(crate) detail: String,
     /// Replaces the usual advice for `kind` in `s2s test`.
     pub(super) remedy: Option<&'static str>,
 }
 
-impl Failure {
+impl S2sFailure {
     pub(super) fn new(kind: FailureKind, detail: impl Into<String>) -> Self {
         Self {
             kind,
@@ -46,13 +46,13 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for S2sFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.detail)
     }
 }
 
-impl From<DialError> for Failure {
+impl From<DialError> for S2sFailure {
     fn from(error: DialError) -> Self {
         let kind = match &error {
             DialError::Lost(_) => FailureKind::Unreachable,
@@ -64,23 +64,23 @@ impl From<DialError> for Failure {
     }
 }
 
-pub(super) fn too_slow() -> Failure {
-    Failure::new(
+pub(super) fn connect_timed_out() -> S2sFailure {
+    S2sFailure::new(
         FailureKind::Timeout,
         "timed out connecting to the remote server",
     )
 }
 
 /// Others have to be reached, and it has taken long enough.
-pub(super) fn busy() -> Failure {
-    Failure::new(
+pub(super) fn busy() -> S2sFailure {
+    S2sFailure::new(
         FailureKind::Busy,
         "too many outgoing connection attempts: the oldest was cancelled",
     )
 }
 
-pub(super) fn stopping() -> Failure {
-    Failure::new(
+pub(super) fn shutting_down() -> S2sFailure {
+    S2sFailure::new(
         FailureKind::Timeout,
         "this node shut down before it reached the remote server",
     )

@@ -19,7 +19,7 @@ impl Keys {
         }
     }
 
-    pub(super) fn share(&self, shared: Option<&DialbackSecret>) {
+    pub(super) fn set_shared(&self, shared: Option<&DialbackSecret>) {
         self.shared.store(shared.cloned().map(Arc::new));
     }
 
@@ -32,7 +32,7 @@ impl Keys {
     }
 
     /// Whether a node of this cluster has made the key of `claim`.
-    pub(super) fn have_made(&self, claim: &Claim) -> bool {
+    pub(super) fn is_own_key(&self, claim: &Claim) -> bool {
         // A node whose file says something else, or nothing yet, makes its own.
         let others = self.registry.secrets();
         let others = others.iter().filter(|secret| !secret.as_ref().is_empty());

@@ -2,7 +2,7 @@
 //!
 //! - `settings`, `policy`: what the configuration says; `keys`: what proves our domains by dialback
 //! - `targets`, `names`: where the server of a domain is, by DNS; `reach`: where we do not go
-//! - `dialler`: from a domain to a stream; `failure`: why there is none; `streams`: those that there are; `generation`: which of
+//! - `dialer`: from a domain to a stream; `failure`: why there is none; `streams`: those that there are; `generation`: which of
 //!   them end together
 
 mod context;

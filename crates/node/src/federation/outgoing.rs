@@ -7,24 +7,24 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::failure::Failure;
+use super::failure::S2sFailure;
 
 /// One stream goes from a domain of ours to one of elsewhere (contract F4).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Pair {
+pub(super) struct DomainPair {
     pub(super) own: Domain,
     pub(super) remote: Domain,
 }
 
 /// How it is with a pair of domains.
-pub(super) enum State {
+pub(super) enum PairState {
     /// The server is reached, or is to be.
     Open(Arc<RemoteStream>),
     /// The server was not reached: what comes until then is answered at once.
     Failed {
         until: Instant,
-        pause: Duration,
-        why: Arc<Failure>,
+        retry_delay: Duration,
+        why: Arc<S2sFailure>,
     },
 }
 
@@ -34,41 +34,41 @@ pub(super) struct RemoteStream {
     pub(super) outbox: Arc<Outbox>,
     pub(super) since: Instant,
     /// Why the attempt before this one failed, if it did.
-    pub(super) last_failure: Option<Arc<Failure>>,
+    pub(super) last_failure: Option<Arc<S2sFailure>>,
     pub(super) generation: GenerationToken,
-    reached: OnceLock<(Instant, Proof)>,
+    open_since: OnceLock<(Instant, Proof)>,
 }
 
 impl RemoteStream {
     pub(super) fn new(
         outbox: Arc<Outbox>,
         generation: GenerationToken,
-        last_failure: Option<Arc<Failure>>,
+        last_failure: Option<Arc<S2sFailure>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             outbox,
             generation,
             since: Instant::now(),
             last_failure,
-            reached: OnceLock::new(),
+            open_since: OnceLock::new(),
         })
     }
 
     /// Stanzas are written from here on: our domain is proven.
-    pub(super) fn opened(&self, proof: Proof) {
+    pub(super) fn mark_open(&self, proof: Proof) {
         // Nobody else says it.
-        let _first = self.reached.set((Instant::now(), proof));
+        let _already_set = self.open_since.set((Instant::now(), proof));
     }
 
     /// Since when it has been open, and by what our domain was proven.
-    pub(super) fn reached(&self) -> Option<(Instant, Proof)> {
-        self.reached.get().copied()
+    pub(super) fn open_since(&self) -> Option<(Instant, Proof)> {
+        self.open_since.get().copied()
     }
 }
 
 /// Streams that end together when a node stops.
-pub(super) struct Generation {
-    abandon: CancellationToken,
+pub(super) struct StreamGeneration {
+    abort: CancellationToken,
     streams: TaskTracker,
 }
 
@@ -76,15 +76,15 @@ pub(super) struct Generation {
 #[derive(Debug, Clone)]
 pub(super) struct GenerationToken {
     /// The stream is given up.
-    pub(super) abandon: CancellationToken,
+    pub(super) abort: CancellationToken,
     _streams: TaskTrackerToken,
 }
 
-impl Generation {
+impl StreamGeneration {
     /// Of streams that end with `stop` at the latest.
     pub(super) fn new(stop: &CancellationToken) -> Self {
         Self {
-            abandon: stop.child_token(),
+            abort: stop.child_token(),
             streams: TaskTracker::new(),
         }
     }
@@ -92,18 +92,18 @@ impl Generation {
     /// For a new stream.
     pub(super) fn token(&self) -> GenerationToken {
         GenerationToken {
-            abandon: self.abandon.clone(),
+            abort: self.abort.clone(),
             _streams: self.streams.token(),
         }
     }
 
-    /// Waits until its streams, which have been closed, have ended, and gives them up at `deadline`. Then it takes `most` until
+    /// Waits until its streams, which have been closed, have ended, and gives them up at `deadline`. Then it takes `bounce_timeout` until
     /// what they had is answered.
-    pub(super) async fn end(self, deadline: Instant, most: Duration) {
+    pub(super) async fn end(self, deadline: Instant, bounce_timeout: Duration) {
         self.streams.close();
         if timeout_at(deadline, self.streams.wait()).await.is_err() {
-            self.abandon.cancel();
-            let _answered = timeout(most, self.streams.wait()).await;
+            self.abort.cancel();
+            let _timed_out = timeout(bounce_timeout, self.streams.wait()).await;
         }
     }
 }

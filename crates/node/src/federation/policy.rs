@@ -113,9 +113,9 @@ impl Reach {
     pub(super) fn admits(self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let is_own = address.is_loopback() || address.is_unspecified();
-        let is_one =
+        let is_group =
             address.is_multicast() || matches!(address, IpAddr::V4(it) if it.is_broadcast());
-        !is_one && (self.loopback || !is_own) && (self.link_local || !is_link_local(address))
+        !is_group && (self.loopback || !is_own) && (self.link_local || !is_link_local(address))
     }
 }
 
@@ -131,10 +131,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contract_f9_dns_leads_to_this_machine_only_where_our_port_is_there() {
+    fn contract_f9_local_addresses_are_allowed_only_if_our_listener_has_one() {
         let parse = |address: &str| -> IpAddr { address.parse().unwrap() };
-        let outside = Reach::of([parse("192.0.2.1"), parse("::")]);
-        let here = Reach::of([parse("127.0.0.11")]);
+        let public = Reach::of([parse("192.0.2.1"), parse("::")]);
+        let loopback = Reach::of([parse("127.0.0.11")]);
         let link = Reach::of([parse("fe80::1")]);
         for (address, expected) in [
             ("192.0.2.7", [true, true, true]),
@@ -149,7 +149,7 @@ mod tests {
             ("224.0.0.1", [false; 3]),
             ("255.255.255.255", [false; 3]),
         ] {
-            let admitted = [outside, here, link].map(|reach| reach.admits(parse(address)));
+            let admitted = [public, loopback, link].map(|reach| reach.admits(parse(address)));
             assert_eq!(admitted, expected, "{address}");
         }
     }

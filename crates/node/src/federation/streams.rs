@@ -10,33 +10,33 @@ use switchyard_listener::{
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::context::{Common, PATIENCE};
-use super::diagnosis::{Checkup, Step};
-use super::dialer::Dialler;
-use super::driver::{Answering, Driver};
-use super::failure::{Failure, FailureKind, busy, too_slow};
+use super::context::{CONNECT_TIMEOUT, FederationContext};
+use super::diagnosis::{Diagnosis, Step};
+use super::dialer::ServerDialer;
+use super::driver::{Answering, OutgoingStreamDriver};
+use super::failure::{FailureKind, S2sFailure, busy, connect_timed_out};
 use super::keys::Keys;
-use super::outgoing::{Pair, State};
+use super::outgoing::{DomainPair, PairState};
 use super::settings::Settings;
 use crate::telemetry::meters::{Endpoints, Kind, Meters, Phase, StreamStatus};
 
 /// Keys that are asked about at the same time.
-const ASKED: usize = 256;
+const MAX_VERIFICATIONS: usize = 256;
 /// How often it is seen to, while the node stops, that no stream is left open.
-const CLOSE_AGAIN: Duration = Duration::from_millis(100);
+const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long it may take then to answer what was not written, or not acknowledged by a server that hangs.
-const ANSWERING: Duration = Duration::from_secs(8);
+const BOUNCE_TIMEOUT: Duration = Duration::from_secs(8);
 /// So many failures are remembered before the old ones are looked for.
-const REMEMBERED: usize = 4096;
+const PRUNE_THRESHOLD: usize = 4096;
 
 /// The streams between this node and servers of elsewhere. What is written on them comes from components that are
 /// connected to this node.
 pub(crate) struct Federation {
-    common: Arc<Common>,
+    context: Arc<FederationContext>,
     /// Those whose keys are being asked about, by where they come from.
-    asking: Arc<Crowd>,
+    verifying: Arc<Crowd>,
     /// Servers that have connected here.
-    visits: Mutex<Vec<Weak<Visit>>>,
+    inbound: Mutex<Vec<Weak<Visit>>>,
 }
 
 impl Federation {
@@ -49,9 +49,12 @@ impl Federation {
         outboxes: Arc<OutboxAccount>,
     ) -> Arc<Self> {
         let federation = Self {
-            common: Arc::new(Common::new(keys, connections, meters, outboxes)),
-            asking: Crowd::new("servers whose dialback keys are verified", ASKED),
-            visits: Mutex::default(),
+            context: Arc::new(FederationContext::new(keys, connections, meters, outboxes)),
+            verifying: Crowd::new(
+                "servers whose dialback keys are verified",
+                MAX_VERIFICATIONS,
+            ),
+            inbound: Mutex::default(),
         };
         federation.set(settings);
         Arc::new(federation)
@@ -63,16 +66,16 @@ impl Federation {
         let shared = settings
             .as_ref()
             .and_then(|settings| settings.shared.as_ref());
-        self.common.keys.share(shared);
-        self.common.settings.store(settings.map(Arc::new));
-        self.common.names.forget();
-        for visit in self.visits() {
-            visit.check(|remote| self.admits(remote));
+        self.context.keys.set_shared(shared);
+        self.context.settings.store(settings.map(Arc::new));
+        self.context.resolver.reset();
+        for session in self.inbound() {
+            session.check(|remote| self.admits(remote));
         }
     }
 
-    fn visits(&self) -> Vec<Arc<Visit>> {
-        self.visits
+    fn inbound(&self) -> Vec<Arc<Visit>> {
+        self.inbound
             .lock()
             .iter()
             .filter_map(Weak::upgrade)
@@ -81,12 +84,12 @@ impl Federation {
 
     /// Whether there is any federation.
     pub(crate) fn is_on(&self) -> bool {
-        self.common.settings.load().is_some()
+        self.context.settings.load().is_some()
     }
 
     /// Whether the configuration lets servers talk with `remote`.
     pub(crate) fn admits(&self, remote: &Domain) -> bool {
-        let settings = self.common.settings.load();
+        let settings = self.context.settings.load();
         settings
             .as_ref()
             .is_some_and(|settings| settings.policy.admits(remote))
@@ -94,7 +97,7 @@ impl Federation {
 
     /// Whether the configuration lets `local` federate with `remote`.
     pub(crate) fn admits_pair(&self, local: &Domain, remote: &Domain) -> bool {
-        let settings = self.common.settings.load();
+        let settings = self.context.settings.load();
         settings
             .as_ref()
             .is_some_and(|settings| settings.policy.admits_pair(local, remote))
@@ -102,7 +105,7 @@ impl Federation {
 
     /// Whether some local hosts have their own policy.
     pub(crate) fn has_policy_per_host(&self) -> bool {
-        let settings = self.common.settings.load();
+        let settings = self.context.settings.load();
         settings
             .as_ref()
             .is_some_and(|settings| settings.policy.is_per_host())
@@ -110,27 +113,27 @@ impl Federation {
 
     /// Whether a node of this cluster has made the key of `claim`.
     pub(crate) fn has_made(&self, claim: &Claim) -> bool {
-        self.common.keys.have_made(claim)
+        self.context.keys.is_own_key(claim)
     }
 
     /// A server of elsewhere has connected, and shown whose it is.
-    pub(crate) fn welcome(&self, visit: &Arc<Visit>) {
-        if let Some(name) = visit.name() {
-            self.common
+    pub(crate) fn welcome(&self, session: &Arc<Visit>) {
+        if let Some(name) = session.name() {
+            self.context
                 .meters
-                .add(Kind::S2sIn, name.as_str(), None, visit.outbox());
+                .add(Kind::S2sIn, name.as_str(), None, session.outbox());
         }
-        let mut visits = self.visits.lock();
-        if visits.len() == visits.capacity() {
-            visits.retain(|visit| visit.strong_count() > 0);
+        let mut inbound = self.inbound.lock();
+        if inbound.len() == inbound.capacity() {
+            inbound.retain(|session| session.strong_count() > 0);
         }
-        visits.push(Arc::downgrade(visit));
+        inbound.push(Arc::downgrade(session));
     }
 
     /// The local domain that the inbound stream with this `meter` was opened for.
     pub(crate) fn dialled_by(&self, meter: &Arc<Meter>) -> Option<Domain> {
-        let mut visits = self.visits().into_iter();
-        visits
+        let mut inbound = self.inbound().into_iter();
+        inbound
             .find(|it| Arc::ptr_eq(it.outbox().meter(), meter))?
             .local_domain()
             .cloned()
@@ -139,54 +142,54 @@ impl Federation {
     /// The streams to and from servers of elsewhere that there are, and those that there should be.
     pub(crate) fn status(&self) -> Vec<StreamStatus> {
         let to = self
-            .common
+            .context
             .streams
             .iter()
-            .map(|it| outgoing(it.key(), it.value()));
+            .map(|it| outgoing_status(it.key(), it.value()));
         let mut found: Vec<_> = to.collect();
-        let from = self.visits();
-        found.extend(from.iter().flat_map(|visit| incoming(visit)));
+        let from = self.inbound();
+        found.extend(from.iter().flat_map(|session| incoming_status(session)));
         found
     }
 
     /// Reaches the server of `remote` as for a stanza from `own`, and gives each step to `steps`. The last one has failed,
-    /// or is the proof of `own`, behind which `looks_back` asks whether `own` is found from there.
+    /// or is the proof of `own`, behind which `checks_return_path` asks whether `own` is found from there.
     pub(crate) async fn test(
         &self,
         own: Domain,
         remote: Domain,
-        looks_back: bool,
+        checks_return_path: bool,
         steps: Sender<Step>,
     ) {
-        let common = Arc::clone(&self.common);
-        let checkup = Checkup {
-            common,
+        let context = Arc::clone(&self.context);
+        let diagnosis = Diagnosis {
+            context,
             own,
             remote,
-            looks_back,
+            checks_return_path,
             steps,
         };
-        checkup.run_in_time().await;
+        diagnosis.run_with_timeout().await;
     }
 
     /// Asks the server of `claim.from` whether the key is its own, since a server at `peer` says so.
-    pub(crate) async fn verify(&self, claim: &Claim, peer: IpAddr) -> Result<Verdict, Failure> {
-        let settings = self.common.settings()?;
-        let guest = self.asking.admit(peer).await;
-        let dialler = Dialler {
-            names: &self.common.names,
+    pub(crate) async fn verify(&self, claim: &Claim, peer: IpAddr) -> Result<Verdict, S2sFailure> {
+        let settings = self.context.settings()?;
+        let permit = self.verifying.admit(peer).await;
+        let dialer = ServerDialer {
+            resolver: &self.context.resolver,
             settings: &settings,
             own: &claim.to,
             remote: &claim.from,
-            deadline: Instant::now() + PATIENCE / 2,
+            deadline: Instant::now() + CONNECT_TIMEOUT / 2,
         };
         tokio::select! {
-            asked = timeout(PATIENCE / 2, dialler.ask(claim)) => asked.unwrap_or_else(|_| Err(too_slow())),
-            () = guest.sent_away() => Err(busy()),
+            verdict = timeout(CONNECT_TIMEOUT / 2, dialer.verify(claim)) => verdict.unwrap_or_else(|_| Err(connect_timed_out())),
+            () = permit.sent_away() => Err(busy()),
         }
     }
 
-    /// Where stanzas from `own` to `remote` are put. The server is dialled if it is not, and `answering` gets what
+    /// Where stanzas from `own` to `remote` are put. The server is dialled if it is not, and `bounces` gets what
     /// cannot be written.
     ///
     /// # Errors
@@ -196,55 +199,63 @@ impl Federation {
         self: &Arc<Self>,
         own: &Domain,
         remote: &Domain,
-        answering: &Arc<impl Answering>,
+        bounces: &Arc<impl Answering>,
     ) -> Result<Arc<Outbox>, FailureKind> {
-        let pair = Pair {
+        let pair = DomainPair {
             own: own.clone(),
             remote: remote.clone(),
         };
-        if let Some(state) = self.common.streams.get(&pair)
-            && let State::Open(stream) = state.value()
+        if let Some(state) = self.context.streams.get(&pair)
+            && let PairState::Open(stream) = state.value()
         {
             return Ok(Arc::clone(&stream.outbox));
         }
-        self.forget_old_failures();
-        let (stream, pause) = match self.common.streams.entry(pair.clone()) {
+        self.prune_expired_failures();
+        let (stream, retry_delay) = match self.context.streams.entry(pair.clone()) {
             Entry::Occupied(mut entry) => match entry.get() {
-                State::Open(stream) => return Ok(Arc::clone(&stream.outbox)),
-                State::Failed { until, why, .. } if *until > Instant::now() => return Err(why.kind),
-                State::Failed { pause, why, .. } => {
-                    let pause = *pause;
-                    let stream = self.common.new_stream(Some(Arc::clone(why)));
-                    entry.insert(State::Open(Arc::clone(&stream)));
-                    (stream, pause)
+                PairState::Open(stream) => return Ok(Arc::clone(&stream.outbox)),
+                PairState::Failed { until, why, .. } if *until > Instant::now() => {
+                    return Err(why.kind);
+                }
+                PairState::Failed {
+                    retry_delay, why, ..
+                } => {
+                    let retry_delay = *retry_delay;
+                    let stream = self.context.new_stream(Some(Arc::clone(why)));
+                    entry.insert(PairState::Open(Arc::clone(&stream)));
+                    (stream, retry_delay)
                 }
             },
             Entry::Vacant(entry) => {
-                let stream = self.common.new_stream(None);
-                entry.insert(State::Open(Arc::clone(&stream)));
+                let stream = self.context.new_stream(None);
+                entry.insert(PairState::Open(Arc::clone(&stream)));
                 (stream, Duration::ZERO)
             }
         };
-        let driver = Driver {
-            common: Arc::clone(&self.common),
+        let driver = OutgoingStreamDriver {
+            context: Arc::clone(&self.context),
             pair,
-            answering: Arc::clone(answering),
-            pause,
-            restless_since: None,
+            bounces: Arc::clone(bounces),
+            retry_delay,
+            flapping_since: None,
         };
         let outbox = Arc::clone(&stream.outbox);
-        self.common.tasks.spawn(driver.run(stream));
+        self.context.tasks.spawn(driver.run(stream));
         Ok(outbox)
     }
 
-    fn forget_old_failures(&self) {
-        if self.common.streams.len() >= REMEMBERED
-            && self.common.streams.len().is_multiple_of(REMEMBERED / 4)
+    fn prune_expired_failures(&self) {
+        if self.context.streams.len() >= PRUNE_THRESHOLD
+            && self
+                .context
+                .streams
+                .len()
+                .is_multiple_of(PRUNE_THRESHOLD / 4)
         {
             let now = Instant::now();
-            self.common.streams.retain(|_, state| match state {
-                State::Open(_) => true,
-                State::Failed { until, .. } => *until > now,
+            self.context.streams.retain(|_, state| match state {
+                PairState::Open(_) => true,
+                PairState::Failed { until, .. } => *until > now,
             });
         }
     }
@@ -252,18 +263,18 @@ impl Federation {
     /// The node stops: ends the streams that there are once they have written what there is to write, and at `deadline`
     /// has answered what is left. What is written after that goes on new ones.
     pub(crate) async fn settle(&self, deadline: Instant) {
-        let present = self.common.next_generation();
+        let current = self.context.next_generation();
         self.close_all();
-        present.end(deadline, ANSWERING).await;
+        current.end(deadline, BOUNCE_TIMEOUT).await;
     }
 
     /// Ends all streams once they have written what there is to write, until `deadline` at most. What is left then is
     /// answered.
     pub(crate) async fn shutdown(&self, deadline: Instant) {
-        self.common.tasks.close();
+        self.context.tasks.close();
         let written = async {
             // Some have a successor that takes over what they have not written.
-            while timeout(CLOSE_AGAIN, self.common.tasks.wait())
+            while timeout(CLOSE_INTERVAL, self.context.tasks.wait())
                 .await
                 .is_err()
             {
@@ -271,57 +282,61 @@ impl Federation {
             }
         };
         self.close_all();
-        let _in_time = timeout_at(deadline, written).await;
-        self.common.stop.cancel();
-        let _answered = timeout(ANSWERING, self.common.tasks.wait()).await;
+        let _timed_out = timeout_at(deadline, written).await;
+        self.context.stop.cancel();
+        let _timed_out = timeout(BOUNCE_TIMEOUT, self.context.tasks.wait()).await;
     }
 
     fn close_all(&self) {
-        for stream in &self.common.streams {
-            if let State::Open(stream) = stream.value() {
+        for stream in &self.context.streams {
+            if let PairState::Open(stream) = stream.value() {
                 stream.outbox.close(CloseReason::SystemShutdown);
             }
         }
     }
 }
 
-fn outgoing(pair: &Pair, state: &State) -> StreamStatus {
+fn outgoing_status(pair: &DomainPair, state: &PairState) -> StreamStatus {
     let now = Instant::now();
     let endpoints = Endpoints::Outgoing {
         own: pair.own.clone(),
         remote: pair.remote.clone(),
     };
     match state {
-        State::Failed { until, pause, why } => {
-            let lasts = (now + *pause).saturating_duration_since(*until);
+        PairState::Failed {
+            until,
+            retry_delay,
+            why,
+        } => {
+            let duration = (now + *retry_delay).saturating_duration_since(*until);
             StreamStatus {
                 failure: Some(why.to_string()),
                 retry_in: Some(until.saturating_duration_since(now)),
-                ..StreamStatus::new(endpoints, Phase::Failed, lasts, None)
+                ..StreamStatus::new(endpoints, Phase::Failed, duration, None)
             }
         }
-        State::Open(stream) => {
-            let reached = stream.reached();
-            let phase = reached.map_or(Phase::Connecting, |_| Phase::Open);
-            let lasts = now - reached.map_or(stream.since, |(since, _)| since);
+        PairState::Open(stream) => {
+            let opened = stream.open_since();
+            let phase = opened.map_or(Phase::Connecting, |_| Phase::Open);
+            let duration = now - opened.map_or(stream.since, |(since, _)| since);
             StreamStatus {
-                proof: reached.map(|(_, proof)| proof),
+                proof: opened.map(|(_, proof)| proof),
                 failure: stream.last_failure.as_ref().map(|why| why.to_string()),
-                ..StreamStatus::new(endpoints, phase, lasts, Some(&stream.outbox))
+                ..StreamStatus::new(endpoints, phase, duration, Some(&stream.outbox))
             }
         }
     }
 }
 
 /// One status for each domain that is authenticated on the connection.
-fn incoming(visit: &Visit) -> impl Iterator<Item = StreamStatus> {
-    let lasts = visit.since().elapsed();
-    visit.proven().into_iter().map(move |(remote, proof)| {
-        let address = visit.peer().to_string();
+fn incoming_status(session: &Visit) -> impl Iterator<Item = StreamStatus> {
+    let duration = session.since().elapsed();
+    session.proven().into_iter().map(move |(remote, proof)| {
+        let address = session.peer().to_string();
         let endpoints = Endpoints::Incoming { remote, address };
         StreamStatus {
             proof: Some(proof),
-            ..StreamStatus::new(endpoints, Phase::Open, lasts, None)
+            ..StreamStatus::new(endpoints, Phase::Open, duration, None)
         }
     })
 }

@@ -15,7 +15,7 @@ pub(crate) struct Parcel {
     /// back. Stays on this node.
     pub(crate) domain: Domain,
     /// The instances of that domain when it was sent.
-    pub(super) lineup: Lineup,
+    pub(super) instance_set: Lineup,
     /// The stanzas. `origin` stays on this node.
     pub(crate) delivery: Delivery,
     /// Newer stanzas for the same domain have gone elsewhere. Should it come back, it is answered, for it
@@ -27,11 +27,16 @@ pub(crate) struct Parcel {
 
 impl Parcel {
     /// A parcel that no link has had yet.
-    pub(crate) fn new(to: Destination, domain: Domain, lineup: Lineup, delivery: Delivery) -> Self {
+    pub(crate) fn new(
+        to: Destination,
+        domain: Domain,
+        instance_set: Lineup,
+        delivery: Delivery,
+    ) -> Self {
         Self {
             to,
             domain,
-            lineup,
+            instance_set,
             delivery,
             is_overtaken: false,
             flow: 0,
@@ -100,9 +105,9 @@ impl<I: Hash> FromIterator<I> for Lineup {
 
 /// Takes back what a link could not deliver: it is routed anew or answered with errors.
 pub(crate) trait Returns: Send + Sync + 'static {
-    /// Takes responsibility for `parcels`, which `peer` will not deliver, in the order in which they were
+    /// Takes responsibility for `batches`, which `peer` will not deliver, in the order in which they were
     /// sent. Called without locks held, so that it may send on any link; must not block.
-    fn returned(&self, peer: &Peer, parcels: Vec<Parcel>, reason: ReturnReason);
+    fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason);
 }
 
 /// Why a parcel came back. Metrics name it as it is displayed.

@@ -12,11 +12,11 @@ const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 /// The same for a connection, which carries one large stream at a time.
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// Largest HTTP/2 frame in bytes. The default of 16 KiB makes sixteen of one batch.
-const FRAME: u32 = 256 * 1024;
+const MAX_HTTP2_FRAME: u32 = 256 * 1024;
 /// Calls that a peer gave up before this node came to accept them. After this node was stopped, or cut
 /// off, it finds all of those that its peers have tried meanwhile; the default of 20 would take them for
 /// an attack and end the connection, again and again where the machine is busy.
-const RESETS: usize = 1000;
+const MAX_PENDING_RESETS: usize = 1000;
 
 /// Who this node is to its peers, and how it treats the links to them.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct PeersConfig {
     /// The node's outbox budget, which includes what links keep.
     pub(crate) outboxes: Arc<OutboxAccount>,
     /// Bytes of stanzas in one frame; a larger single parcel goes alone.
-    pub(crate) batch_bytes: usize,
+    pub(crate) frame_bytes: usize,
     /// How long links wait for what.
     pub(crate) timings: Timings,
     /// How to connect to peers.
@@ -71,7 +71,7 @@ pub(crate) struct WindowLimits {
     /// refused. One parcel may exceed it.
     pub(crate) bytes: usize,
     /// Parcels, likewise.
-    pub(crate) parcels: usize,
+    pub(crate) batches: usize,
     /// Bytes on their way to one destination, likewise.
     pub(crate) destination_bytes: usize,
 }
@@ -85,7 +85,7 @@ impl PeersConfig {
             name,
             window: WindowLimits::default(),
             outboxes: Arc::default(),
-            batch_bytes: 256 * 1024,
+            frame_bytes: 256 * 1024,
             timings: Timings::default(),
             dialer: Arc::new(TcpDialer),
             gate: None,
@@ -98,7 +98,7 @@ impl Default for WindowLimits {
     fn default() -> Self {
         Self {
             bytes: 16 * 1024 * 1024,
-            parcels: 64 * 1024,
+            batches: 64 * 1024,
             // An outbox takes 4 MiB from peers beyond its soft limit: eight of them may find it full
             // at the same instant before anything is rejected.
             destination_bytes: 512 * 1024,
@@ -122,29 +122,29 @@ impl Default for Timings {
 
 /// The settings for connections to `address` (`host:port`), or `None` if it is not one.
 pub(super) fn endpoint(address: &str, timings: &Timings) -> Option<Endpoint> {
-    let (silence, patience) = timings.keepalive;
+    let (interval, timeout) = timings.keepalive;
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
         .connect_timeout(timings.connect)
-        .http2_keep_alive_interval(silence)
-        .keep_alive_timeout(patience)
+        .http2_keep_alive_interval(interval)
+        .keep_alive_timeout(timeout)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME);
+        .max_frame_size(MAX_HTTP2_FRAME);
     Some(endpoint)
 }
 
 /// The settings that the server on `cluster.listen` needs for links to be fast, and to notice
 /// peers that have vanished.
 pub(crate) fn tune(server: Server, timings: &Timings) -> Server {
-    let (silence, patience) = timings.keepalive;
+    let (interval, timeout) = timings.keepalive;
     server
         .tcp_nodelay(true)
-        .http2_keepalive_interval(Some(silence))
-        .http2_keepalive_timeout(Some(patience))
-        .http2_max_pending_accept_reset_streams(Some(RESETS))
+        .http2_keepalive_interval(Some(interval))
+        .http2_keepalive_timeout(Some(timeout))
+        .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
+        .max_frame_size(MAX_HTTP2_FRAME)
 }

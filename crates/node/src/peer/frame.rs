@@ -4,25 +4,25 @@ use switchyard_registry::{DomainKey, Name, RegistrationId};
 
 use super::{Destination, Parcel, proto};
 
-/// Puts `parcels`, numbered from `first_seq`, into a frame. Each destination is named once.
+/// Puts `batches`, numbered from `first_seq`, into a frame. Each destination is named once.
 pub(super) fn encode<'a>(
     first_seq: u64,
     rejects_seen: u64,
-    parcels: impl Iterator<Item = &'a Parcel>,
+    batches: impl Iterator<Item = &'a Parcel>,
 ) -> proto::Batch {
-    let mut names = Names::default();
-    let parcels = parcels
-        .map(|parcel| proto::Parcel {
-            destination: names.index(&parcel.to),
-            count: parcel.delivery.count,
-            stanzas: parcel.delivery.bytes.clone(),
+    let mut table = DestinationTable::default();
+    let batches = batches
+        .map(|batch| proto::Parcel {
+            destination: table.index(&batch.to),
+            count: batch.delivery.count,
+            stanzas: batch.delivery.bytes.clone(),
         })
         .collect();
     proto::Batch {
         first_seq,
         rejects_seen,
-        destinations: names.destinations,
-        parcels,
+        destinations: table.destinations,
+        parcels: batches,
         ack_now: false,
     }
 }
@@ -50,13 +50,13 @@ pub(super) fn encode_destination(destination: &Destination) -> proto::Destinatio
 
 /// The destinations named so far in a frame.
 #[derive(Default)]
-struct Names<'a> {
+struct DestinationTable<'a> {
     destinations: Vec<proto::Destination>,
     indices: HashMap<&'a Destination, u32>,
     last: Option<(&'a Destination, u32)>,
 }
 
-impl<'a> Names<'a> {
+impl<'a> DestinationTable<'a> {
     fn index(&mut self, to: &'a Destination) -> u32 {
         if let Some((_, index)) = self.last.filter(|(last, _)| *last == to) {
             return index;

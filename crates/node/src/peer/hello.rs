@@ -45,18 +45,18 @@ impl Peer {
 
 /// A hello that this node can serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedHello {
     pub(crate) version: u32,
     pub(crate) sender: NodeId,
-    pub(crate) sequence: Sequence,
-    pub(crate) stream: StreamId,
+    pub(crate) sequence: SequenceId,
+    pub(crate) stream: LinkStreamId,
     /// The life of this node that it was opened to.
     pub(crate) receiver: Incarnation,
 }
 
 /// Which numbering a sequence number belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Sequence {
+pub(crate) struct SequenceId {
     /// The sender's process.
     pub(crate) process: u64,
     /// Which of its sequences.
@@ -65,14 +65,14 @@ pub(crate) struct Sequence {
 
 /// A stream that a sender opened. Of two, the greater was opened later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct StreamId {
+pub(crate) struct LinkStreamId {
     pub(crate) incarnation: Incarnation,
     pub(crate) attempt: u64,
 }
 
 /// Why a hello is refused. The codes are part of the protocol: see `link.proto`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum HelloError {
     #[error("incarnation {expected} of this node has ended; the current one is {actual}")]
     IncarnationOver {
         expected: Incarnation,
@@ -97,30 +97,30 @@ pub(crate) enum Refusal {
 
 /// What of a window a hello tells the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct WindowPosition {
     pub(crate) session: u64,
     pub(crate) rejects_seen: u64,
     pub(crate) sent_through: u64,
 }
 
 /// The hello of a stream from this node to `receiver`.
-pub(crate) fn say(
+pub(crate) fn build(
     config: &PeersConfig,
-    life: &Life,
+    own: &Life,
     process: u64,
     attempt: u64,
-    position: Position,
+    position: WindowPosition,
     receiver: (NodeId, Incarnation),
 ) -> proto::Hello {
     proto::Hello {
         version: *VERSIONS.end(),
         oldest_version: *VERSIONS.start(),
         cluster: config.cluster.clone(),
-        cluster_id: life.cluster_id.clone(),
+        cluster_id: own.cluster_id.clone(),
         sender: Some(proto::Sender {
             id: config.node.0,
             name: config.name.clone(),
-            incarnation: life.incarnation.0,
+            incarnation: own.incarnation.0,
             process,
             session: position.session,
             attempt,
@@ -132,7 +132,7 @@ pub(crate) fn say(
     }
 }
 
-/// Decides whether this node, in its current `life`, is whom the sender wants to reach.
+/// Decides whether this node, in its current `incarnation`, is whom the sender wants to reach.
 ///
 /// # Errors
 ///
@@ -140,29 +140,29 @@ pub(crate) fn say(
 pub(crate) fn check(
     hello: &proto::Hello,
     config: &PeersConfig,
-    life: Option<&Life>,
-) -> Result<Accepted, Refusal> {
+    own: Option<&Life>,
+) -> Result<AcceptedHello, HelloError> {
     let version = hello.version.min(*VERSIONS.end());
     if version < hello.oldest_version || !VERSIONS.contains(&version) {
-        return Err(Refusal::Version);
+        return Err(HelloError::Version);
     }
-    check_receiver(hello, config, life)?;
+    check_receiver(hello, config, own)?;
     // A parcel may be rejected twice: what an access rule denies of it, and later the rest.
     if hello.sent_through > MAX_SEQ || hello.rejects_seen > 2 * hello.sent_through {
-        return Err(Refusal::Malformed("impossible sequence numbers"));
+        return Err(HelloError::Malformed("impossible sequence numbers"));
     }
     let sender = hello
         .sender
         .as_ref()
-        .ok_or(Refusal::Malformed("no sender"))?;
-    Ok(Accepted {
+        .ok_or(HelloError::Malformed("no sender"))?;
+    Ok(AcceptedHello {
         version,
         sender: NodeId(sender.id),
-        sequence: Sequence {
+        sequence: SequenceId {
             process: sender.process,
             session: sender.session,
         },
-        stream: StreamId {
+        stream: LinkStreamId {
             incarnation: Incarnation(sender.incarnation),
             attempt: sender.attempt,
         },
@@ -173,45 +173,47 @@ pub(crate) fn check(
 fn check_receiver(
     hello: &proto::Hello,
     config: &PeersConfig,
-    life: Option<&Life>,
-) -> Result<(), Refusal> {
+    own: Option<&Life>,
+) -> Result<(), HelloError> {
     let expected = Incarnation(hello.receiver_incarnation);
     if hello.cluster != config.cluster {
-        return Err(Refusal::WrongCluster {
+        return Err(HelloError::WrongCluster {
             ours: config.cluster.clone(),
             theirs: hello.cluster.clone(),
         });
     }
     if NodeId(hello.receiver_id) != config.node {
-        return Err(Refusal::WrongNode {
+        return Err(HelloError::WrongNode {
             expected: NodeId(hello.receiver_id),
             actual: config.node,
         });
     }
-    let life = life.ok_or(Refusal::NotJoined(expected))?;
-    if hello.cluster_id != life.cluster_id {
-        return Err(Refusal::WrongClusterId(config.cluster.clone()));
+    let own = own.ok_or(HelloError::NotJoined(expected))?;
+    if hello.cluster_id != own.cluster_id {
+        return Err(HelloError::WrongClusterId(config.cluster.clone()));
     }
-    if expected < life.incarnation {
-        let actual = life.incarnation;
-        return Err(Refusal::IncarnationOver { expected, actual });
+    if expected < own.incarnation {
+        let actual = own.incarnation;
+        return Err(HelloError::IncarnationOver { expected, actual });
     }
-    if expected > life.incarnation {
-        return Err(Refusal::NotJoined(expected));
+    if expected > own.incarnation {
+        return Err(HelloError::NotJoined(expected));
     }
     Ok(())
 }
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
+impl From<HelloError> for Status {
+    fn from(refusal: HelloError) -> Self {
         let code = match &refusal {
-            Refusal::IncarnationOver { .. } => Code::FailedPrecondition,
-            Refusal::Malformed(_) => Code::InvalidArgument,
-            Refusal::NotJoined(_) => Code::Unavailable,
-            Refusal::Superseded => Code::Aborted,
-            Refusal::Version => Code::Unimplemented,
-            Refusal::WrongCluster { .. } | Refusal::WrongClusterId(_) => Code::PermissionDenied,
-            Refusal::WrongNode { .. } => Code::NotFound,
+            HelloError::IncarnationOver { .. } => Code::FailedPrecondition,
+            HelloError::Malformed(_) => Code::InvalidArgument,
+            HelloError::NotJoined(_) => Code::Unavailable,
+            HelloError::Superseded => Code::Aborted,
+            HelloError::Version => Code::Unimplemented,
+            HelloError::WrongCluster { .. } | HelloError::WrongClusterId(_) => {
+                Code::PermissionDenied
+            }
+            HelloError::WrongNode { .. } => Code::NotFound,
         };
         Self::new(code, refusal.to_string())
     }

@@ -10,19 +10,19 @@ use tokio_util::task::TaskTracker;
 
 use super::hello::Peer;
 use super::proto::link_server::LinkServer;
-use super::receiving::{LinkService, Receivers};
-use super::sending::{Driver, Link, LinkEvents, LinkStatus, Links};
+use super::receiving::{LinkReceivers, LinkService};
+use super::sending::{Link, LinkDriver, LinkEvents, LinkStatus, Links};
 use super::{Life, LinkCounters, LocalDelivery, PeersConfig, Returns};
 use crate::telemetry::meters::Kind;
 
 /// The links from this node to all others, and the receiving ends of theirs.
 pub(crate) struct Peers {
     config: Arc<PeersConfig>,
-    life: watch::Sender<Option<Life>>,
+    incarnation: watch::Sender<Option<Life>>,
     links: Arc<Links>,
     /// To lives that others have followed. Some are handing back.
-    leaving: Mutex<Vec<Arc<Link>>>,
-    receivers: Arc<Receivers>,
+    superseded: Mutex<Vec<Arc<Link>>>,
+    receivers: Arc<LinkReceivers>,
     local: Arc<dyn LocalDelivery>,
     returns: Arc<dyn Returns>,
     counters: Arc<LinkCounters>,
@@ -46,9 +46,9 @@ impl Peers {
     ) -> Result<Self, getrandom::Error> {
         Ok(Self {
             config: Arc::new(config),
-            life: watch::Sender::new(None),
+            incarnation: watch::Sender::new(None),
             links: Arc::default(),
-            leaving: Mutex::default(),
+            superseded: Mutex::default(),
             receivers: Arc::default(),
             local,
             returns,
@@ -65,10 +65,10 @@ impl Peers {
     /// given it up, and takes no more stanzas from them.
     ///
     /// Links are connected again, and resumed, in the new life. Those of peers to the old one end.
-    pub(crate) fn set_life(&self, life: Option<Life>) {
-        self.life.send_if_modified(|current| {
-            let modified = *current != life;
-            *current = life;
+    pub(crate) fn set_life(&self, incarnation: Option<Life>) {
+        self.incarnation.send_if_modified(|current| {
+            let modified = *current != incarnation;
+            *current = incarnation;
             modified
         });
     }
@@ -101,16 +101,16 @@ impl Peers {
             Arc::clone(&self.counters),
             Arc::clone(&self.events),
         ));
-        let former = links.insert(link.peer().node, Arc::clone(&link));
+        let previous = links.insert(link.peer().node, Arc::clone(&link));
         // Whoever finds the new link finds this one too: what it hands back is older.
-        let mut leaving = self.leaving.lock();
-        leaving.retain(|link| link.is_busy());
-        leaving.extend(former.clone());
-        drop(leaving);
+        let mut superseded = self.superseded.lock();
+        superseded.retain(|link| link.is_busy());
+        superseded.extend(previous.clone());
+        drop(superseded);
         drop(links);
         self.drive(link);
-        if let Some(former) = former {
-            former.retire();
+        if let Some(previous) = previous {
+            previous.retire();
         }
     }
 
@@ -125,7 +125,7 @@ impl Peers {
             let mut links = self.links.write();
             if links
                 .get(&node)
-                .is_some_and(|present| Arc::ptr_eq(present, &link))
+                .is_some_and(|current| Arc::ptr_eq(current, &link))
             {
                 links.remove(&node);
             }
@@ -145,8 +145,8 @@ impl Peers {
     /// The links that have something under way, or that are handing back.
     pub(crate) fn busy_links(&self) -> Vec<Arc<Link>> {
         let links = self.links.read();
-        let leaving = self.leaving.lock();
-        let busy = links.values().chain(leaving.iter());
+        let superseded = self.superseded.lock();
+        let busy = links.values().chain(superseded.iter());
         let busy = busy.filter(|link| link.is_busy());
         busy.cloned().collect()
     }
@@ -178,7 +178,7 @@ impl Peers {
     pub(crate) fn service(&self) -> LinkServer<LinkService> {
         let service = LinkService {
             config: Arc::clone(&self.config),
-            life: self.life.subscribe(),
+            incarnation: self.incarnation.subscribe(),
             links: Arc::clone(&self.links),
             receivers: Arc::clone(&self.receivers),
             local: Arc::clone(&self.local),
@@ -213,11 +213,11 @@ impl Peers {
         self.config
             .meters
             .add(Kind::Link, &link.peer().name, None, &link);
-        let driver = Driver {
+        let driver = LinkDriver {
             link,
             links: Arc::clone(&self.links),
             config: Arc::clone(&self.config),
-            life: self.life.subscribe(),
+            incarnation: self.incarnation.subscribe(),
             process: self.process,
             attempts: Arc::clone(&self.attempts),
         };

@@ -13,13 +13,13 @@ const WRITTEN_GAP: Duration = Duration::from_millis(5);
 
 /// What a stream has not reported yet.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct AckSchedule {
     due: Option<Instant>,
     bytes: u64,
     reported_at: Option<Instant>,
 }
 
-impl Pace {
+impl AckSchedule {
     /// When the next report is due, if there is anything to report.
     pub(super) fn due(&self) -> Option<Instant> {
         self.due
@@ -63,25 +63,25 @@ mod tests {
     fn everything_is_reported_in_time_and_light_traffic_shares_reports() {
         for seed in 0..50 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut pace, mut now) = (Pace::default(), Instant::now());
+            let (mut schedule, mut now) = (AckSchedule::default(), Instant::now());
             let (mut taken, mut written, mut bytes, mut last) = (None, None, 0, None);
             let largest = [300, 3_000, 100_000][seed as usize % 3];
             for _ in 0..2_000 {
                 now += Duration::from_millis(1);
                 if random.u8(..4) > 0 {
                     let size = random.u64(1..largest);
-                    pace.taken(size, now);
+                    schedule.taken(size, now);
                     taken.get_or_insert(now);
                     bytes += size;
                 }
                 if random.u64(..=seed) == 0 {
-                    pace.written(now);
+                    schedule.written(now);
                     written.get_or_insert(now);
                 }
-                if pace.due().is_some_and(|due| due <= now) {
+                if schedule.due().is_some_and(|due| due <= now) {
                     let is_spaced = last.is_none_or(|last| now - last >= WRITTEN_GAP);
                     assert!(is_spaced || bytes >= BULK_BYTES, "seed {seed}");
-                    pace.reported(now);
+                    schedule.reported(now);
                     (taken, written, bytes, last) = (None, None, 0, Some(now));
                 }
                 assert!(bytes < BULK_BYTES, "seed {seed}");
@@ -90,7 +90,7 @@ mod tests {
                     written.is_none_or(|at| now - at < WRITTEN_GAP),
                     "seed {seed}"
                 );
-                assert_eq!(pace.due().is_some(), taken.or(written).is_some());
+                assert_eq!(schedule.due().is_some(), taken.or(written).is_some());
             }
         }
     }

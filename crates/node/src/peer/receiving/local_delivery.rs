@@ -21,7 +21,7 @@ pub(crate) trait LocalDelivery: Send + Sync + 'static {
 
     /// Whether this node is in that life of its own, and nobody can have given it up: if not, peers
     /// may have answered what they sent to it. Cheap; asked before every write.
-    fn is_alive(&self, life: Incarnation) -> bool;
+    fn is_alive(&self, incarnation: Incarnation) -> bool;
 
     /// Ready when the outbox of `to` has room again, or no component holds `to` any more. Asked
     /// once after [`Outcome::Congested`].

@@ -8,7 +8,7 @@ mod service;
 mod settlements;
 
 pub(crate) use local_delivery::{LocalDelivery, Outcome};
-pub(crate) use receivers::Receivers;
+pub(crate) use receivers::LinkReceivers;
 pub(crate) use service::LinkService;
 #[cfg(test)]
 pub(crate) use service::check_sender;

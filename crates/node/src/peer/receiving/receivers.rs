@@ -7,8 +7,8 @@ use switchyard_listener::{Consignor, Delivery, Receipt, Timestamp};
 use switchyard_registry::{Incarnation, NodeId};
 
 use super::local_delivery::Outcome;
-use super::settlements::{ReceiveError, Report, Settlements};
-use crate::peer::hello::{Accepted, Sequence, StreamId};
+use super::settlements::{AckReport, ReceiveError, Settlements};
+use crate::peer::hello::{AcceptedHello, LinkStreamId, SequenceId};
 use crate::peer::{Destination, LocalDelivery, frame, proto};
 
 /// For so many senders that the registry has given up this node remembers what it had of them, in
@@ -20,18 +20,18 @@ const MAX_PINNED_FACTOR: usize = 16;
 
 /// What this node has processed, by sender.
 #[derive(Default)]
-pub(crate) struct Receivers {
+pub(crate) struct LinkReceivers {
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 struct Inner {
-    by_sender: HashMap<NodeId, Arc<Mutex<Receiver>>>,
+    by_sender: HashMap<NodeId, Arc<Mutex<LinkReceiver>>>,
     /// Senders that are gone, the longest gone first.
     gone: VecDeque<NodeId>,
 }
 
-impl Receivers {
+impl LinkReceivers {
     /// Fences earlier streams of the sender and says where it stands.
     ///
     /// # Errors
@@ -40,10 +40,10 @@ impl Receivers {
     pub(crate) fn open(
         &self,
         hello: &proto::Hello,
-        accepted: &Accepted,
+        accepted: &AcceptedHello,
         local: &Arc<dyn LocalDelivery>,
-    ) -> Result<(Arc<Mutex<Receiver>>, proto::Welcome), ReceiveError> {
-        let Accepted {
+    ) -> Result<(Arc<Mutex<LinkReceiver>>, proto::Welcome), ReceiveError> {
+        let AcceptedHello {
             sender,
             sequence,
             stream,
@@ -62,7 +62,7 @@ impl Receivers {
                 Arc::clone(known)
             }
             None => {
-                let new = Receiver::new(hello, sequence, stream, settlements());
+                let new = LinkReceiver::new(hello, sequence, stream, settlements());
                 let new = Arc::new(Mutex::new(new));
                 inner.by_sender.insert(sender, Arc::clone(&new));
                 new
@@ -75,7 +75,7 @@ impl Receivers {
             incarnation: incarnation.0,
             known_after: state.known_after(),
             last_seq: state.last_seq(),
-            ..state.settlements().standing()
+            ..state.settlements().snapshot()
         };
         drop(state);
         Ok((receiver, welcome))
@@ -83,7 +83,7 @@ impl Receivers {
 
     /// The state of one sender.
     #[cfg(test)]
-    pub(crate) fn of(&self, sender: NodeId) -> Option<Arc<Mutex<Receiver>>> {
+    pub(crate) fn of(&self, sender: NodeId) -> Option<Arc<Mutex<LinkReceiver>>> {
         self.inner.lock().by_sender.get(&sender).cloned()
     }
 
@@ -120,16 +120,16 @@ impl Inner {
     /// any more.
     fn forget(&mut self, sender: NodeId) {
         if let Some(forgotten) = self.by_sender.remove(&sender) {
-            forgotten.lock().settlements().void();
+            forgotten.lock().settlements().invalidate();
         }
     }
 }
 
 /// What this node has taken of one sender: each parcel of a sequence once, in order, over any number
 /// of streams (contract D1, D2). What becomes of them is in its [`Settlements`].
-pub(crate) struct Receiver {
-    sequence: Sequence,
-    stream: StreamId,
+pub(crate) struct LinkReceiver {
+    sequence: SequenceId,
+    stream: LinkStreamId,
     /// Of parcels up to this one nothing is known. The sender may need to be told more than once.
     known_after: u64,
     last_seq: u64,
@@ -138,17 +138,17 @@ pub(crate) struct Receiver {
 
 /// What the sender is told about a batch.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct FrameOutcome {
     /// Destinations whose outboxes are above their soft limits; may repeat.
     pub(crate) congested: Vec<Destination>,
 }
 
-impl Receiver {
+impl LinkReceiver {
     /// The state for a sender of whom nothing is known; `settlements` are new.
     pub(crate) fn new(
         hello: &proto::Hello,
-        sequence: Sequence,
-        stream: StreamId,
+        sequence: SequenceId,
+        stream: LinkStreamId,
         settlements: Arc<Settlements>,
     ) -> Self {
         Self {
@@ -169,8 +169,8 @@ impl Receiver {
     pub(crate) fn open(
         &mut self,
         hello: &proto::Hello,
-        sequence: Sequence,
-        stream: StreamId,
+        sequence: SequenceId,
+        stream: LinkStreamId,
         settlements: impl FnOnce() -> Arc<Settlements>,
     ) -> Result<(), ReceiveError> {
         if stream <= self.stream {
@@ -183,7 +183,7 @@ impl Receiver {
         }
         if sequence.process == self.sequence.process {
             // It has answered whatever it had not heard of.
-            self.settlements.void();
+            self.settlements.invalidate();
         } else {
             self.settlements.sender_gone();
         }
@@ -216,7 +216,7 @@ impl Receiver {
     /// # Errors
     ///
     /// When a later stream has taken over.
-    pub(crate) fn report(&self, stream: StreamId) -> Result<(Report, u64), ReceiveError> {
+    pub(crate) fn report(&self, stream: LinkStreamId) -> Result<(AckReport, u64), ReceiveError> {
         let report = self.settlements.report(stream)?;
         Ok((report, self.last_seq))
     }
@@ -229,51 +229,52 @@ impl Receiver {
     /// offending one have been processed.
     pub(crate) fn receive(
         &mut self,
-        stream: StreamId,
-        batch: proto::Batch,
+        stream: LinkStreamId,
+        frame: proto::Batch,
         mut deliver: impl FnMut(&Destination, Delivery) -> Outcome,
-    ) -> Result<Answer, ReceiveError> {
+    ) -> Result<FrameOutcome, ReceiveError> {
         if stream != self.stream {
             return Err(ReceiveError::Superseded);
         }
         let expected = self.last_seq + 1;
-        if batch.first_seq > expected {
-            let got = batch.first_seq;
+        if frame.first_seq > expected {
+            let got = frame.first_seq;
             return Err(ReceiveError::Gap { expected, got });
         }
-        self.settlements.confirm_rejects(batch.rejects_seen);
-        let destinations = decode_destinations(&batch)?;
-        let small = batch_bytes(&batch) / MAX_PINNED_FACTOR;
-        let (mut answer, now) = (Answer::default(), Timestamp::now());
-        let end = batch.first_seq.saturating_add(batch.parcels.len() as u64);
+        self.settlements.confirm_rejects(frame.rejects_seen);
+        let destinations = decode_destinations(&frame)?;
+        let small = frame_bytes(&frame) / MAX_PINNED_FACTOR;
+        let (mut result, now) = (FrameOutcome::default(), Timestamp::now());
+        let end = frame.first_seq.saturating_add(frame.parcels.len() as u64);
         // Before they are delivered: a writer may be done with one at once.
-        self.settlements.expect(expected..=end.saturating_sub(1));
-        for (seq, parcel) in (batch.first_seq..).zip(batch.parcels) {
+        self.settlements
+            .record_arrival(expected..=end.saturating_sub(1));
+        for (seq, batch) in (frame.first_seq..).zip(frame.parcels) {
             if seq <= self.last_seq {
                 continue;
             }
-            let to = usize::try_from(parcel.destination)
+            let to = usize::try_from(batch.destination)
                 .ok()
                 .and_then(|index| destinations.get(index));
             let Some(to) = to else {
-                self.settlements.expect_none_behind(self.last_seq);
+                self.settlements.discard_after(self.last_seq);
                 return Err(ReceiveError::UnknownDestination);
             };
             let consignor = Arc::clone(&self.settlements) as Arc<dyn Consignor>;
             let receipt = Receipt::new(consignor, seq);
-            let outcome = deliver(to, delivery(parcel, small, receipt, now));
+            let outcome = deliver(to, delivery(batch, small, receipt, now));
             self.last_seq = seq;
-            self.note(seq, to, outcome, &mut answer);
+            self.note(seq, to, outcome, &mut result);
         }
-        Ok(answer)
+        Ok(result)
     }
 
-    fn note(&self, seq: u64, to: &Destination, outcome: Outcome, answer: &mut Answer) {
+    fn note(&self, seq: u64, to: &Destination, outcome: Outcome, result: &mut FrameOutcome) {
         let reason = match outcome {
             Outcome::Accepted => return,
             Outcome::Congested => {
-                if answer.congested.last() != Some(to) {
-                    answer.congested.push(to.clone());
+                if result.congested.last() != Some(to) {
+                    result.congested.push(to.clone());
                 }
                 return;
             }
@@ -286,8 +287,8 @@ impl Receiver {
     }
 }
 
-fn decode_destinations(batch: &proto::Batch) -> Result<Vec<Destination>, ReceiveError> {
-    batch
+fn decode_destinations(frame: &proto::Batch) -> Result<Vec<Destination>, ReceiveError> {
+    frame
         .destinations
         .iter()
         .map(frame::decode_destination)
@@ -295,23 +296,19 @@ fn decode_destinations(batch: &proto::Batch) -> Result<Vec<Destination>, Receive
         .ok_or(ReceiveError::MalformedDestination)
 }
 
-fn batch_bytes(batch: &proto::Batch) -> usize {
-    batch
-        .parcels
-        .iter()
-        .map(|parcel| parcel.stanzas.len())
-        .sum()
+fn frame_bytes(frame: &proto::Batch) -> usize {
+    frame.parcels.iter().map(|batch| batch.stanzas.len()).sum()
 }
 
-fn delivery(parcel: proto::Parcel, small: usize, receipt: Receipt, since: Timestamp) -> Delivery {
-    let bytes = if parcel.stanzas.len() < small {
-        Bytes::copy_from_slice(&parcel.stanzas)
+fn delivery(batch: proto::Parcel, small: usize, receipt: Receipt, since: Timestamp) -> Delivery {
+    let bytes = if batch.stanzas.len() < small {
+        Bytes::copy_from_slice(&batch.stanzas)
     } else {
-        parcel.stanzas
+        batch.stanzas
     };
     Delivery {
         bytes,
-        count: parcel.count,
+        count: batch.count,
         origin: None,
         receipt: Some(receipt),
         since,

@@ -12,43 +12,43 @@ use tonic::{Status, Streaming};
 use crate::peer::proto::{DetourRequest, DetourResponse};
 
 /// How long the peer may take nothing: the two ends have given the connection up by then.
-const STUCK: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Octets of one message at most.
-const PIECE: usize = 256 * 1024;
+const MAX_CHUNK: usize = 256 * 1024;
 
 /// Connects to a peer at `address`, for another one. What comes in is passed on until either side ends, or `end`
 /// is ready.
 ///
 /// # Errors
 ///
-/// `UNAVAILABLE`: this node does not reach it within `patience` either.
+/// `UNAVAILABLE`: this node does not reach it within `timeout` either.
 pub(super) async fn relay(
     address: String,
-    patience: Duration,
+    connect_timeout: Duration,
     requests: Streaming<DetourRequest>,
     end: impl Future<Output = ()> + Send + 'static,
 ) -> Result<impl Stream<Item = Result<DetourResponse, Status>>, Status> {
-    let connected = timeout(patience, TcpStream::connect(address)).await;
-    let stream = connected.unwrap_or_else(|late| Err(late.into()))?;
+    let connected = timeout(connect_timeout, TcpStream::connect(address)).await;
+    let stream = connected.unwrap_or_else(|elapsed| Err(elapsed.into()))?;
     stream.set_nodelay(true)?;
     let (read, write) = stream.into_split();
-    let (passing, over) = oneshot::channel::<()>();
+    let (done_tx, done_rx) = oneshot::channel::<()>();
     tokio::spawn(async move {
         tokio::select! {
             () = copy_to_peer(requests, write) => {}
             () = end => {}
         }
-        drop(passing);
+        drop(done_tx);
     });
-    let octets = ReaderStream::with_capacity(read, PIECE);
+    let octets = ReaderStream::with_capacity(read, MAX_CHUNK);
     let octets = octets.map(|octets| Ok(DetourResponse { octets: octets? }));
-    Ok(octets.take_until(over))
+    Ok(octets.take_until(done_rx))
 }
 
 /// Ends when the call does, or the peer takes nothing any more.
 async fn copy_to_peer(mut requests: Streaming<DetourRequest>, mut to: OwnedWriteHalf) {
     while let Ok(Some(request)) = requests.message().await {
-        let written = timeout(STUCK, to.write_all(&request.octets)).await;
+        let written = timeout(WRITE_TIMEOUT, to.write_all(&request.octets)).await;
         if !matches!(written, Ok(Ok(()))) {
             return;
         }

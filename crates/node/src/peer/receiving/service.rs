@@ -17,11 +17,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 
-use super::ack_schedule::Pace;
-use super::receivers::{Receiver, Receivers};
+use super::ack_schedule::AckSchedule;
+use super::receivers::{LinkReceiver, LinkReceivers};
 use super::relay::relay;
-use super::settlements::{News, ReceiveError, Settlements};
-use crate::peer::hello::{Refusal, StreamId};
+use super::settlements::{ReceiveError, Settlements, Unreported};
+use crate::peer::hello::{HelloError, LinkStreamId};
 use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{DetourRequest, DetourResponse, LinkRequest, LinkResponse, link_request};
 use crate::peer::sending::Links;
@@ -33,15 +33,15 @@ use crate::telemetry::meters::Measurable;
 /// How long a peer may take to say hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// So many batches that have arrived already are processed before one report for all.
-const MAX_BATCHES_PER_REPORT: usize = 8;
+const MAX_FRAMES_PER_REPORT: usize = 8;
 
 /// The receiving end of all links to this node, for the server on `cluster.listen`.
 #[derive(Clone)]
 pub(crate) struct LinkService {
     pub(crate) config: Arc<PeersConfig>,
-    pub(crate) life: watch::Receiver<Option<Life>>,
+    pub(crate) incarnation: watch::Receiver<Option<Life>>,
     pub(crate) links: Arc<Links>,
-    pub(crate) receivers: Arc<Receivers>,
+    pub(crate) receivers: Arc<LinkReceivers>,
     pub(crate) local: Arc<dyn LocalDelivery>,
     pub(crate) counters: Arc<LinkCounters>,
     pub(crate) closed: CancellationToken,
@@ -52,22 +52,22 @@ impl LinkService {
         &self,
         hello: &proto::Hello,
         requests: Streaming<LinkRequest>,
-    ) -> Result<Incoming, Refusal> {
+    ) -> Result<InboundLinkStream, HelloError> {
         let mut service = self.clone();
-        let own = service.life.borrow_and_update().clone();
+        let own = service.incarnation.borrow_and_update().clone();
         let accepted = hello::check(hello, &self.config, own.as_ref())?;
         let (receiver, welcome) = self
             .receivers
             .open(hello, &accepted, &self.local)
-            .map_err(|_: ReceiveError| Refusal::Superseded)?;
+            .map_err(|_: ReceiveError| HelloError::Superseded)?;
         let stream = (receiver, accepted.stream);
-        let life = accepted.receiver;
+        let incarnation = accepted.receiver;
         let removed = until_sender_removed(self.config.gate.clone(), accepted.sender);
         let removed = Box::pin(removed);
-        Ok(Incoming::new(
+        Ok(InboundLinkStream::new(
             service,
             accepted.sender,
-            life,
+            incarnation,
             requests,
             stream,
             welcome,
@@ -87,7 +87,7 @@ impl proto::link_server::Link for LinkService {
     ) -> Result<Response<Self::OpenStream>, Status> {
         let caller = Caller::of(request.extensions());
         let mut requests = request.into_inner();
-        let first = first(&mut requests).await?;
+        let first = first_message(&mut requests).await?;
         let Some(link_request::Frame::Hello(hello)) = first.and_then(|request| request.frame)
         else {
             return Err(Status::invalid_argument(
@@ -114,7 +114,8 @@ impl proto::link_server::Link for LinkService {
     ) -> Result<Response<Self::DetourStream>, Status> {
         let caller = Caller::of(request.extensions());
         let mut requests = request.into_inner();
-        let DetourRequest { from, to, .. } = first(&mut requests).await?.unwrap_or_default();
+        let DetourRequest { from, to, .. } =
+            first_message(&mut requests).await?.unwrap_or_default();
         if let Some(gate) = &self.config.gate {
             gate.check_member(&caller, NodeId(from))?;
         }
@@ -123,17 +124,17 @@ impl proto::link_server::Link for LinkService {
         }
         let link = self.links.read().get(&NodeId(to)).cloned();
         let link = link.ok_or_else(|| Status::unavailable(format!("no link to node {to}")))?;
-        let patience = self.config.timings.connect;
+        let connect_timeout = self.config.timings.connect;
         let closed = self.closed.clone().cancelled_owned();
         let removed = until_sender_removed(self.config.gate.clone(), NodeId(from));
         let end = select(Box::pin(closed), Box::pin(removed)).map(drop);
-        let relayed = relay(link.address(), patience, requests, end);
+        let relayed = relay(link.address(), connect_timeout, requests, end);
         Ok(Response::new(Box::pin(relayed.await?)))
     }
 }
 
 /// What comes first on a stream, from whoever has opened it.
-async fn first<T>(requests: &mut Streaming<T>) -> Result<Option<T>, Status> {
+async fn first_message<T>(requests: &mut Streaming<T>) -> Result<Option<T>, Status> {
     timeout(HELLO_TIMEOUT, requests.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no hello in time"))?
@@ -168,58 +169,58 @@ pub(crate) fn check_sender(
     Ok(())
 }
 
-type Removed = Pin<Box<dyn Future<Output = ()> + Send>>;
-type Relief = Pin<Box<dyn Future<Output = Destination> + Send>>;
+type MemberRemoval = Pin<Box<dyn Future<Output = ()> + Send>>;
+type CongestionEnd = Pin<Box<dyn Future<Output = Destination> + Send>>;
 
 /// One stream from a peer, on the receiving side. Works when its responses are polled, and so ends
 /// when the transport drops them.
-struct Incoming {
+struct InboundLinkStream {
     service: LinkService,
     sender: NodeId,
     ended: WhenWoken<BoxFuture<'static, Status>>,
     requests: Streaming<LinkRequest>,
-    receiver: Arc<Mutex<Receiver>>,
+    receiver: Arc<Mutex<LinkReceiver>>,
     settlements: Arc<Settlements>,
-    stream: StreamId,
-    replies: VecDeque<LinkResponse>,
+    stream: LinkStreamId,
+    responses: VecDeque<LinkResponse>,
     /// Destinations for which the sender was asked to hold back.
     congested: HashSet<Destination>,
     /// Ready when one of them is no longer congested.
-    relieved: FuturesUnordered<Relief>,
-    pace: Pace,
+    relieved: FuturesUnordered<CongestionEnd>,
+    schedule: AckSchedule,
     /// Fires when a report is due, or earlier.
     timer: Pin<Box<Sleep>>,
     /// The sender is to be told now how far this node has got.
     due: bool,
     /// Ready when the sender is no member of the cluster any longer; none: it is not.
-    removed: Option<WhenWoken<Removed>>,
-    /// How the stream ends, once all replies are sent.
+    removed: Option<WhenWoken<MemberRemoval>>,
+    /// How the stream ends, once all responses are sent.
     end: Option<Result<(), Status>>,
 }
 
-impl Incoming {
+impl InboundLinkStream {
     fn new(
         service: LinkService,
         sender: NodeId,
-        life: Incarnation,
+        incarnation: Incarnation,
         requests: Streaming<LinkRequest>,
-        (receiver, stream): (Arc<Mutex<Receiver>>, StreamId),
+        (receiver, stream): (Arc<Mutex<LinkReceiver>>, LinkStreamId),
         welcome: proto::Welcome,
-        removed: Removed,
+        removed: MemberRemoval,
     ) -> Self {
         let settlements = Arc::clone(receiver.lock().settlements());
         Self {
-            ended: WhenWoken::new(Box::pin(until_ended(service.clone(), life))),
+            ended: WhenWoken::new(Box::pin(until_ended(service.clone(), incarnation))),
             service,
             sender,
             requests,
             receiver,
             settlements,
             stream,
-            replies: VecDeque::from([response(Frame::Welcome(welcome))]),
+            responses: VecDeque::from([response(Frame::Welcome(welcome))]),
             congested: HashSet::new(),
             relieved: FuturesUnordered::new(),
-            pace: Pace::default(),
+            schedule: AckSchedule::default(),
             timer: Box::pin(sleep(Duration::ZERO)),
             due: false,
             removed: Some(WhenWoken::new(removed)),
@@ -237,15 +238,16 @@ impl Incoming {
 
     async fn next(&mut self) -> Option<Result<LinkResponse, Status>> {
         loop {
-            if let Some(reply) = self.replies.pop_front() {
-                return Some(Ok(reply));
+            if let Some(response) = self.responses.pop_front() {
+                return Some(Ok(response));
             }
-            if std::mem::take(&mut self.due) || self.end.is_some() && self.pace.due().is_some() {
-                if self.pace.is_bulk() {
+            if std::mem::take(&mut self.due) || self.end.is_some() && self.schedule.due().is_some()
+            {
+                if self.schedule.is_bulk() {
                     // The writers get their turn before more is read.
                     tokio::task::yield_now().await;
                 }
-                self.pace.reported(Instant::now());
+                self.schedule.reported(Instant::now());
                 if let Err(error) = self.report() {
                     self.end = Some(Err(error.into()));
                 }
@@ -276,30 +278,33 @@ impl Incoming {
             }
             Some(to) = self.relieved.next(), if !self.relieved.is_empty() => {
                 self.congested.remove(&to);
-                self.replies.push_back(congestion(&to, false));
+                self.responses.push_back(congestion(&to, false));
                 Ok(())
             }
             // What a removed sender says from then on is not even read. It still hears what becomes of what came
             // before, and answers for the rest itself.
-            request = self.requests.message(), if self.removed.is_some() => self.take_all(request),
-            news = poll_fn(|cx| poll_due(cx, settlements, stream, &mut self.pace, self.timer.as_mut())) => {
+            request = self.requests.message(), if self.removed.is_some() => self.handle_requests(request),
+            unreported = poll_fn(|cx| poll_due(cx, settlements, stream, &mut self.schedule, self.timer.as_mut())) => {
                 self.due = true;
-                Ok(news?)
+                Ok(unreported?)
             }
         }
     }
 
     /// Processes `request` and those that have arrived behind it.
-    fn take_all(&mut self, request: Result<Option<LinkRequest>, Status>) -> Result<(), Status> {
+    fn handle_requests(
+        &mut self,
+        request: Result<Option<LinkRequest>, Status>,
+    ) -> Result<(), Status> {
         let mut next = Some(request);
-        for taken in 1..=MAX_BATCHES_PER_REPORT {
+        for taken in 1..=MAX_FRAMES_PER_REPORT {
             let Some(request) = next.take() else { break };
             let Some(LinkRequest { frame }) = request? else {
                 self.end = Some(Ok(()));
                 break;
             };
-            self.take(frame)?;
-            if taken < MAX_BATCHES_PER_REPORT {
+            self.handle_request(frame)?;
+            if taken < MAX_FRAMES_PER_REPORT {
                 next = self.requests.message().now_or_never();
             }
         }
@@ -310,7 +315,7 @@ impl Incoming {
     fn report(&mut self) -> Result<(), ReceiveError> {
         let (report, through_seq) = self.receiver.lock().report(self.stream)?;
         let rejects = report.rejects.into_iter();
-        self.replies
+        self.responses
             .extend(rejects.map(|reject| response(Frame::Reject(reject))));
         let ack = proto::Ack {
             through_seq,
@@ -319,13 +324,13 @@ impl Incoming {
             // Nothing is read after this.
             closing: self.service.closed.is_cancelled(),
         };
-        self.replies.push_back(response(Frame::Ack(ack)));
+        self.responses.push_back(response(Frame::Ack(ack)));
         Ok(())
     }
 
-    fn take(&mut self, frame: Option<link_request::Frame>) -> Result<(), Status> {
+    fn handle_request(&mut self, frame: Option<link_request::Frame>) -> Result<(), Status> {
         match frame {
-            Some(link_request::Frame::Batch(batch)) => self.receive(batch),
+            Some(link_request::Frame::Batch(frame)) => self.receive(frame),
             Some(link_request::Frame::Hello(_)) => {
                 Err(Status::invalid_argument("a second hello on one stream"))
             }
@@ -334,14 +339,14 @@ impl Incoming {
         }
     }
 
-    fn receive(&mut self, batch: proto::Batch) -> Result<(), Status> {
+    fn receive(&mut self, frame: proto::Batch) -> Result<(), Status> {
         let Self {
             service,
             receiver,
             settlements,
             ..
         } = self;
-        let (stanzas, bytes) = service.counters.received.add(&batch);
+        let (stanzas, bytes) = service.counters.received.add(&frame);
         if let Some(link) = service.links.read().get(&self.sender) {
             link.meter().count_in(stanzas, bytes);
         }
@@ -351,15 +356,15 @@ impl Incoming {
         if !settlements.may_write() {
             return Err(Status::unavailable("this node's lease has expired"));
         }
-        let ack_now = batch.ack_now;
-        let answer = receiver
+        let ack_now = frame.ack_now;
+        let result = receiver
             .lock()
-            .receive(self.stream, batch, |to, delivery| {
+            .receive(self.stream, frame, |to, delivery| {
                 service.local.deliver(to, delivery)
             })?;
-        self.pace.taken(bytes, Instant::now());
-        self.due |= ack_now || self.pace.is_bulk();
-        for to in answer.congested {
+        self.schedule.taken(bytes, Instant::now());
+        self.due |= ack_now || self.schedule.is_bulk();
+        for to in result.congested {
             self.note_congestion(to);
         }
         Ok(())
@@ -370,7 +375,7 @@ impl Incoming {
         if !self.congested.insert(to.clone()) {
             return;
         }
-        self.replies.push_back(congestion(&to, true));
+        self.responses.push_back(congestion(&to, true));
         let relieved = self.service.local.relieved(&to);
         self.relieved.push(Box::pin(relieved.map(|()| to)));
     }
@@ -384,15 +389,15 @@ async fn until_ended(mut service: LinkService, own: Incarnation) -> Status {
     loop {
         let changed = service
             .closed
-            .run_until_cancelled(service.life.changed())
+            .run_until_cancelled(service.incarnation.changed())
             .await;
         if service.closed.is_cancelled() || !matches!(changed, Some(Ok(()))) {
             return Status::unavailable("this node is shutting down");
         }
-        let present = service.life.borrow_and_update();
-        match present.as_ref().map(|life| life.incarnation) {
+        let current = service.incarnation.borrow_and_update();
+        match current.as_ref().map(|it| it.incarnation) {
             None => return Status::unavailable("this node's lease has expired"),
-            Some(life) if life == own => {}
+            Some(incarnation) if incarnation == own => {}
             Some(_) => {
                 let text = "the link is for a previous incarnation of this node";
                 return Status::failed_precondition(text);
@@ -405,18 +410,18 @@ async fn until_ended(mut service: LinkService, own: Incarnation) -> Status {
 fn poll_due(
     cx: &mut Context<'_>,
     settlements: &Settlements,
-    stream: StreamId,
-    pace: &mut Pace,
+    stream: LinkStreamId,
+    schedule: &mut AckSchedule,
     mut timer: Pin<&mut Sleep>,
 ) -> Poll<Result<(), ReceiveError>> {
     loop {
         let now = Instant::now();
-        match settlements.news(stream, cx.waker())? {
-            News::Nothing => {}
-            News::Written => pace.written(now),
-            News::Rejects => pace.report_by(now),
+        match settlements.unreported(stream, cx.waker())? {
+            Unreported::Nothing => {}
+            Unreported::Written => schedule.written(now),
+            Unreported::Rejects => schedule.report_by(now),
         }
-        match pace.due() {
+        match schedule.due() {
             None => return Poll::Pending,
             Some(due) if due <= now => return Poll::Ready(Ok(())),
             // A timer that fires too early is harmless, and saves most resets.
@@ -427,7 +432,7 @@ fn poll_due(
     }
 }
 
-async fn until_removed(removed: &mut Option<WhenWoken<Removed>>) {
+async fn until_removed(removed: &mut Option<WhenWoken<MemberRemoval>>) {
     match removed {
         Some(removed) => removed.await,
         None => std::future::pending().await,

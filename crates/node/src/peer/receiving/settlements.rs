@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use switchyard_listener::{Consignor, Portion, Progress};
 use switchyard_registry::Incarnation;
 
-use crate::peer::hello::StreamId;
+use crate::peer::hello::LinkStreamId;
 use crate::peer::{LocalDelivery, proto};
 
 /// What becomes of the parcels that this node took in one sequence of one sender: told by the
@@ -19,17 +19,17 @@ use crate::peer::{LocalDelivery, proto};
 /// all parcels that are open, so that the rest must have been written (contract D1).
 pub(crate) struct Settlements {
     /// The life of this node that the sender sends to.
-    life: Incarnation,
+    incarnation: Incarnation,
     local: Arc<dyn LocalDelivery>,
     /// The sender has answered everything of this sequence.
-    void: AtomicBool,
+    is_invalid: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
     /// The stream that is told.
-    stream: StreamId,
+    stream: LinkStreamId,
     /// The registry has given the sender up.
     sender_gone: bool,
     /// Parcels that wait to be written, and how much of them has been.
@@ -38,9 +38,9 @@ struct State {
     written: Vec<u64>,
     /// Open parcels that were written in part since the last report.
     advanced: Vec<u64>,
-    /// Rejects that the sender has not confirmed; the first `told` of them are reported.
+    /// Rejects that the sender has not confirmed; the first `reported` of them are reported.
     rejects: VecDeque<proto::Reject>,
-    told: usize,
+    reported: usize,
     /// How many the sender has confirmed.
     confirmed: u64,
     /// Wakes the stream when there is something to report.
@@ -48,7 +48,7 @@ struct State {
 }
 
 /// The most urgent thing that the sender has not been told.
-pub(crate) enum News {
+pub(crate) enum Unreported {
     Nothing,
     Written,
     Rejects,
@@ -56,7 +56,7 @@ pub(crate) enum News {
 
 /// What to tell the sender.
 #[derive(Debug, Default)]
-pub(crate) struct Report {
+pub(crate) struct AckReport {
     /// To be sent first.
     pub(crate) rejects: Vec<proto::Reject>,
     pub(crate) written: Vec<proto::Range>,
@@ -66,15 +66,15 @@ pub(crate) struct Report {
 impl Settlements {
     /// For a sequence that begins with `stream`, whose sender has seen so many rejects of it.
     pub(crate) fn new(
-        life: Incarnation,
+        incarnation: Incarnation,
         local: Arc<dyn LocalDelivery>,
-        stream: StreamId,
+        stream: LinkStreamId,
         rejects_seen: u64,
     ) -> Arc<Self> {
         Arc::new(Self {
-            life,
+            incarnation,
             local,
-            void: AtomicBool::new(false),
+            is_invalid: AtomicBool::new(false),
             state: Mutex::new(State {
                 stream,
                 sender_gone: false,
@@ -82,33 +82,33 @@ impl Settlements {
                 written: Vec::new(),
                 advanced: Vec::new(),
                 rejects: VecDeque::new(),
-                told: 0,
+                reported: 0,
                 confirmed: rejects_seen,
                 waker: None,
             }),
         })
     }
 
-    /// A new stream takes over. It begins with the [`Self::standing`].
-    pub(crate) fn reopen(&self, stream: StreamId, rejects_seen: u64) {
+    /// A new stream takes over. It begins with the [`Self::snapshot`].
+    pub(crate) fn reopen(&self, stream: LinkStreamId, rejects_seen: u64) {
         let mut state = self.state.lock();
         state.stream = stream;
         state.sender_gone = false;
         state.confirm_rejects(rejects_seen);
-        let former = state.waker.take();
+        let previous = state.waker.take();
         drop(state);
-        if let Some(former) = former {
-            former.wake();
+        if let Some(previous) = previous {
+            previous.wake();
         }
     }
 
     /// Everything that a sender needs to know who has heard nothing since its last confirmation.
     /// It counts as reported. The rest of the welcome is left out.
-    pub(crate) fn standing(&self) -> proto::Welcome {
+    pub(crate) fn snapshot(&self) -> proto::Welcome {
         let mut state = self.state.lock();
         state.written = Vec::new();
         state.advanced = Vec::new();
-        state.told = state.rejects.len();
+        state.reported = state.rejects.len();
         proto::Welcome {
             rejects: state.rejects.iter().cloned().collect(),
             unwritten: ranges(state.open.keys().copied()),
@@ -118,13 +118,13 @@ impl Settlements {
     }
 
     /// These parcels have arrived.
-    pub(crate) fn expect(&self, parcels: RangeInclusive<u64>) {
-        let new = parcels.map(|seq| (seq, Progress::default()));
+    pub(crate) fn record_arrival(&self, batches: RangeInclusive<u64>) {
+        let new = batches.map(|seq| (seq, Progress::default()));
         self.state.lock().open.extend(new);
     }
 
     /// Parcels behind this one have not arrived after all.
-    pub(crate) fn expect_none_behind(&self, last: u64) {
+    pub(crate) fn discard_after(&self, last: u64) {
         self.state.lock().open.split_off(&(last + 1));
     }
 
@@ -167,7 +167,11 @@ impl Settlements {
     /// # Errors
     ///
     /// When a later stream has taken over.
-    pub(crate) fn news(&self, stream: StreamId, waker: &Waker) -> Result<News, ReceiveError> {
+    pub(crate) fn unreported(
+        &self,
+        stream: LinkStreamId,
+        waker: &Waker,
+    ) -> Result<Unreported, ReceiveError> {
         let mut state = self.state.lock();
         if state.stream != stream {
             return Err(ReceiveError::Superseded);
@@ -175,12 +179,12 @@ impl Settlements {
         if !state.waker.as_ref().is_some_and(|it| it.will_wake(waker)) {
             state.waker = Some(waker.clone());
         }
-        Ok(if state.told < state.rejects.len() {
-            News::Rejects
+        Ok(if state.reported < state.rejects.len() {
+            Unreported::Rejects
         } else if state.written.is_empty() && state.advanced.is_empty() {
-            News::Nothing
+            Unreported::Nothing
         } else {
-            News::Written
+            Unreported::Written
         })
     }
 
@@ -189,7 +193,7 @@ impl Settlements {
     /// # Errors
     ///
     /// When a later stream has taken over.
-    pub(crate) fn report(&self, stream: StreamId) -> Result<Report, ReceiveError> {
+    pub(crate) fn report(&self, stream: LinkStreamId) -> Result<AckReport, ReceiveError> {
         let mut state = self.state.lock();
         let state = &mut *state;
         if state.stream != stream {
@@ -203,18 +207,18 @@ impl Settlements {
         let advanced = advanced
             .iter()
             .filter_map(|seq| state.open.get_key_value(seq));
-        let report = Report {
-            rejects: state.rejects.range(state.told..).cloned().collect(),
+        let report = AckReport {
+            rejects: state.rejects.range(state.reported..).cloned().collect(),
             written: ranges(written.into_iter()),
             partly_written: partials(advanced),
         };
-        state.told = state.rejects.len();
+        state.reported = state.rejects.len();
         Ok(report)
     }
 
     /// The sender has answered all parcels of this sequence: none may be written any more.
-    pub(crate) fn void(&self) {
-        self.void.store(true, Ordering::Release);
+    pub(crate) fn invalidate(&self) {
+        self.is_invalid.store(true, Ordering::Release);
     }
 
     /// The registry has given the sender up: what is lost from now on this node answers itself.
@@ -239,7 +243,7 @@ impl Consignor for Settlements {
     fn may_write(&self) -> bool {
         // Once this node's lease has run out its peers may have given it up and answered what it
         // had not confirmed. A process that was stopped learns nothing else of that in time.
-        !self.void.load(Ordering::Acquire) && self.local.is_alive(self.life)
+        !self.is_invalid.load(Ordering::Acquire) && self.local.is_alive(self.incarnation)
     }
 
     fn written(&self, seq: u64) {
@@ -302,7 +306,7 @@ impl State {
     fn confirm_rejects(&mut self, seen: u64) {
         while self.confirmed < seen && self.rejects.pop_front().is_some() {
             self.confirmed += 1;
-            self.told = self.told.saturating_sub(1);
+            self.reported = self.reported.saturating_sub(1);
         }
     }
 }
@@ -331,8 +335,8 @@ fn ranges(numbers: impl Iterator<Item = u64>) -> Vec<proto::Range> {
 }
 
 /// Those that have been written in part.
-fn partials<'a>(parcels: impl Iterator<Item = (&'a u64, &'a Progress)>) -> Vec<proto::Partial> {
-    parcels
+fn partials<'a>(batches: impl Iterator<Item = (&'a u64, &'a Progress)>) -> Vec<proto::Partial> {
+    batches
         .filter(|(_, progress)| progress.stanzas > 0)
         .map(|(seq, progress)| proto::Partial {
             seq: *seq,

@@ -23,21 +23,21 @@ use tonic::{Code, Status, Streaming};
 use tracing::{debug, warn};
 
 use super::link::{Link, Links};
-use super::relay::{DetourDialer, until_direct};
-use super::window::Violation;
+use super::relay::{RelayDialer, until_direct};
+use super::window::SequenceViolation;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{LinkRequest, LinkResponse, Welcome, link_request};
 use crate::peer::{Life, PeersConfig, config, frame, hello, proto};
 
 /// Keeps one link connected for as long as the peer lives.
-pub(crate) struct Driver {
+pub(crate) struct LinkDriver {
     pub(crate) link: Arc<Link>,
     /// All that this node has, this one among them.
     pub(crate) links: Arc<Links>,
     pub(crate) config: Arc<PeersConfig>,
     /// This node's own life.
-    pub(crate) life: watch::Receiver<Option<Life>>,
+    pub(crate) incarnation: watch::Receiver<Option<Life>>,
     /// Drawn at random by this process.
     pub(crate) process: u64,
     /// Counts the streams of this process.
@@ -45,7 +45,7 @@ pub(crate) struct Driver {
 }
 
 /// An open stream. The link has been told.
-struct Connection {
+struct LinkConnection {
     /// Keeps the channel open.
     _client: LinkClient<Channel>,
     responses: Streaming<LinkResponse>,
@@ -53,7 +53,7 @@ struct Connection {
     own: Incarnation,
 }
 
-impl Driver {
+impl LinkDriver {
     /// Runs until the link is retired.
     pub(crate) async fn run(mut self) {
         let retired = self.link.retired().clone();
@@ -66,56 +66,56 @@ impl Driver {
     async fn keep_connected(&mut self) {
         let timings = self.config.timings;
         // At random up to twice as long, so that nodes that lost a peer together do not return together.
-        let pauses = ExponentialBuilder::new()
+        let delays = ExponentialBuilder::new()
             .with_min_delay(timings.backoff_min / 2)
             .with_max_delay(timings.backoff_max / 2)
             .without_max_times()
             .with_jitter();
-        let mut backoff = pauses.build();
-        let mut told = false;
-        let (mut by, mut detours) = (None, 0);
+        let mut backoff = delays.build();
+        let mut has_warned = false;
+        let (mut via, mut relay_attempts) = (None, 0);
         loop {
-            let (error, was_open) = match self.connect_within_grace(by.clone()).await {
-                Ok(connection) => (self.serve(connection, by.as_deref()).await, true),
+            let (error, was_open) = match self.connect_within_grace(via.clone()).await {
+                Ok(connection) => (self.serve(connection, via.as_deref()).await, true),
                 Err(error) => (error, false),
             };
             self.link.lose(timings.grace);
             let peer = self.link.peer();
             debug!(peer = peer.name, node = %peer.node, %error, "Link is down");
-            let remedy = error.remedy();
+            let recovery = error.recovery();
             // A stream that opens only to end in disagreement is no success.
-            if was_open && remedy != Remedy::Abandon {
-                backoff = pauses.build();
-                told = false;
+            if was_open && recovery != LinkRecovery::ResetSession {
+                backoff = delays.build();
+                has_warned = false;
             }
             // In turns: the direct way may be there again.
-            let was_direct = by.is_none();
-            by = None;
-            if was_direct && !was_open && error.is_of_the_way() {
-                by = self.somebody_else(detours);
-                detours += 1;
+            let was_direct = via.is_none();
+            via = None;
+            if was_direct && !was_open && error.is_path_failure() {
+                via = self.choose_relay(relay_attempts);
+                relay_attempts += 1;
             }
-            let pause = match remedy {
-                Remedy::Retire => return self.link.retire(),
-                Remedy::Retry => backoff.next(),
-                Remedy::RetrySlowly => {
-                    self.tell_once(&mut told, &error);
+            let delay = match recovery {
+                LinkRecovery::Retire => return self.link.retire(),
+                LinkRecovery::Retry => backoff.next(),
+                LinkRecovery::RetrySlowly => {
+                    self.warn_once(&mut has_warned, &error);
                     Some(timings.refused)
                 }
-                Remedy::Abandon => {
-                    self.tell_once(&mut told, &error);
-                    self.link.abandon_session();
+                LinkRecovery::ResetSession => {
+                    self.warn_once(&mut has_warned, &error);
+                    self.link.reset_session();
                     // The new sequence is the cure: whoever waits need not wait for more than that.
                     backoff.next()
                 }
             };
-            self.within_grace(sleep(pause.unwrap_or(timings.backoff_max)))
+            self.within_grace(sleep(delay.unwrap_or(timings.backoff_max)))
                 .await;
         }
     }
 
-    fn tell_once(&self, told: &mut bool, error: &LinkError) {
-        if !std::mem::replace(told, true) {
+    fn warn_once(&self, has_warned: &mut bool, error: &LinkError) {
+        if !std::mem::replace(has_warned, true) {
             let peer = self.link.peer();
             warn!(
                 event = "peer_link_refused",
@@ -128,7 +128,7 @@ impl Driver {
     /// Does `work` while the link is down, and gives up waiting parcels when their time has come.
     async fn within_grace<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
-        if let Some(until) = self.link.grace_ends() {
+        if let Some(until) = self.link.grace_deadline() {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
@@ -139,7 +139,7 @@ impl Driver {
     }
 
     /// By whom the peer may be reached if it cannot be reached directly: another one each `turn`.
-    fn somebody_else(&self, turn: usize) -> Option<Arc<Link>> {
+    fn choose_relay(&self, turn: usize) -> Option<Arc<Link>> {
         let links = self.links.read();
         let others = links.values().filter(|link| !Arc::ptr_eq(link, &self.link));
         let open: Vec<&Arc<Link>> = others.filter(|link| link.is_open()).collect();
@@ -150,37 +150,42 @@ impl Driver {
     /// Connects directly, or by way of another peer.
     async fn connect_within_grace(
         &mut self,
-        by: Option<Arc<Link>>,
-    ) -> Result<Connection, LinkError> {
-        let mut life = self.life.clone();
+        via: Option<Arc<Link>>,
+    ) -> Result<LinkConnection, LinkError> {
+        let mut incarnation = self.incarnation.clone();
         let Ok(own) = self
             .within_grace(async {
-                life.wait_for(Option::is_some)
+                incarnation
+                    .wait_for(Option::is_some)
                     .await
-                    .map(|life| life.clone())
+                    .map(|it| it.clone())
             })
             .await
         else {
             // Whoever could begin a life is gone: the process is ending.
             return std::future::pending().await;
         };
-        self.life = life;
+        self.incarnation = incarnation;
         match own {
-            Some(own) => self.within_grace(self.connect(&own, by)).await,
-            None => Err(LinkError::NewLife),
+            Some(own) => self.within_grace(self.connect(&own, via)).await,
+            None => Err(LinkError::NewIncarnation),
         }
     }
 
-    async fn connect(&self, own: &Life, by: Option<Arc<Link>>) -> Result<Connection, LinkError> {
+    async fn connect(
+        &self,
+        own: &Life,
+        via: Option<Arc<Link>>,
+    ) -> Result<LinkConnection, LinkError> {
         let timings = &self.config.timings;
         let attempt = async {
             let channel = self
                 .endpoint()?
-                .executor(OneTask::spawn())
-                .connect_with_connector(self.connector(by))
+                .executor(SingleTaskExecutor::spawn())
+                .connect_with_connector(self.connector(via))
                 .await
                 .map_err(|error| LinkError::Connect(error.into()))?;
-            self.shake_hands(channel, own).await
+            self.handshake(channel, own).await
         };
         timeout(timings.connect + timings.handshake, attempt)
             .await
@@ -192,27 +197,27 @@ impl Driver {
         config::endpoint(&address, &self.config.timings).ok_or(LinkError::Address(address))
     }
 
-    fn connector(&self, by: Option<Arc<Link>>) -> Connector {
+    fn connector(&self, via: Option<Arc<Link>>) -> Connector {
         let config = &self.config;
-        let dialer: Arc<dyn Dialer> = match by {
+        let dialer: Arc<dyn Dialer> = match via {
             None => Arc::clone(&config.dialer),
-            Some(by) => Arc::new(DetourDialer {
+            Some(via) => Arc::new(RelayDialer {
                 config: Arc::clone(config),
                 to: self.link.peer().node,
-                by,
+                via,
             }),
         };
         Connector::new(dialer, self.link.peer_address())
     }
 
-    async fn shake_hands(&self, channel: Channel, own: &Life) -> Result<Connection, LinkError> {
+    async fn handshake(&self, channel: Channel, own: &Life) -> Result<LinkConnection, LinkError> {
         let attempt = self.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let position = self.link.begin(attempt);
         let peer = self.link.peer();
         let receiver = (peer.node, peer.incarnation);
-        let hello = hello::say(&self.config, own, self.process, attempt, position, receiver);
+        let hello = hello::build(&self.config, own, self.process, attempt, position, receiver);
         let link = Arc::clone(&self.link);
-        let requests = Outgoing::new(link, attempt, self.config.batch_bytes, hello);
+        let requests = LinkRequests::new(link, attempt, self.config.frame_bytes, hello);
         let mut client = LinkClient::new(channel)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX);
@@ -222,7 +227,7 @@ impl Driver {
             return Err(LinkError::Frame);
         };
         self.welcome(&welcome)?;
-        Ok(Connection {
+        Ok(LinkConnection {
             _client: client,
             responses,
             own: own.incarnation,
@@ -232,7 +237,7 @@ impl Driver {
     fn welcome(&self, welcome: &Welcome) -> Result<(), LinkError> {
         let peer = self.link.peer();
         if welcome.incarnation != peer.incarnation.0 {
-            return Err(LinkError::PeersNewLife(Incarnation(welcome.incarnation)));
+            return Err(LinkError::PeerRejoined(Incarnation(welcome.incarnation)));
         }
         self.link.welcome(welcome)?;
         debug!(peer = peer.name, node = %peer.node, last_seq = welcome.last_seq, "Link is open");
@@ -244,35 +249,36 @@ impl Driver {
     ///
     /// The end of this node's life does not end it, the next one does: until then the peer says what it has written,
     /// which it could not be asked if it were gone by then.
-    async fn serve(&self, mut connection: Connection, by: Option<&Link>) -> LinkError {
+    async fn serve(&self, mut connection: LinkConnection, via: Option<&Link>) -> LinkError {
         let (config, link) = (Arc::clone(&self.config), Arc::clone(&self.link));
-        let (mut life, own) = (self.life.clone(), connection.own);
-        let is_next = |life: &Option<Life>| life.as_ref().is_some_and(|it| it.incarnation != own);
-        let mut next_life = pin!(life.wait_for(is_next));
+        let (mut incarnation, own) = (self.incarnation.clone(), connection.own);
+        let is_next =
+            |current: &Option<Life>| current.as_ref().is_some_and(|it| it.incarnation != own);
+        let mut next_incarnation = pin!(incarnation.wait_for(is_next));
         let mut direct = pin!(async {
-            match by {
-                Some(by) => until_direct(&config, &link, by).await,
+            match via {
+                Some(via) => until_direct(&config, &link, via).await,
                 None => std::future::pending().await,
             }
         });
         loop {
             let response = tokio::select! {
-                _ = &mut next_life => return LinkError::NewLife,
+                _ = &mut next_incarnation => return LinkError::NewIncarnation,
                 () = &mut direct => return LinkError::Direct,
                 response = connection.responses.message() => response,
             };
-            let taken = match response {
-                Ok(Some(response)) => self.take(response),
+            let handled = match response {
+                Ok(Some(response)) => self.handle_response(response),
                 Ok(None) => Err(LinkError::Closed),
                 Err(status) => Err(status.into()),
             };
-            if let Err(error) = taken {
+            if let Err(error) = handled {
                 return error;
             }
         }
     }
 
-    fn take(&self, response: LinkResponse) -> Result<(), LinkError> {
+    fn handle_response(&self, response: LinkResponse) -> Result<(), LinkError> {
         match response.frame {
             Some(Frame::Ack(ack)) => self.link.ack(&ack)?,
             Some(Frame::Reject(reject)) => self.link.reject(&reject)?,
@@ -294,26 +300,26 @@ impl Driver {
 ///
 /// The transport takes the next batch when it has sent the one before. Until then parcels gather
 /// in the window, so that batches grow with the load, and the link knows which are unsent.
-struct Outgoing {
+struct LinkRequests {
     link: Arc<Link>,
     stream: u64,
-    batch_bytes: usize,
+    frame_bytes: usize,
     hello: Option<proto::Hello>,
 }
 
-impl Outgoing {
+impl LinkRequests {
     /// `stream`: the number with which the link began it.
-    fn new(link: Arc<Link>, stream: u64, batch_bytes: usize, hello: proto::Hello) -> Self {
+    fn new(link: Arc<Link>, stream: u64, frame_bytes: usize, hello: proto::Hello) -> Self {
         Self {
             link,
             stream,
-            batch_bytes,
+            frame_bytes,
             hello: Some(hello),
         }
     }
 }
 
-impl Stream for Outgoing {
+impl Stream for LinkRequests {
     type Item = LinkRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<LinkRequest>> {
@@ -321,8 +327,8 @@ impl Stream for Outgoing {
             Some(hello) => Poll::Ready(Some(link_request::Frame::Hello(hello))),
             None => self
                 .link
-                .poll_batch(self.stream, self.batch_bytes, cx.waker())
-                .map(|batch| batch.map(link_request::Frame::Batch)),
+                .poll_batch(self.stream, self.frame_bytes, cx.waker())
+                .map(|frame| frame.map(link_request::Frame::Batch)),
         };
         frame.map(|frame| frame.map(|frame| LinkRequest { frame: Some(frame) }))
     }
@@ -341,24 +347,24 @@ enum LinkError {
     #[error("the peer closed the stream")]
     Closed,
     #[error("this node rejoined as a new incarnation")]
-    NewLife,
+    NewIncarnation,
     #[error("the peer sent an unexpected frame")]
     Frame,
     #[error("the peer rejoined as incarnation {0}")]
-    PeersNewLife(Incarnation),
+    PeerRejoined(Incarnation),
     #[error("{} ({:?})", .0.message(), .0.code())]
     Status(#[from] Status),
     #[error("the peer did not answer in time")]
     TimedOut,
     #[error(transparent)]
-    Violation(#[from] Violation),
+    Violation(#[from] SequenceViolation),
 }
 
 /// What to do about a [`LinkError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Remedy {
+enum LinkRecovery {
     /// The two ends disagree on what was sent: start a new sequence, then retry.
-    Abandon,
+    ResetSession,
     /// The life of the peer that the link leads to is over.
     Retire,
     /// Try again soon.
@@ -369,7 +375,7 @@ enum Remedy {
 
 impl LinkError {
     /// Another way may lead to the peer: on this one, it was not heard at all.
-    fn is_of_the_way(&self) -> bool {
+    fn is_path_failure(&self) -> bool {
         match self {
             Self::Closed | Self::Connect(_) | Self::TimedOut => true,
             // What broke the connection is its source; what the peer says has none.
@@ -378,30 +384,32 @@ impl LinkError {
         }
     }
 
-    fn remedy(&self) -> Remedy {
+    fn recovery(&self) -> LinkRecovery {
         match self {
-            Self::Closed | Self::Connect(_) | Self::Direct | Self::NewLife | Self::TimedOut => {
-                Remedy::Retry
-            }
-            Self::Address(_) | Self::Frame => Remedy::RetrySlowly,
-            Self::PeersNewLife(_) => Remedy::Retire,
-            Self::Violation(_) => Remedy::Abandon,
+            Self::Closed
+            | Self::Connect(_)
+            | Self::Direct
+            | Self::NewIncarnation
+            | Self::TimedOut => LinkRecovery::Retry,
+            Self::Address(_) | Self::Frame => LinkRecovery::RetrySlowly,
+            Self::PeerRejoined(_) => LinkRecovery::Retire,
+            Self::Violation(_) => LinkRecovery::ResetSession,
             Self::Status(status) => match status.code() {
-                Code::FailedPrecondition => Remedy::Retire,
-                Code::InvalidArgument => Remedy::Abandon,
+                Code::FailedPrecondition => LinkRecovery::Retire,
+                Code::InvalidArgument => LinkRecovery::ResetSession,
                 Code::NotFound | Code::PermissionDenied | Code::Unimplemented => {
-                    Remedy::RetrySlowly
+                    LinkRecovery::RetrySlowly
                 }
-                _ => Remedy::Retry,
+                _ => LinkRecovery::Retry,
             },
         }
     }
 }
 
 /// The task ends when this is dropped and all its futures have ended. One connection has only a few.
-struct OneTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+struct SingleTaskExecutor(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
-impl OneTask {
+impl SingleTaskExecutor {
     fn spawn() -> Self {
         let (sender, futures) = mpsc::unbounded_channel::<BoxFuture<'static, ()>>();
         let all = UnboundedReceiverStream::new(futures).for_each_concurrent(None, |it| it);
@@ -410,7 +418,7 @@ impl OneTask {
     }
 }
 
-impl Executor<BoxFuture<'static, ()>> for OneTask {
+impl Executor<BoxFuture<'static, ()>> for SingleTaskExecutor {
     fn execute(&self, future: BoxFuture<'static, ()>) {
         let _runtime_is_stopping = self.0.send(future);
     }

@@ -31,16 +31,16 @@ pub(crate) struct Flows {
 #[derive(Debug)]
 struct Flow {
     to: Destination,
-    lineup: Lineup,
+    instance_set: Lineup,
     /// What the peer has not taken yet.
     bytes: usize,
-    parcels: usize,
+    batches: usize,
     /// Parcels that the peer has taken, and has not written yet.
     held: usize,
     /// A parcel found no room; cleared when half of the limit is free again.
     full: bool,
     /// Since when newer stanzas wait for what is under way.
-    waited_since: Option<Instant>,
+    waiting_since: Option<Instant>,
     /// See [`crate::peer::Parcel::is_overtaken`].
     overtaken: bool,
     /// Goes up whenever the component has taken something.
@@ -66,8 +66,8 @@ impl Flows {
     /// [`Self::release`] or [`Self::set_congested`] to announce relief.
     pub(crate) fn is_open(&mut self, to: &Destination) -> bool {
         let mut is_open = congested_key(&self.congested, to).is_none();
-        for number in self.names.get(&to.name).into_iter().flatten() {
-            let flow = &mut self.flows[*number];
+        for id in self.names.get(&to.name).into_iter().flatten() {
+            let flow = &mut self.flows[*id];
             if flow.to.registration == to.registration && !flow.overtaken {
                 flow.full |= flow.bytes >= self.limit;
                 is_open &= !flow.full;
@@ -80,61 +80,61 @@ impl Flows {
     pub(crate) fn admit(
         &mut self,
         to: &Destination,
-        lineup: Lineup,
+        instance_set: Lineup,
         bytes: usize,
     ) -> Option<usize> {
         if congested_key(&self.congested, to).is_some() {
             return None;
         }
-        let number = self.find(to, lineup);
-        let number = number.unwrap_or_else(|| self.begin(to, lineup));
-        let flow = &mut self.flows[number];
+        let id = self.find(to, instance_set);
+        let id = id.unwrap_or_else(|| self.begin(to, instance_set));
+        let flow = &mut self.flows[id];
         if flow.bytes >= self.limit {
             flow.full = true;
             return None;
         }
         flow.bytes += bytes;
-        flow.parcels += 1;
-        Some(number)
+        flow.batches += 1;
+        Some(id)
     }
 
     /// The peer has taken a parcel. True if somebody may be waiting for that.
-    pub(crate) fn hold(&mut self, number: usize, bytes: usize) -> bool {
-        self.flows[number].held += 1;
-        self.release(number, bytes)
+    pub(crate) fn hold(&mut self, id: usize, bytes: usize) -> bool {
+        self.flows[id].held += 1;
+        self.release(id, bytes)
     }
 
     /// Counts a parcel that the peer has not taken as no longer under way. True if somebody may be waiting
     /// for that.
-    pub(crate) fn release(&mut self, number: usize, bytes: usize) -> bool {
-        let flow = &mut self.flows[number];
+    pub(crate) fn release(&mut self, id: usize, bytes: usize) -> bool {
+        let flow = &mut self.flows[id];
         flow.bytes = flow.bytes.saturating_sub(bytes);
-        flow.parcels = flow.parcels.saturating_sub(1);
+        flow.batches = flow.batches.saturating_sub(1);
         let relieved = flow.full && flow.bytes <= self.limit / 2;
         if relieved {
             flow.full = false;
         }
-        self.end_if_idle(number);
+        self.end_if_idle(id);
         relieved
     }
 
     /// A parcel under way has become shorter.
-    pub(crate) fn shrink(&mut self, number: usize, bytes: usize) {
-        let flow = &mut self.flows[number];
+    pub(crate) fn shrink(&mut self, id: usize, bytes: usize) {
+        let flow = &mut self.flows[id];
         flow.bytes = flow.bytes.saturating_sub(bytes);
     }
 
     /// The peer no longer has a parcel that it had taken.
-    pub(crate) fn settle(&mut self, number: usize) {
-        let flow = &mut self.flows[number];
+    pub(crate) fn settle(&mut self, id: usize) {
+        let flow = &mut self.flows[id];
         flow.held = flow.held.saturating_sub(1);
-        self.advance(number);
-        self.end_if_idle(number);
+        self.advance(id);
+        self.end_if_idle(id);
     }
 
     /// The component has taken some of a parcel.
-    pub(crate) fn advance(&mut self, number: usize) {
-        let flow = &mut self.flows[number];
+    pub(crate) fn advance(&mut self, id: usize) {
+        let flow = &mut self.flows[id];
         flow.progress += 1;
         if let Some(key) = congested_key(&self.congested, &flow.to)
             && let Some(progress) = self.congested.get_mut(&key)
@@ -152,58 +152,58 @@ impl Flows {
             return *progress;
         }
         let flows = self.names.get(&to.name).into_iter().flatten();
-        let flows = flows.map(|number| &self.flows[*number]);
+        let flows = flows.map(|id| &self.flows[*id]);
         let of_component = flows.filter(|flow| flow.to.registration == to.registration);
         of_component.map(|flow| flow.progress).sum()
     }
 
     /// Whether anything for `names` is under way.
-    pub(crate) fn has_some_for(&self, names: &[Name]) -> bool {
+    pub(crate) fn has_in_flight(&self, names: &[Name]) -> bool {
         names.iter().any(|name| self.names.contains_key(name))
     }
 
     /// Those of `names` by which something may yet come back that would have to be sent elsewhere, but for
-    /// the registrations that `stay`.
+    /// the registrations that `is_retained`.
     pub(crate) fn unsettled(
         &mut self,
         names: &[Name],
-        stay: impl Fn(RegistrationId, Lineup) -> bool,
+        is_retained: impl Fn(RegistrationId, Lineup) -> bool,
     ) -> Vec<usize> {
         let mut unsettled = Vec::new();
         for name in names {
-            for number in self.names.get(name).into_iter().flatten() {
-                let flow = &mut self.flows[*number];
-                if stay(flow.to.registration, flow.lineup) {
+            for id in self.names.get(name).into_iter().flatten() {
+                let flow = &mut self.flows[*id];
+                if is_retained(flow.to.registration, flow.instance_set) {
                     // If others come and go, waiting begins anew.
-                    flow.waited_since = None;
-                } else if flow.parcels + flow.held > 0 && !flow.overtaken {
-                    unsettled.push(*number);
+                    flow.waiting_since = None;
+                } else if flow.batches + flow.held > 0 && !flow.overtaken {
+                    unsettled.push(*id);
                 }
             }
         }
         unsettled
     }
 
-    /// Whether newer stanzas go on waiting for what is under way in `flows`: not for longer than `patience`.
-    pub(crate) fn are_waited_for(&mut self, flows: &[usize], patience: Duration) -> bool {
+    /// Whether newer stanzas go on waiting for what is under way in `flows`: not for longer than `timeout`.
+    pub(crate) fn should_wait_for(&mut self, flows: &[usize], timeout: Duration) -> bool {
         let mut is_over = |flow: &usize| {
-            let since = self.flows[*flow].waited_since;
+            let since = self.flows[*flow].waiting_since;
             let since = *self.flows[*flow]
-                .waited_since
+                .waiting_since
                 .insert(since.unwrap_or_else(Instant::now));
-            since.elapsed() >= patience
+            since.elapsed() >= timeout
         };
         // Each of them, so that all begin now.
         flows.iter().filter(|flow| is_over(flow)).count() == 0
     }
 
     /// Newer stanzas go elsewhere from now on.
-    pub(crate) fn overtake(&mut self, number: usize) {
-        self.flows[number].overtaken = true;
+    pub(crate) fn overtake(&mut self, id: usize) {
+        self.flows[id].overtaken = true;
     }
 
-    pub(crate) fn is_overtaken(&self, number: usize) -> bool {
-        self.flows[number].overtaken
+    pub(crate) fn is_overtaken(&self, id: usize) -> bool {
+        self.flows[id].overtaken
     }
 
     /// The receiver asks to hold back, or no longer does. True if somebody may be waiting for that.
@@ -227,44 +227,46 @@ impl Flows {
         self.names.is_empty()
     }
 
-    fn find(&self, to: &Destination, lineup: Lineup) -> Option<usize> {
-        let mut numbers = self.names.get(&to.name)?.iter().copied();
+    fn find(&self, to: &Destination, instance_set: Lineup) -> Option<usize> {
+        let mut ids = self.names.get(&to.name)?.iter().copied();
         // What is sent after others have gone elsewhere is not overtaken itself.
-        numbers.find(|number| {
-            let flow = &self.flows[*number];
-            flow.to.registration == to.registration && flow.lineup == lineup && !flow.overtaken
+        ids.find(|id| {
+            let flow = &self.flows[*id];
+            flow.to.registration == to.registration
+                && flow.instance_set == instance_set
+                && !flow.overtaken
         })
     }
 
-    fn begin(&mut self, to: &Destination, lineup: Lineup) -> usize {
+    fn begin(&mut self, to: &Destination, instance_set: Lineup) -> usize {
         let flow = Flow {
             to: to.clone(),
-            lineup,
+            instance_set,
             bytes: 0,
-            parcels: 0,
+            batches: 0,
             held: 0,
             full: false,
-            waited_since: None,
+            waiting_since: None,
             overtaken: false,
             progress: 0,
         };
-        let number = self.flows.insert(flow);
-        self.names.entry(to.name.clone()).or_default().push(number);
-        number
+        let id = self.flows.insert(flow);
+        self.names.entry(to.name.clone()).or_default().push(id);
+        id
     }
 
-    fn end_if_idle(&mut self, number: usize) {
-        let flow = &self.flows[number];
-        if flow.parcels + flow.held > 0 {
+    fn end_if_idle(&mut self, id: usize) {
+        let flow = &self.flows[id];
+        if flow.batches + flow.held > 0 {
             return;
         }
-        if let Some(numbers) = self.names.get_mut(&flow.to.name) {
-            numbers.retain(|other| *other != number);
-            if numbers.is_empty() {
+        if let Some(ids) = self.names.get_mut(&flow.to.name) {
+            ids.retain(|other| *other != id);
+            if ids.is_empty() {
                 self.names.remove(&flow.to.name);
             }
         }
-        self.flows.remove(number);
+        self.flows.remove(id);
     }
 }
 
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn contract_d2_r2_what_was_sent_when_there_were_other_instances_is_waited_for() {
+    async fn contract_d2_r2_newer_stanzas_wait_for_flows_of_an_earlier_instance_set() {
         let to = Destination {
             name: Name::of_domain(DomainKey::prepared("bot.example")),
             registration: RegistrationId(1),
@@ -310,7 +312,7 @@ mod tests {
             .into_iter()
             .collect();
         let mut flows = Flows::new(1000);
-        let stays_as = |lineup| move |_, sent_to| sent_to == lineup;
+        let stays_as = |instance_set| move |_, sent_to| sent_to == instance_set;
 
         let alone = flows
             .admit(&to, Lineup::default(), 10)
@@ -321,14 +323,14 @@ mod tests {
                 .is_empty()
         );
         assert_eq!(flows.unsettled(&names, stays_as(several)), [alone]);
-        assert!(flows.are_waited_for(&[alone], Duration::from_secs(60)));
-        assert!(!flows.are_waited_for(&[alone], Duration::ZERO));
+        assert!(flows.should_wait_for(&[alone], Duration::from_secs(60)));
+        assert!(!flows.should_wait_for(&[alone], Duration::ZERO));
 
         // Whoever has come goes again: nothing is waited for until another comes.
-        let patience = Duration::from_secs(3);
-        tokio::time::advance(patience).await;
+        let timeout = Duration::from_secs(3);
+        tokio::time::advance(timeout).await;
         flows.unsettled(&names, stays_as(Lineup::default()));
-        assert!(flows.are_waited_for(&[alone], patience));
+        assert!(flows.should_wait_for(&[alone], timeout));
 
         // What follows is another flow, which may come back.
         flows.overtake(alone);

@@ -20,29 +20,29 @@ const UNSHARE_BELOW: usize = 32 * 1024;
 /// They are outside of the window's limits, so that a slow component holds up nobody else. What
 /// bounds them is the peer: it asks to hold back what is for an outbox above its soft limit.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
-    parcels: BTreeMap<u64, Entry>,
+pub(crate) struct HeldBatches {
+    batches: BTreeMap<u64, Entry>,
     bytes: usize,
     compactor: Compactor,
 }
 
 #[derive(Debug)]
 struct Entry {
-    parcel: Parcel,
+    batch: Parcel,
     /// So much of it has been written.
     progress: Progress,
 }
 
-impl Held {
-    pub(crate) fn insert(&mut self, seq: u64, mut parcel: Parcel) {
-        if self.bytes >= UNSHARE_FROM && parcel.delivery.bytes.len() < UNSHARE_BELOW {
-            parcel.delivery.bytes = Bytes::copy_from_slice(&parcel.delivery.bytes);
+impl HeldBatches {
+    pub(crate) fn insert(&mut self, seq: u64, mut batch: Parcel) {
+        if self.bytes >= UNSHARE_FROM && batch.delivery.bytes.len() < UNSHARE_BELOW {
+            batch.delivery.bytes = Bytes::copy_from_slice(&batch.delivery.bytes);
         } else if self.bytes >= COMPACT_FROM {
-            parcel.delivery.bytes = self.compactor.compact(parcel.delivery.bytes);
+            batch.delivery.bytes = self.compactor.compact(batch.delivery.bytes);
         }
-        self.bytes += parcel.delivery.bytes.len();
+        self.bytes += batch.delivery.bytes.len();
         let progress = Progress::default();
-        self.parcels.insert(seq, Entry { parcel, progress });
+        self.batches.insert(seq, Entry { batch, progress });
     }
 
     /// Forgets what has been written, in those `flows`.
@@ -51,13 +51,13 @@ impl Held {
             return;
         }
         let delivered = self
-            .parcels
+            .batches
             .range(written.clone())
-            .map(|(_, it)| &it.parcel.delivery);
+            .map(|(_, it)| &it.batch.delivery);
         Delivery::note_delivered(delivered);
-        for (_, entry) in self.parcels.extract_if(written, |_, _| true) {
-            self.bytes -= entry.parcel.delivery.bytes.len();
-            flows.settle(entry.parcel.flow);
+        for (_, entry) in self.batches.extract_if(written, |_, _| true) {
+            self.bytes -= entry.batch.delivery.bytes.len();
+            flows.settle(entry.batch.flow);
         }
         self.shrink();
     }
@@ -76,75 +76,73 @@ impl Held {
 
     /// Notes how much of a parcel has been written; less than before is no news.
     pub(crate) fn note_progress(&mut self, partial: &proto::Partial, flows: &mut Flows) {
-        if let Some(entry) = self.parcels.get_mut(&partial.seq)
+        if let Some(entry) = self.batches.get_mut(&partial.seq)
             && entry.progress.stanzas < partial.stanzas
         {
             entry.progress = progress(partial.stanzas, partial.bytes);
-            flows.advance(entry.parcel.flow);
+            flows.advance(entry.batch.flow);
         }
     }
 
     /// Takes out a parcel; `None` if it is not held.
     pub(crate) fn take(&mut self, seq: u64, flows: &mut Flows) -> Option<Parcel> {
-        let entry = self.parcels.remove(&seq)?;
-        self.bytes -= entry.parcel.delivery.bytes.len();
+        let entry = self.batches.remove(&seq)?;
+        self.bytes -= entry.batch.delivery.bytes.len();
         self.shrink();
-        Some(taken_back(entry.parcel, flows))
+        Some(take_back(entry.batch, flows))
     }
 
     /// Takes out what is left of all parcels up to a sequence number.
     pub(crate) fn drain(&mut self, through: u64, flows: &mut Flows) -> Vec<Parcel> {
         let drained: Vec<_> = self
-            .parcels
+            .batches
             .extract_if(..=through, |_, _| true)
             .map(|(_, entry)| entry)
             .collect();
-        let bytes = drained
-            .iter()
-            .map(|entry| entry.parcel.delivery.bytes.len());
+        let bytes = drained.iter().map(|entry| entry.batch.delivery.bytes.len());
         self.bytes -= bytes.sum::<usize>();
         self.shrink();
         let drained = drained.into_iter().map(|entry| Entry {
-            parcel: taken_back(entry.parcel, flows),
+            batch: take_back(entry.batch, flows),
             ..entry
         });
-        drained.filter_map(Entry::rest).collect()
+        drained.filter_map(Entry::unwritten_part).collect()
     }
 
     /// Parcels and bytes held.
     pub(crate) fn size(&self) -> (usize, usize) {
-        (self.parcels.len(), self.bytes)
+        (self.batches.len(), self.bytes)
     }
 
     fn shrink(&mut self) {
-        if self.parcels.is_empty() {
+        if self.batches.is_empty() {
             self.compactor.shrink();
         }
     }
 }
 
 impl Entry {
-    fn rest(self) -> Option<Parcel> {
-        rest(self.parcel, self.progress)
+    fn unwritten_part(self) -> Option<Parcel> {
+        unwritten_part(self.batch, self.progress)
     }
 }
 
 /// A parcel that the peer will not write.
-fn taken_back(mut parcel: Parcel, flows: &mut Flows) -> Parcel {
-    parcel.is_overtaken |= flows.is_overtaken(parcel.flow);
-    flows.settle(parcel.flow);
-    parcel
+fn take_back(mut batch: Parcel, flows: &mut Flows) -> Parcel {
+    batch.is_overtaken |= flows.is_overtaken(batch.flow);
+    flows.settle(batch.flow);
+    batch
 }
 
 /// What has not been written of a parcel; `None` if that is nothing.
-pub(crate) fn rest(mut parcel: Parcel, written: Progress) -> Option<Parcel> {
-    let delivery = &mut parcel.delivery;
+pub(crate) fn unwritten_part(mut batch: Parcel, written: Progress) -> Option<Parcel> {
+    let delivery = &mut batch.delivery;
     if written.bytes >= delivery.bytes.len() || written.stanzas >= delivery.count {
         return None;
     }
     delivery.bytes.advance(written.bytes);
     delivery.count -= written.stanzas;
-    Some(parcel)
+    Some(batch)
 }
 
 /// As it comes off the wire.

@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::link_state::{LinkState, Phase, Returned};
-use super::window::Violation;
-use crate::peer::hello::{Peer, Position};
+use super::link_state::{LinkPhase, LinkState, Returned};
+use super::window::SequenceViolation;
+use crate::peer::hello::{Peer, WindowPosition};
 use crate::peer::{Destination, Lineup, Parcel, PeersConfig, ReturnReason, Returns, proto};
 use crate::signal::Signal;
 use crate::telemetry::meters::Measurable;
@@ -85,7 +85,7 @@ impl Measurable for Link {
 
     fn backlog(&self) -> Option<Backlog> {
         let state = self.state.lock();
-        (state.phase != Phase::Gone).then(|| state.window.backlog())
+        (state.phase != LinkPhase::Gone).then(|| state.window.backlog())
     }
 }
 
@@ -122,7 +122,7 @@ impl Link {
         &self.peer
     }
 
-    /// Queues `parcel` behind all others. From here on the link answers for it: it arrives, or
+    /// Queues `batch` behind all others. From here on the link answers for it: it arrives, or
     /// comes back through [`Returns`].
     ///
     /// # Errors
@@ -132,14 +132,14 @@ impl Link {
         clippy::result_large_err,
         reason = "what is refused goes back as it is: a box would cost an allocation for each"
     )]
-    pub(crate) fn try_send(&self, parcel: Parcel) -> Result<(), SendError> {
+    pub(crate) fn try_send(&self, batch: Parcel) -> Result<(), SendError> {
         let mut state = self.state.lock();
         if !state.is_reachable() {
-            return Err(SendError::Unreachable(parcel));
+            return Err(SendError::Unreachable(batch));
         }
-        if let Err(parcel) = state.window.push(parcel) {
-            self.meter.set_full(state.window.holds_up());
-            return Err(SendError::Full(parcel));
+        if let Err(batch) = state.window.push(batch) {
+            self.meter.set_full(state.window.blocks_senders());
+            return Err(SendError::Full(batch));
         }
         let waker = state.waker.take();
         drop(state);
@@ -154,7 +154,7 @@ impl Link {
         let since = Instant::now();
         loop {
             let notified = self.room.notified();
-            if self.state.lock().is_worth_trying(to) {
+            if self.state.lock().should_retry(to) {
                 return;
             }
             // Relief for one destination wakes the senders to all, and thousands of those may be stalled.
@@ -173,12 +173,12 @@ impl Link {
 
     /// Connected.
     pub(crate) fn is_open(&self) -> bool {
-        self.state.lock().phase == Phase::Open
+        self.state.lock().phase == LinkPhase::Open
     }
 
     /// Not connected, and not likely to be soon.
     pub(crate) fn is_down(&self) -> bool {
-        matches!(self.state.lock().phase, Phase::Down | Phase::Gone)
+        matches!(self.state.lock().phase, LinkPhase::Down | LinkPhase::Gone)
     }
 
     /// When its connection ended, if it [is down](Self::is_down).
@@ -189,44 +189,46 @@ impl Link {
 
     /// Whether the peer has yet to take stanzas from the connection of `outbox`.
     pub(crate) fn carries(&self, outbox: &Arc<Outbox>) -> bool {
-        self.state.lock().window.carries(outbox)
+        self.state.lock().window.has_batches_from(outbox)
     }
 
     /// Something may still come back from it that would be sent elsewhere.
     pub(crate) fn is_busy(&self) -> bool {
         let state = self.state.lock();
-        state.handing_back > 0 || !state.window.is_idle()
+        state.returns_in_progress > 0 || !state.window.is_idle()
     }
 
     /// Makes way for newer stanzas to `names`: takes back what the peer never had, and marks the rest as overtaken, but
-    /// for the registrations that `stay`. False: something may still come back that would have to be sent elsewhere. A
+    /// for the registrations that `is_retained`. False: something may still come back that would have to be sent elsewhere. A
     /// peer that is connected says so soon; for one that is not, nobody has to wait.
     pub(crate) fn make_way(
         &self,
         names: &[Name],
-        stay: impl Fn(RegistrationId, Lineup) -> bool,
+        is_retained: impl Fn(RegistrationId, Lineup) -> bool,
     ) -> bool {
         if !self.is_busy() {
             return true;
         }
-        self.update_and_hand_back(|state, returned| state.make_way(names, stay, returned))
+        self.update_and_return(|state, returned| {
+            state.prepare_reroute(names, is_retained, returned)
+        })
     }
 
     /// Whether the peer has anything for `names`, or is about to get it.
     pub(crate) fn has_some_for(&self, names: &[Name]) -> bool {
         let state = self.state.lock();
-        state.handing_back > 0 || state.window.flows.has_some_for(names)
+        state.returns_in_progress > 0 || state.window.flows.has_in_flight(names)
     }
 
     /// How the link is doing.
     pub(crate) fn status(&self) -> LinkStatus {
         let state = self.state.lock();
-        let (parcels, bytes) = state.window.size();
+        let (batches, bytes) = state.window.size();
         let (held_parcels, held_bytes) = state.window.held();
         LinkStatus {
             peer: self.peer.clone(),
-            open: state.phase == Phase::Open,
-            parcels,
+            open: state.phase == LinkPhase::Open,
+            parcels: batches,
             bytes,
             held_parcels,
             held_bytes,
@@ -251,7 +253,7 @@ impl Link {
     }
 
     fn end(&self, change: impl FnOnce(&mut LinkState) -> [Returned; 2]) {
-        self.update_and_hand_back(|state, returned| {
+        self.update_and_return(|state, returned| {
             returned.extend(change(state));
             self.retired.cancel();
         });
@@ -281,44 +283,44 @@ impl Link {
     }
 
     /// When parcels that wait for a connection are to be given up.
-    pub(crate) fn grace_ends(&self) -> Option<Instant> {
+    pub(crate) fn grace_deadline(&self) -> Option<Instant> {
         match self.state.lock().phase {
-            Phase::Waiting { until } => Some(until),
-            Phase::Down | Phase::Gone | Phase::Open => None,
+            LinkPhase::Waiting { until } => Some(until),
+            LinkPhase::Down | LinkPhase::Gone | LinkPhase::Open => None,
         }
     }
 
-    pub(crate) fn begin(&self, stream: u64) -> Position {
-        self.update(|state| state.begin(stream))
+    pub(crate) fn begin(&self, stream: u64) -> WindowPosition {
+        self.update(|state| state.begin_stream(stream))
     }
 
-    pub(crate) fn welcome(&self, welcome: &proto::Welcome) -> Result<(), Violation> {
-        let result = self.update_and_hand_back(|state, returned| state.welcome(welcome, returned));
+    pub(crate) fn welcome(&self, welcome: &proto::Welcome) -> Result<(), SequenceViolation> {
+        let result = self.update_and_return(|state, returned| state.on_welcome(welcome, returned));
         self.counters.opened.add(1);
         result
     }
 
-    pub(crate) fn ack(&self, ack: &proto::Ack) -> Result<(), Violation> {
+    pub(crate) fn ack(&self, ack: &proto::Ack) -> Result<(), SequenceViolation> {
         let acknowledge = |state: &mut LinkState| match state.phase {
-            Phase::Open => state.window.on_ack(ack),
-            Phase::Down | Phase::Gone | Phase::Waiting { .. } => Ok(()),
+            LinkPhase::Open => state.window.on_ack(ack),
+            LinkPhase::Down | LinkPhase::Gone | LinkPhase::Waiting { .. } => Ok(()),
         };
         if !ack.closing {
             let acknowledged = self.update(acknowledge);
             self.events.progress.raise();
             return acknowledged;
         }
-        self.update_and_hand_back(|state, returned| {
+        self.update_and_return(|state, returned| {
             acknowledge(state)?;
-            returned.push(state.part());
+            returned.push(state.on_peer_closing());
             Ok(())
         })
     }
 
-    pub(crate) fn reject(&self, reject: &proto::Reject) -> Result<(), Violation> {
-        self.update_and_hand_back(|state, returned| {
-            if state.phase == Phase::Open {
-                returned.extend(state.reject(reject)?);
+    pub(crate) fn reject(&self, reject: &proto::Reject) -> Result<(), SequenceViolation> {
+        self.update_and_return(|state, returned| {
+            if state.phase == LinkPhase::Open {
+                returned.extend(state.on_reject(reject)?);
             }
             Ok(())
         })
@@ -326,22 +328,22 @@ impl Link {
 
     pub(crate) fn set_congested(&self, to: &Destination, congested: bool) {
         self.update(|state| {
-            if state.phase == Phase::Open {
+            if state.phase == LinkPhase::Open {
                 state.window.set_congested(to, congested);
             }
         });
     }
 
     pub(crate) fn lose(&self, grace: Duration) {
-        self.update(|state| state.lose(Instant::now() + grace));
+        self.update(|state| state.on_disconnect(Instant::now() + grace));
     }
 
     pub(crate) fn give_up(&self) {
-        self.update_and_hand_back(|state, returned| returned.push(state.give_up()));
+        self.update_and_return(|state, returned| returned.push(state.expire_grace()));
     }
 
-    pub(crate) fn abandon_session(&self) {
-        self.update_and_hand_back(|state, returned| returned.push(state.abandon_session()));
+    pub(crate) fn reset_session(&self) {
+        self.update_and_return(|state, returned| returned.push(state.reset_session()));
     }
 
     /// What `stream` should send next; `None` when it is no longer the link's stream.
@@ -355,13 +357,13 @@ impl Link {
         if state.stream != stream {
             return Poll::Ready(None);
         }
-        if state.phase == Phase::Open
-            && let Some(batch) = state.window.take_batch(max_bytes)
+        if state.phase == LinkPhase::Open
+            && let Some(frame) = state.window.take_frame(max_bytes)
         {
             drop(state);
-            let (stanzas, bytes) = self.counters.sent.add(&batch);
+            let (stanzas, bytes) = self.counters.sent.add(&frame);
             self.meter.count_out(stanzas, bytes);
-            return Poll::Ready(Some(batch));
+            return Poll::Ready(Some(frame));
         }
         state.waker = Some(waker.clone());
         Poll::Pending
@@ -379,18 +381,18 @@ impl Link {
         let before = (state.phase, state.stream);
         let result = change(&mut state);
         state.window.recount();
-        let relief = state.window.take_relief()
+        let needs_wakeup = state.window.take_wakeup()
             || (state.flushing && state.window.is_empty())
             || before.0 != state.phase;
         let waker = (before != (state.phase, state.stream))
             .then(|| state.waker.take())
             .flatten();
-        let is_changed = (before.0 == Phase::Open) != (state.phase == Phase::Open);
-        if relief {
-            self.meter.set_full(state.window.holds_up());
+        let is_changed = (before.0 == LinkPhase::Open) != (state.phase == LinkPhase::Open);
+        if needs_wakeup {
+            self.meter.set_full(state.window.blocks_senders());
         }
         match (is_changed, state.phase) {
-            (true, Phase::Open) => self.meter.connected(self.address(), self.tls),
+            (true, LinkPhase::Open) => self.meter.connected(self.address(), self.tls),
             (true, _) => {
                 state.lost_at = Instant::now();
                 self.meter.disconnected();
@@ -402,7 +404,7 @@ impl Link {
             self.events.phases.raise();
         }
         drop(state);
-        if relief {
+        if needs_wakeup {
             self.room.notify_waiters();
         }
         if let Some(waker) = waker {
@@ -425,25 +427,25 @@ impl Link {
 
     /// Changes the state and hands on what comes back. Between the two it can be seen that
     /// something does ([`Self::make_way`]), so that nothing newer goes another way before.
-    fn update_and_hand_back<T>(
+    fn update_and_return<T>(
         &self,
         change: impl FnOnce(&mut LinkState, &mut Vec<Returned>) -> T,
     ) -> T {
         let mut returned: Vec<Returned> = Vec::new();
         let result = self.update(|state| {
             let result = change(state, &mut returned);
-            returned.retain(|(parcels, _)| !parcels.is_empty());
-            state.handing_back += u32::from(!returned.is_empty());
+            returned.retain(|(batches, _)| !batches.is_empty());
+            state.returns_in_progress += u32::from(!returned.is_empty());
             result
         });
         if !returned.is_empty() {
-            for (parcels, reason) in returned {
-                let stanzas = parcels.iter().map(|it| u64::from(it.delivery.count)).sum();
+            for (batches, reason) in returned {
+                let stanzas = batches.iter().map(|it| u64::from(it.delivery.count)).sum();
                 self.counters.returned[reason as usize].add(stanzas);
                 self.meter.count_refused(reason.into(), stanzas);
-                self.returns.returned(&self.peer, parcels, reason);
+                self.returns.returned(&self.peer, batches, reason);
             }
-            self.state.lock().handing_back -= 1;
+            self.state.lock().returns_in_progress -= 1;
             self.events.progress.raise();
             self.room.notify_waiters();
         }
@@ -457,26 +459,26 @@ pub(crate) struct LinkCounters {
     /// How often a link to a peer was opened.
     pub(crate) opened: Count,
     /// What was sent to peers, repetitions included.
-    pub(crate) sent: Traffic,
+    pub(crate) sent: TrafficCounters,
     /// What came from peers, repetitions included.
-    pub(crate) received: Traffic,
+    pub(crate) received: TrafficCounters,
     /// Stanzas that came back, by their [`ReturnReason`].
     pub(crate) returned: [Count; ReturnReason::VARIANTS.len()],
 }
 
 /// Stanzas and their bytes.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct TrafficCounters {
     pub(crate) stanzas: Count,
     pub(crate) bytes: Count,
 }
 
-impl Traffic {
-    /// Adds the stanzas of `batch` and their bytes, and gives both.
-    pub(crate) fn add(&self, batch: &proto::Batch) -> (u64, u64) {
-        let parcels = batch.parcels.iter();
-        let stanzas = parcels.clone().map(|parcel| u64::from(parcel.count)).sum();
-        let bytes = parcels.map(|parcel| parcel.stanzas.len() as u64).sum();
+impl TrafficCounters {
+    /// Adds the stanzas of `frame` and their bytes, and gives both.
+    pub(crate) fn add(&self, frame: &proto::Batch) -> (u64, u64) {
+        let batches = frame.parcels.iter();
+        let stanzas = batches.clone().map(|batch| u64::from(batch.count)).sum();
+        let bytes = batches.map(|batch| batch.stanzas.len() as u64).sum();
         self.stanzas.add(stanzas);
         self.bytes.add(bytes);
         (stanzas, bytes)

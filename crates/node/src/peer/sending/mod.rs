@@ -8,7 +8,7 @@ mod link_state;
 mod relay;
 mod window;
 
-pub(crate) use driver::Driver;
+pub(crate) use driver::LinkDriver;
 pub(crate) use link::{Link, LinkCounters, LinkEvents, LinkStatus, Links, SendError};
 #[cfg(test)]
-pub(crate) use link_state::{LinkState, Phase};
+pub(crate) use link_state::{LinkPhase, LinkState};

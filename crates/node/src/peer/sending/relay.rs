@@ -18,56 +18,56 @@ use crate::peer::proto::{DetourRequest, DetourResponse};
 use crate::peer::{PeersConfig, config};
 
 /// Octets that may be under way in this process, each way.
-const BUFFER: usize = 256 * 1024;
+const BUFFER_SIZE: usize = 256 * 1024;
 /// From one look at the direct way to the next.
-const PAUSE: Duration = Duration::from_secs(10);
+const DIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Connects to one peer by way of another.
 #[derive(Clone)]
-pub(super) struct DetourDialer {
+pub(super) struct RelayDialer {
     pub(super) config: Arc<PeersConfig>,
     /// The peer that is meant.
     pub(super) to: NodeId,
     /// The link to the one that passes everything on.
-    pub(super) by: Arc<Link>,
+    pub(super) via: Arc<Link>,
 }
 
-impl DetourDialer {
+impl RelayDialer {
     async fn connect(self) -> anyhow::Result<DuplexStream> {
-        let peer = self.by.peer_address();
+        let peer = self.via.peer_address();
         let endpoint = config::endpoint(&peer.address, &self.config.timings);
         let endpoint = endpoint.ok_or_else(|| anyhow::anyhow!("not an address"))?;
         let connector = Connector::new(Arc::clone(&self.config.dialer), peer);
         let channel = endpoint.connect_with_connector(connector).await?;
 
-        let (near, far) = duplex(BUFFER);
+        let (near, far) = duplex(BUFFER_SIZE);
         let (read, write) = split(far);
         let first = DetourRequest {
             from: self.config.node.0,
             to: self.to.0,
             ..DetourRequest::default()
         };
-        let octets = ReaderStream::with_capacity(read, BUFFER);
+        let octets = ReaderStream::with_capacity(read, BUFFER_SIZE);
         let octets = octets.filter_map(|octets| ready(octets.ok()));
         let others = octets.map(|octets| DetourRequest {
             octets,
             ..DetourRequest::default()
         });
         let mut client = LinkClient::new(channel);
-        let answers = client.detour(stream::iter([first]).chain(others)).await?;
-        tokio::spawn(pass_on(client, answers.into_inner(), write));
+        let responses = client.detour(stream::iter([first]).chain(others)).await?;
+        tokio::spawn(copy_from_relay(client, responses.into_inner(), write));
         Ok(near)
     }
 }
 
 /// Ends with either side. The client keeps the connection open.
-async fn pass_on(
+async fn copy_from_relay(
     _client: LinkClient<Channel>,
-    mut answers: Streaming<DetourResponse>,
+    mut responses: Streaming<DetourResponse>,
     mut to: WriteHalf<DuplexStream>,
 ) {
-    while let Ok(Some(answer)) = answers.message().await {
-        if to.write_all(&answer.octets).await.is_err() {
+    while let Ok(Some(response)) = responses.message().await {
+        if to.write_all(&response.octets).await.is_err() {
             return;
         }
     }
@@ -75,29 +75,29 @@ async fn pass_on(
     let _ = to.shutdown().await;
 }
 
-impl fmt::Debug for DetourDialer {
+impl fmt::Debug for RelayDialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DetourDialer")
+        f.write_str("RelayDialer")
     }
 }
 
-impl Dialer for DetourDialer {
+impl Dialer for RelayDialer {
     fn dial(&self, peer: &PeerAddress) -> BoxFuture<'static, io::Result<Box<dyn PeerStream>>> {
-        let (detour, peer) = (self.clone(), peer.clone());
+        let (relay, peer) = (self.clone(), peer.clone());
         Box::pin(async move {
-            let dialer = Arc::clone(&detour.config.dialer);
-            let stream = detour.connect().await.map_err(io::Error::other)?;
+            let dialer = Arc::clone(&relay.config.dialer);
+            let stream = relay.connect().await.map_err(io::Error::other)?;
             dialer.speak(Box::new(stream), &peer).await
         })
     }
 }
 
-/// Ready when this node reaches the peer of `link` directly again, which it does now by way of `by`.
-pub(super) async fn until_direct(config: &PeersConfig, link: &Link, by: &Link) {
-    let mut told = false;
-    while !is_reached(config, link).await {
-        if !std::mem::replace(&mut told, true) {
-            let (peer, by) = (&link.peer().name, &by.peer().name);
+/// Ready when this node reaches the peer of `link` directly again, which it does now by way of `via`.
+pub(super) async fn until_direct(config: &PeersConfig, link: &Link, via: &Link) {
+    let mut has_warned = false;
+    while !is_directly_reachable(config, link).await {
+        if !std::mem::replace(&mut has_warned, true) {
+            let (peer, by) = (&link.peer().name, &via.peer().name);
             tracing::warn!(
                 event = "peer_relayed",
                 peer,
@@ -105,17 +105,17 @@ pub(super) async fn until_direct(config: &PeersConfig, link: &Link, by: &Link) {
                 "Peer is reachable only through a relay node"
             );
         }
-        sleep(PAUSE).await;
+        sleep(DIRECT_PROBE_INTERVAL).await;
     }
 }
 
-async fn is_reached(config: &PeersConfig, link: &Link) -> bool {
+async fn is_directly_reachable(config: &PeersConfig, link: &Link) -> bool {
     let (peer, timings) = (link.peer_address(), &config.timings);
     let Some(endpoint) = config::endpoint(&peer.address, timings) else {
         return false;
     };
     let connector = Connector::new(Arc::clone(&config.dialer), peer);
-    let asked = async {
+    let probe = async {
         let channel = endpoint.connect_with_connector(connector).await.ok()?;
         let request = DetourRequest {
             from: config.node.0,
@@ -125,6 +125,6 @@ async fn is_reached(config: &PeersConfig, link: &Link) -> bool {
         let mut client = LinkClient::new(channel);
         client.detour(tokio_stream::once(request)).await.ok()
     };
-    let answer = timeout(timings.connect + timings.handshake, asked).await;
-    answer.is_ok_and(|answer| answer.is_some())
+    let response = timeout(timings.connect + timings.handshake, probe).await;
+    response.is_ok_and(|response| response.is_some())
 }

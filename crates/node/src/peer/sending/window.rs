@@ -5,11 +5,11 @@ use switchyard_listener::{Backlog, Outbox, OutboxAccount, OutboxShare, Portion};
 
 use super::flows::Flows;
 use super::held;
-use super::held::Held;
+use super::held::HeldBatches;
 use crate::peer::{Destination, Parcel, WindowLimits, frame, proto};
 
 /// Bytes charged per parcel beyond its length: its entry here, and its flow.
-const PARCEL_OVERHEAD: usize = 512;
+const BATCH_OVERHEAD: usize = 512;
 /// A flow with a lower limit would stall while the peer collects 32 KiB for one acknowledgement.
 const SMALL_FLOW: usize = 64 * 1024;
 
@@ -20,7 +20,7 @@ const SMALL_FLOW: usize = 64 * 1024;
 /// received gives its number back when it leaves, so that there are no gaps. Every parcel leaves
 /// exactly once: written, rejected, or drained.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct SendWindow {
     limits: WindowLimits,
     /// The first `sent` of them are sent.
     entries: VecDeque<Entry>,
@@ -31,12 +31,12 @@ pub(crate) struct Window {
     /// Rejects of this session that have arrived.
     rejects_seen: u64,
     /// What the peer has taken. Outside of the limits.
-    held: Held,
+    held: HeldBatches,
     bytes: usize,
     pub(super) flows: Flows,
     /// A parcel found no room; cleared when half of the limits is free again.
     full: bool,
-    relief: bool,
+    needs_wakeup: bool,
     share: OutboxShare,
 }
 
@@ -46,13 +46,13 @@ type Entry = Option<Parcel>;
 /// The peer answered something that cannot be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the peer acknowledged stanza batch {seq}, but those in flight are {first} to {last}")]
-pub(crate) struct Violation {
+pub(crate) struct SequenceViolation {
     seq: u64,
     first: u64,
     last: u64,
 }
 
-impl Window {
+impl SendWindow {
     pub(crate) fn new(limits: WindowLimits) -> Self {
         Self {
             limits,
@@ -61,11 +61,11 @@ impl Window {
             first: 1,
             rejected_through: 0,
             rejects_seen: 0,
-            held: Held::default(),
+            held: HeldBatches::default(),
             bytes: 0,
             flows: Flows::new(limits.destination_bytes),
             full: false,
-            relief: false,
+            needs_wakeup: false,
             share: OutboxShare::new(Arc::default()),
         }
     }
@@ -77,8 +77,8 @@ impl Window {
 
     /// Must follow every change other than [`Self::push`].
     pub(crate) fn recount(&mut self) {
-        let (parcels, bytes) = self.held.size();
-        let overhead = (self.entries.len() + parcels) * PARCEL_OVERHEAD;
+        let (batches, bytes) = self.held.size();
+        let overhead = (self.entries.len() + batches) * BATCH_OVERHEAD;
         self.share.set(self.bytes + bytes + overhead);
     }
 
@@ -88,22 +88,22 @@ impl Window {
         clippy::result_large_err,
         reason = "what is refused goes back as it is: a box would cost an allocation for each"
     )]
-    pub(crate) fn push(&mut self, mut parcel: Parcel) -> Result<(), Parcel> {
+    pub(crate) fn push(&mut self, mut batch: Parcel) -> Result<(), Parcel> {
         if self.is_full() {
             self.full = true;
-            return Err(parcel);
+            return Err(batch);
         }
         self.flows.set_limit(self.flow_limit());
-        let (account, bytes) = (self.share.account(), parcel.delivery.bytes.len());
-        let Some(flow) = self.flows.admit(&parcel.to, parcel.lineup, bytes) else {
-            return Err(parcel);
+        let (account, bytes) = (self.share.account(), batch.delivery.bytes.len());
+        let Some(flow) = self.flows.admit(&batch.to, batch.instance_set, bytes) else {
+            return Err(batch);
         };
         if account.needs_loan(bytes) {
-            parcel.delivery.bytes = account.lend(parcel.delivery.bytes);
+            batch.delivery.bytes = account.lend(batch.delivery.bytes);
         }
-        parcel.flow = flow;
+        batch.flow = flow;
         self.bytes += bytes;
-        self.entries.push_back(Some(parcel));
+        self.entries.push_back(Some(batch));
         self.recount();
         Ok(())
     }
@@ -117,11 +117,11 @@ impl Window {
     /// Newer stanzas for the destinations of `flows` go elsewhere: takes out what the peer provably never had.
     pub(crate) fn overtake(&mut self, flows: &[usize]) -> Vec<Parcel> {
         let unsent = self.entries.split_off(self.sent);
-        let is_concerned = |entry: &Entry| {
-            let flow = entry.as_ref().map(|parcel| parcel.flow);
+        let is_affected = |entry: &Entry| {
+            let flow = entry.as_ref().map(|batch| batch.flow);
             flow.is_some_and(|flow| flows.contains(&flow))
         };
-        let (overtaken, others): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_concerned);
+        let (overtaken, others): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_affected);
         self.entries.extend(others);
         let overtaken: Vec<_> = overtaken.into_iter().flatten().collect();
         for flow in flows {
@@ -132,21 +132,21 @@ impl Window {
     }
 
     /// The peer takes no more, and never had what it has not taken.
-    pub(crate) fn unsend(&mut self) {
+    pub(crate) fn mark_all_unsent(&mut self) {
         self.sent = 0;
     }
 
     /// True once after something happened that those who wait for room may be waiting for.
-    pub(crate) fn take_relief(&mut self) -> bool {
-        std::mem::take(&mut self.relief)
+    pub(crate) fn take_wakeup(&mut self) -> bool {
+        std::mem::take(&mut self.needs_wakeup)
     }
 
     /// The next parcels to send, about `max_bytes` of them and at least one, and marks them sent.
-    pub(crate) fn take_batch(&mut self, max_bytes: usize) -> Option<proto::Batch> {
+    pub(crate) fn take_frame(&mut self, max_bytes: usize) -> Option<proto::Batch> {
         let start = self.sent;
         let mut bytes = 0;
-        for parcel in self.entries.range(start..).flatten() {
-            bytes += parcel.delivery.bytes.len();
+        for batch in self.entries.range(start..).flatten() {
+            bytes += batch.delivery.bytes.len();
             if bytes > max_bytes && self.sent > start {
                 break;
             }
@@ -155,11 +155,11 @@ impl Window {
         if self.sent == start {
             return None;
         }
-        let parcels = self.entries.range(start..self.sent).flatten();
+        let batches = self.entries.range(start..self.sent).flatten();
         let first_seq = self.first + start as u64;
         Some(proto::Batch {
             ack_now: self.flow_limit() < SMALL_FLOW,
-            ..frame::encode(first_seq, self.rejects_seen, parcels)
+            ..frame::encode(first_seq, self.rejects_seen, batches)
         })
     }
 
@@ -174,7 +174,7 @@ impl Window {
     /// # Errors
     ///
     /// When it was never sent.
-    pub(crate) fn on_ack(&mut self, ack: &proto::Ack) -> Result<(), Violation> {
+    pub(crate) fn on_ack(&mut self, ack: &proto::Ack) -> Result<(), SequenceViolation> {
         self.on_taken(ack.through_seq)?;
         for range in &ack.written {
             if range.last >= self.first {
@@ -186,17 +186,17 @@ impl Window {
         Ok(())
     }
 
-    fn on_taken(&mut self, through: u64) -> Result<(), Violation> {
+    fn on_taken(&mut self, through: u64) -> Result<(), SequenceViolation> {
         if through < self.first {
             return Ok(());
         }
-        let taken = self.sent_place(through)? + 1;
+        let taken = self.sent_index(through)? + 1;
         for (seq, entry) in (self.first..).zip(self.entries.drain(..taken)) {
-            let Some(parcel) = entry else { continue };
-            let bytes = parcel.delivery.bytes.len();
+            let Some(batch) = entry else { continue };
+            let bytes = batch.delivery.bytes.len();
             self.bytes -= bytes;
-            self.relief |= self.flows.hold(parcel.flow, bytes);
-            self.held.insert(seq, parcel);
+            self.needs_wakeup |= self.flows.hold(batch.flow, bytes);
+            self.held.insert(seq, batch);
         }
         self.first = through + 1;
         self.sent -= taken;
@@ -219,7 +219,7 @@ impl Window {
     pub(crate) fn on_reject(
         &mut self,
         reject: &proto::Reject,
-    ) -> Result<Option<Parcel>, Violation> {
+    ) -> Result<Option<Parcel>, SequenceViolation> {
         let seq = reject.seq;
         self.rejects_seen += 1;
         if !reject.portions.is_empty() {
@@ -231,7 +231,7 @@ impl Window {
             self.take_sent(seq)?
         };
         let written = held::progress(reject.written_stanzas, reject.written_bytes);
-        Ok(rejected.and_then(|parcel| held::rest(parcel, written)))
+        Ok(rejected.and_then(|batch| held::unwritten_part(batch, written)))
     }
 
     /// The rest of the parcel stays where it is. The peer says so before it confirms that it has the parcel.
@@ -239,32 +239,32 @@ impl Window {
         &mut self,
         seq: u64,
         portions: &[proto::Portion],
-    ) -> Result<Option<Parcel>, Violation> {
+    ) -> Result<Option<Parcel>, SequenceViolation> {
         if seq < self.first {
             return Err(self.violation(seq));
         }
-        let place = self.sent_place(seq)?;
+        let index = self.sent_index(seq)?;
         self.rejected_through = self.rejected_through.max(seq);
-        let Some(parcel) = &mut self.entries[place] else {
+        let Some(batch) = &mut self.entries[index] else {
             return Ok(None);
         };
         let portions: Vec<Portion> = portions.iter().map(portion).collect();
-        let taken = parcel.delivery.take_out(&portions);
+        let taken = batch.delivery.take_out(&portions);
         let bytes = taken.bytes.len();
         self.bytes -= bytes;
-        self.flows.shrink(parcel.flow, bytes);
-        let (to, domain) = (parcel.to.clone(), parcel.domain.clone());
-        let taken = Parcel::new(to, domain, parcel.lineup, taken);
+        self.flows.shrink(batch.flow, bytes);
+        let (to, domain) = (batch.to.clone(), batch.domain.clone());
+        let taken = Parcel::new(to, domain, batch.instance_set, taken);
         Ok(Some(taken))
     }
 
-    fn take_sent(&mut self, seq: u64) -> Result<Option<Parcel>, Violation> {
-        let place = self.sent_place(seq)?;
-        let mut taken = self.entries[place].take();
+    fn take_sent(&mut self, seq: u64) -> Result<Option<Parcel>, SequenceViolation> {
+        let index = self.sent_index(seq)?;
+        let mut taken = self.entries[index].take();
         self.rejected_through = self.rejected_through.max(seq);
-        if let Some(parcel) = &mut taken {
-            parcel.is_overtaken |= self.flows.is_overtaken(parcel.flow);
-            self.forget(parcel);
+        if let Some(batch) = &mut taken {
+            batch.is_overtaken |= self.flows.is_overtaken(batch.flow);
+            self.forget(batch);
             self.note_room();
         }
         Ok(taken)
@@ -277,7 +277,7 @@ impl Window {
     /// # Errors
     ///
     /// When the peer claims to have what was never sent, or to have lost what it had answered.
-    pub(crate) fn on_resume(&mut self, welcome: &proto::Welcome) -> Result<(), Violation> {
+    pub(crate) fn on_resume(&mut self, welcome: &proto::Welcome) -> Result<(), SequenceViolation> {
         let last_seq = welcome.last_seq;
         if last_seq < self.first - 1 || last_seq < self.rejected_through {
             return Err(self.violation(last_seq));
@@ -317,8 +317,8 @@ impl Window {
     /// Gives up what the peer provably never had.
     pub(crate) fn drain_unsent(&mut self) -> Vec<Parcel> {
         let mut drained: Vec<_> = self.entries.drain(self.sent..).flatten().collect();
-        for parcel in &mut drained {
-            parcel.is_overtaken |= self.flows.is_overtaken(parcel.flow);
+        for batch in &mut drained {
+            batch.is_overtaken |= self.flows.is_overtaken(batch.flow);
         }
         self.forget_all(&drained);
         drained
@@ -326,12 +326,12 @@ impl Window {
 
     /// The receiver asks to hold back what is for `to`, or no longer does.
     pub(crate) fn set_congested(&mut self, to: &Destination, congested: bool) {
-        self.relief |= self.flows.set_congested(to, congested);
+        self.needs_wakeup |= self.flows.set_congested(to, congested);
     }
 
     /// Forgets such requests: they end with the stream.
     pub(crate) fn clear_congestion(&mut self) {
-        self.relief |= self.flows.clear_congestion();
+        self.needs_wakeup |= self.flows.clear_congestion();
     }
 
     /// How many rejects of this session have arrived.
@@ -364,14 +364,14 @@ impl Window {
     }
 
     /// Whether any of these parcels comes from the connection of `outbox`.
-    pub(crate) fn carries(&self, outbox: &Arc<Outbox>) -> bool {
-        let parcels = self.entries.iter().flatten();
-        let mut origins = parcels.filter_map(|it| it.delivery.origin.as_ref());
+    pub(crate) fn has_batches_from(&self, outbox: &Arc<Outbox>) -> bool {
+        let batches = self.entries.iter().flatten();
+        let mut origins = batches.filter_map(|it| it.delivery.origin.as_ref());
         origins.any(|it| Arc::ptr_eq(&it.sender.outbox, outbox))
     }
 
     /// Senders wait for the link itself, whatever their destination.
-    pub(crate) fn holds_up(&self) -> bool {
+    pub(crate) fn blocks_senders(&self) -> bool {
         self.full
     }
 
@@ -392,44 +392,44 @@ impl Window {
     }
 
     fn is_full(&self) -> bool {
-        self.bytes >= self.limits.bytes || self.entries.len() >= self.limits.parcels
+        self.bytes >= self.limits.bytes || self.entries.len() >= self.limits.batches
     }
 
     /// Where the sent parcel `seq`, not below `first`, is in the queue.
-    fn sent_place(&self, seq: u64) -> Result<usize, Violation> {
+    fn sent_index(&self, seq: u64) -> Result<usize, SequenceViolation> {
         usize::try_from(seq - self.first)
             .ok()
-            .filter(|place| *place < self.sent)
+            .filter(|index| *index < self.sent)
             .ok_or_else(|| self.violation(seq))
     }
 
-    fn violation(&self, seq: u64) -> Violation {
-        Violation {
+    fn violation(&self, seq: u64) -> SequenceViolation {
+        SequenceViolation {
             seq,
             first: self.first,
             last: self.sent_through(),
         }
     }
 
-    fn forget(&mut self, parcel: &Parcel) {
-        let bytes = parcel.delivery.bytes.len();
+    fn forget(&mut self, batch: &Parcel) {
+        let bytes = batch.delivery.bytes.len();
         self.bytes -= bytes;
-        self.relief |= self.flows.release(parcel.flow, bytes);
+        self.needs_wakeup |= self.flows.release(batch.flow, bytes);
     }
 
-    fn forget_all(&mut self, parcels: &[Parcel]) {
-        for parcel in parcels {
-            self.forget(parcel);
+    fn forget_all(&mut self, batches: &[Parcel]) {
+        for batch in batches {
+            self.forget(batch);
         }
         self.note_room();
     }
 
     fn note_room(&mut self) {
         let half_free =
-            self.bytes <= self.limits.bytes / 2 && self.entries.len() <= self.limits.parcels / 2;
+            self.bytes <= self.limits.bytes / 2 && self.entries.len() <= self.limits.batches / 2;
         if half_free && self.full {
             self.full = false;
-            self.relief = true;
+            self.needs_wakeup = true;
         }
     }
 }

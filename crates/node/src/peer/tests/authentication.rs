@@ -13,7 +13,7 @@ use crate::peer::proto::{Hello, Sender};
 use crate::peer::receiving::check_sender;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn contract_a2_a_link_is_of_the_node_that_the_certificate_names() {
+async fn contract_a2_the_sender_must_match_its_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = Config {
         cluster: "c".to_owned(),
@@ -62,9 +62,9 @@ async fn contract_a2_a_link_is_of_the_node_that_the_certificate_names() {
     );
     assert_eq!(check(None, known, "node1"), Ok(()), "in plain text");
     // Nobody who is no member, whatever certificate he has, or none.
-    let stranger = NodeId(77);
+    let non_member = NodeId(77);
     for certificate in [Some("node1"), Some("node2"), None] {
-        let refused = check(certificate, stranger, certificate.unwrap_or("node1"));
+        let refused = check(certificate, non_member, certificate.unwrap_or("node1"));
         assert_eq!(refused, Err(Code::NotFound), "{certificate:?}");
     }
     assert_eq!(check(None, known, "node2"), refused, "another's name");

@@ -23,7 +23,7 @@ use crate::peer::{
 };
 
 /// Far longer than anything here takes; only a test that fails waits for it.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One of a few destinations.
 pub(super) fn destination(n: u8) -> Destination {
@@ -41,12 +41,12 @@ pub(super) fn destination(n: u8) -> Destination {
 pub(super) const STANZA: usize = 8;
 
 /// A parcel that carries its number, and is so many bytes long.
-pub(super) fn parcel(to: Destination, id: u64, bytes: usize) -> Parcel {
-    parcel_of(to, id, bytes, 1)
+pub(super) fn batch(to: Destination, id: u64, bytes: usize) -> Parcel {
+    batch_of(to, id, bytes, 1)
 }
 
 /// A parcel of `count` stanzas, each of which begins with its number.
-pub(super) fn parcel_of(to: Destination, id: u64, bytes: usize, count: u32) -> Parcel {
+pub(super) fn batch_of(to: Destination, id: u64, bytes: usize, count: u32) -> Parcel {
     let mut stanzas = id.to_be_bytes().repeat(count as usize);
     stanzas.resize(bytes.max(stanzas.len()), b'x');
     let delivery = Delivery::reply(Bytes::from(stanzas), count);
@@ -64,7 +64,7 @@ pub(super) fn id(bytes: &[u8]) -> u64 {
 }
 
 /// The life of the cluster's node `node`.
-pub(super) fn life(incarnation: u64) -> Life {
+pub(super) fn local_incarnation(incarnation: u64) -> Life {
     Life {
         cluster_id: "id".to_owned(),
         incarnation: Incarnation(incarnation),
@@ -95,7 +95,7 @@ pub(super) struct Seen {
 }
 
 impl Ledger {
-    pub(super) fn decide(&self, to: Destination, outcome: Outcome) {
+    pub(super) fn set_outcome(&self, to: Destination, outcome: Outcome) {
         let mut outcomes = self.outcomes.lock();
         let entry = outcomes.entry(to);
         entry
@@ -115,8 +115,8 @@ impl Ledger {
     }
 
     /// The lease of the node runs in that life, or in none.
-    pub(super) fn set_alive(&self, life: Option<Incarnation>) {
-        *self.alive.lock() = life;
+    pub(super) fn set_alive(&self, incarnation: Option<Incarnation>) {
+        *self.alive.lock() = incarnation;
     }
 }
 
@@ -139,8 +139,8 @@ impl LocalDelivery for Ledger {
         outcome
     }
 
-    fn is_alive(&self, life: Incarnation) -> bool {
-        *self.alive.lock() == Some(life)
+    fn is_alive(&self, incarnation: Incarnation) -> bool {
+        *self.alive.lock() == Some(incarnation)
     }
 
     fn relieved(&self, to: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -155,9 +155,9 @@ impl LocalDelivery for Ledger {
 }
 
 impl Returns for Ledger {
-    fn returned(&self, _: &Peer, parcels: Vec<Parcel>, reason: ReturnReason) {
-        let ids = parcels.iter().map(|parcel| id(&parcel.delivery.bytes));
-        let stanzas = parcels.iter().map(|parcel| parcel.delivery.count);
+    fn returned(&self, _: &Peer, batches: Vec<Parcel>, reason: ReturnReason) {
+        let ids = batches.iter().map(|batch| id(&batch.delivery.bytes));
+        let stanzas = batches.iter().map(|batch| batch.delivery.count);
         self.seen.send_modify(|seen| {
             seen.returned.extend(ids.map(|id| (id, reason)));
             seen.returned_stanzas += stanzas.sum::<u32>();
@@ -191,7 +191,7 @@ impl Node {
         config.timings.backoff_max = Duration::from_millis(20);
         config.timings.refused = Duration::from_millis(20);
         // No test should depend on it but those that say so.
-        config.timings.grace = PATIENCE * 2;
+        config.timings.grace = TIMEOUT * 2;
         tune_config(&mut config);
         let ledger = Arc::new(Ledger {
             seen: watch::Sender::default(),
@@ -203,7 +203,7 @@ impl Node {
         let local = Arc::clone(&ledger);
         let returns = Arc::clone(&ledger);
         let peers = Peers::new(config, local, returns).expect("random numbers");
-        peers.set_life(Some(life(id * 10)));
+        peers.set_life(Some(local_incarnation(id * 10)));
         let address = listener.local_addr().expect("it is bound");
         let service = peers.service();
         let server = tokio::spawn(async move {
@@ -237,7 +237,7 @@ impl Node {
     /// Waits until what this node has seen satisfies `reached`.
     pub(super) async fn wait(&self, reached: impl FnMut(&Seen) -> bool) -> Seen {
         let mut seen = self.ledger.seen.subscribe();
-        let result = timeout(PATIENCE, seen.wait_for(reached)).await;
+        let result = timeout(TIMEOUT, seen.wait_for(reached)).await;
         match result {
             Ok(seen) => seen.expect("the ledger is held").clone(),
             Err(_) => panic!("never reached, but: {:?}", self.ledger.seen.borrow()),
@@ -252,30 +252,30 @@ impl Drop for Node {
 }
 
 /// Sends as a component's connection would: waits while there is no room.
-pub(super) async fn send(link: &Link, mut parcel: Parcel) {
+pub(super) async fn send(link: &Link, mut batch: Parcel) {
     let sending = async {
         loop {
-            match link.try_send(parcel) {
+            match link.try_send(batch) {
                 Ok(()) => return,
                 Err(SendError::Full(back)) => {
                     link.wait_for_room(&back.to).await;
-                    parcel = back;
+                    batch = back;
                 }
                 Err(SendError::Unreachable(_)) => panic!("the peer is unreachable"),
             }
         }
     };
-    timeout(PATIENCE, sending)
+    timeout(TIMEOUT, sending)
         .await
         .expect("there is room at last");
 }
 
 /// Waits until `link` is, or is not, open.
 pub(super) async fn until_open(link: &Link, open: bool) {
-    let turning = async {
+    let changed = async {
         while link.status().open != open {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, turning).await.expect("the link turns");
+    timeout(TIMEOUT, changed).await.expect("the link turns");
 }

@@ -9,10 +9,12 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
-use super::fixture::{Node, STANZA, destination, life, parcel, parcel_of, send, until_open};
+use super::fixture::{
+    Node, STANZA, batch, batch_of, destination, local_incarnation, send, until_open,
+};
 use super::proxy::Proxy;
 use crate::peer::config::endpoint;
-use crate::peer::hello::Position;
+use crate::peer::hello::WindowPosition;
 use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::link_request::Frame;
 use crate::peer::proto::{Hello, LinkRequest};
@@ -45,7 +47,7 @@ async fn contract_d1_d2_all_arrive_once_in_order_although_connections_break() {
     const COUNT: u64 = 10_000;
     let one = Node::start(1, |config| {
         // Otherwise a batch might not fit between two cuts.
-        config.batch_bytes = 4096;
+        config.frame_bytes = 4096;
         config.window.bytes = 64 * 1024;
     })
     .await;
@@ -57,7 +59,7 @@ async fn contract_d1_d2_all_arrive_once_in_order_although_connections_break() {
     let mut sizes = numbers(9, 600);
     for n in 1..=COUNT {
         let to = destination((n % 5) as u8);
-        send(&link, parcel(to, n, sizes() as usize)).await;
+        send(&link, batch(to, n, sizes() as usize)).await;
     }
 
     let seen = two.wait(|seen| seen.delivered.len() as u64 >= COUNT).await;
@@ -72,7 +74,7 @@ async fn contract_d1_d2_all_arrive_once_in_order_although_connections_break() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d3_an_unreachable_peer_gives_back_what_it_never_had() {
+async fn contract_d3_unsent_batches_return_when_the_peer_is_unreachable() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     drop(listener);
@@ -82,10 +84,10 @@ async fn contract_d3_an_unreachable_peer_gives_back_what_it_never_had() {
     .await;
     let link = one.join(NodeId(2), 20, address);
 
-    send(&link, parcel(destination(0), 1, 100)).await;
+    send(&link, batch(destination(0), 1, 100)).await;
     let seen = one.wait(|seen| !seen.returned.is_empty()).await;
     assert_eq!(seen.returned, [(1, ReturnReason::Unreachable)]);
-    let refused = link.try_send(parcel(destination(0), 2, 100));
+    let refused = link.try_send(batch(destination(0), 2, 100));
     assert!(
         matches!(refused, Err(SendError::Unreachable(_))),
         "{refused:?}"
@@ -98,13 +100,13 @@ async fn contract_d3_an_unreachable_peer_gives_back_what_it_never_had() {
         .expect("the port is still free");
     let two = Node::start_on(2, listener, |_| {});
     until_open(&link, true).await;
-    send(&link, parcel(destination(0), 3, 100)).await;
+    send(&link, batch(destination(0), 3, 100)).await;
     let seen = two.wait(|seen| !seen.delivered.is_empty()).await;
     assert_eq!(seen.delivered, [3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d1_what_was_sent_waits_for_the_peer_or_its_end() {
+async fn contract_d1_sent_batches_are_kept_until_the_peer_is_declared_dead() {
     let one = Node::start(1, |config| {
         config.timings.grace = Duration::from_millis(50);
         config.window.bytes = 100;
@@ -117,19 +119,19 @@ async fn contract_d1_what_was_sent_waits_for_the_peer_or_its_end() {
 
     // Sent into a network that has been parted: it may have arrived, so it must not come back.
     proxy.hold(true);
-    send(&link, parcel(destination(0), 1, 100)).await;
+    send(&link, batch(destination(0), 1, 100)).await;
     until_taken(&link).await;
-    let full = link.try_send(parcel(destination(0), 2, 100));
+    let full = link.try_send(batch(destination(0), 2, 100));
     assert!(matches!(full, Err(SendError::Full(_))), "{full:?}");
     let room = Arc::clone(&link);
     let waiting = tokio::spawn(async move { room.wait_for_room(&destination(0)).await });
     // A new life of this node drops the connection, which cannot come back.
-    one.peers.set_life(Some(life(11)));
+    one.peers.set_life(Some(local_incarnation(11)));
     timeout(Duration::from_secs(20), waiting)
         .await
         .expect("nobody waits for longer than the grace period")
         .expect("it does not panic");
-    let refused = link.try_send(parcel(destination(0), 2, 100));
+    let refused = link.try_send(batch(destination(0), 2, 100));
     assert!(
         matches!(refused, Err(SendError::Unreachable(_))),
         "{refused:?}"
@@ -143,7 +145,7 @@ async fn contract_d1_what_was_sent_waits_for_the_peer_or_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d1_a_peer_that_begins_a_new_life_in_its_process_is_sent_to_at_once() {
+async fn contract_d1_a_new_incarnation_in_the_same_process_is_reachable_at_once() {
     let one = Node::start(1, |config| {
         // A test that has to wait for it fails.
         config.timings.refused = Duration::from_secs(600);
@@ -152,16 +154,16 @@ async fn contract_d1_a_peer_that_begins_a_new_life_in_its_process_is_sent_to_at_
     let two = Node::start(2, |_| {}).await;
     let old = one.join(two.id, 20, two.address);
     for n in 1..=100 {
-        send(&old, parcel(destination(0), n, 100)).await;
+        send(&old, batch(destination(0), n, 100)).await;
     }
     two.wait(|seen| seen.delivered.len() == 100).await;
     one.peers.node_gone(two.id, Incarnation(20));
 
     two.ledger.set_alive(Some(Incarnation(21)));
-    two.peers.set_life(Some(life(21)));
+    two.peers.set_life(Some(local_incarnation(21)));
     let new = one.join(two.id, 21, two.address);
     for n in 101..=200 {
-        send(&new, parcel(destination(0), n, 100)).await;
+        send(&new, batch(destination(0), n, 100)).await;
     }
     let seen = two.wait(|seen| seen.delivered.len() >= 200).await;
     assert_eq!(seen.delivered, (1..=200).collect::<Vec<_>>());
@@ -182,27 +184,27 @@ async fn until_taken(link: &Link) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d1_a_peer_whose_lease_ran_out_goes_on_in_the_same_life() {
+async fn contract_d1_a_peer_whose_lease_expired_can_continue_in_the_same_incarnation() {
     let (one, two, link) = pair().await;
-    send(&link, parcel(destination(0), 1, 100)).await;
+    send(&link, batch(destination(0), 1, 100)).await;
     two.wait(|seen| seen.delivered == [1]).await;
     // Without quorum nobody gives it up.
     two.peers.set_life(None);
     until_open(&link, false).await;
-    two.peers.set_life(Some(life(20)));
+    two.peers.set_life(Some(local_incarnation(20)));
     until_open(&link, true).await;
-    send(&link, parcel(destination(0), 2, 100)).await;
+    send(&link, batch(destination(0), 2, 100)).await;
     two.wait(|seen| seen.delivered == [1, 2]).await;
     let seen = one.wait(|_| true).await;
     assert_eq!(seen.returned, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d1_a_node_that_was_given_up_still_hears_what_was_written() {
+async fn contract_d1_a_node_declared_dead_still_receives_acknowledgements() {
     let (one, two, link) = pair().await;
     until_open(&link, true).await;
     one.peers.set_life(None);
-    send(&link, parcel(destination(0), 1, 100)).await;
+    send(&link, batch(destination(0), 1, 100)).await;
     two.wait(|seen| seen.delivered == [1]).await;
     until_held(&link, 0).await;
     one.peers.node_gone(two.id, Incarnation(20));
@@ -211,11 +213,11 @@ async fn contract_d1_a_node_that_was_given_up_still_hears_what_was_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d2_what_comes_to_a_peer_without_a_lease_comes_again_in_order() {
+async fn contract_d2_batches_for_a_peer_without_a_lease_are_resent_in_order() {
     let (one, two, link) = pair().await;
     two.ledger.set_alive(None);
     for n in 1..=50 {
-        send(&link, parcel(destination(0), n, 100)).await;
+        send(&link, batch(destination(0), n, 100)).await;
     }
     let refused = async {
         while one.peers.counters().opened.get() < 2 {
@@ -227,7 +229,7 @@ async fn contract_d2_what_comes_to_a_peer_without_a_lease_comes_again_in_order()
         .expect("the peer ends the stream");
     two.ledger.set_alive(Some(Incarnation(20)));
     for n in 51..=100 {
-        send(&link, parcel(destination(0), n, 100)).await;
+        send(&link, batch(destination(0), n, 100)).await;
     }
     let seen = two.wait(|seen| seen.delivered.len() >= 100).await;
     assert_eq!(seen.delivered, (1..=100).collect::<Vec<_>>());
@@ -236,18 +238,18 @@ async fn contract_d2_what_comes_to_a_peer_without_a_lease_comes_again_in_order()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_r5_a_new_life_of_the_peer_ends_the_link_to_the_old_one() {
+async fn contract_r5_a_new_incarnation_of_the_peer_ends_the_link_to_the_old_one() {
     let (one, two, link) = pair().await;
-    send(&link, parcel(destination(0), 1, 100)).await;
+    send(&link, batch(destination(0), 1, 100)).await;
     two.wait(|seen| seen.delivered == [1]).await;
     until_open(&link, true).await;
 
     // The peer itself knows first.
     two.ledger.set_alive(Some(Incarnation(21)));
-    two.peers.set_life(Some(life(21)));
+    two.peers.set_life(Some(local_incarnation(21)));
     until_open(&link, false).await;
     let refused = async {
-        while link.try_send(parcel(destination(0), 2, 100)).is_ok() {
+        while link.try_send(batch(destination(0), 2, 100)).is_ok() {
             tokio::task::yield_now().await;
         }
     };
@@ -264,7 +266,7 @@ async fn contract_r5_a_new_life_of_the_peer_ends_the_link_to_the_old_one() {
     // Then the registry tells everybody.
     let new = one.join(two.id, 21, two.address);
     assert!(one.peers.link(two.id, Incarnation(20)).is_none());
-    send(&new, parcel(destination(0), 3, 100)).await;
+    send(&new, batch(destination(0), 3, 100)).await;
     two.wait(|seen| seen.delivered == [1, 3]).await;
     one.peers.node_gone(two.id, Incarnation(20));
     assert!(
@@ -275,7 +277,7 @@ async fn contract_r5_a_new_life_of_the_peer_ends_the_link_to_the_old_one() {
     // What waited for a life that the registry says is over comes back.
     let nowhere = ([127, 0, 0, 1], 1).into();
     let waiting = one.join(NodeId(3), 30, nowhere);
-    send(&waiting, parcel(destination(0), 4, 100)).await;
+    send(&waiting, batch(destination(0), 4, 100)).await;
     one.join(NodeId(3), 31, nowhere);
     let seen = one.wait(|_| true).await;
     let last = seen.returned.last();
@@ -283,13 +285,13 @@ async fn contract_r5_a_new_life_of_the_peer_ends_the_link_to_the_old_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d1_what_the_peer_rejects_comes_back() {
+async fn contract_d1_rejected_batches_are_returned() {
     let (one, two, link) = pair().await;
-    two.ledger.decide(destination(1), Outcome::NotHere);
-    two.ledger.decide(destination(2), Outcome::Denied);
-    two.ledger.decide(destination(3), Outcome::Overloaded);
+    two.ledger.set_outcome(destination(1), Outcome::NotHere);
+    two.ledger.set_outcome(destination(2), Outcome::Denied);
+    two.ledger.set_outcome(destination(3), Outcome::Overloaded);
     for n in 0..=4 {
-        send(&link, parcel(destination(n), n.into(), 100)).await;
+        send(&link, batch(destination(n), n.into(), 100)).await;
     }
     let seen = one.wait(|seen| seen.returned.len() == 3).await;
     let expected = [
@@ -309,22 +311,22 @@ async fn contract_d1_what_the_peer_rejects_comes_back() {
 }
 
 /// Waits until `link` holds that many parcels for its peer.
-async fn until_held(link: &Link, parcels: usize) {
+async fn until_held(link: &Link, batches: usize) {
     let holding = async {
-        while link.status().parcels > 0 || link.status().held_parcels != parcels {
+        while link.status().parcels > 0 || link.status().held_parcels != batches {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     let held = timeout(Duration::from_secs(20), holding).await;
-    assert!(held.is_ok(), "{:?} instead of {parcels}", link.status());
+    assert!(held.is_ok(), "{:?} instead of {batches}", link.status());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d1_what_is_not_written_when_its_node_dies_is_answered_by_its_sender() {
+async fn contract_d1_the_sender_bounces_unwritten_batches_when_the_peer_dies() {
     let (one, two, link) = pair().await;
     two.ledger.stop_writing();
     for n in 1..=4 {
-        send(&link, parcel_of(destination(0), n, 100, 3)).await;
+        send(&link, batch_of(destination(0), n, 100, 3)).await;
     }
     until_held(&link, 4).await;
     assert_eq!(link.status().held_bytes, 400);
@@ -358,13 +360,13 @@ async fn contract_d1_what_is_not_written_when_its_node_dies_is_answered_by_its_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d4_what_one_component_does_not_read_holds_up_nobody_else() {
+async fn contract_d4_a_component_that_does_not_read_blocks_no_others() {
     let one = Node::start(1, |config| config.window.bytes = 10_000).await;
     let two = Node::start(2, |_| {}).await;
     let link = one.join(two.id, 20, two.address);
     two.ledger.stop_writing();
     for n in 1..=1000 {
-        send(&link, parcel(destination(0), n, 100)).await;
+        send(&link, batch(destination(0), n, 100)).await;
     }
     until_held(&link, 1000).await;
     drop(two.ledger.take_unwritten());
@@ -374,11 +376,11 @@ async fn contract_d4_what_one_component_does_not_read_holds_up_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d1_what_a_sender_that_is_gone_can_no_longer_answer_its_peer_answers() {
+async fn contract_d1_the_receiver_bounces_lost_batches_when_the_sender_is_gone() {
     let (one, two, link) = pair().await;
     two.ledger.stop_writing();
     for n in 1..=2 {
-        send(&link, parcel(destination(0), n, 100)).await;
+        send(&link, batch(destination(0), n, 100)).await;
     }
     until_held(&link, 2).await;
     let mut receipts = two.ledger.take_unwritten().into_iter();
@@ -396,12 +398,12 @@ async fn contract_d1_what_a_sender_that_is_gone_can_no_longer_answer_its_peer_an
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_d4_a_congested_destination_holds_up_nobody_else() {
+async fn contract_d4_a_congested_destination_blocks_no_others() {
     let (_one, two, link) = pair().await;
-    two.ledger.decide(destination(0), Outcome::Congested);
+    two.ledger.set_outcome(destination(0), Outcome::Congested);
     let mut sent = 0;
     let refused = async {
-        while link.try_send(parcel(destination(0), sent, 100)).is_ok() {
+        while link.try_send(batch(destination(0), sent, 100)).is_ok() {
             sent += 1;
             tokio::task::yield_now().await;
         }
@@ -411,51 +413,51 @@ async fn contract_d4_a_congested_destination_holds_up_nobody_else() {
         .expect("the peer asks to hold back");
 
     for n in 0..1000 {
-        send(&link, parcel(destination(1), 1_000_000 + n, 100)).await;
+        send(&link, batch(destination(1), 1_000_000 + n, 100)).await;
     }
     two.wait(|seen| seen.delivered.last() == Some(&1_000_999))
         .await;
     assert!(matches!(
-        link.try_send(parcel(destination(0), sent, 100)),
+        link.try_send(batch(destination(0), sent, 100)),
         Err(SendError::Full(_))
     ));
 
     let (room, to) = (Arc::clone(&link), destination(0));
     let waiting = tokio::spawn(async move { room.wait_for_room(&to).await });
-    two.ledger.decide(destination(0), Outcome::Accepted);
+    two.ledger.set_outcome(destination(0), Outcome::Accepted);
     timeout(Duration::from_secs(20), waiting)
         .await
         .expect("the peer says when there is room")
         .expect("it does not panic");
-    send(&link, parcel(destination(0), sent, 100)).await;
+    send(&link, batch(destination(0), sent, 100)).await;
     two.wait(|seen| seen.delivered.last() == Some(&sent)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stanza_larger_than_a_window_goes_alone() {
     let (_one, two, link) = pair().await;
-    send(&link, parcel(destination(0), 1, 20 * 1024 * 1024)).await;
-    send(&link, parcel(destination(0), 2, 10)).await;
+    send(&link, batch(destination(0), 1, 20 * 1024 * 1024)).await;
+    send(&link, batch(destination(0), 2, 10)).await;
     two.wait(|seen| seen.delivered == [1, 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contract_s12_a_node_that_ends_flushes_first_and_takes_back_the_rest() {
+async fn contract_s12_shutdown_flushes_links_and_returns_the_rest() {
     let (one, two, link) = pair().await;
     for n in 1..=500 {
-        send(&link, parcel(destination(0), n, 1000)).await;
+        send(&link, batch(destination(0), n, 1000)).await;
     }
     one.peers
         .shutdown(Instant::now() + Duration::from_secs(20))
         .await;
     let seen = two.wait(|_| true).await;
     assert_eq!(seen.delivered, (1..=500).collect::<Vec<_>>());
-    let refused = link.try_send(parcel(destination(0), 501, 10));
+    let refused = link.try_send(batch(destination(0), 501, 10));
     assert!(matches!(refused, Err(SendError::Unreachable(_))));
 
     let three = Node::start(3, |_| {}).await;
     let nowhere = three.join(NodeId(4), 40, ([127, 0, 0, 1], 1).into());
-    send(&nowhere, parcel(destination(0), 1, 10)).await;
+    send(&nowhere, batch(destination(0), 1, 10)).await;
     three.peers.shutdown(Instant::now()).await;
     let seen = three.wait(|_| true).await;
     assert_eq!(seen.returned, [(1, ReturnReason::Unreachable)]);
@@ -464,16 +466,16 @@ async fn contract_s12_a_node_that_ends_flushes_first_and_takes_back_the_rest() {
 type Change = fn(&mut Hello);
 
 /// The status with which node 2, in incarnation 20, answers a hello.
-async fn answer(two: &Node, change: impl FnOnce(&mut Hello)) -> Code {
+async fn hello_status(two: &Node, change: impl FnOnce(&mut Hello)) -> Code {
     let config = PeersConfig::new("c".to_owned(), NodeId(1), "node1".to_owned());
-    let position = Position {
+    let position = WindowPosition {
         session: 1,
         rejects_seen: 0,
         sent_through: 0,
     };
-    let mut hello = hello::say(
+    let mut hello = hello::build(
         &config,
-        &life(10),
+        &local_incarnation(10),
         7,
         5,
         position,
@@ -492,7 +494,7 @@ async fn answer(two: &Node, change: impl FnOnce(&mut Hello)) -> Code {
 }
 
 #[tokio::test]
-async fn hellos_that_cannot_be_served_are_refused_in_words() {
+async fn unacceptable_hellos_are_refused_with_the_documented_codes() {
     let two = Node::start(2, |_| {}).await;
     let cases: [(Code, Change); 9] = [
         (Code::Ok, |_| {}),
@@ -512,14 +514,14 @@ async fn hellos_that_cannot_be_served_are_refused_in_words() {
         }),
     ];
     for (expected, change) in cases {
-        assert_eq!(answer(&two, change).await, expected);
+        assert_eq!(hello_status(&two, change).await, expected);
     }
     // A later version that can still speak this one is welcome.
     let later = |h: &mut Hello| {
         h.version = 2;
         h.sender.as_mut().expect("a sender").attempt = 6;
     };
-    assert_eq!(answer(&two, later).await, Code::Ok);
+    assert_eq!(hello_status(&two, later).await, Code::Ok);
 }
 
 #[test]
@@ -530,7 +532,7 @@ fn contract_d4_a_sender_that_is_short_of_memory_asks_for_acknowledgements_at_onc
     state.window.charge_to(account);
     for (held, ack_now) in [(0, false), (OutboxAccount::DEFAULT_BYTES, true)] {
         others.set(held);
-        assert!(state.window.push(parcel(destination(0), 1, 20)).is_ok());
-        assert_eq!(state.window.take_batch(1024).unwrap().ack_now, ack_now);
+        assert!(state.window.push(batch(destination(0), 1, 20)).is_ok());
+        assert_eq!(state.window.take_frame(1024).unwrap().ack_now, ack_now);
     }
 }

@@ -12,11 +12,11 @@ use switchyard_listener::{Delivery, Portion, Progress, Receipt};
 use switchyard_registry::{Incarnation, NodeId};
 use tokio::time::Instant;
 
-use super::fixture::{STANZA, destination, id, life, parcel_of};
-use crate::peer::hello::StreamId;
+use super::fixture::{STANZA, batch_of, destination, id, local_incarnation};
+use crate::peer::hello::LinkStreamId;
 use crate::peer::proto::{self, link_response::Frame};
-use crate::peer::receiving::{ReceiveError, Receivers};
-use crate::peer::sending::{LinkState, Phase};
+use crate::peer::receiving::{LinkReceivers, ReceiveError};
+use crate::peer::sending::{LinkPhase, LinkState};
 use crate::peer::{
     Destination, LocalDelivery, Outcome, Parcel, PeersConfig, ReturnReason, WindowLimits, hello,
 };
@@ -32,7 +32,7 @@ enum Step {
     /// The receiver says how far it has got.
     Report,
     /// The oldest response arrives.
-    Answer,
+    Respond,
     /// A component takes all of a parcel in its queue.
     Write { which: usize },
     /// A component takes one stanza of a parcel in its queue.
@@ -44,7 +44,7 @@ enum Step {
     /// A new connection; the hello arrives, the welcome perhaps not.
     Connect { welcomed: bool },
     /// The grace period is over.
-    GiveUp,
+    ExpireGrace,
     /// The receiver's outbox for a destination is above its soft limit, or no longer.
     Congest { to: u8, congested: bool },
     /// The receiver forgets the sender, which it does when that has been gone for long.
@@ -57,13 +57,13 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (1..400_usize).prop_map(|bytes| Step::Take { bytes }),
         4 => Just(Step::Arrive),
         3 => Just(Step::Report),
-        5 => Just(Step::Answer),
+        5 => Just(Step::Respond),
         4 => any::<usize>().prop_map(|which| Step::Write { which }),
         2 => any::<usize>().prop_map(|which| Step::WriteOne { which }),
         1 => any::<usize>().prop_map(|which| Step::Lose { which }),
         1 => Just(Step::Cut),
         2 => any::<bool>().prop_map(|welcomed| Step::Connect { welcomed }),
-        1 => Just(Step::GiveUp),
+        1 => Just(Step::ExpireGrace),
         1 => (0..4_u8, any::<bool>()).prop_map(|(to, congested)| Step::Congest { to, congested }),
     ]
 }
@@ -72,7 +72,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct World {
     config: PeersConfig,
     sender: LinkState,
-    receivers: Receivers,
+    receivers: LinkReceivers,
     wire: Option<Wire>,
     attempts: u64,
     pushed: u64,
@@ -100,7 +100,7 @@ struct Queued {
 }
 
 struct Wire {
-    stream: StreamId,
+    stream: LinkStreamId,
     requests: VecDeque<proto::Batch>,
     responses: VecDeque<Frame>,
 }
@@ -118,7 +118,7 @@ fn is_portion((_, reason, stanzas): &Returned) -> bool {
 fn limits() -> WindowLimits {
     WindowLimits {
         bytes: 2000,
-        parcels: 40,
+        batches: 40,
         destination_bytes: 1000,
     }
 }
@@ -158,8 +158,8 @@ impl LocalDelivery for Local {
         unreachable!("the world delivers")
     }
 
-    fn is_alive(&self, life: Incarnation) -> bool {
-        life == RECEIVER.1 && self.alive.load(Ordering::Relaxed)
+    fn is_alive(&self, incarnation: Incarnation) -> bool {
+        incarnation == RECEIVER.1 && self.alive.load(Ordering::Relaxed)
     }
 
     fn relieved(&self, _: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -172,7 +172,7 @@ impl World {
         Self {
             config: PeersConfig::new("c".to_owned(), NodeId(1), "one".to_owned()),
             sender: LinkState::new(limits(), Instant::now(), Duration::ZERO),
-            receivers: Receivers::default(),
+            receivers: LinkReceivers::default(),
             wire: None,
             attempts: 0,
             pushed: 0,
@@ -192,18 +192,18 @@ impl World {
             Step::Take { bytes } => self.take(bytes),
             Step::Arrive => self.arrive(),
             Step::Report => self.report(),
-            Step::Answer => self.answer(),
+            Step::Respond => self.respond(),
             Step::Write { which } => self.write(which, COUNT),
             Step::WriteOne { which } => self.write(which, 1),
             Step::Lose { which } => self.lose(which),
             Step::Cut => self.cut(),
             Step::Connect { welcomed } => self.connect(welcomed),
-            Step::GiveUp => {
-                let (parcels, reason) = self.sender.give_up();
-                self.take_back(parcels, reason);
+            Step::ExpireGrace => {
+                let (batches, reason) = self.sender.expire_grace();
+                self.take_back(batches, reason);
             }
             Step::Congest { to, congested } => {
-                if self.sender.phase == Phase::Open {
+                if self.sender.phase == LinkPhase::Open {
                     self.sender
                         .window
                         .set_congested(&destination(to), congested);
@@ -217,31 +217,31 @@ impl World {
         if !self.sender.is_reachable() {
             return;
         }
-        let parcel = parcel_of(to, self.pushed + 1, bytes, COUNT);
-        match self.sender.window.push(parcel) {
+        let batch = batch_of(to, self.pushed + 1, bytes, COUNT);
+        match self.sender.window.push(batch) {
             Ok(()) => self.pushed += 1,
-            Err(parcel) => {
-                assert!(!self.sender.window.has_room(&parcel.to), "it has room");
+            Err(batch) => {
+                assert!(!self.sender.window.has_room(&batch.to), "it has room");
             }
         }
     }
 
     fn take(&mut self, bytes: usize) {
         let Some(wire) = &mut self.wire else { return };
-        if self.sender.phase == Phase::Open {
-            wire.requests.extend(self.sender.window.take_batch(bytes));
+        if self.sender.phase == LinkPhase::Open {
+            wire.requests.extend(self.sender.window.take_frame(bytes));
         }
     }
 
     fn arrive(&mut self) {
         let Some(wire) = &mut self.wire else { return };
-        let Some(batch) = wire.requests.pop_front() else {
+        let Some(frame) = wire.requests.pop_front() else {
             return;
         };
         let receiver = self.receivers.of(NodeId(1)).expect("it said hello");
         receiver
             .lock()
-            .receive(wire.stream, batch, |_, mut delivery| {
+            .receive(wire.stream, frame, |_, mut delivery| {
                 let id = id(&delivery.bytes);
                 if matches!(outcome(id), Outcome::Accepted | Outcome::Congested) {
                     let receipt = delivery.receipt.take().expect("parcels have receipts");
@@ -278,67 +278,67 @@ impl World {
 
     /// A component takes so many stanzas of a parcel in its queue, unless it must not have them.
     fn write(&mut self, which: usize, stanzas: u32) {
-        let Some(place) = which.checked_rem(self.queue.len()) else {
+        let Some(index) = which.checked_rem(self.queue.len()) else {
             return;
         };
-        let queued = &mut self.queue[place];
+        let queued = &mut self.queue[index];
         if !queued.receipt.consignor().expect("unused").may_write() {
             // What says that it is lost is heard by nobody.
-            drop(self.queue.remove(place));
+            drop(self.queue.remove(index));
             return;
         }
         let mut returned = self.returned.iter();
-        let answered = returned.any(|r| r.0 == queued.id && !is_portion(r));
-        assert!(!answered, "{} is written and has been answered", queued.id);
+        let bounced = returned.any(|r| r.0 == queued.id && !is_portion(r));
+        assert!(!bounced, "{} is written and has been answered", queued.id);
         let progress = &mut queued.progress;
         progress.stanzas = (progress.stanzas + stanzas).min(admitted(queued.id));
         progress.bytes = progress.stanzas as usize * STANZA;
         self.written.insert(queued.id, progress.stanzas);
         if progress.stanzas == admitted(queued.id) {
-            self.queue.remove(place).receipt.written();
+            self.queue.remove(index).receipt.written();
         } else {
             queued.receipt.partly_written(*progress);
         }
     }
 
     fn lose(&mut self, which: usize) {
-        if let Some(place) = which.checked_rem(self.queue.len()) {
+        if let Some(index) = which.checked_rem(self.queue.len()) {
             assert!(
-                self.queue.remove(place).receipt.lost(),
+                self.queue.remove(index).receipt.lost(),
                 "the sender is there"
             );
         }
     }
 
     /// What the receiver makes of a batch that comes twice, or out of turn.
-    fn repeat(&mut self, batch: &proto::Batch) -> Result<u64, ReceiveError> {
+    fn repeat(&mut self, frame: &proto::Batch) -> Result<u64, ReceiveError> {
         let stream = self.wire.as_ref().expect("it is connected").stream;
         let receiver = self.receivers.of(NodeId(1)).expect("it said hello");
         let mut receiver = receiver.lock();
-        receiver.receive(stream, batch.clone(), |_, delivery| {
+        receiver.receive(stream, frame.clone(), |_, delivery| {
             self.delivered.push(id(&delivery.bytes));
             Outcome::Accepted
         })?;
         Ok(receiver.last_seq())
     }
 
-    fn answer(&mut self) {
+    fn respond(&mut self) {
         let Some(wire) = &mut self.wire else { return };
-        let open = self.sender.phase == Phase::Open;
+        let open = self.sender.phase == LinkPhase::Open;
         match wire.responses.pop_front() {
             Some(Frame::Welcome(welcome)) => {
                 let mut returned = Vec::new();
                 self.sender
-                    .welcome(&welcome, &mut returned)
+                    .on_welcome(&welcome, &mut returned)
                     .expect("an honest welcome");
-                for (parcels, reason) in returned {
-                    self.take_back(parcels, reason);
+                for (batches, reason) in returned {
+                    self.take_back(batches, reason);
                 }
             }
             Some(Frame::Reject(reject)) if open => {
-                let returned = self.sender.reject(&reject).expect("an honest reject");
-                if let Some((parcels, reason)) = returned {
-                    self.take_back(parcels, reason);
+                let returned = self.sender.on_reject(&reject).expect("an honest reject");
+                if let Some((batches, reason)) = returned {
+                    self.take_back(batches, reason);
                 }
             }
             Some(Frame::Ack(ack)) if open => {
@@ -352,30 +352,31 @@ impl World {
     }
 
     fn cut(&mut self) {
-        self.sender.lose(Instant::now());
+        self.sender.on_disconnect(Instant::now());
         let Some(wire) = self.wire.take() else { return };
         // A batch of the lost connection that arrives after all must not be processed once a later
         // one has been opened.
-        if let (Some(batch), Some(receiver)) = (wire.requests.front(), self.receivers.of(NodeId(1)))
+        if let (Some(frame), Some(receiver)) = (wire.requests.front(), self.receivers.of(NodeId(1)))
         {
             self.connect(false);
-            let late = receiver.lock().receive(wire.stream, batch.clone(), |_, _| {
+            let late = receiver.lock().receive(wire.stream, frame.clone(), |_, _| {
                 panic!("delivered from a stream that was superseded")
             });
             assert_eq!(late.err(), Some(ReceiveError::Superseded));
             self.wire = None;
-            self.sender.lose(Instant::now());
+            self.sender.on_disconnect(Instant::now());
         }
     }
 
     fn connect(&mut self, welcomed: bool) {
-        self.sender.lose(Instant::now());
+        self.sender.on_disconnect(Instant::now());
         self.attempts += 1;
-        let position = self.sender.begin(self.attempts);
-        let own = life(10);
-        let hello = hello::say(&self.config, &own, 99, self.attempts, position, RECEIVER);
+        let position = self.sender.begin_stream(self.attempts);
+        let own = local_incarnation(10);
+        let hello = hello::build(&self.config, &own, 99, self.attempts, position, RECEIVER);
         let theirs = PeersConfig::new("c".to_owned(), RECEIVER.0, "two".to_owned());
-        let accepted = hello::check(&hello, &theirs, Some(&life(RECEIVER.1.0))).expect("welcome");
+        let accepted =
+            hello::check(&hello, &theirs, Some(&local_incarnation(RECEIVER.1.0))).expect("welcome");
         let local = Arc::clone(&self.local) as Arc<dyn LocalDelivery>;
         let (_, welcome) = self
             .receivers
@@ -388,8 +389,8 @@ impl World {
         });
     }
 
-    fn take_back(&mut self, parcels: Vec<Parcel>, reason: ReturnReason) {
-        for Parcel { delivery, .. } in parcels {
+    fn take_back(&mut self, batches: Vec<Parcel>, reason: ReturnReason) {
+        for Parcel { delivery, .. } in batches {
             let id = id(&delivery.bytes);
             self.returned.push((id, reason, delivery.count));
         }
@@ -398,8 +399,8 @@ impl World {
     /// The receiver's lease ends, then its peers give it up.
     fn retire(&mut self) {
         self.local.alive.store(false, Ordering::Relaxed);
-        for (parcels, reason) in self.sender.retire() {
-            self.take_back(parcels, reason);
+        for (batches, reason) in self.sender.retire() {
+            self.take_back(batches, reason);
         }
         while !self.queue.is_empty() {
             self.write(0, COUNT);
@@ -410,7 +411,7 @@ impl World {
     fn settle(&mut self) {
         self.connect(true);
         for _ in 0..10_000 {
-            self.answer();
+            self.respond();
             self.take(300);
             self.arrive();
             self.write(0, COUNT);
@@ -459,7 +460,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn contract_d1_d2_every_parcel_has_one_outcome_in_order(steps in vec(step(), 1..200)) {
+    fn contract_d1_d2_every_batch_has_one_outcome_in_order(steps in vec(step(), 1..200)) {
         let mut world = World::new();
         for step in steps {
             world.run(step);
@@ -470,7 +471,7 @@ proptest! {
     }
 
     #[test]
-    fn contract_d1_nothing_is_written_that_was_answered_when_a_life_ends_or_is_forgotten(
+    fn contract_d1_bounced_batches_are_never_written_after_an_incarnation_ends_or_is_forgotten(
         before in vec(step(), 1..100),
         after in vec(step(), 1..100),
         retire in any::<bool>(),
@@ -497,7 +498,7 @@ proptest! {
 fn contract_d4_one_congested_destination_leaves_room_for_others() {
     let mut world = World::new();
     world.connect(true);
-    world.answer();
+    world.respond();
     world.sender.window.set_congested(&destination(0), true);
     world.push(destination(0), 100);
     assert_eq!(world.pushed, 0);
@@ -507,21 +508,21 @@ fn contract_d4_one_congested_destination_leaves_room_for_others() {
     assert_eq!(world.pushed, 10, "a destination is bounded on its own");
     world.push(destination(2), 100);
     assert_eq!(world.pushed, 11);
-    assert!(!world.sender.window.take_relief());
+    assert!(!world.sender.window.take_wakeup());
     world.sender.window.set_congested(&destination(0), false);
-    assert!(world.sender.window.take_relief(), "senders to it may go on");
+    assert!(world.sender.window.take_wakeup(), "senders to it may go on");
     world.push(destination(0), 100);
     assert_eq!(world.pushed, 12);
     world.settle();
-    assert!(world.sender.window.take_relief(), "senders to 1 may go on");
+    assert!(world.sender.window.take_wakeup(), "senders to 1 may go on");
     world.check();
 }
 
 #[test]
-fn answers_to_what_was_never_sent_are_violations() {
+fn responses_for_unsent_batches_are_violations() {
     let mut world = World::new();
     world.connect(true);
-    world.answer();
+    world.respond();
     for _ in 0..3 {
         world.push(destination(0), 10);
     }
@@ -564,16 +565,16 @@ fn answers_to_what_was_never_sent_are_violations() {
 }
 
 #[test]
-fn contract_d1_a_batch_that_comes_twice_is_delivered_once() {
+fn contract_d1_a_duplicate_frame_is_delivered_once() {
     let mut world = World::new();
     world.connect(true);
-    world.answer();
+    world.respond();
     for _ in 0..3 {
         world.push(destination(0), 10);
     }
     let window = &mut world.sender.window;
-    let first = window.take_batch(50).expect("two parcels");
-    let second = window.take_batch(50).expect("one parcel");
+    let first = window.take_frame(50).expect("two parcels");
+    let second = window.take_frame(50).expect("one parcel");
     let gap = ReceiveError::Gap {
         expected: 1,
         got: 3,

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::Mutex;
 use switchyard_registry::{Incarnation, NodeId};
 
-use super::fixture::{Node, destination, parcel};
+use super::fixture::{Node, batch, destination};
 use crate::peer::{Parcel, Peer, Peers, PeersConfig, ReturnReason, Returns};
 
 /// Notes of each return how many links were busy then.
@@ -24,11 +24,11 @@ impl Returns for Observer {
 }
 
 #[tokio::test]
-async fn contract_d2_a_link_that_hands_back_is_found_although_the_peer_is_in_another_life() {
-    let somebody = Node::start(2, |_| {}).await;
+async fn contract_d2_a_link_stays_busy_while_returning_batches_after_the_peer_rejoins() {
+    let other = Node::start(2, |_| {}).await;
     let observer = Arc::new(Observer::default());
     let config = PeersConfig::new("c".to_owned(), NodeId(1), "node1".to_owned());
-    let peers = Peers::new(config, somebody.ledger.clone(), observer.clone());
+    let peers = Peers::new(config, other.ledger.clone(), observer.clone());
     let peers = Arc::new(peers.expect("random numbers"));
     let _ = observer.peers.set(Arc::downgrade(&peers));
     let join = |incarnation| {
@@ -37,11 +37,11 @@ async fn contract_d2_a_link_that_hands_back_is_found_although_the_peer_is_in_ano
             incarnation: Incarnation(incarnation),
             name: "node2".to_owned(),
         };
-        peers.node_joined(peer, somebody.address.to_string());
+        peers.node_joined(peer, other.address.to_string());
     };
     join(20);
     let link = peers.link(NodeId(2), Incarnation(20)).expect("it joined");
-    link.try_send(parcel(destination(0), 1, 100))
+    link.try_send(batch(destination(0), 1, 100))
         .expect("there is room");
     join(30);
     assert_eq!(*observer.busy.lock(), [1]);
