@@ -1,4 +1,5 @@
-//! Compiles the protocols that are this crate's, without `protoc`, and finds out which commit is built.
+//! Compiles this crate's protobuf definitions, without `protoc`, and records the commit being
+//! built.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         traffic.encode_to_vec(),
     )?;
     tonic_prost_build::configure()
-        // The command line prints it as JSON: fields may be added, never renamed.
+        // The command line prints these as JSON: fields may be added, never renamed.
         .type_attribute("Connection", "#[derive(serde::Serialize)]")
         .type_attribute("ConnectionsResponse", "#[derive(serde::Serialize)]")
         .field_attribute("ConnectionsResponse.unresponsive", "#[serde(skip)]")
@@ -48,7 +49,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The commit that is checked out. Whoever builds from an archive can name it in `SWITCHYARD_COMMIT`.
+/// The commit that is checked out. A build from an archive can set it in `SWITCHYARD_COMMIT`.
 fn commit() -> Option<String> {
     println!("cargo:rerun-if-env-changed=SWITCHYARD_COMMIT");
     if let Ok(named) = env::var("SWITCHYARD_COMMIT")
@@ -56,12 +57,12 @@ fn commit() -> Option<String> {
     {
         return Some(named);
     }
-    // An archive may have been unpacked within the repository of something else.
+    // An archive may have been unpacked inside an unrelated repository.
     if !Path::new("../../.git").exists() {
         return None;
     }
-    // These files change with the commit. The index is not among them, since `git status` writes it. Cargo takes a
-    // missing file for one that has changed, each time.
+    // These files change with the commit. The index is left out, since `git status` writes it.
+    // Missing files are skipped, because Cargo would treat them as changed on every build.
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         let file = git(&["rev-parse", "--git-path", name])?;

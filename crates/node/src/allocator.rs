@@ -7,7 +7,8 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a thread that releases pages once they have been free for a few seconds.
 ///
-/// mimalloc does this only while the process allocates, so a node that goes idle after a burst would keep them.
+/// mimalloc does this only while the process allocates, so a node that goes idle after a burst
+/// would keep them.
 pub(crate) fn start_purging() -> io::Result<()> {
     let purge = || {
         loop {

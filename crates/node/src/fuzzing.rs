@@ -1,18 +1,19 @@
-//! What the fuzz targets (docs/internals/testing.md) need from the inside of this crate. It is
-//! no part of any interface: nothing else may use it, and it changes without notice.
+//! Internals that the fuzz targets need (docs/internals/testing.md). This is not a public
+//! interface: nothing else may use it, and it changes without notice.
 
 use std::path::Path;
 
 use crate::config;
 pub use crate::router::RoomsDriver;
 
-/// What somebody who starts a node gets to see of a configuration.
+/// The result of checking a configuration, as an operator would see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigCheck {
-    /// Everything wrong with it: the line, counted from 1, and the message. Empty if it is valid.
-    pub problems: Vec<(Option<usize>, String)>,
-    /// All of it as text, also as `Debug` gives it; warnings and the configuration itself if it is
+    /// The line, counted from 1, and the message of each problem. Empty if the configuration is
     /// valid.
+    pub problems: Vec<(Option<usize>, String)>,
+    /// The `Display` and `Debug` output of the error, or the warnings and `Debug` output of a valid
+    /// configuration.
     pub shown: String,
 }
 

@@ -1,3 +1,5 @@
+//! Change notification without a payload.
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;

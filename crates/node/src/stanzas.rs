@@ -1,10 +1,10 @@
-//! The stanzas of a delivery, found again.
+//! Splits a delivery back into its stanzas.
 
 use switchyard_listener::Stanza;
 use switchyard_listener::xml::{Framer, Limits};
 
-/// All of them: only what cannot be delivered pays for this, what is traced, and what is for a component with an
-/// access rule.
+/// Parses all stanzas of `delivery`. Only deliveries that are undeliverable, traced, or for a
+/// component with an access rule pay this cost.
 pub(crate) fn stanzas_in(delivery: &[u8]) -> Vec<Stanza> {
     let mut stanzas = Vec::new();
     Framer::for_stanzas(Limits::forwarded())

@@ -1,4 +1,4 @@
-//! Figures for people: three digits or so, and no space, so that they fit into narrow columns.
+//! Formats quantities for display, with about three digits and no space, to fit narrow columns.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
-/// As the API says it.
+/// A duration in milliseconds, as the API reports it.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -4,7 +4,7 @@
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The commit that was checked out when this was built, or `unknown`.
 pub(crate) const COMMIT: &str = env!("SWITCHYARD_BUILT_FROM");
-/// Both, for people: `0.1.0 (0123456789)`.
+/// Version and commit, for display: `0.1.0 (0123456789)`.
 pub(crate) const VERSION_AND_COMMIT: &str = concat!(
     env!("CARGO_PKG_VERSION"),
     " (",

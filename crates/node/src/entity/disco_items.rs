@@ -1,6 +1,5 @@
-//! Service Discovery (XEP-0030), the components of the cluster.
-//!
-//! Result Set Management (XEP-0059), as far as it takes to go through a long list page by page.
+//! Lists the cluster's components with Service Discovery (XEP-0030), with forward paging by Result
+//! Set Management (XEP-0059).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,33 +16,32 @@ use switchyard_registry::{DomainKey, Registration};
 use super::iq::PayloadWriter;
 use crate::config::Disco;
 
-/// `http://jabber.org/protocol/disco#items`
 pub(super) const DISCO_ITEMS_NS: &str = "http://jabber.org/protocol/disco#items";
-/// Bytes of items in one answer. Ten thousand components fit in, and an answer stays well below the
-/// stanza that a receiver bears by default (1 MiB here). A longer list comes in pages (XEP-0059).
+/// Bytes of items per response. This fits ten thousand components, and stays well below the default
+/// stanza limit (1 MiB here). A longer list is paged.
 const PAGE_BYTES: usize = 512 * 1024;
-/// `http://jabber.org/protocol/rsm`
 pub(super) const RSM_NS: &str = "http://jabber.org/protocol/rsm";
 
-/// The addresses that a host lists, each once, sorted, and written already: an answer is a copy.
+/// The sorted, unique addresses that a host lists. They are serialised in advance, so a response
+/// only copies bytes.
 #[derive(Debug, Default)]
 pub(super) struct ItemList {
     addresses: Vec<String>,
-    /// An `<item/>` for each.
+    /// An `<item/>` for each address.
     xml: String,
-    /// Where each ends in `xml`.
+    /// The end offset of each item in `xml`.
     ends: Vec<usize>,
 }
 
 impl ItemList {
-    /// What `host` lists (contract H2): these components, the subdomains among them under this host, and the extra
-    /// domains.
+    /// Builds the list for `host` (contract H2): `components`, with subdomain prefixes expanded
+    /// under `host`, and the extra domains.
     pub(super) fn new(
         settings: &Disco,
         host: &Domain,
         components: impl IntoIterator<Item = Registration>,
     ) -> Self {
-        // Under a long host there may be no room for a prefix.
+        // A prefix and a long host together may exceed the length limit of a domain.
         let is_domain = |domain: &DomainKey| Domain::prepare(domain.as_str()).is_ok();
         let mut addresses: BTreeSet<_> = components
             .into_iter()
@@ -63,7 +61,8 @@ impl ItemList {
         items
     }
 
-    /// The items of an answer: those behind `paging.after`, as many as are wanted and fit in.
+    /// The range of items for one response: those after `paging.after`, up to `paging.max` and
+    /// [`PAGE_BYTES`].
     pub(super) fn page(&self, paging: &PageRequest) -> Range<usize> {
         let start = paging.after.as_ref().map_or(0, |after| {
             self.addresses.partition_point(|address| address <= after)
@@ -74,12 +73,12 @@ impl ItemList {
         start..fitting.min(requested_end).max(start)
     }
 
-    /// How many bytes the items of a page take.
+    /// The length of a page's items in bytes.
     pub(super) fn length(&self, page: &Range<usize>) -> usize {
         self.offset(page.end) - self.offset(page.start)
     }
 
-    /// Writes a page, and where it lies if it is not the whole list or was asked for.
+    /// Writes a page. Adds a `<set/>` if the request had one, or the page is not the whole list.
     pub(super) fn write(
         &self,
         page: &Range<usize>,
@@ -108,27 +107,27 @@ impl ItemList {
         Some((addresses.first()?, addresses.last()?, page.start))
     }
 
-    /// Where the item with this number begins in `xml`.
+    /// The start offset of an item in `xml`.
     fn offset(&self, item: usize) -> usize {
         let before = item.checked_sub(1).and_then(|before| self.ends.get(before));
         before.copied().unwrap_or(0)
     }
 }
 
-/// Which part of a list an asker wants.
+/// The page of a list that a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct PageRequest {
-    /// There is a `<set/>` in the question.
+    /// The request contains a `<set/>`.
     pub(super) has_set: bool,
-    /// At most so many items.
+    /// The maximum number of items.
     pub(super) max: Option<usize>,
-    /// The last item of the page before.
+    /// The last item of the previous page.
     pub(super) after: Option<String>,
-    /// Pages backwards or by index: what this entity does not offer.
+    /// The request pages backwards or by index, which is not supported.
     pub(super) is_unsupported: bool,
 }
 
-/// Where a page lies in the whole list.
+/// The position of a page in the whole list.
 #[derive(Debug)]
 struct PageInfo<'a> {
     /// The first and the last item, and the position of the first, unless the page is empty.
@@ -138,7 +137,7 @@ struct PageInfo<'a> {
 }
 
 impl PageRequest {
-    /// Reads it from a whole iq stanza that the framer has found well-formed.
+    /// Parses a complete iq stanza that the framer has validated.
     pub(super) fn parse(stanza: &[u8]) -> Self {
         let mut paging = Self::default();
         let Ok(stanza) = std::str::from_utf8(stanza) else {
@@ -168,7 +167,7 @@ impl PageRequest {
 }
 
 impl PageInfo<'_> {
-    /// Writes the `<set/>` of an answer.
+    /// Writes the `<set/>` of a response.
     fn write(&self, writer: &mut PayloadWriter) -> io::Result<()> {
         writer
             .create_element("set")

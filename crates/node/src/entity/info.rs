@@ -1,10 +1,5 @@
-//! Service Discovery (XEP-0030), information about the router itself.
-//!
-//! XMPP Ping (XEP-0199): the answer is an empty result.
-//!
-//! Software Version (XEP-0092).
-//!
-//! Last Activity (XEP-0012) of a server: how long it has been up.
+//! Payloads about the router itself: Service Discovery information (XEP-0030), Software Version
+//! (XEP-0092) and uptime (XEP-0012). A ping (XEP-0199) gets an empty result.
 
 use std::io;
 use std::time::Duration;
@@ -15,16 +10,12 @@ use super::disco_items;
 use super::iq::PayloadWriter;
 use crate::config::ServerInfo;
 
-/// `http://jabber.org/protocol/disco#info`
 pub(super) const DISCO_INFO_NS: &str = "http://jabber.org/protocol/disco#info";
-/// `urn:xmpp:ping`
 pub(super) const PING_NS: &str = "urn:xmpp:ping";
-/// `jabber:iq:version`
 pub(super) const VERSION_NS: &str = "jabber:iq:version";
-/// `jabber:iq:last`
 pub(super) const UPTIME_NS: &str = "jabber:iq:last";
 
-/// What the entity implements, sorted.
+/// The supported features, sorted.
 const FEATURES: [&str; 6] = [
     DISCO_INFO_NS,
     disco_items::DISCO_ITEMS_NS,

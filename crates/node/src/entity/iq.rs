@@ -1,3 +1,5 @@
+//! Parses an iq request, and writes the envelope of its result.
+
 use std::io;
 
 use bytes::Bytes;
@@ -7,25 +9,25 @@ use quick_xml::name::ResolveResult;
 use quick_xml::reader::NsReader;
 use quick_xml::writer::Writer;
 
-/// What an iq request asks for: its addresses and its payload element.
+/// The addresses and payload element of an iq request.
 #[derive(Debug, Default)]
 pub(super) struct IqRequest {
     /// Namespace of the payload.
     pub(super) namespace: String,
     /// Local name of the payload.
     pub(super) name: String,
-    /// The attribute `node` of the payload, of service discovery.
+    /// The payload's `node` attribute, used by service discovery.
     pub(super) node: Option<String>,
-    /// The asker as written.
+    /// The sender, as written in the stanza.
     pub(super) from: Option<String>,
-    /// The asked as written.
+    /// The recipient, as written in the stanza.
     pub(super) to: Option<String>,
-    /// The iq's id.
     pub(super) id: Option<String>,
 }
 
 impl IqRequest {
-    /// Reads a whole iq stanza that the framer has found well-formed. `None` if it has no payload.
+    /// Parses a complete iq stanza that the framer has validated. Returns `None` if it has no
+    /// payload.
     pub(super) fn parse(stanza: &[u8]) -> Option<Self> {
         let mut reader = NsReader::from_str(std::str::from_utf8(stanza).ok()?);
         let mut query = Self::default();
@@ -80,17 +82,16 @@ fn attribute(start: &BytesStart<'_>, name: &str) -> Option<Option<String>> {
     }
 }
 
-/// An iq result on its way to the asker.
+/// The envelope of an iq result.
 #[derive(Debug)]
 pub(super) struct IqResult<'a> {
     attributes: Vec<(&'static str, &'a str)>,
 }
 
-/// Where payloads are written.
 pub(super) type PayloadWriter = Writer<Vec<u8>>;
 
 impl<'a> IqResult<'a> {
-    /// The result for `query`, addressed to its asker (RFC 6120 §8.2.3).
+    /// The result for `query`, addressed to its sender (RFC 6120 §8.2.3).
     pub(super) fn to(query: &'a IqRequest) -> Self {
         let addresses = [("from", &query.to), ("to", &query.from), ("id", &query.id)];
         let mut attributes = vec![("type", "result")];
@@ -102,7 +103,8 @@ impl<'a> IqResult<'a> {
         Self { attributes }
     }
 
-    /// Writes the stanza with what `payload` writes as its content, of `length` bytes and a few.
+    /// Serialises the stanza, with the content that `payload` writes. `length` estimates that
+    /// content's size, for preallocation.
     pub(super) fn with(
         self,
         length: usize,

@@ -1,3 +1,5 @@
+//! Caches and rate-limits `disco#items` lists, so that requests cannot slow down routing.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,57 +12,56 @@ use tokio::time::{Instant, sleep_until};
 use super::disco_items::ItemList;
 use crate::config::Disco;
 
-/// Lists that are kept: for so many hosts, or for half as many where users see other ones.
+/// Enough for this many hosts, or half as many if users see different lists from components.
 const MAX_LISTS: usize = 8;
-/// After a list was made, the next is not begun before this many times as long: a table that changes
-/// all the time costs a tenth of a thread.
+/// After a build, the next one waits this many times its duration. A constantly changing table thus
+/// costs a tenth of a thread.
 const COOLDOWN_FACTOR: u32 = 9;
-/// And never longer than this.
 const MAX_COOLDOWN: Duration = Duration::from_secs(1);
-/// Bytes of items per second that all askers get together: some percent of a processor.
+/// The rate of item bytes for all requesters together, which costs a few percent of a core.
 const MAX_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
-/// Debts below this are not waited for: timers are not finer.
+/// Shorter delays are skipped, because timers are not that precise.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
-/// What the hosts list, made once for each state of the table (contract G3).
+/// The item lists of the hosts, each built once per generation of the table (contract G3).
 ///
-/// Askers are served one after the other, each for one question at a time. So whoever asks again and
-/// again waits for himself and for others who ask, and nobody else does.
+/// Requesters are served in turn, one request each at a time. A flood of requests therefore delays
+/// only the requesters of lists.
 #[derive(Debug, Default)]
 pub(super) struct ItemCache {
     state: Mutex<CacheState>,
 }
 
-/// Which list.
+/// Identifies a list by everything that determines its contents, other than the table.
 #[derive(Debug, Clone)]
 pub(super) struct ItemListKey {
     pub(super) settings: Arc<Disco>,
     pub(super) host: Domain,
     pub(super) shows_hidden: bool,
-    /// Those that servers of elsewhere do not reach (contract F2).
+    /// Whether to list components that remote servers cannot reach (contract F2).
     pub(super) shows_internal: bool,
 }
 
 #[derive(Debug, Default)]
 struct CacheState {
-    /// The latest last.
+    /// Oldest first.
     lists: Vec<CachedList>,
-    /// When another may be made.
+    /// When the cooldown after the last build ends.
     next_build_at: Option<Instant>,
-    /// When what was handed out is paid for.
+    /// When the rate limit allows the next response.
     next_send_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct CachedList {
     key: ItemListKey,
-    /// Of the table, before it was read.
+    /// The generation of the table just before it was read.
     generation: u64,
     items: Arc<ItemList>,
 }
 
 impl ItemCache {
-    /// The list of `table` as it is now or a moment later. `None` if it could not be made.
+    /// A list that is at least as recent as `table` is now. Returns `None` if the build failed.
     pub(super) async fn get(
         &self,
         key: ItemListKey,
@@ -73,10 +74,10 @@ impl ItemCache {
         }
         wait_until(state.next_build_at).await;
         let started = Instant::now();
-        // Before the table is read. One list serves all who have asked until now.
+        // Read before the table. One list serves every request made so far.
         let generation = table.generation();
         let (build_key, table) = (key.clone(), Arc::clone(table));
-        // Apart from the threads that route.
+        // Keep this work off the routing threads.
         let built = spawn_blocking(move || {
             let is_shown = |component: &Registration| {
                 (build_key.shows_hidden || !component.hidden)
@@ -96,7 +97,7 @@ impl ItemCache {
         Some(items)
     }
 
-    /// Waits for the turn of an asker who gets so many bytes.
+    /// Waits until the rate limit allows a response, and charges `bytes` to it.
     pub(super) async fn throttle(&self, bytes: usize) {
         let mut state = self.state.lock().await;
         wait_until(state.next_send_at).await;
@@ -146,9 +147,9 @@ async fn wait_until(due: Option<Instant>) {
     }
 }
 
-/// What the entity lists: every component of the cluster.
+/// The table of all components in the cluster.
 pub(crate) trait ComponentTable: Send + Sync + 'static {
-    /// Goes up with each change, once it can be seen.
+    /// Increases after each change becomes visible.
     fn generation(&self) -> u64;
 
     /// Every registration, in any order.

@@ -1,4 +1,8 @@
-//! The router's own entity: what answers for the served hosts (contract H).
+//! The router's own XMPP entity, which responds to iq requests to the served hosts (contract H).
+//!
+//! Owns service discovery, ping, version and uptime, and the cached lists of components. Calls
+//! `config`, and reads the registry's table through `ComponentTable`. Start at [`Entity`] in this
+//! file.
 
 mod disco_items;
 mod info;
@@ -17,7 +21,7 @@ use self::iq::{IqRequest, IqResult};
 use self::item_cache::{ComponentTable, ItemCache, ItemListKey};
 use crate::config::Disco;
 
-/// Answers for the served hosts.
+/// Responds to iq requests to the served hosts.
 #[derive(Debug)]
 pub(crate) struct Entity {
     disco: ArcSwap<Disco>,
@@ -28,26 +32,26 @@ pub(crate) struct Entity {
 /// An iq request to a served host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request<'a> {
-    /// The served host that is asked.
+    /// The served host that the request is addressed to.
     pub(crate) host: &'a Domain,
     /// The whole stanza.
     pub(crate) stanza: &'a [u8],
     /// `iq type='get'`; otherwise 'set'.
     pub(crate) is_get: bool,
-    /// The host itself is asked, not an address at it.
+    /// The request is addressed to the host itself, not to a JID at it.
     pub(crate) to_bare_host: bool,
-    /// The asker is no component: its JID has a localpart, or it is on a server of elsewhere.
+    /// The requester is not a component: its JID has a localpart, or it is on a remote server.
     pub(crate) from_user: bool,
-    /// It is on a server of elsewhere.
+    /// The requester is on a remote server.
     pub(crate) from_outside: bool,
 }
 
-/// What the entity does about an iq request.
+/// The response to an iq request.
 #[derive(Debug)]
 pub(crate) enum Answer {
-    /// It sends this stanza back.
+    /// A complete iq result.
     Result(Bytes),
-    /// It refuses.
+    /// The condition and text of a stanza error.
     Error(StanzaCondition, &'static str),
 }
 
@@ -59,7 +63,7 @@ impl Answer {
 }
 
 impl Entity {
-    /// An entity that has been up since now.
+    /// Creates an entity whose uptime starts now.
     pub(crate) fn new(disco: Disco) -> Self {
         Self {
             disco: ArcSwap::from_pointee(disco),
@@ -68,12 +72,12 @@ impl Entity {
         }
     }
 
-    /// Tells what `disco` says from here on.
+    /// Applies new discovery settings.
     pub(crate) fn set_disco(&self, disco: Disco) {
         self.disco.store(Arc::new(disco));
     }
 
-    /// Answers an iq request (contract H1). A long answer waits until there is room for it in `requester`.
+    /// Responds to an iq request (contract H1). A long response waits for room in `requester`.
     pub(crate) async fn answer(
         &self,
         request: Request<'_>,
@@ -114,7 +118,7 @@ impl Entity {
         written.map_or(Answer::FAILED, Answer::Result)
     }
 
-    /// Lists the components of the cluster (contract H2), page by page if they are many.
+    /// Lists the components of the cluster (contract H2), in pages if there are many.
     async fn items(
         &self,
         request: Request<'_>,

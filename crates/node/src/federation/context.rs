@@ -1,3 +1,5 @@
+//! State shared between the federation handle and its stream tasks.
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,35 +20,35 @@ use super::outgoing::{DomainPair, PairState, RemoteStream, StreamGeneration};
 use super::settings::Settings;
 use crate::telemetry::meters::Meters;
 
-/// How long a stanza waits until its server is reached (contract F8).
+/// How long a stanza waits for a stream to its server (contract F8).
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Servers that are dialled at the same time, at most.
+/// Maximum concurrent connection attempts.
 const MAX_DIALING: usize = 4096;
 
-/// What all streams to servers of elsewhere have in common.
+/// State shared by all outgoing s2s streams.
 pub(super) struct FederationContext {
-    /// `None`: there is no federation.
+    /// `None` if federation is disabled.
     pub(super) settings: ArcSwapOption<Settings>,
     pub(super) keys: Keys,
     pub(super) resolver: ServerResolver,
     pub(super) streams: DashMap<DomainPair, PairState>,
-    /// Servers that are being dialled, and those that are written to. Where there are too many, the domain of ours with
-    /// the most of them loses its oldest (contract F9).
+    /// Limiters for connection attempts and for established streams. At a limit, the local domain
+    /// with the most connections loses its oldest (contract F9).
     pub(super) dialing: Arc<Crowd<LocalDomainKey>>,
     pub(super) established: Arc<Crowd<LocalDomainKey>>,
-    /// What waits to be written on them.
+    /// The memory budget for the streams' outboxes.
     outboxes: Arc<OutboxAccount>,
     pub(super) metrics: Arc<ListenerMetrics>,
     pub(super) meters: Arc<Meters>,
     pub(super) log: LogLimit,
     pub(super) tasks: TaskTracker,
-    /// Whatever is not written by now never is.
+    /// Aborts all streams.
     pub(super) stop: CancellationToken,
-    /// The streams that are there before the next one begins.
+    /// The generation that new streams join.
     generation: Mutex<StreamGeneration>,
 }
 
-/// A domain of ours that has others dialled.
+/// The local domain that an outgoing connection is charged to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LocalDomainKey(pub(super) Domain);
 
@@ -63,7 +65,7 @@ impl Source for LocalDomainKey {
 }
 
 impl FederationContext {
-    /// With at most `connections`.
+    /// `connections` limits connection attempts and established streams together.
     pub(super) fn new(
         keys: Keys,
         connections: usize,
@@ -89,19 +91,19 @@ impl FederationContext {
         }
     }
 
-    /// How servers are dealt with now.
+    /// The current settings, or an error if federation is disabled.
     pub(super) fn settings(&self) -> Result<Arc<Settings>, S2sFailure> {
         let off = || S2sFailure::new(FailureKind::Refused, "federation is disabled");
         self.settings.load_full().ok_or_else(off)
     }
 
-    /// A stream that is to be opened.
+    /// Creates an unconnected stream in the current generation.
     pub(super) fn new_stream(&self, last_failure: Option<Arc<S2sFailure>>) -> Arc<RemoteStream> {
         let token = self.generation.lock().token();
         RemoteStream::new(self.new_outbox(), token, last_failure)
     }
 
-    /// Begins another generation, and gives the one before.
+    /// Starts a new generation, and returns the previous one.
     pub(super) fn next_generation(&self) -> StreamGeneration {
         let next = StreamGeneration::new(&self.stop);
         std::mem::replace(&mut *self.generation.lock(), next)

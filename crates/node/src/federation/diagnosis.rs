@@ -1,3 +1,6 @@
+//! `switchyard s2s test`: connects to a remote server and reports each step, with advice on
+//! failure.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,25 +16,25 @@ use super::dns::{self, ServerTarget};
 use super::failure::{FailureKind, S2sFailure, connect_timed_out};
 use super::settings::Settings;
 
-/// Reaches the server of a domain as for a stanza, and tells each step, for operators.
+/// Connects to the server of `remote` as for a stanza, and reports each step to `steps`.
 pub(super) struct Diagnosis {
     pub(super) context: Arc<FederationContext>,
     pub(super) own: Domain,
     pub(super) remote: Domain,
-    /// Whether `own` is to be found from there as well.
+    /// Whether to also check that DNS leads to `own`.
     pub(super) checks_return_path: bool,
     pub(super) steps: Sender<Step>,
 }
 
-/// A step on the way to a server.
+/// The result of one step of a diagnosis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) name: &'static str,
-    /// What was found, or why it goes no further.
+    /// What was found, or why the step failed.
     pub(crate) outcome: Result<String, S2sFailure>,
 }
 
-/// The step that looks from there to here.
+/// The name of the step that checks the return path.
 const RETURN_STEP: &str = "return";
 /// Lets a step that runs into the deadline report its own failure.
 const REPORT_GRACE: Duration = Duration::from_secs(1);
@@ -39,7 +42,7 @@ const INSTALL_ROOTS: &str = "fix this node: install CA certificates (Debian: apt
                              bundle in s2s.outgoing.tls.cacertfile or SSL_CERT_FILE";
 
 impl Step {
-    /// Who has to mend what, if it has failed on the way from `own` to `remote`.
+    /// Advice on who has to fix what, if this step from `own` to `remote` failed.
     pub(crate) fn remedy(&self, own: &Domain, remote: &Domain) -> Option<String> {
         let failure = self.outcome.as_ref().err()?;
         if let Some(remedy) = failure.remedy {
@@ -97,7 +100,8 @@ impl Step {
 }
 
 impl Diagnosis {
-    /// Until somebody is no longer interested, or it takes longer than a stanza would wait.
+    /// Runs until done, until the receiver of the steps is dropped, or for as long as a stanza
+    /// would wait.
     pub(super) async fn run_with_timeout(self) {
         let tested = tokio::select! {
             tested = timeout(CONNECT_TIMEOUT + REPORT_GRACE, self.run()) => tested,
@@ -148,7 +152,8 @@ impl Diagnosis {
         self.report_failure(last.0, last.1).await;
     }
 
-    /// Whether the other side finds us, too. Where it was found without DNS, it may have been told where we are.
+    /// Checks that DNS leads to `own`. Skipped if `remote` has a configured address, since its
+    /// server may have one for us too.
     async fn check_return_path(&self, dialer: &ServerDialer<'_>) {
         if !self.checks_return_path || dialer.settings.addresses.contains_key(&self.remote) {
             return;
@@ -246,7 +251,7 @@ impl Diagnosis {
         format!("version {version}, {certificate}")
     }
 
-    /// Ends the stream as one on which nothing is left to write.
+    /// Closes the stream gracefully.
     async fn close(&self, established: Established) {
         let outbox = self.context.new_outbox();
         outbox.close(CloseReason::Ended);
@@ -268,7 +273,6 @@ impl Diagnosis {
 
     async fn report_success(&self, name: &'static str, found: String) {
         let outcome = Ok(found);
-        // Whoever asked may have gone.
         let _receiver_gone = self.steps.send(Step { name, outcome }).await;
     }
 

@@ -1,3 +1,5 @@
+//! Connects to the server of a remote domain, trying its targets and addresses in order.
+
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,49 +16,50 @@ use super::dns::{self, DNS_TIMEOUT, ServerResolver, ServerTarget, TargetList};
 use super::failure::{FailureKind, S2sFailure};
 use super::settings::Settings;
 
-/// How much later the next address of a server is tried while the one before has not answered (RFC 8305 §5).
+/// The delay before the next address is tried while an attempt is pending (RFC 8305 §5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long the lookup of the other IP version may still take after a server has refused or ignored a connection.
 const LATE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Of one server so many addresses are tried at most, and so many servers of one domain: whoever has a domain says how many
-/// there are, and each takes a socket.
+/// Limits on the addresses tried per target, and the targets tried per domain. The owner of a
+/// domain controls their number, and each takes a socket.
 const MAX_ADDRESSES: usize = 4;
 const MAX_TARGETS: usize = 8;
-/// A negotiation may take as long as so many slow answers, not counting the wait for the dialback verdict.
+/// The time limit of a negotiation as a multiple of `state_timeout`, not counting the wait for the
+/// dialback verdict.
 const NEGOTIATION_TIMEOUT_FACTOR: u32 = 2;
-/// A server that takes nothing for so long is given up.
+/// A stream is aborted if its server reads nothing for this long.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Finds the server of a domain and speaks to it.
+/// Finds the server of `remote` and negotiates a stream with it.
 pub(super) struct ServerDialer<'a> {
     pub(super) resolver: &'a ServerResolver,
     pub(super) settings: &'a Settings,
     pub(super) own: &'a Domain,
     pub(super) remote: &'a Domain,
-    /// When all of it must be over.
+    /// The deadline for the whole operation.
     pub(super) deadline: Instant,
 }
 
-/// A server that has accepted a connection.
+/// A TCP connection to a server, and the TLS mode to use on it.
 pub(super) struct ConnectedSocket {
     pub(super) socket: TcpStream,
     pub(super) mode: TlsMode,
 }
 
-/// What a server is dialled for.
+/// Whether a connection is for sending stanzas or for verifying a dialback key.
 enum DialPurpose<'a> {
     Send(&'a DialbackSecret),
     Verify(&'a Claim),
 }
 
-/// What has come of it.
+/// The result for each [`DialPurpose`].
 enum DialOutcome {
     Open(Box<Established>),
     Verified(Verdict),
 }
 
 impl ServerDialer<'_> {
-    /// Opens a stream on which stanzas may be written.
+    /// Opens an authenticated stream for stanzas.
     pub(super) async fn open(&self, secret: &DialbackSecret) -> Result<Established, S2sFailure> {
         match self.run(&DialPurpose::Send(secret)).await? {
             DialOutcome::Open(established) => Ok(*established),
@@ -67,8 +70,8 @@ impl ServerDialer<'_> {
         }
     }
 
-    /// Asks whether the key of `claim` is right. Whoever answers at the place that DNS names is believed: that is what
-    /// dialback means.
+    /// Asks the authoritative server whether the key of `claim` is valid. As dialback specifies,
+    /// the server that DNS names is trusted.
     pub(super) async fn verify(&self, claim: &Claim) -> Result<Verdict, S2sFailure> {
         match self.run(&DialPurpose::Verify(claim)).await? {
             DialOutcome::Verified(verdict) => Ok(verdict),
@@ -79,7 +82,7 @@ impl ServerDialer<'_> {
         }
     }
 
-    /// Tries one server after the other, until one serves.
+    /// Tries each target in turn until one succeeds.
     async fn run(&self, purpose: &DialPurpose<'_>) -> Result<DialOutcome, S2sFailure> {
         let mut last = None;
         let found = self.targets().await?;
@@ -117,7 +120,7 @@ impl ServerDialer<'_> {
         })
     }
 
-    /// Where the server may be, in the order in which to try.
+    /// The targets to try, in order: the configured address, or else those from DNS.
     pub(super) async fn targets(&self) -> Result<TargetList, S2sFailure> {
         if let Some(address) = self.settings.addresses.get(self.remote) {
             return Ok(TargetList::only(ServerTarget {
@@ -152,7 +155,7 @@ impl ServerDialer<'_> {
             .boxed()
     }
 
-    /// Connects to the first address that answers.
+    /// Connects to the first address of `target` that responds.
     pub(super) async fn connect_target(
         &self,
         target: &ServerTarget,
@@ -160,7 +163,7 @@ impl ServerDialer<'_> {
         let socket = self.connect(target).await?;
         let mode = match (target.is_direct, self.settings.mode) {
             (true, _) => TlsMode::Tls,
-            // The port that was found begins without.
+            // This target's port does not use direct TLS.
             (false, TlsMode::Tls) => TlsMode::StartTlsRequired,
             (false, mode) => mode,
         };
@@ -225,7 +228,7 @@ impl ServerDialer<'_> {
         .await?
     }
 
-    /// How a server that has accepted is spoken to.
+    /// The options for negotiating a stream on a new connection.
     pub(super) fn dial_options(&self, mode: TlsMode, wanted: &Wanted) -> Result<Dial, S2sFailure> {
         let mode = match (mode, wanted) {
             // Without TLS there is no certificate that could prove anything.
@@ -259,7 +262,7 @@ impl ServerDialer<'_> {
             has_certificate: identity.is_some(),
             state_timeout: settings.state_timeout,
             write_timeout: WRITE_TIMEOUT,
-            // White space now and then is no progress.
+            // An overall deadline, so that a server cannot prolong the negotiation with whitespace.
             deadline: self
                 .deadline
                 .min(Instant::now() + settings.state_timeout * NEGOTIATION_TIMEOUT_FACTOR),

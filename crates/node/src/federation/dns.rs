@@ -1,3 +1,5 @@
+//! Finds the servers of a remote domain by SRV and address lookups (RFC 6120 §3.2, XEP-0368).
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,29 +27,29 @@ const SRV_GRACE: Duration = Duration::from_millis(400);
 /// Head start of the preferred IP version (RFC 8305 §3).
 const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
 
-/// Asks DNS where the server of a domain is, as the system does (`/etc/resolv.conf`).
+/// Looks up the servers of a domain, using the system's DNS configuration (`/etc/resolv.conf`).
 #[derive(Default)]
 pub(super) struct ServerResolver(ArcSwapOption<TokioResolver>);
 
-/// Where the server of a domain may be.
+/// The targets found for a domain.
 pub(super) struct TargetList {
-    /// In the order in which to try.
+    /// In the order in which to try them.
     pub(super) targets: Vec<ServerTarget>,
     /// An SRV query was still unanswered: [`ServerResolver::all_targets`] may find more.
     pub(super) is_partial: bool,
 }
 
-/// One place where a server of a domain may be, from an SRV record or without one.
+/// A host and port to try, from an SRV record or a fallback.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ServerTarget {
-    /// A name in ASCII, or an address.
+    /// An ASCII host name or an IP address.
     pub(super) host: String,
     pub(super) port: u16,
-    /// TLS begins with the first byte (XEP-0368).
+    /// Whether to use direct TLS (XEP-0368).
     pub(super) is_direct: bool,
 }
 
-/// A target with what its SRV record says of it.
+/// A target with its SRV priority and weight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SrvRecord {
     priority: u16,
@@ -55,16 +57,13 @@ struct SrvRecord {
     target: ServerTarget,
 }
 
-/// What DNS says about a service of a domain.
+/// The result of one SRV query.
 #[derive(Clone)]
 enum SrvAnswer {
-    /// Here it is.
     Records(Vec<SrvRecord>),
-    /// The domain does not offer it: the target is `.` (RFC 2782).
+    /// The domain does not offer the service: the target is `.` (RFC 2782).
     NotOffered,
-    /// There are no records.
     NoRecords,
-    /// Nobody knows.
     Failed(NetError),
 }
 
@@ -92,7 +91,8 @@ impl ServerResolver {
         self.search(domain, settings, SRV_GRACE).await
     }
 
-    /// The same, but waits as long for the SRV answers as the configuration allows one query.
+    /// Like [`Self::targets`], but waits for the SRV answers for the configured timeout of one
+    /// query.
     pub(super) async fn all_targets(
         &self,
         domain: &Domain,
@@ -279,7 +279,7 @@ impl ServerResolver {
         }
     }
 
-    /// Begins anew: its settings may have changed.
+    /// Drops the resolver, so that the next lookup builds one with the current settings.
     pub(super) fn reset(&self) {
         self.0.store(None);
     }
@@ -322,13 +322,13 @@ fn lookup_failed(name: &str, error: &NetError) -> S2sFailure {
     )
 }
 
-/// Puts records into the order in which they are to be tried: by priority, and among equals at random by weight
-/// (RFC 2782). Those of both services make one list (XEP-0368 §3). `random(n)` gives a number up to `n`.
+/// Orders records by priority, and within a priority at random by weight (RFC 2782). The records of
+/// both services form one list (XEP-0368 §3). `random(n)` returns a number in `0..=n`.
 fn order_records(
     mut records: Vec<SrvRecord>,
     mut random: impl FnMut(u32) -> u32,
 ) -> Vec<ServerTarget> {
-    // Those without weight come first, so that they have a chance at all.
+    // Records of weight 0 come first, so that they can be chosen at all.
     records.sort_by_key(|record| (record.priority, record.weight > 0));
     let mut order = Vec::with_capacity(records.len());
     while let Some(first) = records.first() {
@@ -383,7 +383,7 @@ mod tests {
         assert_eq!(order(&records, |max| max), "cbad");
         assert_eq!(order(&records, |max| max.min(1)), "bcad");
         assert_eq!(order(&[], |_| 0), "");
-        // Over many draws, as often as the weights say.
+        // Over all possible draws, the frequency matches the weight.
         let first_is_b =
             (0..=100).filter(|drawn| order(&records, |max| *drawn.min(&max)).starts_with('b'));
         assert_eq!(first_is_b.count(), 60);

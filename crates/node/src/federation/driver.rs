@@ -1,3 +1,5 @@
+//! The task behind an outgoing stream: it connects, writes, reconnects, and bounces what is left.
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +15,18 @@ use super::failure::{FailureKind, S2sFailure, busy, connect_timed_out, shutting_
 use super::outgoing::{DomainPair, PairState, RemoteStream};
 use crate::telemetry::meters::Kind;
 
-/// The pause after a first failure; it grows to ten times as much.
+/// The delay after the first failure. It doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// White space is written when nothing else was for so long.
+/// The idle time after which a whitespace keepalive is written.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// Takes back what could not be written to a server.
+/// Receives bounces from remote servers, and stanzas that could not be sent to them.
 pub(crate) trait Answering: Send + Sync + 'static {
     /// Routes a bounce that the server wrote on our stream.
     fn route_bounce(self: &Arc<Self>, bounce: Delivery);
 
-    /// Answers all of it.
+    /// Bounces every stanza of `deliveries` to its sender.
     fn answer(
         self: Arc<Self>,
         deliveries: Vec<Delivery>,
@@ -32,14 +34,14 @@ pub(crate) trait Answering: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send;
 }
 
-/// Keeps one stream for as long as there is something to write.
+/// Keeps a stream open for one domain pair while there is something to write.
 pub(super) struct OutgoingStreamDriver<A> {
     pub(super) context: Arc<FederationContext>,
     pub(super) pair: DomainPair,
     pub(super) bounces: Arc<A>,
-    /// The pause before this attempt.
+    /// The retry delay that preceded this attempt.
     pub(super) retry_delay: Duration,
-    /// Since when no stream has lasted.
+    /// Since when every stream has ended within [`MIN_RETRY_DELAY`].
     pub(super) flapping_since: Option<Instant>,
 }
 
@@ -50,7 +52,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
                 Ok(end) => end,
                 Err(failure) => return self.fail(&stream, Vec::new(), failure),
             };
-            // Nobody knows whether that has arrived: it is never sent again (contract F8).
+            // These may have arrived, so they bounce and are never resent (contract F8).
             let unacknowledged = std::mem::take(&mut end.unacknowledged);
             self.bounce(&stream, unacknowledged, FailureKind::Unconfirmed);
             let lasted = stream.open_since().map(|(since, _)| since.elapsed());
@@ -76,7 +78,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         }
     }
 
-    /// Why no new stream is to follow one that was open, if so.
+    /// The failure, if any, that rules out reconnecting after an open stream ends.
     fn failure(&self, stream: &RemoteStream, end: &StreamEnd) -> Option<S2sFailure> {
         if stream.generation.abort.is_cancelled() {
             return Some(shutting_down());
@@ -170,7 +172,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         }
     }
 
-    /// What answers stanzas that the server does not take for their length.
+    /// A callback that bounces stanzas above the server's size limit.
     fn bounce_oversized(&self) -> impl Fn(Vec<Delivery>) + Send + Sync + use<A> {
         let (context, bounces) = (Arc::clone(&self.context), Arc::clone(&self.bounces));
         move |oversized| {
@@ -181,7 +183,8 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         }
     }
 
-    /// A stream has ended. What it has not written goes on a new one, before everything that is younger.
+    /// Moves the unwritten stanzas of an ended stream to a new one, ahead of newer stanzas. Returns
+    /// `None` if there are none.
     fn replace_stream(
         &self,
         outbox: &Outbox,
@@ -190,7 +193,8 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         let Entry::Occupied(mut entry) = self.context.streams.entry(self.pair.clone()) else {
             return None;
         };
-        // Under the lock of the entry: whoever finds the old one closed finds the new one behind it.
+        // Under the entry's lock, so that a sender that finds the old outbox closed then finds the
+        // new one.
         let rest: Vec<_> = unwritten.into_iter().chain(outbox.finish()).collect();
         if rest.is_empty() {
             entry.remove();
@@ -198,7 +202,7 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         }
         let successor = self.context.new_stream(None);
         for delivery in rest {
-            // Cannot fail: it was just made.
+            // Cannot fail, because the outbox is new.
             let _taken = successor.outbox.push_reply(delivery);
         }
         entry.insert(PairState::Open(Arc::clone(&successor)));
@@ -222,7 +226,8 @@ impl<A: Answering> OutgoingStreamDriver<A> {
         let retry_delay = (self.retry_delay * 2).clamp(MIN_RETRY_DELAY.min(max_delay), max_delay);
         let kind = failure.kind;
         let failed = PairState::Failed {
-            // A server that hangs is not away for longer than one that refuses (contract F4).
+            // Counted from the start of the attempt, so that a server that hangs is retried no
+            // later than one that refuses (contract F4).
             until: (stream.since + retry_delay)
                 .max(Instant::now() + MIN_RETRY_DELAY.min(retry_delay)),
             retry_delay,

@@ -1,33 +1,36 @@
+//! Why stanzas could not be sent to a remote domain.
+
 use std::fmt;
 
 use switchyard_listener::DialError;
 
-/// Why a remote domain cannot be written to, for those who wait (contract F8).
+/// The kind of an s2s failure, which determines the bounce that senders get (contract F8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailureKind {
-    /// It does not exist, or has no server for others.
+    /// The domain does not exist, or does not federate.
     Unknown,
-    /// DNS says nothing about it.
+    /// The DNS lookup failed or timed out.
     Dns,
-    /// Nobody answers where its server should be.
+    /// The connection could not be established, or was lost during negotiation.
     Unreachable,
-    /// We are not to go there: the configuration says so, or DNS leads to this machine or its neighbours.
+    /// The configuration denies the domain, or DNS gives a loopback, link-local or multicast
+    /// address.
     Forbidden,
-    /// TLS, or the certificate.
+    /// The TLS handshake or certificate verification failed.
     Tls,
-    /// Its server does not believe us, or does not want us.
+    /// The server rejected our authentication or our domain.
     Refused,
-    /// It took too long, or takes nothing.
+    /// Connecting timed out, or the server stopped reading.
     Timeout,
-    /// Its server takes no stanza of that length.
+    /// The stanza exceeds the server's size limit.
     TooLong,
-    /// The stream broke before its server had said that it has the stanza.
+    /// The stream broke before the server acknowledged the stanza.
     Unconfirmed,
-    /// As many servers are being dialled as may be.
+    /// The limit on concurrent connection attempts was reached.
     Busy,
 }
 
-/// The same with what an operator wants to know.
+/// A [`FailureKind`] with details for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct S2sFailure {
     pub(crate) kind: FailureKind,
@@ -71,7 +74,7 @@ pub(super) fn connect_timed_out() -> S2sFailure {
     )
 }
 
-/// Others have to be reached, and it has taken long enough.
+/// The failure of an attempt that the connection limiter cancelled to admit a newer one.
 pub(super) fn busy() -> S2sFailure {
     S2sFailure::new(
         FailureKind::Busy,

@@ -1,11 +1,13 @@
+//! The secrets behind this cluster's dialback keys.
+
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use switchyard_listener::{Claim, DialbackSecret};
 use switchyard_registry::Registry;
 
-/// What our domains are proven by in dialback (contract F6): `s2s.shared`, or else a secret that each node makes and the
-/// others know from the component table. So each node knows the keys of all.
+/// The dialback secrets for local domains (contract F6): `s2s.shared`, or else one that each node
+/// generates and publishes in the component table. Any node can therefore verify the keys of all.
 pub(crate) struct Keys {
     registry: Registry,
     shared: ArcSwapOption<DialbackSecret>,
@@ -23,7 +25,7 @@ impl Keys {
         self.shared.store(shared.cloned().map(Arc::new));
     }
 
-    /// What this node makes keys with.
+    /// The secret from which this node derives its keys.
     pub(super) fn secret(&self) -> DialbackSecret {
         match &*self.shared.load() {
             Some(shared) => DialbackSecret::clone(shared),
@@ -31,9 +33,9 @@ impl Keys {
         }
     }
 
-    /// Whether a node of this cluster has made the key of `claim`.
+    /// Whether a node of this cluster generated the key of `claim`.
     pub(super) fn is_own_key(&self, claim: &Claim) -> bool {
-        // A node whose file says something else, or nothing yet, makes its own.
+        // A node that has no `s2s.shared` yet uses its own secret.
         let others = self.registry.secrets();
         let others = others.iter().filter(|secret| !secret.as_ref().is_empty());
         self.secret().has_made(claim)

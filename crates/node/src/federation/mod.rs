@@ -1,9 +1,9 @@
-//! Servers of elsewhere (contract F): which stream leads to which remote domain, and how it is found.
+//! Federation with remote XMPP servers (s2s, contract F).
 //!
-//! - `settings`, `policy`: what the configuration says; `keys`: what proves our domains by dialback
-//! - `targets`, `names`: where the server of a domain is, by DNS; `reach`: where we do not go
-//! - `dialer`: from a domain to a stream; `failure`: why there is none; `streams`: those that there are; `generation`: which of
-//!   them end together
+//! Owns the outgoing stream of each pair of local and remote domain, DNS lookup, dialback keys, the
+//! s2s policy, and the list of inbound sessions. Calls `telemetry`, and reaches the router only
+//! through [`Answering`]. The listener crate implements the protocol. Start at [`Federation`] in
+//! `streams.rs`; `driver.rs` runs one stream, and `dialer.rs` opens it.
 
 mod context;
 mod diagnosis;

@@ -1,3 +1,5 @@
+//! The state of outgoing streams, and the generations in which they are shut down.
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,18 +11,18 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::failure::S2sFailure;
 
-/// One stream goes from a domain of ours to one of elsewhere (contract F4).
+/// A local and a remote domain. Each pair has one outgoing stream (contract F4).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct DomainPair {
     pub(super) own: Domain,
     pub(super) remote: Domain,
 }
 
-/// How it is with a pair of domains.
+/// The state of a domain pair.
 pub(super) enum PairState {
-    /// The server is reached, or is to be.
+    /// The stream is connecting or open.
     Open(Arc<RemoteStream>),
-    /// The server was not reached: what comes until then is answered at once.
+    /// The last attempt failed. Stanzas bounce at once until `until`.
     Failed {
         until: Instant,
         retry_delay: Duration,
@@ -28,12 +30,11 @@ pub(super) enum PairState {
     },
 }
 
-/// A stream to a server, from the moment on at which there is something to write.
+/// An outgoing stream. It exists from its first stanza on, before it is connected.
 pub(super) struct RemoteStream {
-    /// What is to be written.
     pub(super) outbox: Arc<Outbox>,
     pub(super) since: Instant,
-    /// Why the attempt before this one failed, if it did.
+    /// Why the previous attempt failed, if it did.
     pub(super) last_failure: Option<Arc<S2sFailure>>,
     pub(super) generation: GenerationToken,
     open_since: OnceLock<(Instant, Proof)>,
@@ -54,13 +55,13 @@ impl RemoteStream {
         })
     }
 
-    /// Stanzas are written from here on: our domain is proven.
+    /// Records that the local domain is authenticated, so stanzas can be written.
     pub(super) fn mark_open(&self, proof: Proof) {
-        // Nobody else says it.
+        // Only the stream's driver calls this, and only once.
         let _already_set = self.open_since.set((Instant::now(), proof));
     }
 
-    /// Since when it has been open, and by what our domain was proven.
+    /// When the stream opened, and how the local domain was authenticated.
     pub(super) fn open_since(&self) -> Option<(Instant, Proof)> {
         self.open_since.get().copied()
     }
@@ -72,16 +73,16 @@ pub(super) struct StreamGeneration {
     streams: TaskTracker,
 }
 
-/// Says that a stream is of a generation, until all that it was to carry has its outcome.
+/// Keeps a generation from ending until every stanza of one stream has an outcome.
 #[derive(Debug, Clone)]
 pub(super) struct GenerationToken {
-    /// The stream is given up.
+    /// Aborts the stream.
     pub(super) abort: CancellationToken,
     _streams: TaskTrackerToken,
 }
 
 impl StreamGeneration {
-    /// Of streams that end with `stop` at the latest.
+    /// Creates a generation whose streams are also aborted by `stop`.
     pub(super) fn new(stop: &CancellationToken) -> Self {
         Self {
             abort: stop.child_token(),
@@ -89,7 +90,7 @@ impl StreamGeneration {
         }
     }
 
-    /// For a new stream.
+    /// A token for a new stream.
     pub(super) fn token(&self) -> GenerationToken {
         GenerationToken {
             abort: self.abort.clone(),
@@ -97,8 +98,8 @@ impl StreamGeneration {
         }
     }
 
-    /// Waits until its streams, which have been closed, have ended, and gives them up at `deadline`. Then it takes `bounce_timeout` until
-    /// what they had is answered.
+    /// Waits for the generation's streams, which must have been closed, to end. At `deadline` it
+    /// aborts them, and waits up to `bounce_timeout` for their stanzas to bounce.
     pub(super) async fn end(self, deadline: Instant, bounce_timeout: Duration) {
         self.streams.close();
         if timeout_at(deadline, self.streams.wait()).await.is_err() {

@@ -1,3 +1,5 @@
+//! Which remote domains and IP addresses federation may connect to.
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,9 +13,11 @@ pub(crate) struct Policy {
     pub(crate) denies: bool,
     /// `host_policy`: whether each of these remote domains is allowed.
     pub(crate) hosts: BTreeMap<Domain, bool>,
-    /// `host_config.s2s`: replaces the two fields above for a local host and its subdomains. `None`: the host uses them.
+    /// `host_config.s2s`: replaces the two fields above for a local host and its subdomains.
+    /// `None`: the host uses them.
     pub(crate) by_host: BTreeMap<Domain, Option<Self>>,
-    /// `host_config.s2s` of host types. Their domains are unknown, so they restrict all domains outside `by_host`.
+    /// `host_config.s2s` of host types. Their domains are unknown, so they restrict all domains
+    /// outside `by_host`.
     pub(crate) by_host_type: BTreeMap<String, Self>,
 }
 
@@ -92,17 +96,18 @@ impl fmt::Display for Policy {
     }
 }
 
-/// Where DNS may lead us: strangers write it (contract F9).
+/// The kinds of local address that DNS results may point to. They are restricted because the remote
+/// domain's owner controls its DNS (contract F9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Reach {
-    /// To this machine itself: where our own port for servers is there, too.
+    /// Loopback addresses are allowed, because an s2s listener of this node is bound to one.
     pub(crate) loopback: bool,
-    /// To the neighbours on its links: likewise.
+    /// Link-local addresses are allowed, for the same reason.
     pub(crate) link_local: bool,
 }
 
 impl Reach {
-    /// As far as ports for servers that listen at `own` allow.
+    /// The scope that follows from the addresses of this node's s2s listeners.
     pub(crate) fn of(own: impl IntoIterator<Item = IpAddr>) -> Self {
         own.into_iter().fold(Self::default(), |reach, own| Self {
             loopback: reach.loopback || own.to_canonical().is_loopback(),

@@ -1,3 +1,5 @@
+//! Federation settings, as read from `[s2s]`.
+
 use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -8,33 +10,33 @@ use switchyard_listener::{DialbackSecret, Domain};
 
 use super::policy::{Policy, Reach};
 
-/// How servers of elsewhere are dealt with: `[s2s]`.
+/// The `[s2s]` section.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) policy: Policy,
-    /// `s2s.shared`; `None`: each node makes its own.
+    /// `s2s.shared`. If `None`, each node generates its own secret.
     pub(crate) shared: Option<DialbackSecret>,
-    /// What proves our domains.
+    /// Certificates for the local domains.
     pub(crate) certificates: Certificates,
-    /// Where the servers of these domains are, whatever DNS says.
+    /// Configured server addresses, which override DNS.
     pub(crate) addresses: HashMap<Domain, Address>,
-    /// Where servers listen that DNS has no SRV record for.
+    /// The port for domains without an SRV record.
     pub(crate) port: u16,
-    /// Whether IPv4 and IPv6 may be used, the one to be tried first in front.
+    /// The IP versions to use, in order of preference.
     pub(crate) ip_versions: Vec<u64>,
-    /// How long each address may take to answer.
+    /// Timeout for connecting to one address.
     pub(crate) connection_timeout: Duration,
-    /// How long each answer in the negotiation may take.
+    /// Timeout for each response during negotiation.
     pub(crate) state_timeout: Duration,
-    /// A stream on which nothing is written for so long is ended.
+    /// A stream is closed after this long without a write.
     pub(crate) stream_timeout: Duration,
-    /// The longest pause after failures.
     pub(crate) max_retry_delay: Duration,
-    /// Largest stanza sent to a remote server, in bytes. `None`: the limit that the server announces, or a default.
+    /// Largest stanza sent to a remote server, in bytes. `None`: the limit that the server
+    /// announces, or a default.
     pub(crate) max_stanza_size: Option<usize>,
     pub(crate) dns_timeout: Duration,
     pub(crate) dns_retries: usize,
-    /// When TLS begins, where DNS does not say.
+    /// The TLS mode, unless DNS specifies direct TLS.
     pub(crate) mode: TlsMode,
     pub(crate) tls: DialTls,
     pub(crate) reach: Reach,
@@ -45,11 +47,11 @@ pub(crate) struct Settings {
 pub(crate) struct Address {
     pub(crate) ip: IpAddr,
     pub(crate) port: u16,
-    /// TLS begins with the first byte.
+    /// Whether to use direct TLS.
     pub(crate) is_direct: bool,
 }
 
-/// In words, for operators.
+/// A summary for operators.
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let policy = &self.policy;

@@ -1,3 +1,6 @@
+//! The federation handle: finds or starts the stream for a domain pair, and tracks inbound
+//! sessions.
+
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,27 +23,28 @@ use super::outgoing::{DomainPair, PairState};
 use super::settings::Settings;
 use crate::telemetry::meters::{Endpoints, Kind, Meters, Phase, StreamStatus};
 
-/// Keys that are asked about at the same time.
+/// Maximum concurrent dialback verifications.
 const MAX_VERIFICATIONS: usize = 256;
-/// How often it is seen to, while the node stops, that no stream is left open.
+/// How often shutdown closes the streams that have been opened meanwhile.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long it may take then to answer what was not written, or not acknowledged by a server that hangs.
+/// How long shutdown waits to bounce the stanzas that aborted streams left unwritten or
+/// unacknowledged.
 const BOUNCE_TIMEOUT: Duration = Duration::from_secs(8);
-/// So many failures are remembered before the old ones are looked for.
+/// The number of domain pairs from which expired failures are pruned.
 const PRUNE_THRESHOLD: usize = 4096;
 
-/// The streams between this node and servers of elsewhere. What is written on them comes from components that are
-/// connected to this node.
+/// The streams between this node and remote servers. Outgoing streams carry the stanzas of this
+/// node's components.
 pub(crate) struct Federation {
     context: Arc<FederationContext>,
-    /// Those whose keys are being asked about, by where they come from.
+    /// Limits dialback verifications by the source address of the claim.
     verifying: Arc<Crowd>,
-    /// Servers that have connected here.
+    /// Authenticated inbound sessions.
     inbound: Mutex<Vec<Weak<Visit>>>,
 }
 
 impl Federation {
-    /// With at most so many connections to others.
+    /// `connections` limits the outgoing connections.
     pub(crate) fn new(
         settings: Option<Settings>,
         keys: Keys,
@@ -60,8 +64,8 @@ impl Federation {
         Arc::new(federation)
     }
 
-    /// Has these settings from here on. Streams that there are go on, but for those from domains that are not let in now; to
-    /// these goes what waits for them already.
+    /// Applies new settings. Inbound sessions from domains that are no longer allowed end. Other
+    /// streams continue, and stanzas already queued for those domains are still sent.
     pub(crate) fn set(&self, settings: Option<Settings>) {
         let shared = settings
             .as_ref()
@@ -82,12 +86,12 @@ impl Federation {
             .collect()
     }
 
-    /// Whether there is any federation.
+    /// Whether federation is enabled.
     pub(crate) fn is_on(&self) -> bool {
         self.context.settings.load().is_some()
     }
 
-    /// Whether the configuration lets servers talk with `remote`.
+    /// Whether the configuration lets any local domain federate with `remote`.
     pub(crate) fn admits(&self, remote: &Domain) -> bool {
         let settings = self.context.settings.load();
         settings
@@ -111,12 +115,12 @@ impl Federation {
             .is_some_and(|settings| settings.policy.is_per_host())
     }
 
-    /// Whether a node of this cluster has made the key of `claim`.
+    /// Whether a node of this cluster generated the key of `claim`.
     pub(crate) fn has_made(&self, claim: &Claim) -> bool {
         self.context.keys.is_own_key(claim)
     }
 
-    /// A server of elsewhere has connected, and shown whose it is.
+    /// Registers an inbound session once its server has authenticated.
     pub(crate) fn welcome(&self, session: &Arc<Visit>) {
         if let Some(name) = session.name() {
             self.context
@@ -139,7 +143,8 @@ impl Federation {
             .cloned()
     }
 
-    /// The streams to and from servers of elsewhere that there are, and those that there should be.
+    /// The status of all inbound and outgoing streams, including those that are connecting or have
+    /// failed.
     pub(crate) fn status(&self) -> Vec<StreamStatus> {
         let to = self
             .context
@@ -152,8 +157,11 @@ impl Federation {
         found
     }
 
-    /// Reaches the server of `remote` as for a stanza from `own`, and gives each step to `steps`. The last one has failed,
-    /// or is the proof of `own`, behind which `checks_return_path` asks whether `own` is found from there.
+    /// Connects to the server of `remote` as for a stanza from `own`, and sends each step to
+    /// `steps`.
+    ///
+    /// The last step is a failure or the authentication of `own`. With `checks_return_path`, a DNS
+    /// check of `own` follows it.
     pub(crate) async fn test(
         &self,
         own: Domain,
@@ -172,7 +180,7 @@ impl Federation {
         diagnosis.run_with_timeout().await;
     }
 
-    /// Asks the server of `claim.from` whether the key is its own, since a server at `peer` says so.
+    /// Asks the server of `claim.from` to verify a dialback key that was presented from `peer`.
     pub(crate) async fn verify(&self, claim: &Claim, peer: IpAddr) -> Result<Verdict, S2sFailure> {
         let settings = self.context.settings()?;
         let permit = self.verifying.admit(peer).await;
@@ -189,12 +197,12 @@ impl Federation {
         }
     }
 
-    /// Where stanzas from `own` to `remote` are put. The server is dialled if it is not, and `bounces` gets what
-    /// cannot be written.
+    /// The outbox for stanzas from `own` to `remote`. Starts a stream if there is none. Stanzas
+    /// that cannot be written go to `bounces`.
     ///
     /// # Errors
     ///
-    /// When the server was not reached a moment ago.
+    /// If the last attempt failed and its retry delay has not passed.
     pub(crate) fn outbox(
         self: &Arc<Self>,
         own: &Domain,
@@ -260,20 +268,20 @@ impl Federation {
         }
     }
 
-    /// The node stops: ends the streams that there are once they have written what there is to write, and at `deadline`
-    /// has answered what is left. What is written after that goes on new ones.
+    /// Flushes and closes the current streams while the node stops, and bounces what is left at
+    /// `deadline`. Later stanzas open new streams.
     pub(crate) async fn settle(&self, deadline: Instant) {
         let current = self.context.next_generation();
         self.close_all();
         current.end(deadline, BOUNCE_TIMEOUT).await;
     }
 
-    /// Ends all streams once they have written what there is to write, until `deadline` at most. What is left then is
-    /// answered.
+    /// Flushes and closes all streams, and bounces what is left at `deadline`.
     pub(crate) async fn shutdown(&self, deadline: Instant) {
         self.context.tasks.close();
         let written = async {
-            // Some have a successor that takes over what they have not written.
+            // A closed stream may pass its unwritten stanzas to a successor, which must be closed
+            // too.
             while timeout(CLOSE_INTERVAL, self.context.tasks.wait())
                 .await
                 .is_err()

@@ -1,3 +1,5 @@
+//! The unit that a link carries: a batch of stanzas, its destination, and its return on failure.
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use strum::{Display, IntoStaticStr, VariantArray};
@@ -6,27 +8,26 @@ use switchyard_registry::{Incarnation, Name, Registration, RegistrationId};
 
 use super::Peer;
 
-/// A run of stanzas for one destination: what a link carries, acknowledges and rejects as a whole.
+/// A run of stanzas for one destination, which a link sends, acknowledges and rejects as a unit.
 #[derive(Debug)]
 pub(crate) struct Parcel {
-    /// Where it goes.
     pub(crate) to: Destination,
-    /// The domain that its stanzas are addressed to, by which another component is found for what comes
-    /// back. Stays on this node.
+    /// The domain that the stanzas are addressed to, used to reroute a returned batch. Not sent to
+    /// the peer.
     pub(crate) domain: Domain,
-    /// The instances of that domain when it was sent.
+    /// The instances of `domain` when the batch was sent.
     pub(super) instance_set: Lineup,
-    /// The stanzas. `origin` stays on this node.
+    /// The stanzas. `origin` is not sent to the peer.
     pub(crate) delivery: Delivery,
-    /// Newer stanzas for the same domain have gone elsewhere. Should it come back, it is answered, for it
-    /// would come behind them there (contract D2).
+    /// Newer stanzas for the same domain took another route. If this batch is returned it must
+    /// bounce, because rerouting would deliver it after them (contract D2).
     pub(crate) is_overtaken: bool,
-    /// Its place among the flows of its window.
+    /// The id of its flow in the send window.
     pub(super) flow: usize,
 }
 
 impl Parcel {
-    /// A parcel that no link has had yet.
+    /// Creates a batch that is not queued on any link yet.
     pub(crate) fn new(
         to: Destination,
         domain: Domain,
@@ -47,14 +48,16 @@ impl Parcel {
 /// One connection in the cluster. On released nodes, registration ids repeat across incarnations.
 pub(crate) type ConnectionRef = (Incarnation, RegistrationId);
 
-/// A component's connection to another node, by what it has registered there: all domains of the name share
-/// one queue. It ends with the connection and never comes back, so whatever comes too late for it is
-/// refused, and nothing newer can get in front (contract D2).
+/// A component connection on another node, identified by its registration. All domains of the name
+/// share one queue.
+///
+/// A destination ends with its connection and is never reused. Late batches are therefore rejected,
+/// and cannot be delivered after newer ones (contract D2).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Destination {
-    /// What it has registered.
+    /// The registered name.
     pub(crate) name: Name,
-    /// Which registration of its node it is; 0: any, as nodes of earlier versions say.
+    /// The registration on that node. 0 matches any, and is sent by nodes of earlier versions.
     pub(crate) registration: RegistrationId,
 }
 
@@ -72,7 +75,7 @@ impl Destination {
         }
     }
 
-    /// Where a row of the component table leads.
+    /// The destination for a row of the component table.
     pub(crate) fn of(route: &Registration) -> Self {
         Self {
             name: route.name.clone(),
@@ -81,13 +84,16 @@ impl Destination {
     }
 }
 
-/// Which instances a domain has. When that changes, conversations move from one to another, and what is under way
-/// has to arrive before anything newer is sent (contract D2, R2).
+/// A hash of a domain's set of instances.
+///
+/// When the set changes, conversations move between instances, so batches in flight must arrive
+/// before newer ones are sent (contract D2, R2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Lineup(u64);
 
 impl<I: Hash> FromIterator<I> for Lineup {
-    /// Whatever their order. One alone has all conversations, whoever it is.
+    /// The order does not matter. All single instances hash alike, because a lone instance has
+    /// every conversation.
     fn from_iter<T: IntoIterator<Item = I>>(instances: T) -> Self {
         let (mut count, mut sum) = (0, 0_u64);
         for instance in instances {
@@ -103,14 +109,15 @@ impl<I: Hash> FromIterator<I> for Lineup {
     }
 }
 
-/// Takes back what a link could not deliver: it is routed anew or answered with errors.
+/// Receives the batches that a link could not deliver, to reroute or bounce them.
 pub(crate) trait Returns: Send + Sync + 'static {
-    /// Takes responsibility for `batches`, which `peer` will not deliver, in the order in which they were
-    /// sent. Called without locks held, so that it may send on any link; must not block.
+    /// Takes responsibility for `batches`, which `peer` will not deliver, in sending order.
+    ///
+    /// Called with no locks held, so it may send on any link. Must not block.
     fn returned(&self, peer: &Peer, batches: Vec<Parcel>, reason: ReturnReason);
 }
 
-/// Why a parcel came back. Metrics name it as it is displayed.
+/// Why a batch was returned. The `Display` form is a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Display, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum ReturnReason {
@@ -118,17 +125,16 @@ pub(crate) enum ReturnReason {
     Denied,
     /// The component's listener is `strict` and filters it.
     Filtered,
-    /// The component's connection on the receiving node ended before it was written. What is left
-    /// of it was not delivered.
+    /// The component's connection on the receiving node ended before the batch was fully written.
+    /// The returned part was not delivered.
     Lost,
     /// The receiving node has no such component. It was not delivered.
     NotHere,
     /// The component's outbox was full. It was not delivered.
     Overloaded,
-    /// The peer is gone and never said whether it wrote what is left of the parcel to the
-    /// component's socket: the one undecidable case of contract D1. It must not be sent to anybody
-    /// else.
+    /// The peer is gone and never reported whether it wrote the returned part to the component: the
+    /// one undecidable case of contract D1. The batch must not be rerouted.
     PeerGone,
-    /// The peer could not be reached, or is gone, and provably never had the parcel.
+    /// The peer is unreachable or gone, and provably never received the batch.
     Unreachable,
 }

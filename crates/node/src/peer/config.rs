@@ -1,3 +1,5 @@
+//! Settings for peer links: limits, timeouts and HTTP/2 parameters.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,77 +9,76 @@ use tonic::transport::{Endpoint, Server};
 
 use crate::telemetry::meters::Meters;
 
-/// Flow-control window of one stream in bytes: what may be under way on a long and fast path.
+/// HTTP/2 stream window in bytes, sized for a path with a high bandwidth-delay product.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
-/// The same for a connection, which carries one large stream at a time.
+/// HTTP/2 connection window in bytes. A connection carries one large stream at a time.
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
-/// Largest HTTP/2 frame in bytes. The default of 16 KiB makes sixteen of one batch.
+/// Largest HTTP/2 frame in bytes. The default of 16 KiB would split a link frame into sixteen.
 const MAX_HTTP2_FRAME: u32 = 256 * 1024;
-/// Calls that a peer gave up before this node came to accept them. After this node was stopped, or cut
-/// off, it finds all of those that its peers have tried meanwhile; the default of 20 would take them for
-/// an attack and end the connection, again and again where the machine is busy.
+/// Limit on streams that a peer reset before this node accepted them.
+///
+/// After a pause or a partition, this node finds all the calls that its peers attempted meanwhile.
+/// The default of 20 would treat them as an attack and close the connection, repeatedly on a busy
+/// machine.
 const MAX_PENDING_RESETS: usize = 1000;
 
-/// Who this node is to its peers, and how it treats the links to them.
+/// This node's identity and the settings of its links.
 #[derive(Debug, Clone)]
 pub(crate) struct PeersConfig {
     /// `cluster.name`.
     pub(crate) cluster: String,
-    /// This node's identity.
     pub(crate) node: NodeId,
     /// `node.name`.
     pub(crate) name: String,
-    /// What a link may keep.
+    /// Limits of each link's send window.
     pub(crate) window: WindowLimits,
-    /// The node's outbox budget, which includes what links keep.
+    /// The node's outbox budget, which includes the batches that links keep.
     pub(crate) outboxes: Arc<OutboxAccount>,
-    /// Bytes of stanzas in one frame; a larger single parcel goes alone.
+    /// Stanza bytes per frame. A larger batch is sent in a frame of its own.
     pub(crate) frame_bytes: usize,
-    /// How long links wait for what.
     pub(crate) timings: Timings,
     /// How to connect to peers.
     pub(crate) dialer: Arc<dyn Dialer>,
-    /// Who may open links; `None`: anybody.
+    /// Authorises incoming links. `None` admits any caller.
     pub(crate) gate: Option<PeerGate>,
-    /// Where operators see the links.
+    /// Where links publish their statistics.
     pub(crate) meters: Arc<Meters>,
 }
 
-/// How long links wait for what.
+/// Timeouts and retry delays of links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Timings {
-    /// A TCP connection.
+    /// Timeout for the TCP connection.
     pub(crate) connect: Duration,
-    /// Hello and welcome, once connected.
+    /// Timeout for hello and welcome, once connected.
     pub(crate) handshake: Duration,
-    /// The pause after the first failed attempt; it doubles with each further one, up to
-    /// `backoff_max`, less a random part.
+    /// The delay after the first failed attempt. It doubles with each further one, up to
+    /// `backoff_max`, minus jitter.
     pub(crate) backoff_min: Duration,
-    /// The longest such pause.
+    /// The maximum retry delay.
     pub(crate) backoff_max: Duration,
-    /// The pause after a refusal that a mere retry will hardly change, such as another cluster.
+    /// The delay after a refusal that a retry is unlikely to fix, such as a wrong cluster.
     pub(crate) refused: Duration,
-    /// How long stanzas wait for a lost connection to come back before they are answered with
-    /// errors (contract D3).
+    /// How long stanzas wait for a reconnect before they bounce (contract D3).
     pub(crate) grace: Duration,
-    /// Silence after which the peer is probed, and how long it may take to answer.
+    /// The idle time before a keepalive ping, and the timeout for its response.
     pub(crate) keepalive: (Duration, Duration),
 }
 
-/// How much a link may keep.
+/// Limits of a link's send window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WindowLimits {
-    /// Bytes of stanzas that the peer has not taken, sent or not, at which further parcels are
-    /// refused. One parcel may exceed it.
+    /// Stanza bytes that the peer has not taken, sent or not, at which further batches are refused.
+    /// One batch may exceed it.
     pub(crate) bytes: usize,
-    /// Parcels, likewise.
+    /// The same limit as a number of batches.
     pub(crate) batches: usize,
-    /// Bytes on their way to one destination, likewise.
+    /// The same limit in bytes for one destination.
     pub(crate) destination_bytes: usize,
 }
 
 impl PeersConfig {
-    /// The settings that suit a data centre; connections are of plain TCP.
+    /// Defaults that suit a data centre, with plain TCP connections.
     pub(crate) fn new(cluster: String, node: NodeId, name: String) -> Self {
         Self {
             cluster,
@@ -99,8 +100,8 @@ impl Default for WindowLimits {
         Self {
             bytes: 16 * 1024 * 1024,
             batches: 64 * 1024,
-            // An outbox takes 4 MiB from peers beyond its soft limit: eight of them may find it full
-            // at the same instant before anything is rejected.
+            // An outbox accepts 4 MiB from peers beyond its soft limit, so eight peers can find it
+            // full at the same instant before anything is rejected.
             destination_bytes: 512 * 1024,
         }
     }
@@ -120,7 +121,7 @@ impl Default for Timings {
     }
 }
 
-/// The settings for connections to `address` (`host:port`), or `None` if it is not one.
+/// The client endpoint for `address` (`host:port`), or `None` if the address is invalid.
 pub(super) fn endpoint(address: &str, timings: &Timings) -> Option<Endpoint> {
     let (interval, timeout) = timings.keepalive;
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
@@ -135,8 +136,7 @@ pub(super) fn endpoint(address: &str, timings: &Timings) -> Option<Endpoint> {
     Some(endpoint)
 }
 
-/// The settings that the server on `cluster.listen` needs for links to be fast, and to notice
-/// peers that have vanished.
+/// Configures the server on `cluster.listen` for link throughput, and to detect vanished peers.
 pub(crate) fn tune(server: Server, timings: &Timings) -> Server {
     let (interval, timeout) = timings.keepalive;
     server

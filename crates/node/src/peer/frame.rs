@@ -1,10 +1,12 @@
+//! Wire encoding of frames (`proto::Batch`) and their destinations.
+
 use std::collections::HashMap;
 
 use switchyard_registry::{DomainKey, Name, RegistrationId};
 
 use super::{Destination, Parcel, proto};
 
-/// Puts `batches`, numbered from `first_seq`, into a frame. Each destination is named once.
+/// Encodes `batches`, numbered from `first_seq`, as one frame. Each destination is listed once.
 pub(super) fn encode<'a>(
     first_seq: u64,
     rejects_seen: u64,
@@ -27,7 +29,7 @@ pub(super) fn encode<'a>(
     }
 }
 
-/// Reads a destination off the wire; `None` if nobody can have that name.
+/// Returns `None` if the name is not a valid domain.
 pub(super) fn decode_destination(destination: &proto::Destination) -> Option<Destination> {
     let name = Name {
         domain: DomainKey::read(&destination.name)?,
@@ -39,7 +41,6 @@ pub(super) fn decode_destination(destination: &proto::Destination) -> Option<Des
     })
 }
 
-/// The destination as it goes on the wire.
 pub(super) fn encode_destination(destination: &Destination) -> proto::Destination {
     proto::Destination {
         name: destination.name.domain.as_str().to_owned(),
@@ -48,7 +49,7 @@ pub(super) fn encode_destination(destination: &Destination) -> proto::Destinatio
     }
 }
 
-/// The destinations named so far in a frame.
+/// The destinations of the frame being encoded, without duplicates.
 #[derive(Default)]
 struct DestinationTable<'a> {
     destinations: Vec<proto::Destination>,
@@ -64,7 +65,7 @@ impl<'a> DestinationTable<'a> {
         let destinations = &mut self.destinations;
         let index = *self.indices.entry(to).or_insert_with(|| {
             destinations.push(encode_destination(to));
-            // A frame holds far fewer parcels than that, each of a byte at least.
+            // Cannot overflow: each batch takes at least one byte of the frame.
             u32::try_from(destinations.len() - 1).unwrap_or(u32::MAX)
         });
         self.last = Some((to, index));

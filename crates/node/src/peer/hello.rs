@@ -1,34 +1,31 @@
-//! Who is at the two ends of a link.
+//! The link handshake: the identities of both ends, and building and validating a `Hello`.
 
 use switchyard_registry::{Incarnation, NodeId, NodeInfo};
 use tonic::{Code, Status};
 
 use super::{PeersConfig, proto};
 
-/// The versions of the protocol that this program speaks. Neighbouring releases of Switchyard must
-/// have one in common (rolling upgrades).
+/// The supported protocol versions. Consecutive releases must share one, for rolling upgrades.
 const VERSIONS: std::ops::RangeInclusive<u32> = 1..=1;
 
-/// Sequence numbers of an honest sender stay below.
+/// A correct sender never reaches this sequence number.
 const MAX_SEQ: u64 = u64::MAX / 2;
 
-/// A life of this node in its cluster.
+/// This node's current incarnation, and the cluster that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Life {
-    /// Chosen when the cluster was formed; nodes of different clusters refuse each other.
+    /// Chosen when the cluster was formed. Nodes of different clusters refuse each other.
     pub(crate) cluster_id: String,
-    /// The life.
     pub(crate) incarnation: Incarnation,
 }
 
 /// The other end of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
-    /// Its identity.
     pub(crate) node: NodeId,
-    /// The life of it that the link leads to.
+    /// The incarnation that the link leads to.
     pub(crate) incarnation: Incarnation,
-    /// `node.name`, for people.
+    /// `node.name`, for display.
     pub(crate) name: String,
 }
 
@@ -43,34 +40,34 @@ impl Peer {
     }
 }
 
-/// A hello that this node can serve.
+/// A validated hello.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AcceptedHello {
     pub(crate) version: u32,
     pub(crate) sender: NodeId,
     pub(crate) sequence: SequenceId,
     pub(crate) stream: LinkStreamId,
-    /// The life of this node that it was opened to.
+    /// The incarnation of this node that the stream was opened to.
     pub(crate) receiver: Incarnation,
 }
 
-/// Which numbering a sequence number belongs to.
+/// Identifies one numbering of batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SequenceId {
-    /// The sender's process.
+    /// The sender's random process id.
     pub(crate) process: u64,
-    /// Which of its sequences.
+    /// The sequence within that process.
     pub(crate) session: u64,
 }
 
-/// A stream that a sender opened. Of two, the greater was opened later.
+/// Identifies a stream of one sender. Later streams compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LinkStreamId {
     pub(crate) incarnation: Incarnation,
     pub(crate) attempt: u64,
 }
 
-/// Why a hello is refused. The codes are part of the protocol: see `link.proto`.
+/// Why a hello is refused. The status codes are part of the protocol: see `link.proto`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HelloError {
     #[error("incarnation {expected} of this node has ended; the current one is {actual}")]
@@ -95,7 +92,7 @@ pub(crate) enum HelloError {
     WrongNode { expected: NodeId, actual: NodeId },
 }
 
-/// What of a window a hello tells the peer.
+/// The position of the send window, as a hello reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WindowPosition {
     pub(crate) session: u64,
@@ -103,7 +100,7 @@ pub(crate) struct WindowPosition {
     pub(crate) sent_through: u64,
 }
 
-/// The hello of a stream from this node to `receiver`.
+/// Builds the hello for a stream from this node to `receiver`.
 pub(crate) fn build(
     config: &PeersConfig,
     own: &Life,
@@ -132,11 +129,11 @@ pub(crate) fn build(
     }
 }
 
-/// Decides whether this node, in its current `incarnation`, is whom the sender wants to reach.
+/// Checks that `hello` is addressed to this node in its current incarnation `own`.
 ///
 /// # Errors
 ///
-/// When it is not, or the two cannot understand each other.
+/// If it is not, if the hello is malformed, or if there is no common protocol version.
 pub(crate) fn check(
     hello: &proto::Hello,
     config: &PeersConfig,
@@ -147,7 +144,7 @@ pub(crate) fn check(
         return Err(HelloError::Version);
     }
     check_receiver(hello, config, own)?;
-    // A parcel may be rejected twice: what an access rule denies of it, and later the rest.
+    // A batch may be rejected twice: first the stanzas that an access rule denies, later the rest.
     if hello.sent_through > MAX_SEQ || hello.rejects_seen > 2 * hello.sent_through {
         return Err(HelloError::Malformed("impossible sequence numbers"));
     }

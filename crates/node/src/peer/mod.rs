@@ -1,9 +1,14 @@
-//! Links between nodes: stanzas for components of other nodes, each exactly once and in order for
-//! as long as both nodes live (contract D1, D2). `docs/internals/links.md` has the whole picture.
+//! Links between nodes, which deliver stanzas to remote components exactly once and in order for as
+//! long as both nodes live (contract D1, D2). See `docs/internals/links.md`.
 //!
-//! Sending: [`Peers`] keeps a [`Link`] to every peer; its state machine decides what happens to
-//! the parcels in its window, a driver task keeps it connected. Receiving: [`receiving::LinkService`] serves
-//! the links of peers and hands what is new to [`LocalDelivery`].
+//! Owns the [`Link`] to each peer (`sending`), the receiving ends of the peers' links
+//! (`receiving`), and every batch that a peer has not confirmed as written. Calls `signal` and
+//! `telemetry`, and reaches the router only through [`LocalDelivery`] and [`Returns`]. Start at
+//! [`Peers`] in `peers.rs`.
+//!
+//! A *batch* is a run of stanzas for one destination, and a *frame* carries several batches.
+//! `link.proto` calls them `Parcel` and `Batch`. A batch is *taken* once it is in an outbox on the
+//! peer, and *written* once the component has it.
 
 mod batch;
 mod config;

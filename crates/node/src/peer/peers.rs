@@ -1,3 +1,5 @@
+//! The set of a node's links, kept in step with cluster membership.
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -20,7 +22,7 @@ pub(crate) struct Peers {
     config: Arc<PeersConfig>,
     incarnation: watch::Sender<Option<Life>>,
     links: Arc<Links>,
-    /// To lives that others have followed. Some are handing back.
+    /// Links to incarnations that newer ones have replaced. Some are still returning batches.
     superseded: Mutex<Vec<Arc<Link>>>,
     receivers: Arc<LinkReceivers>,
     local: Arc<dyn LocalDelivery>,
@@ -34,11 +36,11 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Links to nobody yet. Nothing is sent or received before [`Self::set_life`].
+    /// Starts without links. Nothing is sent or received before [`Self::set_life`].
     ///
     /// # Errors
     ///
-    /// When the operating system has no random numbers.
+    /// If the operating system provides no random numbers.
     pub(crate) fn new(
         config: PeersConfig,
         local: Arc<dyn LocalDelivery>,
@@ -61,10 +63,11 @@ impl Peers {
         })
     }
 
-    /// This node has joined its cluster, anew perhaps; `None`: it must assume that the others have
-    /// given it up, and takes no more stanzas from them.
+    /// Sets this node's incarnation after it joins or rejoins. `None` means that it may have been
+    /// declared dead, and accepts no more stanzas from peers.
     ///
-    /// Links are connected again, and resumed, in the new life. Those of peers to the old one end.
+    /// Outgoing links reconnect and resume in the new incarnation. Incoming links to the old one
+    /// end.
     pub(crate) fn set_life(&self, incarnation: Option<Life>) {
         self.incarnation.send_if_modified(|current| {
             let modified = *current != incarnation;
@@ -73,7 +76,8 @@ impl Peers {
         });
     }
 
-    /// A peer has joined, or is known to listen elsewhere. Ends the link to an earlier life of it.
+    /// Records that a peer has joined or changed its address. Retires the link to an earlier
+    /// incarnation of it.
     ///
     /// Must be called within a tokio runtime.
     pub(crate) fn node_joined(&self, peer: Peer, address: String) {
@@ -81,7 +85,7 @@ impl Peers {
             return;
         }
         let mut links = self.links.write();
-        // `shutdown` cancels before it ends the links that are there.
+        // `shutdown` cancels before it closes the existing links.
         if self.closed.is_cancelled() {
             return;
         }
@@ -102,7 +106,8 @@ impl Peers {
             Arc::clone(&self.events),
         ));
         let previous = links.insert(link.peer().node, Arc::clone(&link));
-        // Whoever finds the new link finds this one too: what it hands back is older.
+        // A caller that finds the new link must find the old one too, since the batches that it
+        // returns are older.
         let mut superseded = self.superseded.lock();
         superseded.retain(|link| link.is_busy());
         superseded.extend(previous.clone());
@@ -114,13 +119,13 @@ impl Peers {
         }
     }
 
-    /// The registry says that this life of a peer is over: it left, its lease ran out, or it began
-    /// a new one. What its link still holds comes back.
+    /// Retires the link to an incarnation that the registry reports as ended: the peer left,
+    /// rejoined, or its lease expired. The link returns its remaining batches.
     pub(crate) fn node_gone(&self, node: NodeId, incarnation: Incarnation) {
         let is_over = |link: &&Arc<Link>| link.peer().incarnation <= incarnation;
         let link = self.links.read().get(&node).filter(is_over).cloned();
         if let Some(link) = link {
-            // While it hands back, it can be found ([`Link::make_way`]).
+            // The link stays in the map while it returns batches ([`Link::make_way`]).
             link.retire();
             let mut links = self.links.write();
             if links
@@ -133,7 +138,7 @@ impl Peers {
         self.receivers.node_gone(node, incarnation);
     }
 
-    /// The link to a life of a peer, if it has not ended.
+    /// The link to an incarnation of a peer, unless it has ended.
     pub(crate) fn link(&self, node: NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
         let links = self.links.read();
         links
@@ -142,7 +147,7 @@ impl Peers {
             .cloned()
     }
 
-    /// The links that have something under way, or that are handing back.
+    /// The links that have batches in flight or are returning some.
     pub(crate) fn busy_links(&self) -> Vec<Arc<Link>> {
         let links = self.links.read();
         let superseded = self.superseded.lock();
@@ -151,12 +156,12 @@ impl Peers {
         busy.cloned().collect()
     }
 
-    /// Whether any other node can be reached, or perhaps soon.
+    /// Whether any link is open or within its grace period.
     pub(crate) fn reaches_any(&self) -> bool {
         self.links.read().values().any(|link| !link.is_down())
     }
 
-    /// How the links are doing, by node.
+    /// The status of each link, ordered by node id.
     pub(crate) fn status(&self) -> Vec<LinkStatus> {
         let links: Vec<_> = self.links.read().values().cloned().collect();
         let mut status: Vec<_> = links.iter().map(|link| link.status()).collect();
@@ -164,7 +169,7 @@ impl Peers {
         status
     }
 
-    /// What all links have carried.
+    /// Totals over all links.
     pub(crate) fn counters(&self) -> &Arc<LinkCounters> {
         &self.counters
     }
@@ -173,8 +178,8 @@ impl Peers {
         &self.events
     }
 
-    /// The service that takes the links of peers, for the server on `cluster.listen`. That server
-    /// should have been given to [`super::tune`].
+    /// The gRPC service that accepts links, for the server on `cluster.listen`. That server should
+    /// be configured with [`super::tune`].
     pub(crate) fn service(&self) -> LinkServer<LinkService> {
         let service = LinkService {
             config: Arc::clone(&self.config),
@@ -190,9 +195,11 @@ impl Peers {
             .max_encoding_message_size(usize::MAX)
     }
 
-    /// Waits until peers have taken everything, at most until `deadline`, then ends all links in both
-    /// directions. What is left comes back before this is ready; for what peers have taken they
-    /// answer from here on.
+    /// Waits until peers have taken everything or `deadline` passes, then closes all links in both
+    /// directions.
+    ///
+    /// The remaining batches are returned before this completes. Peers become responsible for those
+    /// that they have taken.
     pub(crate) async fn shutdown(&self, deadline: Instant) {
         let links: Vec<_> = self.links.read().values().cloned().collect();
         for link in &links {

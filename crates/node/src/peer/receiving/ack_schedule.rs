@@ -6,12 +6,13 @@ use tokio::time::Instant;
 
 /// The sender stops at 512 KiB for one destination, so larger amounts are reported at once.
 const BULK_BYTES: u64 = 32 * 1024;
-/// How long taken parcels wait for a report of written ones, which usually follows within 10 ms.
+/// How long taken batches wait to share a report with written ones, which usually follows within 10
+/// ms.
 const TAKEN_DELAY: Duration = Duration::from_millis(25);
-/// The least time between a report and the next one that written parcels cause.
+/// The minimum time between a report and the next one that written batches cause.
 const WRITTEN_GAP: Duration = Duration::from_millis(5);
 
-/// What a stream has not reported yet.
+/// When the next report of a stream is due.
 #[derive(Debug, Default)]
 pub(super) struct AckSchedule {
     due: Option<Instant>,

@@ -1,3 +1,5 @@
+//! The interface through which received batches reach the router.
+
 use std::future::Future;
 use std::pin::Pin;
 
@@ -10,30 +12,30 @@ use crate::peer::Destination;
 ///
 /// ### To ensure correctness
 ///
-/// - After `Accepted` and `Congested` the receipt of the delivery says what becomes of it: until it
-///   does, the sender keeps the stanzas (contract D1).
-/// - After any other outcome nothing of the delivery may reach the component, and it was refused with
-///   [`Delivery::refuse`]: the sender answers it with errors.
+/// - After `Accepted` and `Congested`, the delivery's receipt must report its outcome. Until then
+///   the sender keeps the stanzas (contract D1).
+/// - After any other outcome, no part of the delivery may reach the component, and it must have
+///   been refused with [`Delivery::refuse`]. The sender bounces it.
 pub(crate) trait LocalDelivery: Send + Sync + 'static {
-    /// Puts `delivery` into the outbox of the component that holds `to` on this node. Called in the
-    /// order of stanzas; must not block.
+    /// Puts `delivery` into the outbox of the local component that holds `to`. Called in stanza
+    /// order; must not block.
     fn deliver(&self, to: &Destination, delivery: Delivery) -> Outcome;
 
-    /// Whether this node is in that life of its own, and nobody can have given it up: if not, peers
-    /// may have answered what they sent to it. Cheap; asked before every write.
+    /// Whether this node is in `incarnation` and cannot have been declared dead. Otherwise peers
+    /// may have bounced what they sent to it. Called before every write, so it must be cheap.
     fn is_alive(&self, incarnation: Incarnation) -> bool;
 
-    /// Ready when the outbox of `to` has room again, or no component holds `to` any more. Asked
-    /// once after [`Outcome::Congested`].
+    /// Completes when the outbox of `to` has room again, or no component holds `to`. Called once
+    /// after [`Outcome::Congested`].
     fn relieved(&self, to: &Destination) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
-/// What became of a delivery on the receiving node.
+/// The result of a delivery on the receiving node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// It is in the component's outbox.
     Accepted,
-    /// It is in the component's outbox, which is above its soft limit: senders should hold back.
+    /// It is in the component's outbox, which is above its soft limit: senders should pause.
     Congested,
     /// The access rules of the component's listener forbid it (contract L2).
     Denied,

@@ -1,4 +1,4 @@
-//! The receiving end of a link: each parcel once and in order, and what becomes of it.
+//! The receiving end of a link: delivers each batch once and in order, and reports its outcome.
 
 mod ack_schedule;
 mod local_delivery;

@@ -1,3 +1,5 @@
+//! Receive state for each sender: ordering, duplicate detection and the fencing of old streams.
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -11,14 +13,13 @@ use super::settlements::{AckReport, ReceiveError, Settlements};
 use crate::peer::hello::{AcceptedHello, LinkStreamId, SequenceId};
 use crate::peer::{Destination, LocalDelivery, frame, proto};
 
-/// For so many senders that the registry has given up this node remembers what it had of them, in
-/// case they were only cut off and come back with something to resume.
+/// How many dead senders are remembered, in case they were only partitioned and resume.
 const MAX_GONE: usize = 256;
-/// A parcel smaller than the batch it came in by this factor is copied out of it, so that a slow
-/// component's outbox cannot keep much more memory alive than it counts.
+/// A batch that is smaller than its frame by this factor is copied out of it, so that a slow
+/// component's outbox cannot pin much more memory than it counts.
 const MAX_PINNED_FACTOR: usize = 16;
 
-/// What this node has processed, by sender.
+/// The receive state of all senders.
 #[derive(Default)]
 pub(crate) struct LinkReceivers {
     inner: Mutex<Inner>,
@@ -27,16 +28,16 @@ pub(crate) struct LinkReceivers {
 #[derive(Default)]
 struct Inner {
     by_sender: HashMap<NodeId, Arc<Mutex<LinkReceiver>>>,
-    /// Senders that are gone, the longest gone first.
+    /// Senders that were declared dead, oldest first.
     gone: VecDeque<NodeId>,
 }
 
 impl LinkReceivers {
-    /// Fences earlier streams of the sender and says where it stands.
+    /// Fences the sender's earlier streams, and builds the welcome for the new one.
     ///
     /// # Errors
     ///
-    /// When a later stream was opened before.
+    /// If a later stream has already been opened.
     pub(crate) fn open(
         &self,
         hello: &proto::Hello,
@@ -87,7 +88,7 @@ impl LinkReceivers {
         self.inner.lock().by_sender.get(&sender).cloned()
     }
 
-    /// The registry says that this life of `sender` is over.
+    /// Records that the registry reports this incarnation of `sender` as ended.
     pub(crate) fn node_gone(&self, sender: NodeId, incarnation: Incarnation) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
@@ -108,7 +109,7 @@ impl LinkReceivers {
         }
     }
 
-    /// Forgets `sender`, as if many others had gone since it has.
+    /// Forgets `sender`, as if it had been evicted from the list of dead senders.
     #[cfg(test)]
     pub(crate) fn forget(&self, sender: NodeId) {
         self.inner.lock().forget(sender);
@@ -116,7 +117,7 @@ impl LinkReceivers {
 }
 
 impl Inner {
-    /// Should it come back, it answers whatever it had not heard of: nothing of that may be written
+    /// If the sender comes back, it bounces its unconfirmed batches, so none of them may be written
     /// any more.
     fn forget(&mut self, sender: NodeId) {
         if let Some(forgotten) = self.by_sender.remove(&sender) {
@@ -125,18 +126,18 @@ impl Inner {
     }
 }
 
-/// What this node has taken of one sender: each parcel of a sequence once, in order, over any number
-/// of streams (contract D1, D2). What becomes of them is in its [`Settlements`].
+/// Receives the batches of one sender exactly once and in order, across any number of streams
+/// (contract D1, D2). [`Settlements`] tracks their outcomes.
 pub(crate) struct LinkReceiver {
     sequence: SequenceId,
     stream: LinkStreamId,
-    /// Of parcels up to this one nothing is known. The sender may need to be told more than once.
+    /// The outcome of batches up to this one is unknown. Kept because a welcome can be lost.
     known_after: u64,
     last_seq: u64,
     settlements: Arc<Settlements>,
 }
 
-/// What the sender is told about a batch.
+/// The result of receiving a frame.
 #[derive(Debug, Default)]
 pub(crate) struct FrameOutcome {
     /// Destinations whose outboxes are above their soft limits; may repeat.
@@ -144,7 +145,7 @@ pub(crate) struct FrameOutcome {
 }
 
 impl LinkReceiver {
-    /// The state for a sender of whom nothing is known; `settlements` are new.
+    /// Creates the state for an unknown sender. `settlements` must be unused.
     pub(crate) fn new(
         hello: &proto::Hello,
         sequence: SequenceId,
@@ -160,12 +161,12 @@ impl LinkReceiver {
         }
     }
 
-    /// Goes on with a new stream, which fences all earlier ones. `settlements` are for a new
-    /// sequence, if it begins one.
+    /// Switches to a new stream, which fences all earlier ones. Calls `settlements` if the stream
+    /// starts a new sequence.
     ///
     /// # Errors
     ///
-    /// When a later stream was opened before.
+    /// If a later stream has already been opened.
     pub(crate) fn open(
         &mut self,
         hello: &proto::Hello,
@@ -182,7 +183,7 @@ impl LinkReceiver {
             return Ok(());
         }
         if sequence.process == self.sequence.process {
-            // It has answered whatever it had not heard of.
+            // The sender has bounced the unconfirmed batches of the old sequence.
             self.settlements.invalidate();
         } else {
             self.settlements.sender_gone();
@@ -191,41 +192,41 @@ impl LinkReceiver {
         Ok(())
     }
 
-    /// What became of parcels up to this one is not known.
+    /// The outcome of batches up to this one is unknown.
     pub(crate) fn known_after(&self) -> u64 {
         self.known_after
     }
 
-    /// The parcel processed last.
+    /// The sequence number of the last batch processed.
     pub(crate) fn last_seq(&self) -> u64 {
         self.last_seq
     }
 
-    /// The latest life in which the sender opened a stream.
+    /// The latest incarnation in which the sender opened a stream.
     pub(crate) fn incarnation(&self) -> Incarnation {
         self.stream.incarnation
     }
 
-    /// What becomes of the parcels of the present sequence.
+    /// The outcomes of the current sequence's batches.
     pub(crate) fn settlements(&self) -> &Arc<Settlements> {
         &self.settlements
     }
 
-    /// What `stream` has not been told yet, and the parcel processed last.
+    /// Takes the outcomes not yet reported to `stream`, with the last sequence number processed.
     ///
     /// # Errors
     ///
-    /// When a later stream has taken over.
+    /// If a later stream has taken over.
     pub(crate) fn report(&self, stream: LinkStreamId) -> Result<(AckReport, u64), ReceiveError> {
         let report = self.settlements.report(stream)?;
         Ok((report, self.last_seq))
     }
 
-    /// Delivers what is new in a batch that came over `stream`.
+    /// Delivers the batches of `frame` that are not duplicates.
     ///
     /// # Errors
     ///
-    /// When a later stream has taken over, or the batch breaks the protocol: the parcels before the
+    /// If a later stream has taken over, or the frame violates the protocol. The batches before the
     /// offending one have been processed.
     pub(crate) fn receive(
         &mut self,
@@ -246,7 +247,7 @@ impl LinkReceiver {
         let small = frame_bytes(&frame) / MAX_PINNED_FACTOR;
         let (mut result, now) = (FrameOutcome::default(), Timestamp::now());
         let end = frame.first_seq.saturating_add(frame.parcels.len() as u64);
-        // Before they are delivered: a writer may be done with one at once.
+        // Before delivery, because a writer may finish a batch at once.
         self.settlements
             .record_arrival(expected..=end.saturating_sub(1));
         for (seq, batch) in (frame.first_seq..).zip(frame.parcels) {

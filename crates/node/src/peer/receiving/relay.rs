@@ -1,3 +1,5 @@
+//! The relay's side of a relayed link: copies bytes between two peers that cannot connect directly.
+
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -11,17 +13,17 @@ use tonic::{Status, Streaming};
 
 use crate::peer::proto::{DetourRequest, DetourResponse};
 
-/// How long the peer may take nothing: the two ends have given the connection up by then.
+/// By the time a write has stalled this long, both ends have abandoned the connection.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Octets of one message at most.
+/// Maximum bytes per message.
 const MAX_CHUNK: usize = 256 * 1024;
 
-/// Connects to a peer at `address`, for another one. What comes in is passed on until either side ends, or `end`
-/// is ready.
+/// Connects to the peer at `address` on behalf of another. Copies bytes until either side closes or
+/// `end` completes.
 ///
 /// # Errors
 ///
-/// `UNAVAILABLE`: this node does not reach it within `timeout` either.
+/// `UNAVAILABLE` if this node cannot reach the peer within `connect_timeout` either.
 pub(super) async fn relay(
     address: String,
     connect_timeout: Duration,
@@ -45,7 +47,7 @@ pub(super) async fn relay(
     Ok(octets.take_until(done_rx))
 }
 
-/// Ends when the call does, or the peer takes nothing any more.
+/// Returns when the call ends, or a write fails or times out.
 async fn copy_to_peer(mut requests: Streaming<DetourRequest>, mut to: OwnedWriteHalf) {
     while let Ok(Some(request)) = requests.message().await {
         let written = timeout(WRITE_TIMEOUT, to.write_all(&request.octets)).await;

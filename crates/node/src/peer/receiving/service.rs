@@ -1,3 +1,5 @@
+//! The gRPC `Link` service: authenticates a peer, then serves its stream of frames.
+
 use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -30,9 +32,9 @@ use crate::peer::{
 };
 use crate::telemetry::meters::Measurable;
 
-/// How long a peer may take to say hello.
+/// How long a peer may take to send its first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// So many batches that have arrived already are processed before one report for all.
+/// How many frames that have already arrived are processed before one report covers them all.
 const MAX_FRAMES_PER_REPORT: usize = 8;
 
 /// The receiving end of all links to this node, for the server on `cluster.listen`.
@@ -133,14 +135,14 @@ impl proto::link_server::Link for LinkService {
     }
 }
 
-/// What comes first on a stream, from whoever has opened it.
+/// Reads the first message of a stream, within [`HELLO_TIMEOUT`].
 async fn first_message<T>(requests: &mut Streaming<T>) -> Result<Option<T>, Status> {
     timeout(HELLO_TIMEOUT, requests.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no hello in time"))?
 }
 
-/// Ready when `sender` may send no longer.
+/// Completes when `sender` is removed from the cluster.
 async fn until_sender_removed(gate: Option<PeerGate>, sender: NodeId) {
     match gate {
         Some(gate) => gate.until_removed(sender).await,
@@ -148,8 +150,8 @@ async fn until_sender_removed(gate: Option<PeerGate>, sender: NodeId) {
     }
 }
 
-/// Sees that the sender is a member of the cluster, the one whose name and whose identity it gives
-/// (contract G1): what it sends is written to components as it is.
+/// Checks that the sender is the cluster member whose name and id it claims (contract G1), because
+/// its stanzas are written to components unchanged.
 pub(crate) fn check_sender(
     config: &PeersConfig,
     caller: &Caller,
@@ -172,8 +174,8 @@ pub(crate) fn check_sender(
 type MemberRemoval = Pin<Box<dyn Future<Output = ()> + Send>>;
 type CongestionEnd = Pin<Box<dyn Future<Output = Destination> + Send>>;
 
-/// One stream from a peer, on the receiving side. Works when its responses are polled, and so ends
-/// when the transport drops them.
+/// The receiving side of one stream. It runs only while its responses are polled, and so ends when
+/// the transport drops them.
 struct InboundLinkStream {
     service: LinkService,
     sender: NodeId,
@@ -183,16 +185,16 @@ struct InboundLinkStream {
     settlements: Arc<Settlements>,
     stream: LinkStreamId,
     responses: VecDeque<LinkResponse>,
-    /// Destinations for which the sender was asked to hold back.
+    /// Destinations that the sender was asked to pause.
     congested: HashSet<Destination>,
-    /// Ready when one of them is no longer congested.
+    /// Yields each of them when its congestion ends.
     relieved: FuturesUnordered<CongestionEnd>,
     schedule: AckSchedule,
     /// Fires when a report is due, or earlier.
     timer: Pin<Box<Sleep>>,
-    /// The sender is to be told now how far this node has got.
+    /// A report must be sent now.
     due: bool,
-    /// Ready when the sender is no member of the cluster any longer; none: it is not.
+    /// Completes when the sender is removed from the cluster. `None` once that has happened.
     removed: Option<WhenWoken<MemberRemoval>>,
     /// How the stream ends, once all responses are sent.
     end: Option<Result<(), Status>>,
@@ -228,7 +230,6 @@ impl InboundLinkStream {
         }
     }
 
-    /// What the peer is answered, to the end of the stream.
     fn into_responses(self) -> impl Stream<Item = Result<LinkResponse, Status>> + Send {
         unfold(self, |mut incoming| async move {
             let response = incoming.next().await?;
@@ -244,7 +245,7 @@ impl InboundLinkStream {
             if std::mem::take(&mut self.due) || self.end.is_some() && self.schedule.due().is_some()
             {
                 if self.schedule.is_bulk() {
-                    // The writers get their turn before more is read.
+                    // Let the writers run before reading more.
                     tokio::task::yield_now().await;
                 }
                 self.schedule.reported(Instant::now());
@@ -262,13 +263,14 @@ impl InboundLinkStream {
         }
     }
 
-    /// Waits for something to do and does it.
+    /// Waits for the next event and handles it.
     async fn step(&mut self) -> Result<(), Status> {
         let (settlements, stream) = (&self.settlements, self.stream);
         tokio::select! {
             biased;
             status = &mut self.ended => {
-                // At shutdown the components have been closed before: nothing is open any more.
+                // At shutdown the components are already closed, so every batch has an outcome to
+                // report.
                 self.due |= self.service.closed.is_cancelled();
                 Err(status)
             }
@@ -281,8 +283,8 @@ impl InboundLinkStream {
                 self.responses.push_back(congestion(&to, false));
                 Ok(())
             }
-            // What a removed sender says from then on is not even read. It still hears what becomes of what came
-            // before, and answers for the rest itself.
+            // Requests of a removed sender are not read. It still gets the outcomes of earlier
+            // batches, and bounces the rest itself.
             request = self.requests.message(), if self.removed.is_some() => self.handle_requests(request),
             unreported = poll_fn(|cx| poll_due(cx, settlements, stream, &mut self.schedule, self.timer.as_mut())) => {
                 self.due = true;
@@ -291,7 +293,7 @@ impl InboundLinkStream {
         }
     }
 
-    /// Processes `request` and those that have arrived behind it.
+    /// Handles `request` and those that have already arrived after it.
     fn handle_requests(
         &mut self,
         request: Result<Option<LinkRequest>, Status>,
@@ -311,7 +313,7 @@ impl InboundLinkStream {
         Ok(())
     }
 
-    /// Tells the sender what has become of its parcels since the last time: rejects first.
+    /// Queues the outcomes since the last report: the rejects, then one ack.
     fn report(&mut self) -> Result<(), ReceiveError> {
         let (report, through_seq) = self.receiver.lock().report(self.stream)?;
         let rejects = report.rejects.into_iter();
@@ -334,7 +336,7 @@ impl InboundLinkStream {
             Some(link_request::Frame::Hello(_)) => {
                 Err(Status::invalid_argument("a second hello on one stream"))
             }
-            // A frame of a later version, which may be ignored.
+            // Unknown frames from later versions may be ignored.
             None => Ok(()),
         }
     }
@@ -350,9 +352,9 @@ impl InboundLinkStream {
         if let Some(link) = service.links.read().get(&self.sender) {
             link.meter().count_in(stanzas, bytes);
         }
-        // A process that was stopped finds batches in its socket buffers, and reads them before it
-        // hears that it has been given up. The sender keeps them: should this life go on after all,
-        // they come again, in their order. Should the process be stopped just here, writers ask again.
+        // A process that was suspended reads the frames in its socket buffers before it learns that
+        // it was declared dead. The sender keeps them, and resends them in order if this
+        // incarnation continues. Writers check again, in case the process is suspended right here.
         if !settlements.may_write() {
             return Err(Status::unavailable("this node's lease has expired"));
         }
@@ -370,7 +372,7 @@ impl InboundLinkStream {
         Ok(())
     }
 
-    /// Asks the sender to hold back what is for `to`, until there is room again.
+    /// Asks the sender to pause `to` until its outbox has room again.
     fn note_congestion(&mut self, to: Destination) {
         if !self.congested.insert(to.clone()) {
             return;
@@ -381,10 +383,10 @@ impl InboundLinkStream {
     }
 }
 
-/// Ready when this node must end a stream that was opened to its incarnation `own`.
+/// Completes when this node must end a stream that was opened to its incarnation `own`.
 ///
-/// A lease that has run out need not be the end of that: without quorum nobody gives a node up, and it goes on in the
-/// same life. The sender keeps what this node has, and comes back.
+/// An expired lease need not end the incarnation: without a quorum no node is declared dead. The
+/// sender then keeps its batches and reconnects.
 async fn until_ended(mut service: LinkService, own: Incarnation) -> Status {
     loop {
         let changed = service

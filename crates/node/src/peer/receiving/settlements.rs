@@ -1,3 +1,5 @@
+//! Tracks each received batch until it is written or rejected, and the sender knows the outcome.
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -11,60 +13,61 @@ use switchyard_registry::Incarnation;
 use crate::peer::hello::LinkStreamId;
 use crate::peer::{LocalDelivery, proto};
 
-/// What becomes of the parcels that this node took in one sequence of one sender: told by the
-/// writers of components, and by whoever takes the parcels off the link, to the stream that is open.
+/// The outcomes of the batches in one sequence of one sender. Component writers and the receiver
+/// record them, and the current stream reports them.
 ///
-/// A parcel is *open* from its arrival until it is written or rejected. What the sender has not
-/// heard is never forgotten: a new stream begins with all rejects that it has not confirmed and with
-/// all parcels that are open, so that the rest must have been written (contract D1).
+/// A batch is *open* from its arrival until it is written or rejected. No outcome is lost in a
+/// reconnect: a new stream starts with all unconfirmed rejects and all open batches, so the rest
+/// must have been written (contract D1).
 pub(crate) struct Settlements {
-    /// The life of this node that the sender sends to.
+    /// The incarnation of this node that the batches are addressed to.
     incarnation: Incarnation,
     local: Arc<dyn LocalDelivery>,
-    /// The sender has answered everything of this sequence.
+    /// The sender has bounced every unconfirmed batch of this sequence.
     is_invalid: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    /// The stream that is told.
+    /// The stream that reports go to.
     stream: LinkStreamId,
-    /// The registry has given the sender up.
+    /// The registry has declared the sender dead.
     sender_gone: bool,
-    /// Parcels that wait to be written, and how much of them has been.
+    /// Batches that wait to be written, with their progress.
     open: BTreeMap<u64, Progress>,
-    /// Parcels that were written, in this order, since the last report.
+    /// Batches written since the last report, in order of completion.
     written: Vec<u64>,
-    /// Open parcels that were written in part since the last report.
+    /// Open batches that were partly written since the last report.
     advanced: Vec<u64>,
-    /// Rejects that the sender has not confirmed; the first `reported` of them are reported.
+    /// Rejects that the sender has not confirmed. The first `reported` of them have been sent.
     rejects: VecDeque<proto::Reject>,
     reported: usize,
-    /// How many the sender has confirmed.
+    /// How many rejects the sender has confirmed.
     confirmed: u64,
     /// Wakes the stream when there is something to report.
     waker: Option<Waker>,
 }
 
-/// The most urgent thing that the sender has not been told.
+/// The most urgent kind of outcome that has not been reported.
 pub(crate) enum Unreported {
     Nothing,
     Written,
     Rejects,
 }
 
-/// What to tell the sender.
+/// The outcomes to send in one report.
 #[derive(Debug, Default)]
 pub(crate) struct AckReport {
-    /// To be sent first.
+    /// Sent before the ack.
     pub(crate) rejects: Vec<proto::Reject>,
     pub(crate) written: Vec<proto::Range>,
     pub(crate) partly_written: Vec<proto::Partial>,
 }
 
 impl Settlements {
-    /// For a sequence that begins with `stream`, whose sender has seen so many rejects of it.
+    /// Starts tracking a sequence at `stream`. The sender has already seen `rejects_seen` of its
+    /// rejects.
     pub(crate) fn new(
         incarnation: Incarnation,
         local: Arc<dyn LocalDelivery>,
@@ -89,7 +92,7 @@ impl Settlements {
         })
     }
 
-    /// A new stream takes over. It begins with the [`Self::snapshot`].
+    /// Switches to a new stream, which starts with a [`Self::snapshot`].
     pub(crate) fn reopen(&self, stream: LinkStreamId, rejects_seen: u64) {
         let mut state = self.state.lock();
         state.stream = stream;
@@ -102,8 +105,8 @@ impl Settlements {
         }
     }
 
-    /// Everything that a sender needs to know who has heard nothing since its last confirmation.
-    /// It counts as reported. The rest of the welcome is left out.
+    /// Returns all unconfirmed rejects and open batches, and marks them as reported. The caller
+    /// fills in the other fields of the welcome.
     pub(crate) fn snapshot(&self) -> proto::Welcome {
         let mut state = self.state.lock();
         state.written = Vec::new();
@@ -117,18 +120,18 @@ impl Settlements {
         }
     }
 
-    /// These parcels have arrived.
+    /// Marks `batches` as open.
     pub(crate) fn record_arrival(&self, batches: RangeInclusive<u64>) {
         let new = batches.map(|seq| (seq, Progress::default()));
         self.state.lock().open.extend(new);
     }
 
-    /// Parcels behind this one have not arrived after all.
+    /// Undoes [`Self::record_arrival`] for the batches after `last`.
     pub(crate) fn discard_after(&self, last: u64) {
         self.state.lock().open.split_off(&(last + 1));
     }
 
-    /// A parcel was not taken.
+    /// Rejects the unwritten part of an open batch.
     pub(crate) fn reject(&self, seq: u64, reason: proto::reject::Reason) {
         let mut state = self.state.lock();
         if let Some(progress) = state.open.remove(&seq) {
@@ -136,13 +139,13 @@ impl Settlements {
         }
     }
 
-    /// A `strict` listener filters all stanzas of a parcel.
+    /// Rejects a batch because a `strict` listener filters all its stanzas.
     pub(crate) fn reject_filtered(&self, seq: u64) {
         self.deny(seq, &[], true);
         self.state.lock().open.remove(&seq);
     }
 
-    /// Rejects `stanzas` of a parcel, or the whole parcel if the list is empty.
+    /// Rejects `stanzas` of a batch, or the whole batch if the list is empty.
     fn deny(&self, seq: u64, stanzas: &[Portion], filtered: bool) {
         self.settle(|state| {
             if state.open.contains_key(&seq) {
@@ -157,16 +160,16 @@ impl Settlements {
         });
     }
 
-    /// The sender has seen so many rejects.
+    /// Drops the first `seen` rejects of the sequence, which the sender has confirmed.
     pub(crate) fn confirm_rejects(&self, seen: u64) {
         self.state.lock().confirm_rejects(seen);
     }
 
-    /// What there is to report to `stream`. `waker` is woken by the next change.
+    /// Checks what there is to report to `stream`, and registers `waker` for the next change.
     ///
     /// # Errors
     ///
-    /// When a later stream has taken over.
+    /// If a later stream has taken over.
     pub(crate) fn unreported(
         &self,
         stream: LinkStreamId,
@@ -188,11 +191,11 @@ impl Settlements {
         })
     }
 
-    /// What `stream` has not been told yet.
+    /// Takes the outcomes not yet reported to `stream`.
     ///
     /// # Errors
     ///
-    /// When a later stream has taken over.
+    /// If a later stream has taken over.
     pub(crate) fn report(&self, stream: LinkStreamId) -> Result<AckReport, ReceiveError> {
         let mut state = self.state.lock();
         let state = &mut *state;
@@ -216,12 +219,13 @@ impl Settlements {
         Ok(report)
     }
 
-    /// The sender has answered all parcels of this sequence: none may be written any more.
+    /// Forbids further writes, because the sender has bounced the batches of this sequence.
     pub(crate) fn invalidate(&self) {
         self.is_invalid.store(true, Ordering::Release);
     }
 
-    /// The registry has given the sender up: what is lost from now on this node answers itself.
+    /// Records that the sender was declared dead. From now on this node bounces lost batches
+    /// itself.
     pub(crate) fn sender_gone(&self) {
         self.state.lock().sender_gone = true;
     }
@@ -241,8 +245,8 @@ impl Settlements {
 
 impl Consignor for Settlements {
     fn may_write(&self) -> bool {
-        // Once this node's lease has run out its peers may have given it up and answered what it
-        // had not confirmed. A process that was stopped learns nothing else of that in time.
+        // Once this node's lease has expired, its peers may have declared it dead and bounced its
+        // unconfirmed batches. The lease is the only timely evidence that a suspended process has.
         !self.is_invalid.load(Ordering::Acquire) && self.local.is_alive(self.incarnation)
     }
 
@@ -278,7 +282,7 @@ impl Consignor for Settlements {
                 return true;
             };
             if state.sender_gone && valid {
-                // Should the sender come back after all, it need not know the difference.
+                // This node bounces it. If the sender comes back, it must not bounce it again.
                 state.written.push(seq);
                 return false;
             }
@@ -319,7 +323,7 @@ fn encode_portion(portion: &Portion) -> proto::Portion {
     }
 }
 
-/// Ascending numbers as ranges.
+/// Merges ascending numbers into ranges.
 fn ranges(numbers: impl Iterator<Item = u64>) -> Vec<proto::Range> {
     let mut ranges: Vec<proto::Range> = Vec::new();
     for number in numbers {
@@ -334,7 +338,7 @@ fn ranges(numbers: impl Iterator<Item = u64>) -> Vec<proto::Range> {
     ranges
 }
 
-/// Those that have been written in part.
+/// Encodes the progress of the partly written batches.
 fn partials<'a>(batches: impl Iterator<Item = (&'a u64, &'a Progress)>) -> Vec<proto::Partial> {
     batches
         .filter(|(_, progress)| progress.stanzas > 0)
@@ -346,7 +350,7 @@ fn partials<'a>(batches: impl Iterator<Item = (&'a u64, &'a Progress)>) -> Vec<p
         .collect()
 }
 
-/// Why a batch was not processed to its end, or not at all.
+/// Why a frame was not processed completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReceiveError {
     #[error("received stanza batch {got}, expected {expected}")]

@@ -1,7 +1,5 @@
-//! Runs all parts of an HTTP/2 client connection in one task.
-//!
-//! As separate tasks, the request body and the connection wake each other several times for each batch, and tokio wakes
-//! a second thread for them.
+//! The task that connects a link, reconnects it with backoff, and passes the peer's responses to
+//! it.
 
 use std::error::Error;
 use std::pin::{Pin, pin};
@@ -30,26 +28,26 @@ use crate::peer::proto::link_response::Frame;
 use crate::peer::proto::{LinkRequest, LinkResponse, Welcome, link_request};
 use crate::peer::{Life, PeersConfig, config, frame, hello, proto};
 
-/// Keeps one link connected for as long as the peer lives.
+/// Keeps one link connected until it is retired.
 pub(crate) struct LinkDriver {
     pub(crate) link: Arc<Link>,
-    /// All that this node has, this one among them.
+    /// All links of this node, as candidates for a relay.
     pub(crate) links: Arc<Links>,
     pub(crate) config: Arc<PeersConfig>,
-    /// This node's own life.
+    /// This node's own incarnation.
     pub(crate) incarnation: watch::Receiver<Option<Life>>,
-    /// Drawn at random by this process.
+    /// A random id of this process.
     pub(crate) process: u64,
     /// Counts the streams of this process.
     pub(crate) attempts: Arc<AtomicU64>,
 }
 
-/// An open stream. The link has been told.
+/// A stream that has completed the handshake.
 struct LinkConnection {
     /// Keeps the channel open.
     _client: LinkClient<Channel>,
     responses: Streaming<LinkResponse>,
-    /// The life of this node in which it was opened.
+    /// The incarnation of this node that opened it.
     own: Incarnation,
 }
 
@@ -65,7 +63,8 @@ impl LinkDriver {
 
     async fn keep_connected(&mut self) {
         let timings = self.config.timings;
-        // At random up to twice as long, so that nodes that lost a peer together do not return together.
+        // Jitter up to doubles each delay, so that nodes that lost a peer together do not reconnect
+        // together.
         let delays = ExponentialBuilder::new()
             .with_min_delay(timings.backoff_min / 2)
             .with_max_delay(timings.backoff_max / 2)
@@ -83,12 +82,12 @@ impl LinkDriver {
             let peer = self.link.peer();
             debug!(peer = peer.name, node = %peer.node, %error, "Link is down");
             let recovery = error.recovery();
-            // A stream that opens only to end in disagreement is no success.
+            // A stream that ends in a sequence violation does not reset the backoff.
             if was_open && recovery != LinkRecovery::ResetSession {
                 backoff = delays.build();
                 has_warned = false;
             }
-            // In turns: the direct way may be there again.
+            // Alternate with direct attempts, since the direct path may have recovered.
             let was_direct = via.is_none();
             via = None;
             if was_direct && !was_open && error.is_path_failure() {
@@ -105,7 +104,7 @@ impl LinkDriver {
                 LinkRecovery::ResetSession => {
                     self.warn_once(&mut has_warned, &error);
                     self.link.reset_session();
-                    // The new sequence is the cure: whoever waits need not wait for more than that.
+                    // A new sequence fixes the disagreement, so the normal backoff is enough.
                     backoff.next()
                 }
             };
@@ -125,7 +124,8 @@ impl LinkDriver {
         }
     }
 
-    /// Does `work` while the link is down, and gives up waiting parcels when their time has come.
+    /// Runs `work` while the link is disconnected. Returns the unsent batches if the grace period
+    /// expires meanwhile.
     async fn within_grace<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         if let Some(until) = self.link.grace_deadline() {
@@ -138,7 +138,7 @@ impl LinkDriver {
         work.await
     }
 
-    /// By whom the peer may be reached if it cannot be reached directly: another one each `turn`.
+    /// Picks an open link to another peer as a relay, rotating with `turn`.
     fn choose_relay(&self, turn: usize) -> Option<Arc<Link>> {
         let links = self.links.read();
         let others = links.values().filter(|link| !Arc::ptr_eq(link, &self.link));
@@ -147,7 +147,7 @@ impl LinkDriver {
         open.get(chosen).map(|link| Arc::clone(link))
     }
 
-    /// Connects directly, or by way of another peer.
+    /// Connects directly or through `via`, once this node has an incarnation.
     async fn connect_within_grace(
         &mut self,
         via: Option<Arc<Link>>,
@@ -162,7 +162,7 @@ impl LinkDriver {
             })
             .await
         else {
-            // Whoever could begin a life is gone: the process is ending.
+            // The channel is closed, so the process is exiting.
             return std::future::pending().await;
         };
         self.incarnation = incarnation;
@@ -244,11 +244,11 @@ impl LinkDriver {
         Ok(())
     }
 
-    /// Takes answers until the stream ends, and says why it did. One by way of another peer ends when the direct
-    /// way is there again.
+    /// Handles responses until the stream ends, and returns the reason. A relayed stream ends when
+    /// the direct path recovers.
     ///
-    /// The end of this node's life does not end it, the next one does: until then the peer says what it has written,
-    /// which it could not be asked if it were gone by then.
+    /// The stream outlives this node's incarnation until the next one starts. Meanwhile the peer
+    /// reports what it has written, which would be unknown if the peer died before a reconnect.
     async fn serve(&self, mut connection: LinkConnection, via: Option<&Link>) -> LinkError {
         let (config, link) = (Arc::clone(&self.config), Arc::clone(&self.link));
         let (mut incarnation, own) = (self.incarnation.clone(), connection.own);
@@ -289,17 +289,17 @@ impl LinkDriver {
                 }
             }
             Some(Frame::Welcome(_)) => return Err(LinkError::Frame),
-            // A frame of a later version, which may be ignored.
+            // Unknown frames from later versions may be ignored.
             None => {}
         }
         Ok(())
     }
 }
 
-/// The requests of one stream: a hello, then whatever the link has to send.
+/// The requests of one stream: a hello, then the link's frames.
 ///
-/// The transport takes the next batch when it has sent the one before. Until then parcels gather
-/// in the window, so that batches grow with the load, and the link knows which are unsent.
+/// The transport polls for a frame when it has sent the previous one. Meanwhile batches accumulate
+/// in the window, so frames grow with the load and the link knows which batches are unsent.
 struct LinkRequests {
     link: Arc<Link>,
     stream: u64,
@@ -308,7 +308,7 @@ struct LinkRequests {
 }
 
 impl LinkRequests {
-    /// `stream`: the number with which the link began it.
+    /// `stream` is the number that was passed to [`Link::begin`].
     fn new(link: Arc<Link>, stream: u64, frame_bytes: usize, hello: proto::Hello) -> Self {
         Self {
             link,
@@ -339,7 +339,7 @@ impl Stream for LinkRequests {
 enum LinkError {
     #[error("{0:?} is not an address")]
     Address(String),
-    /// tonic itself says no more than "transport error".
+    /// Shows the root cause, because tonic's own message is only "transport error".
     #[error("cannot connect: {}", .0.root_cause())]
     Connect(anyhow::Error),
     #[error("the peer can be reached directly again")]
@@ -360,25 +360,25 @@ enum LinkError {
     Violation(#[from] SequenceViolation),
 }
 
-/// What to do about a [`LinkError`].
+/// How to recover from a [`LinkError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkRecovery {
     /// The two ends disagree on what was sent: start a new sequence, then retry.
     ResetSession,
-    /// The life of the peer that the link leads to is over.
+    /// The peer's incarnation has ended.
     Retire,
     /// Try again soon.
     Retry,
-    /// Try again, but tell the operator and give it time.
+    /// Log a warning and retry after a long delay.
     RetrySlowly,
 }
 
 impl LinkError {
-    /// Another way may lead to the peer: on this one, it was not heard at all.
+    /// Whether the network path failed rather than the peer refusing, so that a relay may help.
     fn is_path_failure(&self) -> bool {
         match self {
             Self::Closed | Self::Connect(_) | Self::TimedOut => true,
-            // What broke the connection is its source; what the peer says has none.
+            // A transport error has a source; a status sent by the peer has none.
             Self::Status(status) => status.source().is_some(),
             _ => false,
         }
@@ -406,7 +406,11 @@ impl LinkError {
     }
 }
 
-/// The task ends when this is dropped and all its futures have ended. One connection has only a few.
+/// Runs all parts of an HTTP/2 client connection, which are few, in one task.
+///
+/// As separate tasks, the request body and the connection wake each other several times for each
+/// frame, and tokio wakes a second thread for them. The task ends when this is dropped and all its
+/// futures have ended.
 struct SingleTaskExecutor(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
 impl SingleTaskExecutor {

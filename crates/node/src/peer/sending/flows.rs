@@ -1,3 +1,5 @@
+//! Flow control for each destination within a link.
+
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -7,48 +9,48 @@ use tokio::time::Instant;
 
 use crate::peer::{Destination, Lineup};
 
-/// Congestion notices beyond this many destinations are not remembered: such parcels are sent and,
-/// at worst, rejected.
+/// Congestion notices beyond this many destinations are ignored. Their batches are sent and, at
+/// worst, rejected.
 const MAX_CONGESTED: usize = 64 * 1024;
 
-/// What a link has under way to each destination, and which of them should be spared.
+/// The batches that a link has in flight to each destination, and the destinations that are paused.
 ///
-/// Without a bound of its own, one destination that has slowed down would fill the window of the
-/// whole link, and its outbox beyond the hard limit, before its congestion notice is back.
+/// Without its own limit, one slow destination would fill the whole window, and its outbox beyond
+/// the hard limit, before its congestion notice arrived.
 #[derive(Debug)]
 pub(crate) struct Flows {
-    /// By their numbers, which parcels remember.
+    /// Indexed by flow id, which each batch stores.
     flows: Slab<Flow>,
-    /// The numbers by name. Most names have one.
+    /// Flow ids by name. Most names have one.
     names: HashMap<Name, Vec<usize>>,
     limit: usize,
-    /// The receiver asked to hold back what is for them, and how often they have taken something since.
+    /// Destinations that the receiver has paused, each with a count of its progress since then.
     congested: HashMap<Destination, u64>,
 }
 
-/// What is under way to one destination and was sent when its domain had the same instances: whose
-/// conversations these are follows from that.
+/// The batches in flight to one destination that were sent under the same instance set, which
+/// determines the conversations that they belong to.
 #[derive(Debug)]
 struct Flow {
     to: Destination,
     instance_set: Lineup,
-    /// What the peer has not taken yet.
+    /// Bytes that the peer has not taken yet.
     bytes: usize,
     batches: usize,
-    /// Parcels that the peer has taken, and has not written yet.
+    /// Batches that the peer has taken but not written.
     held: usize,
-    /// A parcel found no room; cleared when half of the limit is free again.
+    /// A batch was refused. Cleared when half of the limit is free again.
     full: bool,
-    /// Since when newer stanzas wait for what is under way.
+    /// When newer stanzas began to wait for this flow.
     waiting_since: Option<Instant>,
     /// See [`crate::peer::Parcel::is_overtaken`].
     overtaken: bool,
-    /// Goes up whenever the component has taken something.
+    /// Increases whenever the component makes progress.
     progress: u64,
 }
 
 impl Flows {
-    /// `limit`: bytes of a flow under way at which further parcels are refused.
+    /// A flow refuses further batches once it has `limit` bytes in flight.
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             flows: Slab::new(),
@@ -62,8 +64,8 @@ impl Flows {
         self.limit = limit;
     }
 
-    /// Whether [`Self::admit`] would take a parcel. Who is told no may wait for
-    /// [`Self::release`] or [`Self::set_congested`] to announce relief.
+    /// Whether [`Self::admit`] would accept a batch. If not, [`Self::release`] or
+    /// [`Self::set_congested`] later signals that there is room.
     pub(crate) fn is_open(&mut self, to: &Destination) -> bool {
         let mut is_open = congested_key(&self.congested, to).is_none();
         for id in self.names.get(&to.name).into_iter().flatten() {
@@ -76,7 +78,7 @@ impl Flows {
         is_open
     }
 
-    /// Counts a parcel of `bytes` as under way, if there is room for it. Returns the number of its flow.
+    /// Counts a batch of `bytes` as in flight, if there is room. Returns its flow id.
     pub(crate) fn admit(
         &mut self,
         to: &Destination,
@@ -98,14 +100,14 @@ impl Flows {
         Some(id)
     }
 
-    /// The peer has taken a parcel. True if somebody may be waiting for that.
+    /// Records that the peer has taken a batch. Returns whether to wake blocked senders.
     pub(crate) fn hold(&mut self, id: usize, bytes: usize) -> bool {
         self.flows[id].held += 1;
         self.release(id, bytes)
     }
 
-    /// Counts a parcel that the peer has not taken as no longer under way. True if somebody may be waiting
-    /// for that.
+    /// Removes a batch from the count of those not yet taken. Returns whether to wake blocked
+    /// senders.
     pub(crate) fn release(&mut self, id: usize, bytes: usize) -> bool {
         let flow = &mut self.flows[id];
         flow.bytes = flow.bytes.saturating_sub(bytes);
@@ -118,13 +120,13 @@ impl Flows {
         relieved
     }
 
-    /// A parcel under way has become shorter.
+    /// Records that `bytes` were removed from a batch in flight.
     pub(crate) fn shrink(&mut self, id: usize, bytes: usize) {
         let flow = &mut self.flows[id];
         flow.bytes = flow.bytes.saturating_sub(bytes);
     }
 
-    /// The peer no longer has a parcel that it had taken.
+    /// Records that a batch which the peer had taken was written or returned.
     pub(crate) fn settle(&mut self, id: usize) {
         let flow = &mut self.flows[id];
         flow.held = flow.held.saturating_sub(1);
@@ -132,7 +134,7 @@ impl Flows {
         self.end_if_idle(id);
     }
 
-    /// The component has taken some of a parcel.
+    /// Records that the component has made progress on a batch.
     pub(crate) fn advance(&mut self, id: usize) {
         let flow = &mut self.flows[id];
         flow.progress += 1;
@@ -143,12 +145,12 @@ impl Flows {
         }
     }
 
-    /// Changes whenever the component has taken something.
+    /// A counter that changes whenever the component makes progress.
     pub(crate) fn progress(&self, to: &Destination) -> u64 {
         if let Some(key) = congested_key(&self.congested, to)
             && let Some(progress) = self.congested.get(&key)
         {
-            // Flows may end meanwhile.
+            // Counted separately, because flows may end during congestion.
             return *progress;
         }
         let flows = self.names.get(&to.name).into_iter().flatten();
@@ -157,13 +159,13 @@ impl Flows {
         of_component.map(|flow| flow.progress).sum()
     }
 
-    /// Whether anything for `names` is under way.
+    /// Whether any batch for `names` is in flight.
     pub(crate) fn has_in_flight(&self, names: &[Name]) -> bool {
         names.iter().any(|name| self.names.contains_key(name))
     }
 
-    /// Those of `names` by which something may yet come back that would have to be sent elsewhere, but for
-    /// the registrations that `is_retained`.
+    /// The flows for `names` that may still return batches to be rerouted, except those for which
+    /// `is_retained` is true.
     pub(crate) fn unsettled(
         &mut self,
         names: &[Name],
@@ -174,7 +176,7 @@ impl Flows {
             for id in self.names.get(name).into_iter().flatten() {
                 let flow = &mut self.flows[*id];
                 if is_retained(flow.to.registration, flow.instance_set) {
-                    // If others come and go, waiting begins anew.
+                    // The wait restarts if the instance set changes again.
                     flow.waiting_since = None;
                 } else if flow.batches + flow.held > 0 && !flow.overtaken {
                     unsettled.push(*id);
@@ -184,7 +186,7 @@ impl Flows {
         unsettled
     }
 
-    /// Whether newer stanzas go on waiting for what is under way in `flows`: not for longer than `timeout`.
+    /// Whether newer stanzas must keep waiting for `flows`. They wait for at most `timeout`.
     pub(crate) fn should_wait_for(&mut self, flows: &[usize], timeout: Duration) -> bool {
         let mut is_over = |flow: &usize| {
             let since = self.flows[*flow].waiting_since;
@@ -193,11 +195,11 @@ impl Flows {
                 .insert(since.unwrap_or_else(Instant::now));
             since.elapsed() >= timeout
         };
-        // Each of them, so that all begin now.
+        // No short circuit, so that the timers of all flows start now.
         flows.iter().filter(|flow| is_over(flow)).count() == 0
     }
 
-    /// Newer stanzas go elsewhere from now on.
+    /// Records that newer stanzas take another route from now on.
     pub(crate) fn overtake(&mut self, id: usize) {
         self.flows[id].overtaken = true;
     }
@@ -206,7 +208,8 @@ impl Flows {
         self.flows[id].overtaken
     }
 
-    /// The receiver asks to hold back, or no longer does. True if somebody may be waiting for that.
+    /// Pauses or resumes a destination at the receiver's request. Returns whether to wake blocked
+    /// senders.
     pub(crate) fn set_congested(&mut self, to: &Destination, congested: bool) -> bool {
         if !congested {
             return self.congested.remove(to).is_some();
@@ -217,19 +220,20 @@ impl Flows {
         false
     }
 
-    /// Forgets all notices: they hold for one stream. True if somebody may be waiting for that.
+    /// Clears all congestion notices, which apply to one stream. Returns whether to wake blocked
+    /// senders.
     pub(crate) fn clear_congestion(&mut self) -> bool {
         !std::mem::take(&mut self.congested).is_empty()
     }
 
-    /// Nothing is under way.
+    /// Whether nothing is in flight.
     pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
     fn find(&self, to: &Destination, instance_set: Lineup) -> Option<usize> {
         let mut ids = self.names.get(&to.name)?.iter().copied();
-        // What is sent after others have gone elsewhere is not overtaken itself.
+        // A batch sent after a flow was overtaken starts a new flow.
         ids.find(|id| {
             let flow = &self.flows[*id];
             flow.to.registration == to.registration
@@ -326,13 +330,13 @@ mod tests {
         assert!(flows.should_wait_for(&[alone], Duration::from_secs(60)));
         assert!(!flows.should_wait_for(&[alone], Duration::ZERO));
 
-        // Whoever has come goes again: nothing is waited for until another comes.
+        // The new instance leaves again, which resets the wait.
         let timeout = Duration::from_secs(3);
         tokio::time::advance(timeout).await;
         flows.unsettled(&names, stays_as(Lineup::default()));
         assert!(flows.should_wait_for(&[alone], timeout));
 
-        // What follows is another flow, which may come back.
+        // Later batches form a new flow, which is not overtaken.
         flows.overtake(alone);
         let next = flows.admit(&to, several, 10).expect("there is room");
         assert!(flows.unsettled(&names, stays_as(several)).is_empty());

@@ -1,3 +1,5 @@
+//! The sender's copies of batches that the peer has taken but not written.
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -7,18 +9,19 @@ use switchyard_listener::{Compactor, Delivery, Progress};
 use super::flows::Flows;
 use crate::peer::{Parcel, proto};
 
-/// Once so many bytes are held, small parcels are copied, so that memory is in proportion to what
-/// is counted.
+/// With this much held, small batches are copied, to keep memory use in proportion to the counted
+/// bytes.
 const COMPACT_FROM: usize = 64 * 1024;
-/// With this much held, a receiver is probably stalled, so parcels of less than half a read buffer share no memory.
+/// With this much held, a receiver is probably stalled, so batches of less than half a read buffer
+/// share no memory.
 const UNSHARE_FROM: usize = 4 * 1024 * 1024;
 const UNSHARE_BELOW: usize = 32 * 1024;
 
-/// Parcels that the peer has taken and has not written to their components yet, by sequence number:
-/// should it die, this node answers them (contract D1).
+/// Batches that the peer has taken but not written, by sequence number. If the peer dies, this node
+/// bounces them (contract D1).
 ///
-/// They are outside of the window's limits, so that a slow component holds up nobody else. What
-/// bounds them is the peer: it asks to hold back what is for an outbox above its soft limit.
+/// They do not count against the window's limits, so a slow component blocks no others. The peer
+/// bounds them by pausing a destination whose outbox is above its soft limit.
 #[derive(Debug, Default)]
 pub(crate) struct HeldBatches {
     batches: BTreeMap<u64, Entry>,
@@ -29,7 +32,7 @@ pub(crate) struct HeldBatches {
 #[derive(Debug)]
 struct Entry {
     batch: Parcel,
-    /// So much of it has been written.
+    /// How much of the batch has been written.
     progress: Progress,
 }
 
@@ -45,7 +48,7 @@ impl HeldBatches {
         self.batches.insert(seq, Entry { batch, progress });
     }
 
-    /// Forgets what has been written, in those `flows`.
+    /// Drops the batches in `written`, and updates their flows.
     pub(crate) fn forget(&mut self, written: RangeInclusive<u64>, flows: &mut Flows) {
         if written.is_empty() {
             return;
@@ -62,7 +65,7 @@ impl HeldBatches {
         self.shrink();
     }
 
-    /// Forgets everything but what is `unwritten`, ascending.
+    /// Drops all batches outside `unwritten`, which must be ascending.
     pub(crate) fn forget_all_but(&mut self, unwritten: &[proto::Range], flows: &mut Flows) {
         let mut next = 0;
         for range in unwritten {
@@ -74,7 +77,7 @@ impl HeldBatches {
         self.forget(next..=u64::MAX, flows);
     }
 
-    /// Notes how much of a parcel has been written; less than before is no news.
+    /// Records how much of a batch has been written. Ignores stale reports.
     pub(crate) fn note_progress(&mut self, partial: &proto::Partial, flows: &mut Flows) {
         if let Some(entry) = self.batches.get_mut(&partial.seq)
             && entry.progress.stanzas < partial.stanzas
@@ -84,7 +87,7 @@ impl HeldBatches {
         }
     }
 
-    /// Takes out a parcel; `None` if it is not held.
+    /// Removes a batch, or returns `None` if it is not held.
     pub(crate) fn take(&mut self, seq: u64, flows: &mut Flows) -> Option<Parcel> {
         let entry = self.batches.remove(&seq)?;
         self.bytes -= entry.batch.delivery.bytes.len();
@@ -92,7 +95,7 @@ impl HeldBatches {
         Some(take_back(entry.batch, flows))
     }
 
-    /// Takes out what is left of all parcels up to a sequence number.
+    /// Removes all batches up to `through`, and returns their unwritten parts.
     pub(crate) fn drain(&mut self, through: u64, flows: &mut Flows) -> Vec<Parcel> {
         let drained: Vec<_> = self
             .batches
@@ -109,7 +112,7 @@ impl HeldBatches {
         drained.filter_map(Entry::unwritten_part).collect()
     }
 
-    /// Parcels and bytes held.
+    /// The number of batches and bytes held.
     pub(crate) fn size(&self) -> (usize, usize) {
         (self.batches.len(), self.bytes)
     }
@@ -127,14 +130,14 @@ impl Entry {
     }
 }
 
-/// A parcel that the peer will not write.
+/// Detaches a batch that the peer will not write from its flow.
 fn take_back(mut batch: Parcel, flows: &mut Flows) -> Parcel {
     batch.is_overtaken |= flows.is_overtaken(batch.flow);
     flows.settle(batch.flow);
     batch
 }
 
-/// What has not been written of a parcel; `None` if that is nothing.
+/// Trims the `written` prefix off a batch. Returns `None` if nothing is left.
 pub(crate) fn unwritten_part(mut batch: Parcel, written: Progress) -> Option<Parcel> {
     let delivery = &mut batch.delivery;
     if written.bytes >= delivery.bytes.len() || written.stanzas >= delivery.count {
@@ -145,7 +148,7 @@ pub(crate) fn unwritten_part(mut batch: Parcel, written: Progress) -> Option<Par
     Some(batch)
 }
 
-/// As it comes off the wire.
+/// Decodes a [`Progress`] from its wire fields.
 pub(crate) fn progress(stanzas: u32, bytes: u64) -> Progress {
     Progress {
         stanzas,

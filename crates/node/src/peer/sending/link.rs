@@ -1,3 +1,6 @@
+//! The shared handle of an outgoing link, which adds locking, wake-ups and statistics to
+//! [`LinkState`].
+
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +23,8 @@ use crate::signal::Signal;
 use crate::telemetry::meters::Measurable;
 use crate::telemetry::metrics::Count;
 
-/// A task that has waited for room for some time ignores wake-ups for an eighth of that time, within these limits.
+/// A task that has waited for room for some time ignores wake-ups for an eighth of that time,
+/// within these limits.
 const MIN_DEBOUNCE: Duration = Duration::from_millis(2);
 const MAX_DEBOUNCE: Duration = Duration::from_millis(250);
 
@@ -33,46 +37,45 @@ pub(crate) struct LinkEvents {
     pub(crate) progress: Signal,
 }
 
-/// All that a node has, by their peers.
+/// All outgoing links of a node, by peer.
 pub(crate) type Links = RwLock<HashMap<NodeId, Arc<Link>>>;
 
-/// The way to one life of one peer. Outlives its connections.
+/// The outgoing link to one incarnation of a peer. It survives reconnects.
 pub(crate) struct Link {
     peer: Peer,
     address: Mutex<String>,
     state: Mutex<LinkState>,
-    /// Notified when those who wait for room should look again.
+    /// Notified when senders that wait for room should check again.
     room: Notify,
     returns: Arc<dyn Returns>,
     counters: Arc<LinkCounters>,
     events: Arc<LinkEvents>,
     retired: CancellationToken,
-    /// Counts what the peer sends on its own link too.
+    /// Also counts the traffic that arrives from this peer.
     meter: Arc<Meter>,
     tls: Option<&'static str>,
 }
 
-/// Why a link did not take a parcel. It is given back.
+/// Why a link refused a batch. Contains the batch.
 #[derive(Debug)]
 pub(crate) enum SendError {
     /// The link's window is full, or the destination is congested: wait for room.
     Full(Parcel),
-    /// The peer has not been reached for longer than the grace period, or is gone.
+    /// The peer is gone, or has been unreachable for longer than the grace period.
     Unreachable(Parcel),
 }
 
-/// A link as an operator sees it.
+/// A snapshot of a link, for metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LinkStatus {
-    /// The other end.
     pub(crate) peer: Peer,
-    /// Connected.
+    /// Whether the link is connected.
     pub(crate) open: bool,
-    /// Parcels that the peer has not taken yet.
+    /// Batches that the peer has not taken yet.
     pub(crate) parcels: usize,
     /// Bytes of stanzas in them.
     pub(crate) bytes: usize,
-    /// Parcels that the peer has taken and not yet written to their components.
+    /// Batches that the peer has taken but not written to their components.
     pub(crate) held_parcels: usize,
     /// Bytes of stanzas in them.
     pub(crate) held_bytes: usize,
@@ -112,22 +115,21 @@ impl Link {
             events,
             retired: CancellationToken::new(),
             meter: Arc::default(),
-            // Nodes speak no other version with each other.
+            // Nodes use only TLS 1.3 with each other.
             tls: config.dialer.proves_names().then_some("1.3"),
         }
     }
 
-    /// The other end.
     pub(crate) fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// Queues `batch` behind all others. From here on the link answers for it: it arrives, or
-    /// comes back through [`Returns`].
+    /// Queues `batch`. The link is then responsible for it: it is delivered, or handed to
+    /// [`Returns`].
     ///
     /// # Errors
     ///
-    /// When there is no room, or no way.
+    /// If there is no room, or the peer is unreachable.
     #[expect(
         clippy::result_large_err,
         reason = "what is refused goes back as it is: a box would cost an allocation for each"
@@ -149,7 +151,7 @@ impl Link {
         Ok(())
     }
 
-    /// Ready when it is worth while to try again after a [`SendError`].
+    /// Completes when a send should be retried after a [`SendError`].
     pub(crate) async fn wait_for_room(&self, to: &Destination) {
         let since = Instant::now();
         loop {
@@ -157,7 +159,8 @@ impl Link {
             if self.state.lock().should_retry(to) {
                 return;
             }
-            // Relief for one destination wakes the senders to all, and thousands of those may be stalled.
+            // Room for one destination wakes the senders to all, and thousands of those may be
+            // stalled.
             let debounce = MAX_DEBOUNCE.min(since.elapsed() / 8);
             if debounce >= MIN_DEBOUNCE {
                 sleep(debounce).await;
@@ -166,17 +169,17 @@ impl Link {
         }
     }
 
-    /// Changes whenever the component `to` has taken something.
+    /// A counter that changes whenever the component `to` makes progress.
     pub(crate) fn progress(&self, to: &Destination) -> u64 {
         self.state.lock().window.flows.progress(to)
     }
 
-    /// Connected.
+    /// Whether the link is connected.
     pub(crate) fn is_open(&self) -> bool {
         self.state.lock().phase == LinkPhase::Open
     }
 
-    /// Not connected, and not likely to be soon.
+    /// Whether the link has ended, or has been disconnected for longer than the grace period.
     pub(crate) fn is_down(&self) -> bool {
         matches!(self.state.lock().phase, LinkPhase::Down | LinkPhase::Gone)
     }
@@ -192,15 +195,17 @@ impl Link {
         self.state.lock().window.has_batches_from(outbox)
     }
 
-    /// Something may still come back from it that would be sent elsewhere.
+    /// Whether the link may still return batches to be rerouted.
     pub(crate) fn is_busy(&self) -> bool {
         let state = self.state.lock();
         state.returns_in_progress > 0 || !state.window.is_idle()
     }
 
-    /// Makes way for newer stanzas to `names`: takes back what the peer never had, and marks the rest as overtaken, but
-    /// for the registrations that `is_retained`. False: something may still come back that would have to be sent elsewhere. A
-    /// peer that is connected says so soon; for one that is not, nobody has to wait.
+    /// Prepares for newer stanzas to `names` to take another route. Returns the unsent batches and
+    /// marks the rest as overtaken, except in flows for which `is_retained` is true.
+    ///
+    /// False means that the caller must wait, because batches may still be returned for rerouting.
+    /// A connected peer settles them soon, and a disconnected one is not waited for.
     pub(crate) fn make_way(
         &self,
         names: &[Name],
@@ -214,13 +219,12 @@ impl Link {
         })
     }
 
-    /// Whether the peer has anything for `names`, or is about to get it.
+    /// Whether batches for `names` are in flight, or any batches are being returned.
     pub(crate) fn has_some_for(&self, names: &[Name]) -> bool {
         let state = self.state.lock();
         state.returns_in_progress > 0 || state.window.flows.has_in_flight(names)
     }
 
-    /// How the link is doing.
     pub(crate) fn status(&self) -> LinkStatus {
         let state = self.state.lock();
         let (batches, bytes) = state.window.size();
@@ -235,19 +239,20 @@ impl Link {
         }
     }
 
-    /// Ready when the peer has taken everything that did not come back, or is unreachable.
+    /// Completes when every batch has been taken or returned, or the peer is unreachable.
     pub(crate) async fn flushed(&self) {
         self.state.lock().flushing = true;
         self.wait_until(|state| state.window.is_empty() || !state.is_reachable())
             .await;
     }
 
-    /// The peer's life is over: ends the link for good and hands back what it still holds.
+    /// Ends the link because the peer's incarnation has ended. Returns all remaining batches.
     pub(crate) fn retire(&self) {
         self.end(LinkState::retire);
     }
 
-    /// This node ends: ends the link for good, and hands back what the peer has not taken.
+    /// Ends the link because this node is stopping. Returns the batches that the peer has not
+    /// taken.
     pub(crate) fn close(&self) {
         self.end(LinkState::close);
     }
@@ -259,7 +264,7 @@ impl Link {
         });
     }
 
-    /// Cancelled when the link ends for good.
+    /// Cancelled when the link ends permanently.
     pub(crate) fn retired(&self) -> &CancellationToken {
         &self.retired
     }
@@ -269,7 +274,7 @@ impl Link {
         self.address.lock().clone()
     }
 
-    /// The peer, for whoever connects to it.
+    /// The peer's address and name, for dialing.
     pub(crate) fn peer_address(&self) -> PeerAddress {
         PeerAddress {
             address: self.address(),
@@ -277,12 +282,12 @@ impl Link {
         }
     }
 
-    /// Where the next attempt finds the peer.
+    /// Sets the address for the next connection attempt.
     pub(crate) fn set_address(&self, address: String) {
         *self.address.lock() = address;
     }
 
-    /// When parcels that wait for a connection are to be given up.
+    /// When the grace period expires, if the link is waiting for a connection.
     pub(crate) fn grace_deadline(&self) -> Option<Instant> {
         match self.state.lock().phase {
             LinkPhase::Waiting { until } => Some(until),
@@ -346,7 +351,7 @@ impl Link {
         self.update_and_return(|state, returned| returned.push(state.reset_session()));
     }
 
-    /// What `stream` should send next; `None` when it is no longer the link's stream.
+    /// The next frame for `stream`, or `None` if that is no longer the link's stream.
     pub(crate) fn poll_batch(
         &self,
         stream: u64,
@@ -369,13 +374,13 @@ impl Link {
         Poll::Pending
     }
 
-    /// Some parcels have not been taken by a stream.
+    /// Whether some batches have not been passed to a stream.
     #[cfg(test)]
     pub(crate) fn has_unsent(&self) -> bool {
         self.state.lock().window.has_unsent()
     }
 
-    /// Changes the state, then tells those who wait for such a change. Not for the hot path.
+    /// Changes the state, then wakes the tasks that wait for the change. Not for the hot path.
     fn update<T>(&self, change: impl FnOnce(&mut LinkState) -> T) -> T {
         let mut state = self.state.lock();
         let before = (state.phase, state.stream);
@@ -416,7 +421,7 @@ impl Link {
     async fn wait_until(&self, reached: impl Fn(&mut LinkState) -> bool) {
         loop {
             let mut notified = pin!(self.room.notified());
-            // Registered before the look, so that no change between the two is missed.
+            // Registered before the check, so that no change between the two is missed.
             notified.as_mut().enable();
             if reached(&mut self.state.lock()) {
                 return;
@@ -425,8 +430,8 @@ impl Link {
         }
     }
 
-    /// Changes the state and hands on what comes back. Between the two it can be seen that
-    /// something does ([`Self::make_way`]), so that nothing newer goes another way before.
+    /// Changes the state, then passes the returned batches to [`Returns`]. In between,
+    /// [`Self::make_way`] sees the return in progress, so newer stanzas cannot overtake them.
     fn update_and_return<T>(
         &self,
         change: impl FnOnce(&mut LinkState, &mut Vec<Returned>) -> T,
@@ -453,16 +458,16 @@ impl Link {
     }
 }
 
-/// What all links of this node have carried.
+/// Totals over all links of this node.
 #[derive(Debug, Default)]
 pub(crate) struct LinkCounters {
     /// How often a link to a peer was opened.
     pub(crate) opened: Count,
-    /// What was sent to peers, repetitions included.
+    /// Sent to peers, including retransmissions.
     pub(crate) sent: TrafficCounters,
-    /// What came from peers, repetitions included.
+    /// Received from peers, including retransmissions.
     pub(crate) received: TrafficCounters,
-    /// Stanzas that came back, by their [`ReturnReason`].
+    /// Returned stanzas, indexed by [`ReturnReason`].
     pub(crate) returned: [Count; ReturnReason::VARIANTS.len()],
 }
 
@@ -474,7 +479,7 @@ pub(crate) struct TrafficCounters {
 }
 
 impl TrafficCounters {
-    /// Adds the stanzas of `frame` and their bytes, and gives both.
+    /// Counts the stanzas and bytes of `frame`, and returns both numbers.
     pub(crate) fn add(&self, frame: &proto::Batch) -> (u64, u64) {
         let batches = frame.parcels.iter();
         let stanzas = batches.clone().map(|batch| u64::from(batch.count)).sum();

@@ -1,3 +1,5 @@
+//! The state machine of an outgoing link.
+
 use std::task::Waker;
 use std::time::Duration;
 
@@ -8,50 +10,51 @@ use super::window::{SendWindow, SequenceViolation};
 use crate::peer::hello::WindowPosition;
 use crate::peer::{Destination, Lineup, Parcel, ReturnReason, WindowLimits, proto};
 
-/// Decides what happens to the parcels of one link as its connection comes and goes. Sans-IO.
+/// Decides what happens to a link's batches as it connects and disconnects. Does no I/O.
 #[derive(Debug)]
 pub(crate) struct LinkState {
     pub(crate) window: SendWindow,
     pub(crate) phase: LinkPhase,
-    /// The stream that may take parcels from the window once the phase is `Open`; 0: none.
+    /// The stream that may take batches from the window once the phase is `Open`. 0 means none.
     pub(crate) stream: u64,
-    /// When the last connection ended, or the link began.
+    /// When the last connection ended, or the link was created.
     pub(crate) lost_at: Instant,
-    /// Wakes that stream.
+    /// Wakes `stream`.
     pub(crate) waker: Option<Waker>,
-    /// Somebody waits until the window is empty.
+    /// A task is waiting for the window to empty.
     pub(crate) flushing: bool,
-    /// How long newer stanzas wait for what the peer has and does not settle.
+    /// How long newer stanzas wait for the peer to settle older batches before taking another
+    /// route.
     reroute_timeout: Duration,
-    /// How often parcels have left the window that nobody has taken over yet.
+    /// Returns whose batches have left the window but have not been handed over yet.
     pub(crate) returns_in_progress: u32,
-    /// The present sequence, named after the stream that began it; none: the next stream does.
-    /// The process counts its streams, so that no later link to the same node, in another life of
-    /// it, can be taken for this one.
+    /// The current sequence, identified by the stream that started it. If `None`, the next stream
+    /// starts one. Stream numbers are unique in the process, so a link to a later incarnation of
+    /// the same node cannot be mistaken for this one.
     session: Option<u64>,
 }
 
-/// Whether parcels can be sent.
+/// The connection state of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkPhase {
-    /// Not connected, but perhaps soon: parcels wait until then.
+    /// Disconnected, within the grace period: batches are queued.
     Waiting {
-        /// When they no longer wait.
+        /// The end of the grace period.
         until: Instant,
     },
-    /// Not connected for longer than the grace period: parcels are refused.
+    /// Disconnected for longer than the grace period: batches are refused.
     Down,
     /// Connected.
     Open,
-    /// The peer's life is over. Final.
+    /// The peer's incarnation has ended. Final.
     Gone,
 }
 
-/// Parcels to hand back, with the reason.
+/// Batches to return, with the reason.
 pub(crate) type Returned = (Vec<Parcel>, ReturnReason);
 
 impl LinkState {
-    /// A new link, whose parcels wait for its first connection until then.
+    /// Creates a link whose batches wait for the first connection until `until`.
     pub(crate) fn new(limits: WindowLimits, until: Instant, reroute_timeout: Duration) -> Self {
         Self {
             window: SendWindow::new(limits),
@@ -66,12 +69,12 @@ impl LinkState {
         }
     }
 
-    /// Whether parcels are taken.
+    /// Whether the link accepts batches.
     pub(crate) fn is_reachable(&self) -> bool {
         matches!(self.phase, LinkPhase::Open | LinkPhase::Waiting { .. })
     }
 
-    /// Whether somebody who was told to wait should try again.
+    /// Whether a sender that was refused should try again.
     pub(crate) fn should_retry(&mut self, to: &Destination) -> bool {
         match self.is_reachable() {
             true => self.window.has_room(to),
@@ -79,9 +82,11 @@ impl LinkState {
         }
     }
 
-    /// Whether nothing for `names` can come back any more that would have to be sent elsewhere, but for the
-    /// registrations that `is_retained`. Nobody waits for a peer that is not connected, nor for long for one that is: what
-    /// it never had comes back at once, and the rest is overtaken.
+    /// Whether no batch for `names` can still be returned for rerouting, except in flows for which
+    /// `is_retained` is true.
+    ///
+    /// A connected peer gets `reroute_timeout` to settle them, a disconnected one no time. Then
+    /// unsent batches are added to `returned`, and the rest are marked as overtaken.
     pub(crate) fn prepare_reroute(
         &mut self,
         names: &[Name],
@@ -106,7 +111,8 @@ impl LinkState {
         is_settled
     }
 
-    /// The peer is about to end: it takes no more, and has said what it has taken.
+    /// Handles the final ack of a peer that is stopping. It has reported every batch that it took,
+    /// so the others count as unsent.
     pub(crate) fn on_peer_closing(&mut self) -> Returned {
         self.phase = LinkPhase::Down;
         self.stream = 0;
@@ -114,7 +120,7 @@ impl LinkState {
         (self.window.drain_unsent(), ReturnReason::Unreachable)
     }
 
-    /// A new stream is about to say hello: where the window stands.
+    /// Starts a stream, and returns the window position for its hello.
     pub(crate) fn begin_stream(&mut self, stream: u64) -> WindowPosition {
         self.stream = stream;
         WindowPosition {
@@ -124,8 +130,8 @@ impl LinkState {
         }
     }
 
-    /// The peer serves the stream, and says what became of what was sent before. Adds what comes
-    /// back to `returned`, also when it fails.
+    /// Handles the peer's welcome, which reports the outcomes of earlier batches. Adds returned
+    /// batches to `returned`, even on error.
     pub(crate) fn on_welcome(
         &mut self,
         welcome: &proto::Welcome,
@@ -144,7 +150,7 @@ impl LinkState {
         Ok(())
     }
 
-    /// The peer rejected a parcel.
+    /// Handles a reject, and yields the batch to return, if any.
     pub(crate) fn on_reject(
         &mut self,
         reject: &proto::Reject,
@@ -156,14 +162,14 @@ impl LinkState {
             Reason::Denied => ReturnReason::Denied,
             Reason::Lost => ReturnReason::Lost,
             Reason::Unacknowledged => ReturnReason::PeerGone,
-            // A reason that only a later version knows is, like this one, worth another try.
+            // An unknown reason from a later version is treated as retryable too.
             Reason::Overloaded | Reason::Unspecified => ReturnReason::Overloaded,
         };
         let rejected = self.window.on_reject(reject)?;
         Ok(rejected.map(|batch| (vec![batch], reason)))
     }
 
-    /// The connection is lost, or was given up: parcels wait for the next until then.
+    /// Handles a lost or closed connection. Batches wait for the next one until `until`.
     pub(crate) fn on_disconnect(&mut self, until: Instant) {
         self.stream = 0;
         self.window.clear_congestion();
@@ -172,7 +178,8 @@ impl LinkState {
         }
     }
 
-    /// Parcels have waited long enough. Those that may have arrived stay.
+    /// Ends the grace period and returns the unsent batches. Sent ones stay, since they may have
+    /// arrived.
     pub(crate) fn expire_grace(&mut self) -> Returned {
         if matches!(self.phase, LinkPhase::Waiting { .. }) {
             self.phase = LinkPhase::Down;
@@ -184,20 +191,21 @@ impl LinkState {
         (unsent, ReturnReason::Unreachable)
     }
 
-    /// The two ends do not agree on what was sent: the next stream starts a new sequence.
+    /// Makes the next stream start a new sequence, because the two ends disagree on what was sent.
     pub(crate) fn reset_session(&mut self) -> Returned {
         self.session = None;
         self.window.begin_session();
         (self.window.drain_sent(u64::MAX), ReturnReason::PeerGone)
     }
 
-    /// This node ends: the peer answers for what it has taken.
+    /// Ends the link because this node is stopping. The peer is responsible for the batches that it
+    /// has taken.
     pub(crate) fn close(&mut self) -> [Returned; 2] {
         self.window.forget_held();
         self.retire()
     }
 
-    /// The peer's life is over.
+    /// Ends the link because the peer's incarnation has ended.
     pub(crate) fn retire(&mut self) -> [Returned; 2] {
         self.phase = LinkPhase::Gone;
         self.stream = 0;

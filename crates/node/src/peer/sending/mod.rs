@@ -1,4 +1,5 @@
-//! The sending end of a link: what waits to be sent, what the peer has and has not written yet, and the connection.
+//! The sending end of a link: the send window, the link's state machine, and the task that keeps it
+//! connected.
 
 mod driver;
 mod flows;

@@ -1,3 +1,6 @@
+//! Reaches a peer through a third node (the `Detour` call), and probes for the direct path to
+//! recover.
+
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +20,17 @@ use crate::peer::proto::link_client::LinkClient;
 use crate::peer::proto::{DetourRequest, DetourResponse};
 use crate::peer::{PeersConfig, config};
 
-/// Octets that may be under way in this process, each way.
+/// Bytes buffered in this process, in each direction.
 const BUFFER_SIZE: usize = 256 * 1024;
-/// From one look at the direct way to the next.
 const DIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Connects to one peer by way of another.
 #[derive(Clone)]
 pub(super) struct RelayDialer {
     pub(super) config: Arc<PeersConfig>,
-    /// The peer that is meant.
+    /// The target peer.
     pub(super) to: NodeId,
-    /// The link to the one that passes everything on.
+    /// The link to the relay.
     pub(super) via: Arc<Link>,
 }
 
@@ -60,7 +62,7 @@ impl RelayDialer {
     }
 }
 
-/// Ends with either side. The client keeps the connection open.
+/// Returns when either side closes. `_client` keeps the connection open.
 async fn copy_from_relay(
     _client: LinkClient<Channel>,
     mut responses: Streaming<DetourResponse>,
@@ -71,7 +73,7 @@ async fn copy_from_relay(
             return;
         }
     }
-    // Fails if nobody reads any more, which is as good.
+    // Fails only if the reader is gone, which is fine.
     let _ = to.shutdown().await;
 }
 
@@ -92,7 +94,7 @@ impl Dialer for RelayDialer {
     }
 }
 
-/// Ready when this node reaches the peer of `link` directly again, which it does now by way of `via`.
+/// Completes when the peer of `link`, now relayed through `via`, is directly reachable again.
 pub(super) async fn until_direct(config: &PeersConfig, link: &Link, via: &Link) {
     let mut has_warned = false;
     while !is_directly_reachable(config, link).await {

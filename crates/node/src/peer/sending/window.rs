@@ -1,3 +1,5 @@
+//! The send window: sequence numbers, acknowledgements and limits for the batches of one link.
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -8,42 +10,42 @@ use super::held;
 use super::held::HeldBatches;
 use crate::peer::{Destination, Parcel, WindowLimits, frame, proto};
 
-/// Bytes charged per parcel beyond its length: its entry here, and its flow.
+/// Bytes charged per batch beyond its length, for its entry and its flow.
 const BATCH_OVERHEAD: usize = 512;
 /// A flow with a lower limit would stall while the peer collects 32 KiB for one acknowledgement.
 const SMALL_FLOW: usize = 64 * 1024;
 
-/// Parcels on their way over a link: those to be sent, those sent and not acknowledged yet, and
-/// those that the peer holds and has not written yet.
+/// The batches in flight on a link: unsent, sent but unacknowledged, and taken by the peer but
+/// unwritten.
 ///
-/// Sequence numbers are places in the queue of the first two. A parcel that was provably never
-/// received gives its number back when it leaves, so that there are no gaps. Every parcel leaves
-/// exactly once: written, rejected, or drained.
+/// Sequence numbers are positions in the queue of the first two kinds. A batch that was provably
+/// never received frees its number when it leaves, so there are no gaps. Every batch leaves exactly
+/// once: written, rejected or drained.
 #[derive(Debug)]
 pub(crate) struct SendWindow {
     limits: WindowLimits,
-    /// The first `sent` of them are sent.
+    /// The first `sent` entries have been sent.
     entries: VecDeque<Entry>,
     sent: usize,
     /// Sequence number of the first entry.
     first: u64,
     rejected_through: u64,
-    /// Rejects of this session that have arrived.
+    /// How many rejects of this session have arrived.
     rejects_seen: u64,
-    /// What the peer has taken. Outside of the limits.
+    /// Batches that the peer has taken. They do not count against the limits.
     held: HeldBatches,
     bytes: usize,
     pub(super) flows: Flows,
-    /// A parcel found no room; cleared when half of the limits is free again.
+    /// A batch was refused. Cleared when half of each limit is free again.
     full: bool,
     needs_wakeup: bool,
     share: OutboxShare,
 }
 
-/// `None` once rejected: the number stays taken until it is acknowledged.
+/// `None` once rejected: the sequence number stays in use until it is acknowledged.
 type Entry = Option<Parcel>;
 
-/// The peer answered something that cannot be.
+/// The peer reported a sequence number that is impossible for this window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the peer acknowledged stanza batch {seq}, but those in flight are {first} to {last}")]
 pub(crate) struct SequenceViolation {
@@ -70,20 +72,20 @@ impl SendWindow {
         }
     }
 
-    /// Makes its parcels count in `account`, which then limits each flow too.
+    /// Charges the window's batches to `account`, which then also limits each flow.
     pub(crate) fn charge_to(&mut self, account: Arc<OutboxAccount>) {
         self.share = OutboxShare::new(account);
     }
 
-    /// Must follow every change other than [`Self::push`].
+    /// Updates the charge to the account. Must follow every change other than [`Self::push`].
     pub(crate) fn recount(&mut self) {
         let (batches, bytes) = self.held.size();
         let overhead = (self.entries.len() + batches) * BATCH_OVERHEAD;
         self.share.set(self.bytes + bytes + overhead);
     }
 
-    /// Queues a parcel behind all others, or gives it back: the window is full, too much is on its way to this
-    /// destination, or the receiver asked to hold back.
+    /// Queues a batch. Gives it back if the window or its flow is full, or its destination is
+    /// paused.
     #[expect(
         clippy::result_large_err,
         reason = "what is refused goes back as it is: a box would cost an allocation for each"
@@ -108,13 +110,13 @@ impl SendWindow {
         Ok(())
     }
 
-    /// Whether it is worth while to try again after a parcel was given back. If not, there will be relief.
+    /// Whether a refused batch should be retried. If not, [`Self::take_wakeup`] later signals room.
     pub(crate) fn has_room(&mut self, to: &Destination) -> bool {
         self.full |= self.is_full();
         self.flows.is_open(to) && !self.full
     }
 
-    /// Newer stanzas for the destinations of `flows` go elsewhere: takes out what the peer provably never had.
+    /// Marks `flows` as overtaken, and removes their unsent batches.
     pub(crate) fn overtake(&mut self, flows: &[usize]) -> Vec<Parcel> {
         let unsent = self.entries.split_off(self.sent);
         let is_affected = |entry: &Entry| {
@@ -131,17 +133,18 @@ impl SendWindow {
         overtaken
     }
 
-    /// The peer takes no more, and never had what it has not taken.
+    /// Treats every batch that the peer has not taken as unsent. Valid only after its final ack.
     pub(crate) fn mark_all_unsent(&mut self) {
         self.sent = 0;
     }
 
-    /// True once after something happened that those who wait for room may be waiting for.
+    /// Returns true once after each change that may unblock senders.
     pub(crate) fn take_wakeup(&mut self) -> bool {
         std::mem::take(&mut self.needs_wakeup)
     }
 
-    /// The next parcels to send, about `max_bytes` of them and at least one, and marks them sent.
+    /// Builds a frame of unsent batches, about `max_bytes` and at least one, and marks them as
+    /// sent.
     pub(crate) fn take_frame(&mut self, max_bytes: usize) -> Option<proto::Batch> {
         let start = self.sent;
         let mut bytes = 0;
@@ -169,11 +172,11 @@ impl SendWindow {
         self.limits.destination_bytes.min(part)
     }
 
-    /// Holds what the peer has taken, and forgets what it has written.
+    /// Moves taken batches to `held`, and drops written ones.
     ///
     /// # Errors
     ///
-    /// When it was never sent.
+    /// If the ack covers a batch that was never sent.
     pub(crate) fn on_ack(&mut self, ack: &proto::Ack) -> Result<(), SequenceViolation> {
         self.on_taken(ack.through_seq)?;
         for range in &ack.written {
@@ -210,12 +213,12 @@ impl SendWindow {
         }
     }
 
-    /// Takes out what was not written of a parcel that the peer rejected; `None` if that is nothing,
-    /// or is known already.
+    /// Removes the unwritten part of a rejected batch. Returns `None` if nothing is left, or the
+    /// reject is a duplicate.
     ///
     /// # Errors
     ///
-    /// When it was never sent.
+    /// If the batch was never sent.
     pub(crate) fn on_reject(
         &mut self,
         reject: &proto::Reject,
@@ -234,7 +237,8 @@ impl SendWindow {
         Ok(rejected.and_then(|batch| held::unwritten_part(batch, written)))
     }
 
-    /// The rest of the parcel stays where it is. The peer says so before it confirms that it has the parcel.
+    /// Removes `portions` from a batch and leaves the rest in place. The peer sends such a reject
+    /// before it acknowledges the batch.
     fn take_portions(
         &mut self,
         seq: u64,
@@ -270,13 +274,13 @@ impl SendWindow {
         Ok(taken)
     }
 
-    /// Goes on after a reconnect behind what the peer has taken last: the rest of what was sent is
-    /// to be sent again, and what it does not hold any more has been written. Its rejects have been
-    /// processed before.
+    /// Resumes after a reconnect. Batches after the last one taken will be resent, and held batches
+    /// that the peer no longer lists were written. The welcome's rejects must be handled first.
     ///
     /// # Errors
     ///
-    /// When the peer claims to have what was never sent, or to have lost what it had answered.
+    /// If the peer claims a batch that was never sent, or has lost one that it had acknowledged or
+    /// rejected.
     pub(crate) fn on_resume(&mut self, welcome: &proto::Welcome) -> Result<(), SequenceViolation> {
         let last_seq = welcome.last_seq;
         if last_seq < self.first - 1 || last_seq < self.rejected_through {
@@ -290,8 +294,8 @@ impl SendWindow {
         Ok(())
     }
 
-    /// Gives up what was sent, up to a sequence number, and is not known to be written: nobody knows
-    /// what became of it.
+    /// Removes the sent batches up to `through` that are not known to be written. Their outcome is
+    /// unknown.
     pub(crate) fn drain_sent(&mut self, through: u64) -> Vec<Parcel> {
         let mut drained = self.held.drain(through, &mut self.flows);
         let count = through.min(self.sent_through()) + 1;
@@ -304,17 +308,17 @@ impl SendWindow {
         drained
     }
 
-    /// Leaves what the peer has taken to the peer.
+    /// Drops the held batches, leaving the peer responsible for them.
     pub(crate) fn forget_held(&mut self) {
         self.held.drain(u64::MAX, &mut self.flows);
     }
 
-    /// A new session begins: its rejects are counted from 0.
+    /// Starts a new session, whose rejects are counted from 0.
     pub(crate) fn begin_session(&mut self) {
         self.rejects_seen = 0;
     }
 
-    /// Gives up what the peer provably never had.
+    /// Removes the batches that the peer provably never received.
     pub(crate) fn drain_unsent(&mut self) -> Vec<Parcel> {
         let mut drained: Vec<_> = self.entries.drain(self.sent..).flatten().collect();
         for batch in &mut drained {
@@ -324,12 +328,12 @@ impl SendWindow {
         drained
     }
 
-    /// The receiver asks to hold back what is for `to`, or no longer does.
+    /// Pauses or resumes `to` at the receiver's request.
     pub(crate) fn set_congested(&mut self, to: &Destination, congested: bool) {
         self.needs_wakeup |= self.flows.set_congested(to, congested);
     }
 
-    /// Forgets such requests: they end with the stream.
+    /// Clears all congestion notices, which end with the stream.
     pub(crate) fn clear_congestion(&mut self) {
         self.needs_wakeup |= self.flows.clear_congestion();
     }
@@ -344,17 +348,17 @@ impl SendWindow {
         self.first + self.sent as u64 - 1
     }
 
-    /// Nothing waits to be sent or acknowledged.
+    /// Whether no batch waits to be sent or acknowledged.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Parcels and bytes that wait to be sent or acknowledged.
+    /// The number of batches and bytes that wait to be sent or acknowledged.
     pub(crate) fn size(&self) -> (usize, usize) {
         (self.entries.len(), self.bytes)
     }
 
-    /// The same in stanzas. Looks at each parcel.
+    /// The backlog of those batches in stanzas. Takes linear time.
     pub(crate) fn backlog(&self) -> Backlog {
         self.entries
             .iter()
@@ -363,29 +367,29 @@ impl SendWindow {
             .sum()
     }
 
-    /// Whether any of these parcels comes from the connection of `outbox`.
+    /// Whether any batch that the peer has not taken comes from the connection of `outbox`.
     pub(crate) fn has_batches_from(&self, outbox: &Arc<Outbox>) -> bool {
         let batches = self.entries.iter().flatten();
         let mut origins = batches.filter_map(|it| it.delivery.origin.as_ref());
         origins.any(|it| Arc::ptr_eq(&it.sender.outbox, outbox))
     }
 
-    /// Senders wait for the link itself, whatever their destination.
+    /// Whether the window itself is full, which blocks senders to every destination.
     pub(crate) fn blocks_senders(&self) -> bool {
         self.full
     }
 
-    /// Parcels and bytes that the peer has taken and not written.
+    /// The number of batches and bytes that the peer has taken but not written.
     pub(crate) fn held(&self) -> (usize, usize) {
         self.held.size()
     }
 
-    /// Nothing is under way, with the peer or to it.
+    /// Whether no batch is queued, in flight or held.
     pub(crate) fn is_idle(&self) -> bool {
         self.flows.is_empty()
     }
 
-    /// Some parcels wait to be sent.
+    /// Whether some batches wait to be sent.
     #[cfg(test)]
     pub(crate) fn has_unsent(&self) -> bool {
         self.sent < self.entries.len()
@@ -395,7 +399,7 @@ impl SendWindow {
         self.bytes >= self.limits.bytes || self.entries.len() >= self.limits.batches
     }
 
-    /// Where the sent parcel `seq`, not below `first`, is in the queue.
+    /// The queue index of the sent batch `seq`, which must not be below `first`.
     fn sent_index(&self, seq: u64) -> Result<usize, SequenceViolation> {
         usize::try_from(seq - self.first)
             .ok()
@@ -434,7 +438,7 @@ impl SendWindow {
     }
 }
 
-/// As it comes off the wire.
+/// Decodes a [`Portion`] from the wire.
 fn portion(portion: &proto::Portion) -> Portion {
     Portion {
         offset: usize::try_from(portion.offset).unwrap_or(usize::MAX),

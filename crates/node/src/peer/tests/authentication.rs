@@ -1,4 +1,4 @@
-//! Links of peers that have certificates.
+//! Authentication of a link's sender.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ async fn contract_a2_the_sender_must_match_its_certificate() {
         "its identity"
     );
     assert_eq!(check(None, known, "node1"), Ok(()), "in plain text");
-    // Nobody who is no member, whatever certificate he has, or none.
+    // A non-member is refused with any certificate, or none.
     let non_member = NodeId(77);
     for certificate in [Some("node1"), Some("node2"), None] {
         let refused = check(certificate, non_member, certificate.unwrap_or("node1"));

@@ -1,4 +1,4 @@
-//! A node as its peers see it: links, and a server for theirs on a loopback port.
+//! A test node: its links, and a link server on a loopback port.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use crate::peer::{
     ReturnReason, Returns, SendError, tune,
 };
 
-/// Far longer than anything here takes; only a test that fails waits for it.
+/// Far longer than anything here takes, so only a failing test waits for it.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One of a few destinations.
@@ -37,15 +37,15 @@ pub(super) fn destination(n: u8) -> Destination {
     }
 }
 
-/// The length of a stanza that is not the last of its parcel.
+/// The length of each stanza but the last in a batch.
 pub(super) const STANZA: usize = 8;
 
-/// A parcel that carries its number, and is so many bytes long.
+/// A batch of `bytes` bytes that starts with `id`.
 pub(super) fn batch(to: Destination, id: u64, bytes: usize) -> Parcel {
     batch_of(to, id, bytes, 1)
 }
 
-/// A parcel of `count` stanzas, each of which begins with its number.
+/// A batch of `count` stanzas, each of which starts with `id`.
 pub(super) fn batch_of(to: Destination, id: u64, bytes: usize, count: u32) -> Parcel {
     let mut stanzas = id.to_be_bytes().repeat(count as usize);
     stanzas.resize(bytes.max(stanzas.len()), b'x');
@@ -54,7 +54,7 @@ pub(super) fn batch_of(to: Destination, id: u64, bytes: usize, count: u32) -> Pa
     Parcel::new(to, domain, Lineup::default(), delivery)
 }
 
-/// The number that a parcel carries.
+/// The id that a batch starts with.
 pub(super) fn id(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(
         *bytes
@@ -63,7 +63,7 @@ pub(super) fn id(bytes: &[u8]) -> u64 {
     )
 }
 
-/// The life of the cluster's node `node`.
+/// An incarnation in the test cluster.
 pub(super) fn local_incarnation(incarnation: u64) -> Life {
     Life {
         cluster_id: "id".to_owned(),
@@ -71,26 +71,26 @@ pub(super) fn local_incarnation(incarnation: u64) -> Life {
     }
 }
 
-/// Records what arrives and what comes back.
+/// Records delivered and returned batches.
 #[derive(Debug)]
 pub(super) struct Ledger {
     seen: watch::Sender<Seen>,
-    /// What happens to parcels for a destination; `Accepted` if not said.
+    /// The outcome for each destination. The default is `Accepted`.
     outcomes: Mutex<HashMap<Destination, watch::Sender<Outcome>>>,
-    /// Receipts of what is not written yet; `None`: everything is written at once.
+    /// Receipts of unwritten batches. If `None`, batches are written at once.
     unwritten: Mutex<Option<Vec<Receipt>>>,
-    /// The present life of the node, if its lease runs.
+    /// The node's incarnation, while its lease is valid.
     alive: Mutex<Option<Incarnation>>,
 }
 
 /// What a node has seen so far.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Seen {
-    /// Numbers of parcels delivered on this node, in order.
+    /// Ids of the batches delivered on this node, in order.
     pub(super) delivered: Vec<u64>,
-    /// Numbers of parcels that came back to this node, in order.
+    /// Ids of the batches returned to this node, in order.
     pub(super) returned: Vec<(u64, ReturnReason)>,
-    /// How many stanzas there were in them.
+    /// The number of stanzas in the returned batches.
     pub(super) returned_stanzas: u32,
 }
 
@@ -108,13 +108,13 @@ impl Ledger {
         *self.unwritten.lock() = Some(Vec::new());
     }
 
-    /// Takes the receipts of what has not been written, in the order of arrival.
+    /// Takes the receipts of the unwritten batches, in order of arrival.
     pub(super) fn take_unwritten(&self) -> Vec<Receipt> {
         let mut unwritten = self.unwritten.lock();
         unwritten.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// The lease of the node runs in that life, or in none.
+    /// Sets the incarnation that has a valid lease, if any.
     pub(super) fn set_alive(&self, incarnation: Option<Incarnation>) {
         *self.alive.lock() = incarnation;
     }
@@ -165,7 +165,7 @@ impl Returns for Ledger {
     }
 }
 
-/// A node as its peers see it.
+/// A test node.
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) peers: Peers,
@@ -190,7 +190,7 @@ impl Node {
         config.timings.backoff_min = Duration::from_millis(2);
         config.timings.backoff_max = Duration::from_millis(20);
         config.timings.refused = Duration::from_millis(20);
-        // No test should depend on it but those that say so.
+        // Tests that depend on the grace period set it themselves.
         config.timings.grace = TIMEOUT * 2;
         tune_config(&mut config);
         let ledger = Arc::new(Ledger {
@@ -222,7 +222,7 @@ impl Node {
         }
     }
 
-    /// Opens a link to a life of `other`, which is reached at `address`.
+    /// Opens a link to an incarnation of `other` at `address`.
     pub(super) fn join(&self, other: NodeId, incarnation: u64, address: SocketAddr) -> Arc<Link> {
         let incarnation = Incarnation(incarnation);
         let peer = Peer {

@@ -1,4 +1,4 @@
-//! What links say, against `tests/golden`.
+//! Checks the wire format of links against `tests/golden`.
 
 use prost::Message;
 use switchyard_registry::{Incarnation, NodeId};

@@ -31,7 +31,7 @@ async fn pair() -> (Node, Node, Arc<Link>) {
     (one, two, link)
 }
 
-/// Numbers between `low` and `high` that look random, the same in every run.
+/// Deterministic pseudo-random numbers between `low` and `high`.
 fn numbers(low: u64, high: u64) -> impl FnMut() -> u64 {
     let mut state = 42_u64;
     move || {
@@ -46,7 +46,7 @@ fn numbers(low: u64, high: u64) -> impl FnMut() -> u64 {
 async fn contract_d1_d2_all_arrive_once_in_order_although_connections_break() {
     const COUNT: u64 = 10_000;
     let one = Node::start(1, |config| {
-        // Otherwise a batch might not fit between two cuts.
+        // Otherwise a frame might not fit between two cuts.
         config.frame_bytes = 4096;
         config.window.bytes = 64 * 1024;
     })
@@ -92,7 +92,7 @@ async fn contract_d3_unsent_batches_return_when_the_peer_is_unreachable() {
         matches!(refused, Err(SendError::Unreachable(_))),
         "{refused:?}"
     );
-    // Nobody waits for room that will not come.
+    // Waiting for room on an unreachable link completes at once.
     link.wait_for_room(&destination(0)).await;
 
     let listener = TcpListener::bind(address)
@@ -117,7 +117,7 @@ async fn contract_d1_sent_batches_are_kept_until_the_peer_is_declared_dead() {
     let link = one.join(two.id, 20, proxy.address);
     until_open(&link, true).await;
 
-    // Sent into a network that has been parted: it may have arrived, so it must not come back.
+    // A batch sent into a partition may have arrived, so it must not be returned.
     proxy.hold(true);
     send(&link, batch(destination(0), 1, 100)).await;
     until_taken(&link).await;
@@ -125,7 +125,7 @@ async fn contract_d1_sent_batches_are_kept_until_the_peer_is_declared_dead() {
     assert!(matches!(full, Err(SendError::Full(_))), "{full:?}");
     let room = Arc::clone(&link);
     let waiting = tokio::spawn(async move { room.wait_for_room(&destination(0)).await });
-    // A new life of this node drops the connection, which cannot come back.
+    // A new incarnation of this node drops the connection, and the partition prevents a new one.
     one.peers.set_life(Some(local_incarnation(11)));
     timeout(Duration::from_secs(20), waiting)
         .await
@@ -147,7 +147,7 @@ async fn contract_d1_sent_batches_are_kept_until_the_peer_is_declared_dead() {
 #[tokio::test(flavor = "multi_thread")]
 async fn contract_d1_a_new_incarnation_in_the_same_process_is_reachable_at_once() {
     let one = Node::start(1, |config| {
-        // A test that has to wait for it fails.
+        // The test times out if this delay applies.
         config.timings.refused = Duration::from_secs(600);
     })
     .await;
@@ -171,7 +171,7 @@ async fn contract_d1_a_new_incarnation_in_the_same_process_is_reachable_at_once(
     assert_eq!(opened, 2, "the new link needs one stream only");
 }
 
-/// Waits until the transport has taken what the link holds: a batch goes as soon as it may.
+/// Waits until the transport has taken every batch from the link.
 async fn until_taken(link: &Link) {
     let taken = async {
         while link.has_unsent() {
@@ -188,7 +188,7 @@ async fn contract_d1_a_peer_whose_lease_expired_can_continue_in_the_same_incarna
     let (one, two, link) = pair().await;
     send(&link, batch(destination(0), 1, 100)).await;
     two.wait(|seen| seen.delivered == [1]).await;
-    // Without quorum nobody gives it up.
+    // Without a quorum the peer is not declared dead.
     two.peers.set_life(None);
     until_open(&link, false).await;
     two.peers.set_life(Some(local_incarnation(20)));
@@ -244,7 +244,7 @@ async fn contract_r5_a_new_incarnation_of_the_peer_ends_the_link_to_the_old_one(
     two.wait(|seen| seen.delivered == [1]).await;
     until_open(&link, true).await;
 
-    // The peer itself knows first.
+    // The peer learns of its new incarnation first.
     two.ledger.set_alive(Some(Incarnation(21)));
     two.peers.set_life(Some(local_incarnation(21)));
     until_open(&link, false).await;
@@ -263,7 +263,7 @@ async fn contract_r5_a_new_incarnation_of_the_peer_ends_the_link_to_the_old_one(
         seen.returned
     );
 
-    // Then the registry tells everybody.
+    // Then the registry announces it.
     let new = one.join(two.id, 21, two.address);
     assert!(one.peers.link(two.id, Incarnation(20)).is_none());
     send(&new, batch(destination(0), 3, 100)).await;
@@ -274,7 +274,7 @@ async fn contract_r5_a_new_incarnation_of_the_peer_ends_the_link_to_the_old_one(
         "a late end of the old one"
     );
 
-    // What waited for a life that the registry says is over comes back.
+    // Batches queued for an incarnation that has ended are returned.
     let nowhere = ([127, 0, 0, 1], 1).into();
     let waiting = one.join(NodeId(3), 30, nowhere);
     send(&waiting, batch(destination(0), 4, 100)).await;
@@ -310,7 +310,7 @@ async fn contract_d1_rejected_batches_are_returned() {
     }
 }
 
-/// Waits until `link` holds that many parcels for its peer.
+/// Waits until the peer has taken everything, and `link` holds exactly `batches` unwritten ones.
 async fn until_held(link: &Link, batches: usize) {
     let holding = async {
         while link.status().parcels > 0 || link.status().held_parcels != batches {
@@ -340,7 +340,7 @@ async fn contract_d1_the_sender_bounces_unwritten_batches_when_the_peer_dies() {
     next().partly_written(progress);
     assert!(next().lost(), "the sender answers");
     let seen = one.wait(|seen| seen.returned.len() == 2).await;
-    // Dropped, the receipt of the second says that the rest of it is lost.
+    // Dropping the second receipt reports the rest of its batch as lost.
     assert_eq!(
         seen.returned,
         [(2, ReturnReason::Lost), (3, ReturnReason::Lost)]
@@ -348,7 +348,7 @@ async fn contract_d1_the_sender_bounces_unwritten_batches_when_the_peer_dies() {
     assert_eq!(seen.returned_stanzas, 1 + 3);
     until_held(&link, 1).await;
 
-    // It died: its lease ended first.
+    // The peer's lease expires, then it is declared dead.
     let last = next();
     let consignor = Arc::clone(last.consignor().expect("it is unused"));
     assert!(consignor.may_write());
@@ -465,7 +465,7 @@ async fn contract_s12_shutdown_flushes_links_and_returns_the_rest() {
 
 type Change = fn(&mut Hello);
 
-/// The status with which node 2, in incarnation 20, answers a hello.
+/// The status code with which node 2, in incarnation 20, responds to a hello.
 async fn hello_status(two: &Node, change: impl FnOnce(&mut Hello)) -> Code {
     let config = PeersConfig::new("c".to_owned(), NodeId(1), "node1".to_owned());
     let position = WindowPosition {
@@ -516,7 +516,7 @@ async fn unacceptable_hellos_are_refused_with_the_documented_codes() {
     for (expected, change) in cases {
         assert_eq!(hello_status(&two, change).await, expected);
     }
-    // A later version that can still speak this one is welcome.
+    // A later version that still supports this one is accepted.
     let later = |h: &mut Hello| {
         h.version = 2;
         h.sender.as_mut().expect("a sender").attempt = 6;

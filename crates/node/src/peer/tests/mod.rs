@@ -1,4 +1,4 @@
-//! Links as models, and over real sockets.
+//! Tests of links, on a model and over real sockets.
 
 mod authentication;
 mod fixture;

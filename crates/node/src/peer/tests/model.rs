@@ -23,21 +23,21 @@ use crate::peer::{
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Send a parcel of three stanzas, of so many bytes, to one of four destinations.
+    /// Sends a batch of three stanzas to one of four destinations.
     Push { to: u8, bytes: usize },
-    /// The transport asks for a batch of at most so many bytes.
+    /// The transport asks for a frame of at most `bytes`.
     Take { bytes: usize },
     /// The oldest request arrives.
     Arrive,
-    /// The receiver says how far it has got.
+    /// The receiver reports its outcomes.
     Report,
     /// The oldest response arrives.
     Respond,
-    /// A component takes all of a parcel in its queue.
+    /// A component reads all of a queued batch.
     Write { which: usize },
-    /// A component takes one stanza of a parcel in its queue.
+    /// A component reads one stanza of a queued batch.
     WriteOne { which: usize },
-    /// A component ends with a parcel in its queue.
+    /// A component disconnects with a batch in its queue.
     Lose { which: usize },
     /// The connection breaks; what is on the wire is lost.
     Cut,
@@ -47,7 +47,7 @@ enum Step {
     ExpireGrace,
     /// The receiver's outbox for a destination is above its soft limit, or no longer.
     Congest { to: u8, congested: bool },
-    /// The receiver forgets the sender, which it does when that has been gone for long.
+    /// The receiver forgets the sender, as it does with one that has long been dead.
     Forget,
 }
 
@@ -79,12 +79,12 @@ struct World {
     delivered: Vec<u64>,
     local: Arc<Local>,
     queue: Vec<Queued>,
-    /// Stanzas written, by parcel.
+    /// Stanzas written, by batch id.
     written: BTreeMap<u64, u32>,
     returned: Vec<Returned>,
 }
 
-/// What came back: parcel, reason and stanzas.
+/// A returned batch: id, reason and number of stanzas.
 type Returned = (u64, ReturnReason, u32);
 
 /// The receiver's node.
@@ -92,7 +92,7 @@ struct Local {
     alive: AtomicBool,
 }
 
-/// A parcel in the outbox of a component.
+/// A batch in the outbox of a component.
 struct Queued {
     id: u64,
     progress: Progress,
@@ -105,12 +105,12 @@ struct Wire {
     responses: VecDeque<Frame>,
 }
 
-/// Stanzas in a parcel.
+/// Stanzas per batch.
 const COUNT: u32 = 3;
 
 const RECEIVER: (NodeId, Incarnation) = (NodeId(2), Incarnation(20));
 
-/// What the receiver's access rule denies of a mixed parcel.
+/// Whether this is the denied stanza of a mixed batch.
 fn is_portion((_, reason, stanzas): &Returned) -> bool {
     (*reason, *stanzas) == (ReturnReason::Denied, 1)
 }
@@ -123,7 +123,7 @@ fn limits() -> WindowLimits {
     }
 }
 
-/// The fate of a parcel depends on its number alone.
+/// The outcome of a batch depends only on its id.
 fn outcome(id: u64) -> Outcome {
     match id % 10 {
         3 => Outcome::NotHere,
@@ -134,17 +134,17 @@ fn outcome(id: u64) -> Outcome {
     }
 }
 
-/// Of some parcels one stanza is denied, and the others are let in.
+/// In a mixed batch, the access rule denies one stanza and allows the others.
 fn is_mixed(id: u64) -> bool {
     id % 10 == 6
 }
 
-/// How many stanzas of a parcel its component gets.
+/// How many stanzas of a batch reach its component.
 fn admitted(id: u64) -> u32 {
     COUNT - u32::from(is_mixed(id))
 }
 
-/// The second stanza of a parcel.
+/// The second stanza of a batch.
 const DENIED: Portion = Portion {
     offset: STANZA,
     size: Progress {
@@ -276,14 +276,14 @@ impl World {
         }));
     }
 
-    /// A component takes so many stanzas of a parcel in its queue, unless it must not have them.
+    /// A component reads `stanzas` of a queued batch, unless writing it is forbidden.
     fn write(&mut self, which: usize, stanzas: u32) {
         let Some(index) = which.checked_rem(self.queue.len()) else {
             return;
         };
         let queued = &mut self.queue[index];
         if !queued.receipt.consignor().expect("unused").may_write() {
-            // What says that it is lost is heard by nobody.
+            // The dropped receipt reports a loss that never reaches the sender.
             drop(self.queue.remove(index));
             return;
         }
@@ -310,7 +310,7 @@ impl World {
         }
     }
 
-    /// What the receiver makes of a batch that comes twice, or out of turn.
+    /// Passes the receiver a duplicate or out-of-order frame.
     fn repeat(&mut self, frame: &proto::Batch) -> Result<u64, ReceiveError> {
         let stream = self.wire.as_ref().expect("it is connected").stream;
         let receiver = self.receivers.of(NodeId(1)).expect("it said hello");
@@ -342,7 +342,7 @@ impl World {
                 }
             }
             Some(Frame::Ack(ack)) if open => {
-                // Hearing it twice makes no difference.
+                // A duplicate ack has no effect.
                 for _ in 0..2 {
                     self.sender.window.on_ack(&ack).expect("an honest ack");
                 }
@@ -354,8 +354,7 @@ impl World {
     fn cut(&mut self) {
         self.sender.on_disconnect(Instant::now());
         let Some(wire) = self.wire.take() else { return };
-        // A batch of the lost connection that arrives after all must not be processed once a later
-        // one has been opened.
+        // A delayed frame of the lost connection must not be processed once a later stream is open.
         if let (Some(frame), Some(receiver)) = (wire.requests.front(), self.receivers.of(NodeId(1)))
         {
             self.connect(false);
@@ -396,7 +395,7 @@ impl World {
         }
     }
 
-    /// The receiver's lease ends, then its peers give it up.
+    /// The receiver's lease expires, then it is declared dead.
     fn retire(&mut self) {
         self.local.alive.store(false, Ordering::Relaxed);
         for (batches, reason) in self.sender.retire() {
@@ -407,7 +406,7 @@ impl World {
         }
     }
 
-    /// Connects, and lets everything arrive and be written that is still under way.
+    /// Connects, and runs until everything in flight has arrived and been written.
     fn settle(&mut self) {
         self.connect(true);
         for _ in 0..10_000 {
@@ -424,7 +423,7 @@ impl World {
         panic!("{:?} never empties", self.sender.window);
     }
 
-    /// Contract D1: every parcel has one outcome. Contract D2: in order.
+    /// Checks that every batch has one outcome (contract D1), and that order is kept (contract D2).
     fn check(&self) {
         assert!(
             self.delivered.is_sorted_by(|a, b| a < b),
@@ -441,7 +440,7 @@ impl World {
             let returned: Vec<_> = returned.iter().map(|r| (r.1, r.2)).collect();
             match *returned {
                 [] => assert_eq!(written, count, "{id} vanished"),
-                // Nobody knows: but what is known to be written is not answered.
+                // The outcome is unknown, but stanzas known to be written do not bounce.
                 [(ReturnReason::PeerGone, rest)] => assert!(rest <= count),
                 [(ReturnReason::Lost, rest)] => {
                     assert_eq!(written + rest, count, "the rest of {id} is answered");

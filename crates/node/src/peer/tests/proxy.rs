@@ -1,3 +1,5 @@
+//! A faulty network for link tests.
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +23,7 @@ struct Shared {
     /// How many bytes, of both directions, each connection carries; `None`: any number.
     budget: Mutex<Box<dyn FnMut() -> Option<u64> + Send>>,
     cuts: AtomicU64,
-    /// While true nothing is forwarded, and nobody is told.
+    /// While true, forwarding stalls without any error.
     held: watch::Sender<bool>,
 }
 
@@ -55,7 +57,7 @@ impl Proxy {
         self.shared.cuts.load(Ordering::Relaxed)
     }
 
-    /// Lets nothing through any more, as a network that has been parted, until told otherwise.
+    /// Starts or ends a simulated partition.
     pub(super) fn hold(&self, held: bool) {
         self.shared.held.send_replace(held);
     }

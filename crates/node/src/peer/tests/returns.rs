@@ -1,4 +1,4 @@
-//! What comes back can be seen to come, so that nothing newer overtakes it.
+//! A return in progress is visible, so that newer stanzas cannot overtake it.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -8,7 +8,7 @@ use switchyard_registry::{Incarnation, NodeId};
 use super::fixture::{Node, batch, destination};
 use crate::peer::{Parcel, Peer, Peers, PeersConfig, ReturnReason, Returns};
 
-/// Notes of each return how many links were busy then.
+/// Records the number of busy links at each return.
 #[derive(Default)]
 struct Observer {
     peers: OnceLock<Weak<Peers>>,
