@@ -102,9 +102,7 @@ impl ItemCache {
         let mut state = self.state.lock().await;
         wait_until(state.next_send_at).await;
         let now = Instant::now();
-        let next_send_at = state
-            .next_send_at
-            .map_or(now, |next_send_at| next_send_at.max(now));
+        let next_send_at = state.next_send_at.map_or(now, |at| at.max(now));
         state.next_send_at = Some(
             next_send_at
                 + Duration::from_nanos(bytes as u64 * 1_000_000_000 / MAX_BYTES_PER_SECOND),

@@ -283,12 +283,12 @@ impl Diagnosis {
 }
 
 fn describe_targets(targets: &[ServerTarget]) -> String {
-    let describe_targets = targets.iter().map(|target| {
+    let described = targets.iter().map(|target| {
         let how = match target.is_direct {
             true => " (direct TLS)",
             false => "",
         };
         format!("{}, port {}{how}", target.host, target.port)
     });
-    describe_targets.collect::<Vec<_>>().join("; ")
+    described.collect::<Vec<_>>().join("; ")
 }

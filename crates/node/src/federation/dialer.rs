@@ -18,7 +18,8 @@ use super::settings::Settings;
 
 /// The delay before the next address is tried while an attempt is pending (RFC 8305 §5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// How long the lookup of the other IP version may still take after a server has refused or ignored a connection.
+/// How long the lookup of the other IP version may still take after a server has refused or ignored
+/// a connection.
 const LATE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits on the addresses tried per target, and the targets tried per domain. The owner of a
 /// domain controls their number, and each takes a socket.
@@ -170,7 +171,8 @@ impl ServerDialer<'_> {
         Ok(ConnectedSocket { socket, mode })
     }
 
-    /// Tries addresses as their DNS answers arrive, so that an unanswered query for one IP version delays nothing.
+    /// Tries addresses as their DNS answers arrive, so that an unanswered query for one IP version
+    /// delays nothing.
     async fn connect(&self, target: &ServerTarget) -> Result<TcpStream, S2sFailure> {
         let is_configured = self.settings.addresses.contains_key(self.remote);
         let mut lookups = self.resolver.addresses(&target.host, self.settings);
@@ -202,7 +204,8 @@ impl ServerDialer<'_> {
                         Ok(socket) => return Ok(socket),
                         Err(error) => error,
                     };
-                    // Other errors suggest that this node lacks the IP version, and needs the other answer.
+                    // Other errors suggest that this node lacks the IP version, and needs the other
+                    // answer.
                     if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::TimedOut) {
                         dns_deadline = dns_deadline.min(Instant::now() + LATE_ADDRESS_TIMEOUT);
                     }

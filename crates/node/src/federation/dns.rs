@@ -18,7 +18,8 @@ use tokio::time::{sleep, timeout};
 use super::failure::{FailureKind, S2sFailure};
 use super::settings::Settings;
 
-/// Time limit of a lookup, retries included. It is below the delivery timeout, so that the error names DNS.
+/// Time limit of a lookup, retries included. It is below the delivery timeout, so that the error
+/// names DNS.
 pub(super) const DNS_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an unanswered `_xmpp-server` query delays the fallback to the domain's own address.
 const FALLBACK_DELAY: Duration = Duration::from_millis(1500);
@@ -82,7 +83,8 @@ impl ServerResolver {
         Self(ArcSwapOption::from_pointee(resolver))
     }
 
-    /// Returns shortly after there is a target to try: some DNS servers never answer a query that they have no record for.
+    /// Returns shortly after there is a target to try: some DNS servers never answer a query that
+    /// they have no record for.
     pub(super) async fn targets(
         &self,
         domain: &Domain,
@@ -161,7 +163,8 @@ impl ServerResolver {
             }
             (None, Some(SrvAnswer::NotOffered)) => Vec::new(),
             (_, Some(SrvAnswer::NotOffered)) => return Err(not_offered()),
-            // RFC 6120 §3.2.1, step 9. Without an SRV answer, a missing address does not prove that there is no server.
+            // RFC 6120 §3.2.1, step 9. Without an SRV answer, a missing address does not prove that
+            // there is no server.
             (_, starttls) => match (has_address.await, starttls) {
                 (Ok(()), _) => vec![fallback(name.clone())],
                 (Err(_), None) => return Err(timed_out()),

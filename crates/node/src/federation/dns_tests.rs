@@ -84,7 +84,8 @@ async fn serve_dns(socket: Arc<UdpSocket>, zone: Zone, open: u16, closed: u16) {
     }
 }
 
-/// Connects to the server of `far.test`. Its default port is open only if the zone has no good SRV record.
+/// Connects to the server of `far.test`. Its default port is open only if the zone has no good SRV
+/// record.
 async fn connect(zone: Zone) -> Result<(), FailureKind> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let server = TcpListener::bind(any).await.unwrap();

@@ -63,8 +63,8 @@ impl LinkDriver {
 
     async fn keep_connected(&mut self) {
         let timings = self.config.timings;
-        // Jitter up to doubles each delay, so that nodes that lost a peer together do not reconnect
-        // together.
+        // Jitter adds up to 100 % to each delay, so that nodes that lost a peer together do not
+        // reconnect together.
         let delays = ExponentialBuilder::new()
             .with_min_delay(timings.backoff_min / 2)
             .with_max_delay(timings.backoff_max / 2)

@@ -274,7 +274,8 @@ impl Flows {
     }
 }
 
-/// The key under which the peer reported `to` as congested. A peer of cluster version 1 omits the registration.
+/// The key under which the peer reported `to` as congested. A peer of cluster version 1 omits the
+/// registration.
 fn congested_key(congested: &HashMap<Destination, u64>, to: &Destination) -> Option<Destination> {
     if congested.is_empty() {
         return None;

@@ -59,7 +59,7 @@ pub(super) fn id(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(
         *bytes
             .first_chunk()
-            .expect("parcels start with their number"),
+            .expect("batches start with their number"),
     )
 }
 
@@ -126,7 +126,7 @@ impl LocalDelivery for Ledger {
         let outcome = outcomes.get(to).map_or(Outcome::Accepted, |o| *o.borrow());
         drop(outcomes);
         if matches!(outcome, Outcome::Accepted | Outcome::Congested) {
-            let receipt = delivery.receipt.take().expect("parcels have receipts");
+            let receipt = delivery.receipt.take().expect("batches have receipts");
             match &mut *self.unwritten.lock() {
                 Some(unwritten) => unwritten.push(receipt),
                 None => receipt.written(),

@@ -338,7 +338,7 @@ async fn contract_d1_the_sender_bounces_unwritten_batches_when_the_peer_dies() {
         bytes: 2 * STANZA,
     };
     next().partly_written(progress);
-    assert!(next().lost(), "the sender answers");
+    assert!(next().lost(), "the sender bounces it");
     let seen = one.wait(|seen| seen.returned.len() == 2).await;
     // Dropping the second receipt reports the rest of its batch as lost.
     assert_eq!(
@@ -356,7 +356,7 @@ async fn contract_d1_the_sender_bounces_unwritten_batches_when_the_peer_dies() {
     one.peers.node_gone(two.id, Incarnation(20));
     let seen = one.wait(|seen| seen.returned.len() == 3).await;
     assert_eq!(seen.returned.last(), Some(&(4, ReturnReason::PeerGone)));
-    assert!(!consignor.may_write(), "it has been answered");
+    assert!(!consignor.may_write(), "it has bounced");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -394,7 +394,7 @@ async fn contract_d1_the_receiver_bounces_lost_batches_when_the_sender_is_gone()
             .consignor()
             .is_some_and(|consignor| consignor.may_write())
     );
-    assert!(!first.lost(), "nobody else answers");
+    assert!(!first.lost(), "the receiver bounces it");
 }
 
 #[tokio::test(flavor = "multi_thread")]

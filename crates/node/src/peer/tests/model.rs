@@ -244,7 +244,7 @@ impl World {
             .receive(wire.stream, frame, |_, mut delivery| {
                 let id = id(&delivery.bytes);
                 if matches!(outcome(id), Outcome::Accepted | Outcome::Congested) {
-                    let receipt = delivery.receipt.take().expect("parcels have receipts");
+                    let receipt = delivery.receipt.take().expect("batches have receipts");
                     if is_mixed(id) {
                         receipt.denied(&[DENIED]);
                     }
@@ -289,7 +289,7 @@ impl World {
         }
         let mut returned = self.returned.iter();
         let bounced = returned.any(|r| r.0 == queued.id && !is_portion(r));
-        assert!(!bounced, "{} is written and has been answered", queued.id);
+        assert!(!bounced, "{} is written and has bounced", queued.id);
         let progress = &mut queued.progress;
         progress.stanzas = (progress.stanzas + stanzas).min(admitted(queued.id));
         progress.bytes = progress.stanzas as usize * STANZA;
@@ -443,7 +443,7 @@ impl World {
                 // The outcome is unknown, but stanzas known to be written do not bounce.
                 [(ReturnReason::PeerGone, rest)] => assert!(rest <= count),
                 [(ReturnReason::Lost, rest)] => {
-                    assert_eq!(written + rest, count, "the rest of {id} is answered");
+                    assert_eq!(written + rest, count, "the rest of {id} bounces");
                 }
                 [(_, rest)] => assert_eq!((written, rest), (0, count), "{id}"),
                 _ => panic!("{id} came back more than once: {returned:?}"),
@@ -557,7 +557,7 @@ fn responses_for_unsent_batches_are_violations() {
     );
     assert!(
         window.on_resume(&resume(0)).is_err(),
-        "it has answered parcel 1"
+        "it has rejected batch 1"
     );
     assert!(window.on_resume(&resume(1)).is_ok());
     assert!(window.on_ack(&ack(0)).is_ok());
@@ -572,8 +572,8 @@ fn contract_d1_a_duplicate_frame_is_delivered_once() {
         world.push(destination(0), 10);
     }
     let window = &mut world.sender.window;
-    let first = window.take_frame(50).expect("two parcels");
-    let second = window.take_frame(50).expect("one parcel");
+    let first = window.take_frame(50).expect("two batches");
+    let second = window.take_frame(50).expect("one batch");
     let gap = ReceiveError::Gap {
         expected: 1,
         got: 3,
