@@ -17,7 +17,7 @@ use super::failure::{FailureKind, S2sFailure, connect_timed_out};
 use super::settings::Settings;
 
 /// Connects to the server of `remote` as for a stanza, and reports each step to `steps`.
-pub(super) struct Diagnosis {
+pub(super) struct S2sDiagnosis {
     pub(super) context: Arc<FederationContext>,
     pub(super) own: Domain,
     pub(super) remote: Domain,
@@ -99,7 +99,7 @@ impl Step {
     }
 }
 
-impl Diagnosis {
+impl S2sDiagnosis {
     /// Runs until done, until the receiver of the steps is dropped, or for as long as a stanza
     /// would wait.
     pub(super) async fn run_with_timeout(self) {

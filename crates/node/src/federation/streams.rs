@@ -14,7 +14,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::context::{CONNECT_TIMEOUT, FederationContext};
-use super::diagnosis::{Diagnosis, Step};
+use super::diagnosis::{S2sDiagnosis, Step};
 use super::dialer::ServerDialer;
 use super::driver::{Answering, OutgoingStreamDriver};
 use super::failure::{FailureKind, S2sFailure, busy, connect_timed_out};
@@ -170,7 +170,7 @@ impl Federation {
         steps: Sender<Step>,
     ) {
         let context = Arc::clone(&self.context);
-        let diagnosis = Diagnosis {
+        let diagnosis = S2sDiagnosis {
             context,
             own,
             remote,
