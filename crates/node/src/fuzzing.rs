@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use crate::config;
-pub use crate::router::RoomsDriver;
+pub use crate::rooms::RoomsDriver;
 
 /// The result of checking a configuration, as an operator would see it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,14 +15,18 @@ pub mod fuzzing;
 #[path = "../../../tests/golden/mod.rs"]
 #[cfg(test)]
 mod golden;
+mod instances;
 mod logging;
 mod peer;
+mod rooms;
 mod router;
 mod serve;
 mod signal;
 mod stanzas;
 mod telemetry;
 mod tls;
+mod topology;
+mod undeliverable;
 mod units;
 mod uplink;
 mod version;

@@ -15,10 +15,11 @@ use tokio::time::{Instant, sleep};
 
 use super::http::{Condition, Readiness};
 use crate::config::Config;
-use crate::router::{Sink, Switch, Uplink, UplinkState};
+use crate::router::{Sink, Switch};
 use crate::telemetry::meters::Endpoints;
 use crate::telemetry::metrics::Scrape;
 use crate::uplink::{Connections, LOSS};
+use crate::uplink::{Uplink, UplinkState};
 
 /// Monitors the domains that the configuration names.
 pub(crate) struct DomainMonitor {

@@ -4,12 +4,12 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 use memchr::memmem;
-use switchyard_listener::jid::{self, strict};
-use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter};
+use switchyard_listener::jid::strict;
+use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter, jid};
 
 use super::egress::rewrite_addresses;
-use super::undeliverable::Undeliverable;
 use crate::telemetry::trace::{Event, Step, Tracer};
+use crate::undeliverable::Undeliverable;
 
 const MUC_USER: &[u8] = b"http://jabber.org/protocol/muc#user";
 

@@ -14,20 +14,21 @@ use tokio::time::Instant;
 
 use super::balance::Tag;
 use super::batch::{Batch, Envelope};
-use super::bounce::{self, Errors};
+use super::bounce::Errors;
 use super::egress::{Blocked, Egress, Rejections, rewrite_addresses};
-use super::fenced::Fenced;
 use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
-use super::resolver::{self, Request, Resolver};
-use super::rooms::Rooms;
+use super::resolver::{Request, Resolver};
 use super::route::{Route, Sink, Target, Targets, Wait};
-use super::undeliverable::Undeliverable;
+use super::{bounce, resolver};
 use crate::federation::{Answering, FailureKind};
+use crate::instances::Fenced;
 use crate::peer::{ConnectionRef, ReturnReason};
+use crate::rooms::Rooms;
 use crate::signal::Signal;
 use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{Event, Step};
+use crate::undeliverable::Undeliverable;
 
 pub(crate) struct Dispatcher {
     pub(crate) resolver: Resolver,
@@ -35,48 +36,48 @@ pub(crate) struct Dispatcher {
     pub(crate) pending: PendingQueues,
     pub(crate) meters: Arc<Meters>,
     /// The node is stopping, so senders no longer wait for room.
-    pub(super) is_stopping: AtomicBool,
+    pub(crate) is_stopping: AtomicBool,
     /// The node is about to exit, so queued stanzas are bounced.
-    pub(super) is_closing: AtomicBool,
-    pub(super) fenced: Fenced,
-    pub(super) rooms: SharedRooms,
+    pub(crate) is_closing: AtomicBool,
+    pub(crate) fenced: Fenced,
+    pub(crate) rooms: SharedRooms,
     /// Stands in as the sender of stanzas from nodes that have left.
     departed: Arc<Sender>,
     departed_batches: AtomicU64,
 }
 
 /// The room joins that this node knows (contract J). `rejoin` has the methods that use them.
-pub(super) struct SharedRooms {
-    pub(super) state: Mutex<Joins>,
+pub(crate) struct SharedRooms {
+    pub(crate) state: Mutex<Joins>,
     /// The number of joins, readable without the lock.
-    pub(super) len: AtomicUsize,
+    pub(crate) len: AtomicUsize,
     /// Whether a replayed join is under way here.
-    pub(super) is_replaying: AtomicBool,
-    pub(super) changes: Signal,
-    pub(super) log: LogLimit,
+    pub(crate) is_replaying: AtomicBool,
+    pub(crate) changes: Signal,
+    pub(crate) log: LogLimit,
 }
 
-pub(super) struct Joins {
-    pub(super) rooms: Rooms,
+pub(crate) struct Joins {
+    pub(crate) rooms: Rooms,
     /// The routes that all joins were last checked against.
-    pub(super) checked: Option<resolver::Generation>,
+    pub(crate) checked: Option<resolver::Generation>,
     /// Released stanzas to route again or to bounce, once the lock is free.
-    pub(super) unsent: Vec<Delivery>,
-    pub(super) rejected: Rejections,
+    pub(crate) unsent: Vec<Delivery>,
+    pub(crate) rejected: Rejections,
 }
 
 /// A route of [`Dispatcher::route`] stays valid while this value is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Generation {
-    pub(super) routes: resolver::Generation,
-    pub(super) queues: u64,
+pub(crate) struct Generation {
+    pub(crate) routes: resolver::Generation,
+    pub(crate) queues: u64,
 }
 
 /// Replies of the router, with the connection that caused them.
 type Replies = (Option<Arc<Outbox>>, Delivery);
 
 /// Why [`Dispatcher::send`] did not send a batch.
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     Blocked(Blocked),
     /// One of several instances is full, has a backlog or is awaited. The batch belongs in that instance's queue (contract D4).
     Slow(SlowInstance),
@@ -85,7 +86,7 @@ pub(super) enum Refusal {
 }
 
 impl Dispatcher {
-    pub(super) fn new(resolver: Resolver, pending: PendingQueues, meters: Arc<Meters>) -> Self {
+    pub(crate) fn new(resolver: Resolver, pending: PendingQueues, meters: Arc<Meters>) -> Self {
         let rooms = Rooms::new(resolver.domains.topology.own_node());
         Self {
             rooms: SharedRooms {
@@ -112,7 +113,7 @@ impl Dispatcher {
         }
     }
 
-    pub(super) fn generation(&self) -> Generation {
+    pub(crate) fn generation(&self) -> Generation {
         Generation {
             routes: self.resolver.generation(),
             queues: self.pending.generation(),
@@ -120,7 +121,7 @@ impl Dispatcher {
     }
 
     /// The route of a new batch, which must not overtake queued ones (contract D2).
-    pub(super) fn route(&self, envelope: &Envelope, sender: Option<&Sender>) -> Route {
+    pub(crate) fn route(&self, envelope: &Envelope, sender: Option<&Sender>) -> Route {
         let queue = self.pending.state(&envelope.to);
         if queue.has_backlog {
             return Route::Queue(Wait::Backlog);
@@ -142,13 +143,13 @@ impl Dispatcher {
     }
 
     /// Makes a quorum read (contract R7). False without quorum.
-    pub(super) async fn confirm(&self) -> bool {
+    pub(crate) async fn confirm(&self) -> bool {
         self.egress.metrics.confirmations.add(1);
         self.resolver.confirm().await
     }
 
     /// Sends `delivery` to the target at `index` of a route that was resolved at generation `seen`.
-    pub(super) fn send(
+    pub(crate) fn send(
         self: &Arc<Self>,
         targets: &Targets,
         index: usize,
@@ -160,7 +161,7 @@ impl Dispatcher {
     }
 
     /// Sends `delivery` regardless of queues.
-    pub(super) fn send_to(
+    pub(crate) fn send_to(
         self: &Arc<Self>,
         targets: &Targets,
         target: &Target,
@@ -171,7 +172,7 @@ impl Dispatcher {
     }
 
     /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued instead.
-    pub(super) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
+    pub(crate) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
         self.bouncing(|rejected| self.offer_batch(batch, rejected))
     }
 
@@ -282,7 +283,7 @@ impl Dispatcher {
     }
 
     /// Queues a new batch. Returns it if there is no room.
-    pub(super) fn enqueue(&self, key: &QueueKey, batch: Batch, ceiling: Ceiling) -> Option<Batch> {
+    pub(crate) fn enqueue(&self, key: &QueueKey, batch: Batch, ceiling: Ceiling) -> Option<Batch> {
         let attempt = self.egress.tracer.attempt(&batch.delivery);
         let refused = self.pending.push_below(ceiling, key, batch);
         if refused.is_none() {
@@ -293,7 +294,7 @@ impl Dispatcher {
     }
 
     /// Splits a delivery without an envelope into batches.
-    pub(super) fn recover(&self, delivery: Delivery) -> impl Iterator<Item = Batch> {
+    pub(crate) fn recover(&self, delivery: Delivery) -> impl Iterator<Item = Batch> {
         let batches = Batch::recover(delivery, self.resolver.ticket(), |to| {
             !self.resolver.domains.contains(to)
         });
@@ -305,7 +306,7 @@ impl Dispatcher {
     }
 
     /// Takes back stanzas that the ended connection of `outbox` did not write.
-    pub(super) fn take_back_unwritten(
+    pub(crate) fn take_back_unwritten(
         self: &Arc<Self>,
         mut delivery: Delivery,
         outbox: Option<&Outbox>,
@@ -339,7 +340,7 @@ impl Dispatcher {
     }
 
     /// Makes this node responsible for a delivery from another node.
-    pub(super) fn adopt(&self, delivery: &mut Delivery) {
+    pub(crate) fn adopt(&self, delivery: &mut Delivery) {
         let number = (self.departed_batches.fetch_add(1, Ordering::Relaxed) + 1) * Origin::STEP;
         delivery.origin = Some(Origin {
             sender: Arc::clone(&self.departed),
@@ -348,7 +349,7 @@ impl Dispatcher {
     }
 
     /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance that refused it.
-    pub(super) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) {
+    pub(crate) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) {
         if self.egress.is_announcement(&batch.delivery) {
             return;
         }
@@ -359,7 +360,7 @@ impl Dispatcher {
     }
 
     /// Bounces each stanza of `delivery`, or counts it as dropped if it must not be bounced.
-    pub(super) fn bounce(self: &Arc<Self>, delivery: &Delivery, why: Undeliverable) {
+    pub(crate) fn bounce(self: &Arc<Self>, delivery: &Delivery, why: Undeliverable) {
         let mut replies = VecDeque::new();
         self.build_errors(delivery, why, &mut replies);
         self.send_replies(replies);
@@ -423,7 +424,7 @@ impl Dispatcher {
     }
 
     /// Bounces many deliveries without blocking other tasks.
-    pub(super) async fn bounce_all(self: Arc<Self>, deliveries: Vec<Delivery>, why: Undeliverable) {
+    pub(crate) async fn bounce_all(self: Arc<Self>, deliveries: Vec<Delivery>, why: Undeliverable) {
         for delivery in deliveries {
             consume_budget().await;
             self.bounce(&delivery, why);

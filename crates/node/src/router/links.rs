@@ -7,14 +7,15 @@ use switchyard_listener::Delivery;
 use switchyard_registry::Incarnation;
 
 use super::batch::{Batch, Envelope};
-use super::components::LocalInstance;
 use super::dispatcher::Dispatcher;
 use super::session::departure;
 use super::switch::Switch;
-use super::undeliverable::Undeliverable;
-use super::uplinks::{StreamKey, Uplink};
+use crate::instances::LocalInstance;
+use crate::instances::StreamKey;
 use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
 use crate::telemetry::trace::{Event, Step};
+use crate::undeliverable::Undeliverable;
+use crate::uplink::Uplink;
 
 impl LocalDelivery for Switch {
     fn deliver(&self, to: &Destination, mut delivery: Delivery) -> Outcome {

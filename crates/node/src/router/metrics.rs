@@ -1,7 +1,7 @@
 use strum::VariantArray;
 
-use super::undeliverable::Undeliverable;
 use crate::telemetry::metrics::Count;
+use crate::undeliverable::Undeliverable;
 
 /// What the router did with the stanzas of this node's components. Every stanza ends up in exactly
 /// one of these (contract D1), or in a peer's, once a link has taken it.

@@ -8,11 +8,12 @@ use switchyard_registry::{InstanceId, NodeId};
 use tokio::time::Instant;
 
 use super::balance::{Selector, Tag};
-use super::components::{ActiveSet, LocalInstance};
-use super::undeliverable::Undeliverable;
-use super::uplinks::{Announcements, StreamKey, Uplink};
 use crate::federation::Federation;
+use crate::instances::StreamKey;
+use crate::instances::{ActiveSet, LocalInstance};
 use crate::peer::{ConnectionRef, Destination, Lineup, Link};
+use crate::undeliverable::Undeliverable;
+use crate::uplink::{Announcements, Uplink};
 
 #[derive(Clone)]
 pub(crate) enum Route {

@@ -8,32 +8,32 @@ use switchyard_registry::{Incarnation, Name, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::components::{KickDamper, Leases, LocalComponents, SilenceQueries};
 use super::dispatcher::Dispatcher;
 use super::metrics::RouterMetrics;
 use super::pending::{Waiting, WaitingTotal};
 use super::resolver::{Chain, Domains, Resolver};
 use super::session::{Context, Session};
-use super::topology::{LiveTopology, Topology};
-use super::undeliverable::Undeliverable;
-use super::uplinks::Uplink;
 use super::worker;
 use crate::config::{Disco, WaitingLimits};
 use crate::entity::Entity;
 use crate::federation::Federation;
+use crate::instances::{KickDamper, Leases, LocalComponents, SilenceQueries};
 use crate::peer::{LinkEvents, Peers};
 use crate::telemetry::meters::Meters;
+use crate::topology::{LiveTopology, Topology};
+use crate::undeliverable::Undeliverable;
+use crate::uplink::Uplink;
 
 /// A handle on the node's router.
 #[derive(Clone)]
 pub(crate) struct Switch {
     pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(super) topology: Arc<LiveTopology>,
+    pub(crate) topology: Arc<LiveTopology>,
     /// This node's incarnation while its lease is valid.
-    pub(super) incarnation: watch::Receiver<Option<Incarnation>>,
-    pub(super) damper: Arc<Mutex<KickDamper>>,
-    pub(super) silence: Arc<Mutex<SilenceQueries>>,
-    pub(super) leases: Arc<Mutex<Leases>>,
+    pub(crate) incarnation: watch::Receiver<Option<Incarnation>>,
+    pub(crate) damper: Arc<Mutex<KickDamper>>,
+    pub(crate) silence: Arc<Mutex<SilenceQueries>>,
+    pub(crate) leases: Arc<Mutex<Leases>>,
     sessions: Arc<Context>,
 }
 

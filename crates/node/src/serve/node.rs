@@ -29,9 +29,11 @@ use crate::config::profile::NodeProfile;
 use crate::config::{Config, Http, PageAccess};
 use crate::entity::Entity;
 use crate::federation::{Federation, Keys};
+use crate::instances::follow_losses;
 use crate::logging::Logging;
 use crate::peer::Peers;
-use crate::router::{Replication, Switch, follow_losses};
+use crate::rooms::Replication;
+use crate::router::Switch;
 use crate::telemetry::metrics::Metrics;
 use crate::uplink::Connections;
 

@@ -10,10 +10,11 @@ use super::dial::ClientTls;
 use super::driver::Driver;
 use super::rows::Table;
 use super::status::Progress;
+use super::table::Uplink;
 use super::{outages, reset};
 use crate::config;
 use crate::config::FromFiles;
-use crate::router::{Switch, Uplink};
+use crate::router::Switch;
 use crate::telemetry::meters::StreamStatus;
 
 /// The connections to servers whose component the cluster is. Each node is ready to have any of them.

@@ -25,8 +25,9 @@ use super::overlap;
 use super::rows::{self, Row, Table};
 use super::status::Progress;
 use crate::config;
+use crate::instances::LocalInstance;
 use crate::peer::Destination;
-use crate::router::{LocalInstance, Switch};
+use crate::router::Switch;
 use crate::telemetry::meters::Kind;
 
 const FLAG_RETRY: Duration = Duration::from_secs(1);

@@ -11,14 +11,14 @@ use switchyard_listener::{
 };
 use tokio::time::Instant;
 
+use super::announcements::{Announcement, Announcements};
 use super::overlap::{self, Overlap, QueryGate};
+use super::table::Uplink;
 use super::trust::{GREETING, Hosts};
 use super::{replay, rows};
-use crate::router::{
-    Announcement, Announcements, Dispatcher, Session, Switch, Undeliverable, Uplink,
-    canonical_sender, domain_of, rewrite_addresses,
-};
+use crate::router::{Dispatcher, Session, Switch, canonical_sender, domain_of, rewrite_addresses};
 use crate::telemetry::trace::{Event, Step};
+use crate::undeliverable::Undeliverable;
 
 pub(super) struct HostSession {
     switch: Switch,

@@ -5,7 +5,9 @@
 //! - `exchange` runs a connection. `host_session`, `replay`, `overlap` and `trust` handle the server's stanzas.
 //! - `reset` ends the components' streams after `gaps`, and `outages` ends them while a required uplink is down.
 
+mod announcements;
 mod connections;
+mod context;
 mod dial;
 mod driver;
 mod exchange;
@@ -18,7 +20,12 @@ mod replay;
 mod reset;
 mod rows;
 mod status;
+mod table;
 mod trust;
 
 pub(crate) use connections::Connections;
 pub(crate) use status::LOSS;
+
+pub(crate) use announcements::Announcements;
+pub(crate) use context::UplinkState;
+pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
-use crate::router::{Switch, UplinkGroup};
+use super::table::UplinkGroup;
+use crate::router::Switch;
 
 /// Lets the bounces for the stanzas whose `hold` has just expired reach the component first.
 const BOUNCE_TIME: Duration = Duration::from_millis(250);

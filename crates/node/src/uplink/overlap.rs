@@ -9,7 +9,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::rows;
-use crate::router::{Switch, Uplink};
+use super::table::Uplink;
+use crate::router::Switch;
 use crate::stanzas::stanzas_in;
 
 const MARKER_ID: &str = "switchyard-handover";

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use crate::router::{Announcements, Blocked, Dispatcher};
+use super::announcements::Announcements;
+use crate::router::{Blocked, Dispatcher};
 
 /// Publishes `announcements` to the router and replays them until they are finished.
 pub(super) fn start(dispatcher: &Arc<Dispatcher>, announcements: &Arc<Announcements>) {

@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use super::gaps::Gaps;
 use super::machine::Epoch;
 use super::rows;
+use super::table::Uplink;
 use crate::peer::ConnectionRef;
-use crate::router::{Sink, Switch, Uplink};
+use crate::router::{Sink, Switch};
 
 const TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
 

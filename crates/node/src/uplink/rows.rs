@@ -8,7 +8,8 @@ use switchyard_registry::{
 };
 
 use super::machine::{Epoch, Listed, Owner, Record, RowError, View};
-use crate::router::{Switch, Uplink};
+use super::table::Uplink;
+use crate::router::Switch;
 
 /// The name, the `hidden` flag and the epoch of a record's row.
 fn encode(uplink: &Uplink, record: Record) -> (Name, bool, Option<Epoch>) {

@@ -6,7 +6,7 @@ use switchyard_listener::{Domain, Outbox, ServerType};
 use tokio::time::Instant;
 
 use super::machine::{Failure, LASTING, Notice, RowError};
-use crate::router::Uplink;
+use super::table::Uplink;
 use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
 
 /// The failure of an open uplink whose server still uses a stale connection.

@@ -3,7 +3,7 @@
 use memchr::{memchr2, memmem};
 use switchyard_listener::{Stanza, Tree};
 
-use super::tag::is_request;
+use crate::instances::is_request;
 
 /// Of all versions.
 const NAMESPACE: &str = "urn:xmpp:delegation:";

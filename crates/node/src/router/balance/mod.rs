@@ -1,8 +1,6 @@
 //! Chooses among the instances of a domain (contract R2, B1, B2). No I/O.
 
 mod delegation;
-mod hash;
-mod tag;
 #[cfg(test)]
 mod tests;
 
@@ -10,8 +8,8 @@ use switchyard_listener::{Domain, Stanza, jid};
 use switchyard_registry::{InstanceId, NodeId, Placement, Policy, Rank, RegistrationId};
 
 use self::delegation::delegating_user;
-use self::hash::{hash, mix};
-pub(crate) use self::tag::{Tag, is_request, is_response};
+pub(crate) use crate::instances::{Tag, is_request, is_response};
+use crate::instances::{hash, mix};
 
 /// What the choice needs to know about an instance.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use switchyard_listener::{AccessRule, Decision, Delivery, Portion, Progress, Span, Stanza};
 use tokio::time::Instant;
 
-use crate::router::components::LocalInstance;
+use crate::instances::LocalInstance;
 use crate::stanzas::stanzas_in;
 
 /// The stanzas for which `is_rejected` holds.

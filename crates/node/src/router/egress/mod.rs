@@ -13,16 +13,16 @@ use switchyard_registry::Policy;
 
 pub(crate) use self::addresses::{canonical_sender, rewrite_addresses};
 use super::batch::Envelope;
-use super::components::LocalInstance;
 use super::metrics::RouterMetrics;
 use super::route::{ComponentTarget, Sink, Target, Targets};
-use super::undeliverable::Undeliverable;
-use super::uplinks::Uplink;
 use crate::federation::{Answering, Federation};
+use crate::instances::LocalInstance;
 use crate::peer::{Lineup, Outcome, Parcel, SendError};
 use crate::telemetry::metrics::Count;
 use crate::telemetry::trace::{Event, Step, Tracer};
+use crate::undeliverable::Undeliverable;
 use crate::units;
+use crate::uplink::Uplink;
 
 pub(crate) struct Egress {
     pub(crate) metrics: RouterMetrics,
@@ -42,13 +42,13 @@ pub(crate) enum Blocked {
 }
 
 /// Stanzas to bounce.
-pub(super) type Rejections = Vec<(Delivery, Undeliverable)>;
+pub(crate) type Rejections = Vec<(Delivery, Undeliverable)>;
 
 /// The error holds the stanzas that were neither sent nor rejected.
-pub(super) type Sent = Result<(), (Delivery, Blocked)>;
+pub(crate) type Sent = Result<(), (Delivery, Blocked)>;
 
 impl Egress {
-    pub(super) fn new(tracer: Arc<Tracer>) -> Self {
+    pub(crate) fn new(tracer: Arc<Tracer>) -> Self {
         Self {
             metrics: RouterMetrics::default(),
             tracer,
@@ -58,7 +58,7 @@ impl Egress {
     }
 
     /// Sends `delivery` to `target`, one of `targets`. A new s2s stream reports later failures to `returns`.
-    pub(super) fn try_send(
+    pub(crate) fn try_send(
         &self,
         (targets, target): (&Targets, &Target),
         envelope: &Envelope,
@@ -128,7 +128,7 @@ impl Egress {
 
     /// Queues `stanzas` for an instance of this node, behind its announcements. The outbox takes them even if it is
     /// full, because nothing may overtake them. The caller bounds their size.
-    pub(super) fn announce_now(
+    pub(crate) fn announce_now(
         &self,
         targets: &Targets,
         component: &ComponentTarget,
@@ -157,7 +157,7 @@ impl Egress {
         }
     }
 
-    pub(super) fn is_announcement(&self, delivery: &Delivery) -> bool {
+    pub(crate) fn is_announcement(&self, delivery: &Delivery) -> bool {
         delivery
             .origin
             .as_ref()
@@ -218,7 +218,7 @@ impl Egress {
     }
 
     /// Removes the stanzas that the listener of `outbox` denies or filters.
-    pub(super) fn screen(
+    pub(crate) fn screen(
         &self,
         outbox: &Outbox,
         delivery: &mut Delivery,
@@ -361,7 +361,7 @@ impl Egress {
 
     /// Queues a delivery from another node. That node bounces the stanzas which the listener's rules reject, and
     /// drops the stray responses.
-    pub(super) fn accept_from_peer(
+    pub(crate) fn accept_from_peer(
         &self,
         instance: &LocalInstance,
         mut delivery: Delivery,
@@ -416,7 +416,7 @@ impl Egress {
     /// # Errors
     ///
     /// Returns the replies if the connection has ended.
-    pub(super) fn reply_to(&self, outbox: &Outbox, mut replies: Delivery) -> Result<(), Delivery> {
+    pub(crate) fn reply_to(&self, outbox: &Outbox, mut replies: Delivery) -> Result<(), Delivery> {
         let portions = denied(outbox, &replies);
         if !portions.is_empty() {
             self.discard(

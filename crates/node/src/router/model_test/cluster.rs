@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::federation::Federation;
 use crate::peer::{Link, LinkEvents};
-use crate::router::topology::Topology;
 use crate::signal::Signal;
+use crate::topology::Topology;
 
 pub(super) const OWN: NodeId = NodeId(0);
 pub(super) const HOLD: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@ use switchyard_listener::Domain;
 use switchyard_registry::Registration;
 
 use crate::config::RoutingModule;
-use crate::router::components::Local;
+use crate::instances::Local;
 
 /// What the routing chain finds for a domain.
 #[derive(Debug)]

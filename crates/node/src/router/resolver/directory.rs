@@ -6,10 +6,10 @@ use switchyard_registry::{Name, Registration};
 use tokio::time::Instant;
 
 use super::chain::{Chain, Directory, Found, without};
+use crate::instances::{Local, LocalComponents};
 use crate::peer::{ConnectionRef, Destination};
-use crate::router::components::{Local, LocalComponents};
 use crate::router::route::Sink;
-use crate::router::topology::Topology;
+use crate::topology::Topology;
 
 /// The domains of this cluster, as this node knows them without a quorum read.
 pub(crate) struct Domains {

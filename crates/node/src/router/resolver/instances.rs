@@ -7,10 +7,11 @@ use switchyard_registry::{Incarnation, InstanceId, Listing, Policy, Registration
 use tokio::time::Instant;
 
 use super::directory::Domains;
+use crate::instances::StreamKey;
 use crate::peer::ConnectionRef;
 use crate::router::balance::{Candidate, Selector};
 use crate::router::route::{ComponentTarget, Held, Sink, Target, Targets};
-use crate::router::uplinks::{StreamKey, Uplinks};
+use crate::uplink::Uplinks;
 
 /// Every instance of `listing` whose connection has not `ended`, and every awaited one. `prefers_local` is the routing
 /// chain's verdict.

@@ -24,14 +24,14 @@ use self::quorum_reads::QuorumReads;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{Held, Route, Targets, Wait};
-use super::undeliverable::Undeliverable;
-use super::uplinks::Uplinks;
+use crate::undeliverable::Undeliverable;
+use crate::uplink::Uplinks;
 
 /// How long the router's own replies wait for their recipient. They cannot be bounced, so this exceeds a usual `hold`.
-pub(super) const REPLY_HOLD: Duration = Duration::from_secs(60);
+pub(crate) const REPLY_HOLD: Duration = Duration::from_secs(60);
 
 /// The longest wait for the table to say whether the instance of an ended connection is awaited.
-pub(super) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Resolver {
     pub(crate) domains: Domains,
@@ -41,16 +41,16 @@ pub(crate) struct Resolver {
 }
 
 /// The input of [`Resolver::resolve`].
-pub(super) struct Request<'a> {
-    pub(super) envelope: &'a Envelope,
+pub(crate) struct Request<'a> {
+    pub(crate) envelope: &'a Envelope,
     /// `None` for the router's own replies.
-    pub(super) sender: Option<&'a Sender>,
-    pub(super) queue: &'a QueueState,
-    pub(super) now: Instant,
+    pub(crate) sender: Option<&'a Sender>,
+    pub(crate) queue: &'a QueueState,
+    pub(crate) now: Instant,
     /// When the caller first found the destination unavailable.
-    pub(super) absent_since: Option<Instant>,
+    pub(crate) absent_since: Option<Instant>,
     /// When the destination's last connection finished closing.
-    pub(super) closed_at: Option<Instant>,
+    pub(crate) closed_at: Option<Instant>,
 }
 
 /// Routes stay valid while this value is unchanged.
@@ -62,7 +62,7 @@ pub(crate) struct Generation {
 }
 
 impl Resolver {
-    pub(super) fn new(domains: Domains) -> Self {
+    pub(crate) fn new(domains: Domains) -> Self {
         Self {
             domains,
             uplinks: Uplinks::default(),
@@ -72,7 +72,7 @@ impl Resolver {
     }
 
     /// Decides the route. Call it only with a batch to send, because it may recall older batches from a link.
-    pub(super) fn resolve(&self, request: &Request<'_>) -> Route {
+    pub(crate) fn resolve(&self, request: &Request<'_>) -> Route {
         let Request {
             envelope,
             sender,
@@ -192,7 +192,7 @@ impl Resolver {
     }
 
     /// The same without the preference for this node's instances, so that all nodes make the same choice.
-    pub(super) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
+    pub(crate) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
         self.targets(domain, false)
     }
 
@@ -208,7 +208,7 @@ impl Resolver {
     }
 
     /// Whether a quorum read could still add instances that had connected when the batch was read.
-    pub(super) fn may_be_behind(&self, envelope: &Envelope) -> bool {
+    pub(crate) fn may_be_behind(&self, envelope: &Envelope) -> bool {
         self.reads.outcome(envelope.ticket).is_none() && self.domains.topology.has_lease()
     }
 
@@ -218,19 +218,19 @@ impl Resolver {
     }
 
     /// No server has `domain`, so it may be a component that is about to connect.
-    pub(super) fn forget_remote(&self, domain: &Domain) {
+    pub(crate) fn forget_remote(&self, domain: &Domain) {
         if self.known_remote.lock().remove(domain) {
             self.invalidate();
         }
     }
 
     /// See [`Envelope::ticket`].
-    pub(super) fn ticket(&self) -> u64 {
+    pub(crate) fn ticket(&self) -> u64 {
         self.reads.ticket()
     }
 
     /// Makes a quorum read. False without quorum.
-    pub(super) async fn confirm(&self) -> bool {
+    pub(crate) async fn confirm(&self) -> bool {
         self.reads.run(self.domains.topology.confirm()).await
     }
 

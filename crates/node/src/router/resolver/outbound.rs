@@ -11,8 +11,8 @@ use super::directory::Domains;
 use crate::peer::{ConnectionRef, Link};
 use crate::router::batch::Envelope;
 use crate::router::route::{Route, Target, Targets, Wait};
-use crate::router::undeliverable::Undeliverable;
-use crate::router::uplinks::{Uplink, UplinkGroup, Uplinks};
+use crate::undeliverable::Undeliverable;
+use crate::uplink::{Uplink, UplinkGroup, Uplinks};
 
 /// How long stanzas wait for an s2s stream.
 const S2S_HOLD: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use super::focus::Traffic;
 use crate::router::batch::Batch;
 use crate::router::pending::{Ceiling, QueueKey, QueueKind};
 use crate::router::route::Sink;
-use crate::router::undeliverable::Undeliverable;
+use crate::undeliverable::Undeliverable;
 
 /// A receiver that reads nothing for this long no longer blocks a sender. Socket buffers make slow reading show in
 /// steps of a megabyte or more.

@@ -3,14 +3,14 @@
 use switchyard_listener::{Delivery, Domain};
 use switchyard_registry::Name;
 
+use crate::instances::{LocalInstance, OpenIds};
 use crate::peer::Parcel;
-use crate::router::components::{LocalInstance, OpenIds};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::route::Sink;
 
 impl Dispatcher {
     /// The connection of `instance` has ended. A silent one reports nothing, because its component may have replaced it.
-    pub(in crate::router) fn report_open_requests(&self, instance: &LocalInstance) {
+    pub(crate) fn report_open_requests(&self, instance: &LocalInstance) {
         if instance.outbox.is_silent() {
             return;
         }
@@ -37,14 +37,14 @@ impl Dispatcher {
         }
     }
 
-    pub(in crate::router) fn domains_of(&self, name: &Name) -> impl Iterator<Item = Domain> {
+    pub(crate) fn domains_of(&self, name: &Name) -> impl Iterator<Item = Domain> {
         let domains = name.domains(&*self.resolver.domains.hosts).into_iter();
         domains.filter_map(|it| Domain::prepare(it.as_str()).ok())
     }
 }
 
 /// Takes `delivery` from another node if it is such a report.
-pub(in crate::router) fn accept_report(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
+pub(crate) fn accept_report(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
     let Some(ids) = OpenIds::from_xml(&delivery.bytes) else {
         return false;
     };

@@ -36,8 +36,8 @@ use super::dispatcher::Refusal;
 use super::egress::Blocked;
 use super::pending::{QueueKey, QueueKind};
 use super::route::{Route, Wait};
-use super::undeliverable::Undeliverable;
 use crate::stanzas::stanzas_in;
+use crate::undeliverable::Undeliverable;
 
 /// How long a sender waits for a quorum read. After that its stanzas queue, and it goes on with other domains.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(100);

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use switchyard_listener::{Outbox, Stanza, StanzaKind, jid};
 use tokio::time::Instant;
 
+use crate::instances::{LocalInstance, Requester};
 use crate::router::balance::Tag;
 use crate::router::batch::domain_of;
-use crate::router::components::{LocalInstance, Requester};
 use crate::router::resolver::{Generation, Resolver};
 
 /// The connection's instance, with the decision for the last source domain.

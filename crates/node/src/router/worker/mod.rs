@@ -20,9 +20,9 @@ use super::egress::Blocked;
 use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{DEPARTURE_TIMEOUT, REPLY_HOLD, Request, Resolver};
 use super::route::{Held, Route, Target, Targets, Wait};
-use super::undeliverable::Undeliverable;
 use crate::config::WaitingLimits;
 use crate::telemetry::meters::Meters;
+use crate::undeliverable::Undeliverable;
 
 /// The debounce doubles with each wakeup that brings no progress.
 const MIN_DEBOUNCE: Duration = Duration::from_millis(1);

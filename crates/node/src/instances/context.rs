@@ -1,0 +1,134 @@
+//! Turns a listener's request into a local instance and a row of the table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::{
+    Balance, Component, ConflictBehaviour, ConflictScope, Domain, RegisterRequest,
+};
+use switchyard_registry::{
+    Claim, DomainKey, InstanceId, Name, NewRegistration, Placement, Policy, RegistrationError,
+    SeatRequest,
+};
+use tokio::time::Instant;
+
+use super::LocalInstance;
+use super::tag::Tag;
+use crate::router::switch::Switch;
+
+impl Switch {
+    pub(super) fn local_instance(
+        &self,
+        name: &Name,
+        request: &RegisterRequest,
+        seat: Option<&SeatRequest>,
+    ) -> Arc<LocalInstance> {
+        let (id, outbox) = (
+            self.locals().next_registration(),
+            Arc::clone(&request.outbox),
+        );
+        let instance = LocalInstance {
+            placement: placement(request),
+            hold: request.hold,
+            token: seat.and_then(|it| it.token).map(Box::new),
+            ..LocalInstance::new(name.clone(), request.connection, id, outbox)
+        };
+        if seat.is_some() {
+            // Responses to an earlier connection can arrive before this node has applied the row.
+            self.expect_tags(&instance, InstanceId((self.registry().node_id(), id)));
+        }
+        Arc::new(instance)
+    }
+
+    pub(super) async fn register_row(
+        &self,
+        instance: &LocalInstance,
+        request: &RegisterRequest,
+        claim: Claim,
+        seat: Option<SeatRequest>,
+    ) -> Result<(), RegistrationError> {
+        let new = NewRegistration {
+            name: instance.name.clone(),
+            id: instance.registration,
+            hidden: request.component.hidden,
+            internal: !request.outbox.is_federated(),
+            hold_ms: millis(request.hold),
+            claim,
+        };
+        let registry = self.registry();
+        registry
+            .register_seated(new, instance.placement, seat)
+            .await?;
+        let seat = registry.seat(&instance.name, instance.registration);
+        if let Some(seat) = seat.filter(|it| it.resumptions > 0) {
+            self.expect_tags(instance, seat.instance);
+            instance.state.lock().continued(Instant::now());
+            tracing::info!(
+                event = "instance_resumed",
+                domain = %instance.name.domain,
+                resumptions = seat.resumptions,
+                "Instance continues on a new connection"
+            );
+        }
+        // An heir may be the older instance itself.
+        if seat.is_none_or(|it| it.heir_to.is_none()) && self.has_older_instance(instance) {
+            instance.state.lock().overlaps(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Whether the table lists a connected or awaited instance that gets the untagged responses before `instance`.
+    fn has_older_instance(&self, instance: &LocalInstance) -> bool {
+        let (topology, own) = (&self.domains().topology, self.registry().node_id());
+        let has_older = |domain: Domain| {
+            let listing = topology.listing(domain.as_str());
+            let awaited = listing.seats.iter().filter(|it| it.is_awaited);
+            let mut all = listing
+                .rows
+                .iter()
+                .chain(awaited.map(|it| &it.registration));
+            let own = (all.clone()).find(|it| (it.node, it.id) == (own, instance.registration));
+            own.is_some_and(|own| all.any(|it| it.rank.order < own.rank.order))
+        };
+        topology.supports_replicas() && self.dispatcher.domains_of(&instance.name).any(has_older)
+    }
+
+    fn expect_tags(&self, instance: &LocalInstance, id: InstanceId) {
+        let domains = self.dispatcher.domains_of(&instance.name);
+        let tags = domains.map(|domain| Tag::new(&domain, id));
+        instance.state.lock().expect_tags(tags);
+    }
+}
+
+pub(super) fn name(component: &Component) -> Name {
+    Name {
+        domain: DomainKey::prepared(component.domain.clone()),
+        is_subdomain: component.is_subdomain,
+    }
+}
+
+/// What the newcomer's listener makes of other nodes (contract R3, S8).
+pub(super) fn claim(request: &RegisterRequest) -> Claim {
+    match (request.scope, request.conflict) {
+        (ConflictScope::Node, _) => Claim::Shared,
+        (ConflictScope::Cluster, ConflictBehaviour::Disconnect) => Claim::Exclusive,
+        (ConflictScope::Cluster, ConflictBehaviour::KickOld) => Claim::TakeOver,
+    }
+}
+
+pub(super) fn placement(request: &RegisterRequest) -> Placement {
+    Placement {
+        policy: match request.balance {
+            Balance::Local => Policy::Local,
+            Balance::Sender => Policy::Sender,
+            Balance::Recipient => Policy::Recipient,
+            Balance::Standby => Policy::Standby,
+        },
+        shares_node: request.share,
+        is_draining: false,
+    }
+}
+
+pub(crate) fn millis(hold: Duration) -> u32 {
+    u32::try_from(hold.as_millis()).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,133 @@
+use std::time::Duration;
+
+use fastrand::Rng;
+use switchyard_listener::Domain;
+use switchyard_registry::{InstanceId, NodeId, RegistrationId};
+use tokio::time::Instant;
+
+use super::instance::{DrainStep, Instance, Requester};
+use super::tag::Tag;
+use crate::stanzas::stanzas_in;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn tag() -> Tag {
+    let instance = InstanceId((NodeId(1), RegistrationId(1)));
+    Tag::new(&Domain::prepare("a.test").unwrap(), instance)
+}
+
+/// Sends a request, and returns the response to it.
+fn ask(instance: &mut Instance, id: u32, requester: Requester, now: Instant) -> Vec<u8> {
+    let xml = format!("<iq type='get' id='{id}'/>").into_bytes();
+    let sent = instance.send(&xml, &stanzas_in(&xml), |_| requester, now);
+    let sent = sent.map_or(xml, Vec::from);
+    let restored = instance.untag(&sent).unwrap_or_else(|| sent.clone().into());
+    assert!(restored.starts_with(format!("<iq type='get' id='{id}'").as_bytes()));
+    let sent = String::from_utf8(sent).unwrap();
+    sent.replace("'get'", "'result'").into_bytes()
+}
+
+#[test]
+fn contract_b2_b5_a_drain_waits_for_every_response_tagged_or_not() {
+    for seed in 0..200 {
+        let (mut rng, start) = (Rng::with_seed(seed), Instant::now());
+        let (mut instance, mut open) = (Instance::default(), Vec::new());
+        let (drain_at, deadline) = (rng.u32(..20), start + 100 * SECOND);
+        let mut last_busy = drain_at + 1;
+        for second in 0.. {
+            let now = start + second * SECOND;
+            if second < 20 && rng.u8(..4) == 0 {
+                let requester = rng.choice([Requester::Sole(tag()), Requester::Tagged(tag())]);
+                open.push((second, ask(&mut instance, second, requester.unwrap(), now)));
+            }
+            if !open.is_empty() {
+                last_busy = last_busy.max(second);
+                if rng.u8(..8) == 0 {
+                    let (id, response) = open.swap_remove(rng.usize(..open.len()));
+                    let restored = instance.receive(&response, || now);
+                    let written = restored.as_deref().unwrap_or(&response);
+                    assert!(written.starts_with(format!("<iq type='result' id='{id}'").as_bytes()));
+                    let again = instance.retag(written, &Domain::prepare("a.test").unwrap());
+                    assert_eq!(again.as_deref().unwrap_or(written), response);
+                }
+            }
+            if second < drain_at {
+                continue;
+            }
+            instance.drain(deadline);
+            match instance.poll_drain(true, false, now) {
+                DrainStep::Wait(until) => {
+                    assert!(now < until && second <= last_busy, "seed {seed}")
+                }
+                DrainStep::Close => {
+                    assert!(open.is_empty() && second == last_busy + 1, "seed {seed}");
+                    break;
+                }
+                DrainStep::TimedOut => {
+                    assert_eq!(now, deadline, "seed {seed}");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn contract_b5_unanswered_requests_expire() {
+    let (mut instance, start) = (Instance::default(), Instant::now());
+    (0..5000).for_each(|id| drop(ask(&mut instance, id, Requester::Tagged(tag()), start)));
+    instance.drain(start + 600 * SECOND);
+    let is_closed = |second: &u32| {
+        instance.poll_drain(true, false, start + *second * SECOND) == DrainStep::Close
+    };
+    assert_eq!((0..600).find(is_closed), Some(120));
+}
+
+#[test]
+fn contract_b5_a_drain_waits_for_more_requests_than_its_list_holds() {
+    let (mut instance, start) = (Instance::default(), Instant::now());
+    let sole = Requester::Sole(tag());
+    let mut responses: Vec<_> = (0..2000)
+        .map(|id| ask(&mut instance, id, sole, start))
+        .collect();
+    let last = responses.pop().unwrap();
+    instance.receive(&responses.concat(), || start);
+    instance.drain(start + 600 * SECOND);
+    let is_closed = |second: &u32| {
+        let now = start + *second * SECOND;
+        if *second == 50 {
+            instance.receive(&last, || now);
+        }
+        instance.poll_drain(true, false, now) == DrainStep::Close
+    };
+    assert_eq!((0..600).find(is_closed), Some(51));
+}
+
+#[test]
+fn contract_b2_an_id_that_looks_tagged_comes_back_unchanged() {
+    let (mut tagged, now) = (Vec::new(), Instant::now());
+    let other = Tag::new(
+        &Domain::prepare("a.test").unwrap(),
+        InstanceId((NodeId(9), RegistrationId(9))),
+    );
+    let plain = b"<iq type='get' id='1'/>";
+    other.write(plain, &stanzas_in(plain)[0], &mut tagged);
+    let tagged = String::from_utf8(tagged).unwrap();
+    for request in [tagged.replace("swyd", "&#115;wyd"), tagged.clone()] {
+        let (mut instance, request) = (Instance::default(), request.as_bytes());
+        let sent = instance.send(
+            request,
+            &stanzas_in(request),
+            |_| Requester::Sole(tag()),
+            now,
+        );
+        let sent = String::from_utf8(sent.expect("it needs a tag").into()).unwrap();
+        let response = sent
+            .replace("&#115;", "s")
+            .replace("'get'", "'result'")
+            .into_bytes();
+        assert_eq!(Tag::of(&response, &stanzas_in(&response)[0]), Some(tag()));
+        let restored = instance.receive(&response, || now).unwrap();
+        assert_eq!(Tag::of(&restored, &stanzas_in(&restored)[0]), Some(other));
+    }
+}

@@ -1,0 +1,85 @@
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use switchyard_listener::{ConnectionId, Delivery, Outbox};
+use switchyard_registry::{Incarnation, Name, Placement, RegistrationId, TokenDigest};
+use tokio::time::Instant;
+
+use super::instance::Instance;
+use super::iq_ids::may_have_request;
+use super::stream_key::StreamKey;
+
+/// An instance's connection to this node.
+#[derive(Debug)]
+pub(crate) struct LocalInstance {
+    pub(crate) name: Name,
+    pub(crate) connection: ConnectionId,
+    /// Its row in the component table. Numbered in the order in which names are requested, which need not be that of
+    /// the connections: of two registrations of a name the table keeps the later one.
+    pub(crate) registration: RegistrationId,
+    pub(crate) outbox: Arc<Outbox>,
+    /// What its listener requested.
+    pub(crate) placement: Placement,
+    pub(crate) hold: Duration,
+    /// Present if the client asked for resumption.
+    pub(crate) token: Option<Box<TokenDigest>>,
+    /// Its connector runs the component (contract C7).
+    pub(crate) runs_command: AtomicBool,
+    pub(crate) state: Mutex<Instance>,
+}
+
+impl LocalInstance {
+    /// One with the default placement, which is not awaited.
+    pub(crate) fn new(
+        name: Name,
+        connection: ConnectionId,
+        registration: RegistrationId,
+        outbox: Arc<Outbox>,
+    ) -> Self {
+        Self {
+            name,
+            connection,
+            registration,
+            outbox,
+            placement: Placement::default(),
+            hold: Duration::ZERO,
+            token: None,
+            runs_command: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn stream(&self) -> StreamKey {
+        // A local connection outlives this node's incarnations.
+        let plain = StreamKey::Plain((Incarnation(0), self.registration));
+        let token = self.token.as_deref();
+        token.map_or(plain, |it| StreamKey::Resumable(*it))
+    }
+
+    /// Whether its listener has `rejoin`.
+    pub(crate) fn rejoins(&self) -> bool {
+        self.outbox.instance_options().rejoin
+    }
+
+    /// Queues `delivery` with `push`, and records its requests if that succeeds (contract B5).
+    pub(crate) fn deliver<E>(
+        &self,
+        delivery: Delivery,
+        push: impl FnOnce(Delivery) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if !may_have_request(&delivery.bytes) {
+            return push(delivery);
+        }
+        // The lock keeps a quick response from preceding the record.
+        let (mut state, stanzas) = (self.state.lock(), delivery.bytes.clone());
+        push(delivery).map(|()| state.note_requests(&stanzas, Instant::now()))
+    }
+
+    /// Gives the responses in `delivery` their original ids (contract B2). Returns its former bytes if they changed.
+    pub(crate) fn receive(&self, delivery: &mut Delivery) -> Option<bytes::Bytes> {
+        let restored = self.state.lock().receive(&delivery.bytes, Instant::now)?;
+        Some(std::mem::replace(&mut delivery.bytes, restored))
+    }
+}

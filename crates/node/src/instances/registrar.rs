@@ -1,0 +1,356 @@
+//! Names of this node's components (contract R3, R5, S8).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use switchyard_listener::{
+    Admission, Arrival, CloseReason, Component, ConflictBehaviour, ConnectionId, RegisterError,
+    RegisterRequest, Registrar, Resumption, Supervision, Suspension,
+};
+use switchyard_registry::{
+    Claim, Name, Policy, Registration, RegistrationError, SeatRequest, Succession,
+};
+use tokio::time::Instant;
+
+use super::context::{claim, name, placement};
+use super::{Damping, LocalInstance, Superseded, supervision};
+use crate::router::switch::Switch;
+use crate::telemetry::meters::Kind;
+
+impl Registrar for Switch {
+    async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
+        self.connect_instance(&request, None).await.map(drop)
+    }
+
+    async fn admit(
+        &self,
+        mut request: RegisterRequest,
+        arrival: Arrival,
+    ) -> Result<Admission, RegisterError> {
+        if let Some(Resumption::Release(token)) = &arrival.resumption {
+            let name = name(&request.component);
+            self.release_instance(&name, token.digest()).await?;
+            return Ok(Admission::Released);
+        }
+        if arrival.runs_command {
+            request.hold = supervision::hold(&request);
+        }
+        self.connect_instance(&request, Some(&arrival)).await
+    }
+
+    fn supervise(
+        &self,
+        component: &Component,
+        connection: ConnectionId,
+    ) -> Option<Arc<dyn Supervision>> {
+        self.supervision(&name(component), connection)
+    }
+
+    fn is_isolated(&self) -> bool {
+        *self.registry().quorum_lost().borrow()
+    }
+
+    async fn suspend(&self, component: &Component, connection: ConnectionId, why: Suspension) {
+        self.vacate(&name(component), connection, why).await;
+    }
+
+    fn has_other_instance(&self, component: &Component) -> bool {
+        self.has_responsive_replacement(&name(component))
+    }
+
+    async fn unregister(&self, component: &Component, connection: ConnectionId) {
+        self.end_instance(&name(component), connection).await;
+    }
+}
+
+impl Switch {
+    async fn connect_instance(
+        &self,
+        request: &RegisterRequest,
+        arrival: Option<&Arrival>,
+    ) -> Result<Admission, RegisterError> {
+        let name = name(&request.component);
+        self.refuse_served_hosts(&name)?;
+        if arrival.is_some() && self.lacks_uplink(&name).await {
+            return Ok(Admission::UplinkDown);
+        }
+        if self.check_policy(&name, request).is_err() {
+            // The table may still list instances that have left.
+            let _revision = self.registry().confirm().await;
+            self.check_policy(&name, request)?;
+        }
+        let supervised = arrival.filter(|it| it.runs_command);
+        let supervised = supervised.map(|it| match it.resumption {
+            Some(Resumption::Resume(_)) => (true, Duration::ZERO),
+            _ => (false, self.kick_delay(&name, request)),
+        });
+        let source = arrival.map(|it| it.source.to_canonical());
+        let instance = match (source, arrival.and_then(|it| it.resumption.as_ref())) {
+            (Some(source), Some(Resumption::Resume(token))) => {
+                self.resume_instance(&name, request, source, token.digest())
+                    .await?
+            }
+            (source, resumption) => {
+                let token = match resumption {
+                    Some(Resumption::Enable(token)) => Some(token.digest()),
+                    _ => None,
+                };
+                let seat = match source {
+                    Some(source) if placement(request).policy != Policy::Local => Some(
+                        SeatRequest::new(source, token, self.succession(&name, source).await),
+                    ),
+                    Some(source) if token.is_some() => {
+                        Some(SeatRequest::new(source, token, Succession::Any))
+                    }
+                    _ => None,
+                };
+                self.take_name(name.clone(), request, seat).await?
+            }
+        };
+        if let Some((is_resumed, delay)) = supervised {
+            instance.runs_command.store(true, Ordering::Relaxed);
+            self.open_lease(&instance, is_resumed, delay);
+        }
+        let domain = request.component.domain.as_str();
+        self.dispatcher
+            .meters
+            .add(Kind::Component, domain, None, &request.outbox);
+        let seat = self.registry().seat(&name, instance.registration);
+        if seat.is_some_and(|it| it.heir_to.is_some()) {
+            self.watch_predecessor(instance);
+        }
+        Ok(match seat.and_then(|it| it.token) {
+            Some(_) => Admission::Resumable,
+            None => Admission::Plain,
+        })
+    }
+
+    async fn take_name(
+        &self,
+        name: Name,
+        request: &RegisterRequest,
+        seat: Option<SeatRequest>,
+    ) -> Result<Arc<LocalInstance>, RegisterError> {
+        // The row of a dead node is not in the way of its own successor.
+        if !seat.is_some_and(|it| matches!(it.succession, Succession::Replaces(_))) {
+            self.settle_with_other_nodes(&name, request).await?;
+        }
+        loop {
+            let holder = self.local_instance(&name, request, seat.as_ref());
+            let Err(present) = self.locals().take(&holder) else {
+                let committed = self.commit(&holder, request, seat).await;
+                if committed.is_err() {
+                    self.locals().release(&name, request.connection);
+                }
+                return committed.map(|()| holder);
+            };
+            self.check_policy(&name, request)?;
+            if request.conflict == ConflictBehaviour::Disconnect {
+                return Err(taken_here(&name, &present));
+            }
+            self.wait_before_kick(&name, request.deadline).await;
+            // They may have ended meanwhile, or have been kicked by somebody else.
+            if present.iter().any(|holder| self.locals().has(holder)) {
+                return self.take_over(&name, request, seat).await;
+            }
+        }
+    }
+
+    /// A served host is the router's own name, unless the routing chain asks components first.
+    fn refuse_served_hosts(&self, name: &Name) -> Result<(), RegisterError> {
+        if self.domains().chain.components_supplant_hosts() {
+            return Ok(());
+        }
+        let mut domains = name.domains(self.hosts()).into_iter();
+        let served = domains.find(|domain| self.domains().is_host(domain.as_str()));
+        served.map_or(Ok(()), |domain| {
+            let text = format!("{domain} is served by the router itself");
+            Err(RegisterError::Conflict(text))
+        })
+    }
+
+    /// Refuses an instance whose policy differs from that of the connected ones (contract B1).
+    fn check_policy(&self, name: &Name, request: &RegisterRequest) -> Result<(), RegisterError> {
+        let (registry, wanted) = (self.registry(), placement(request).policy);
+        let mut policies: Vec<_> = self
+            .locals()
+            .present(name)
+            .iter()
+            .map(|it| it.placement.policy)
+            .collect();
+        for domain in name.domains(self.hosts()) {
+            let rows = registry
+                .routes()
+                .lookup(domain.as_str())
+                .unwrap_or_default();
+            policies.extend(
+                rows.iter()
+                    .filter(|it| it.node != registry.node_id())
+                    .map(|it| it.placement.policy),
+            );
+        }
+        policies.into_iter().find(|it| *it != wanted).map_or(Ok(()), |other| {
+            Err(RegisterError::Conflict(format!(
+                "the connected instances of {} use balance = {other}, but this listener has balance = {wanted}",
+                name.domain
+            )))
+        })
+    }
+
+    /// What can be said before the log decides. A newcomer that will be refused must not have the
+    /// name on this node even for a moment: stanzas of this node would go to it and be lost.
+    async fn settle_with_other_nodes(
+        &self,
+        name: &Name,
+        request: &RegisterRequest,
+    ) -> Result<(), RegisterError> {
+        let claim = claim(request);
+        if !self.is_denied_by_others(name, claim) {
+            return Ok(());
+        }
+        if claim == Claim::TakeOver {
+            self.wait_before_kick(name, request.deadline).await;
+            return Ok(());
+        }
+        // The holder may be gone, and this node's table be behind. Without quorum nobody can tell.
+        let is_sure = self.registry().confirm().await.is_ok();
+        if is_sure && self.is_denied_by_others(name, claim) {
+            return Err(taken(name));
+        }
+        Ok(())
+    }
+
+    /// Whether other nodes hold `name` in a way that excludes `claim`, as far as this node knows.
+    fn is_denied_by_others(&self, name: &Name, claim: Claim) -> bool {
+        let own = self.registry().node_id();
+        let denies =
+            |route: &Registration| route.node != own && (claim.is_exclusive() || route.exclusive);
+        let domains = name.domains(self.hosts());
+        let mut routes = domains
+            .iter()
+            .filter_map(|it| self.registry().routes().lookup(it.as_str()));
+        routes.any(|routes| routes.iter().any(denies))
+    }
+
+    async fn commit(
+        &self,
+        holder: &LocalInstance,
+        request: &RegisterRequest,
+        seat: Option<SeatRequest>,
+    ) -> Result<(), RegisterError> {
+        let committed = self
+            .register_row(holder, request, claim(request), seat)
+            .await;
+        if committed == Err(RegistrationError::Taken) {
+            self.check_policy(&holder.name, request)?;
+        }
+        committed.map_err(|error| match error {
+            RegistrationError::Superseded => replaced(),
+            // It had the name and has lost it already.
+            RegistrationError::Taken if claim(request) == Claim::TakeOver => replaced(),
+            RegistrationError::Taken => taken(&holder.name),
+            other => RegisterError::Unavailable(other.to_string()),
+        })
+    }
+
+    /// Takes the name over on this node (contract S8, `kick_old`): in the cluster first, so that
+    /// the old connections go on if there is no quorum (contract R6).
+    async fn take_over(
+        &self,
+        name: &Name,
+        request: &RegisterRequest,
+        seat: Option<SeatRequest>,
+    ) -> Result<Arc<LocalInstance>, RegisterError> {
+        let holder = self.local_instance(name, request, seat.as_ref());
+        self.locals().announce(&holder);
+        let mut takeover = Takeover {
+            switch: self,
+            holder: &holder,
+            is_done: false,
+        };
+        self.commit(&holder, request, seat).await?;
+        // Who came later may have one domain of the name, and leave the others to who had them.
+        let superseded = self.locals().supersede(&holder);
+        let former = superseded.map_err(|Superseded| replaced())?;
+        takeover.is_done = true;
+        for former in former {
+            let registry = self.registry();
+            registry.unregister(&former.name, former.registration);
+            former.outbox.close(CloseReason::Replaced);
+        }
+        // Another node may have taken the name before this one was known to hold it here.
+        if !self.registry().holds(name, holder.registration) {
+            self.lose(name, holder.registration);
+            return Err(replaced());
+        }
+        Ok(Arc::clone(&holder))
+    }
+
+    /// Waits, if the name is fought for, and counts the kick that follows. A newcomer that does not
+    /// wait so long kicks nobody, and is not counted.
+    async fn wait_before_kick(&self, name: &Name, deadline: Instant) {
+        let domains = name.domains(self.hosts());
+        let now = Instant::now();
+        let damping = self.damper.lock().next_kick(&domains, now, deadline - now);
+        if !damping.delay.is_zero() {
+            self.slow_down(name, damping).await;
+        }
+        self.damper.lock().note(&domains, Instant::now());
+    }
+
+    async fn slow_down(&self, name: &Name, damping: Damping) {
+        self.metrics().damped_kicks.add(1);
+        if damping.is_said {
+            tracing::warn!(
+                event = "kick_loop",
+                domain = %name.domain,
+                kicks = damping.kicks,
+                delay_ms = damping.delay.as_millis(),
+                "Connections kick each other, slowing them down"
+            );
+        }
+        tokio::time::sleep(damping.delay).await;
+    }
+}
+
+/// A registration under way of a name that somebody holds.
+struct Takeover<'a> {
+    switch: &'a Switch,
+    holder: &'a Arc<LocalInstance>,
+    is_done: bool,
+}
+
+impl Drop for Takeover<'_> {
+    /// It failed, or nobody waits for it any more: the name goes back to who had it.
+    fn drop(&mut self) {
+        if !self.is_done {
+            self.switch.locals().withdraw(self.holder);
+            let LocalInstance {
+                name, registration, ..
+            } = &**self.holder;
+            self.switch.registry().unregister(name, *registration);
+        }
+    }
+}
+
+/// Says as what the name is taken, if that reads differently (contract R4).
+fn taken_here(name: &Name, present: &[Arc<LocalInstance>]) -> RegisterError {
+    let other = present.iter().find(|holder| holder.name != *name);
+    let other = other.map_or_else(String::new, |holder| format!(" as {}", holder.name));
+    RegisterError::Conflict(format!(
+        "{} is already connected to this node{other}",
+        name.domain
+    ))
+}
+
+fn taken(name: &Name) -> RegisterError {
+    RegisterError::Conflict(format!(
+        "{} is already connected to another node",
+        name.domain
+    ))
+}
+
+fn replaced() -> RegisterError {
+    RegisterError::Conflict("Replaced by new connection".to_owned())
+}

@@ -1,0 +1,98 @@
+//! Decides whether a silent instance can be disconnected early (contract B3).
+//!
+//! It can if another instance is responsive: connected, acknowledging and not draining. Two nodes never both
+//! disconnect their last instance, because each reports its own as silent before it asks the other.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use switchyard_registry::{DomainKey, Name, NodeId, Registry};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tonic::Code;
+
+use super::{SilenceQueries, VALIDITY};
+use crate::router::switch::Switch;
+use crate::telemetry::proto::ConnectionsRequest;
+use crate::telemetry::proto::traffic_client::TrafficClient;
+
+impl Switch {
+    /// Whether a responsive instance can replace a silent one of `name`. Other nodes are asked in the background, and
+    /// the caller's next poll gets their result.
+    pub(super) fn has_responsive_replacement(&self, name: &Name) -> bool {
+        let registry = self.registry();
+        let mut remote = BTreeMap::new();
+        for domain in name.domains(self.hosts()) {
+            let rows = registry.routes().lookup(domain.as_str());
+            let Some(rows) = rows.filter(|it| it.len() > 1) else {
+                continue;
+            };
+            if self.has_responsive_instance(domain.as_str()) {
+                return true;
+            }
+            for row in rows.iter() {
+                if row.node != registry.node_id() && !row.placement.is_draining {
+                    remote.insert(row.node, domain.clone());
+                }
+            }
+        }
+        if remote.is_empty() {
+            return false;
+        }
+        let (mut queries, now) = (self.silence.lock(), Instant::now());
+        if queries.start(name, now) {
+            let queries = Arc::clone(&self.silence);
+            tokio::spawn(query(registry.clone(), queries, name.clone(), remote, now));
+        }
+        queries.has_found(name, now)
+    }
+
+    /// Whether this node has a responsive instance of `domain`.
+    pub(crate) fn has_responsive_instance(&self, domain: &str) -> bool {
+        self.locals().all_at(domain).iter().any(|holder| {
+            let listed = self.registry().instance(&holder.name, holder.registration);
+            listed.is_some_and(|(row, _)| !row.placement.is_draining)
+                && !holder.outbox.is_silent()
+                && holder.outbox.close_reason().is_none()
+        })
+    }
+}
+
+async fn query(
+    registry: Registry,
+    queries: Arc<Mutex<SilenceQueries>>,
+    name: Name,
+    nodes: BTreeMap<NodeId, DomainKey>,
+    started: Instant,
+) {
+    let expiry = started + VALIDITY;
+    let responses: FuturesUnordered<_> = nodes
+        .iter()
+        .map(|(node, domain)| is_responsive_on(&registry, *node, domain))
+        .collect();
+    if timeout_at(expiry, responses.any(std::future::ready)).await == Ok(true) {
+        queries.lock().note_found(&name);
+    }
+    sleep_until(expiry).await;
+    queries.lock().end(&name);
+}
+
+/// An unreachable node has no usable instance. The instances of a node that is too old to tell count as responsive.
+async fn is_responsive_on(registry: &Registry, node: NodeId, domain: &DomainKey) -> bool {
+    let node = registry.routes().node(node);
+    let Some(channel) = node.and_then(|it| registry.channel(&it).ok()) else {
+        return false;
+    };
+    let request = ConnectionsRequest {
+        domain: Some(domain.to_string()),
+        node: registry.node_id().0,
+        only_responsiveness: true,
+        ..ConnectionsRequest::default()
+    };
+    match TrafficClient::new(channel).connections(request).await {
+        Ok(response) => !response.into_inner().unresponsive,
+        Err(status) => status.code() == Code::Unimplemented,
+    }
+}

@@ -1,0 +1,119 @@
+//! The room record of two nodes without routes, for the fuzz target `rooms`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use switchyard_listener::{Delivery, Domain, Stanza};
+use switchyard_registry::{NodeId, Policy, RegistrationId};
+use tokio::time::Instant;
+
+use super::{Member, Notice, Place, Request, Rooms, View};
+use crate::instances::StreamId;
+
+const OWN: NodeId = NodeId(1);
+const HOLD: Duration = Duration::from_secs(5);
+
+/// The node of a room service, and another that gets its changes.
+pub struct RoomsDriver {
+    rooms: Rooms,
+    copy: Rooms,
+    copied: u64,
+    /// Counts the service's connections.
+    connection: u64,
+    is_connected: bool,
+    now: Instant,
+}
+
+impl Default for RoomsDriver {
+    fn default() -> Self {
+        Self {
+            rooms: Rooms::new(OWN),
+            copy: Rooms::new(NodeId(2)),
+            copied: 0,
+            connection: 1,
+            is_connected: true,
+            now: Instant::now(),
+        }
+    }
+}
+
+impl RoomsDriver {
+    /// A valid `stanza` of `buffer` reaches the service.
+    pub fn user_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
+        let Some(request) = Request::parse(buffer, stanza).filter(|_| self.is_connected) else {
+            return;
+        };
+        let member = self.member();
+        if self.rooms.must_wait(&request.0, member.stream) {
+            let delivery = Delivery::reply(Bytes::copy_from_slice(stanza.span.of(buffer)), 1);
+            self.rooms.hold(&request.0, delivery, self.now);
+        }
+        let place = Place {
+            moves: 0,
+            stream: member.stream,
+            connection: member.connection,
+            revision: self.connection,
+            hold: HOLD,
+        };
+        self.rooms.delivered(place, request, (self.now, 0));
+    }
+
+    /// The service sends a valid `stanza` of `buffer`.
+    pub fn room_sends(&mut self, buffer: &[u8], stanza: &Stanza) {
+        if let Some(notice) = Notice::parse(buffer, stanza) {
+            self.rooms.notice(self.member().stream, notice, self.now);
+        }
+    }
+
+    /// Ends the service's connection. A new copy takes over if `is_replaced`.
+    pub const fn disconnect(&mut self, is_replaced: bool) {
+        self.connection += 1;
+        self.is_connected = is_replaced;
+    }
+
+    /// Lets `time` pass. Returns the stanzas that the record sends, to the service and to users.
+    pub fn wait(&mut self, time: Duration) -> Vec<Bytes> {
+        self.now += time;
+        let view = View {
+            members: Vec::from_iter(self.is_connected.then(|| self.member())),
+            policy: Policy::Standby,
+            serving: &|_| Some(0),
+            revision: self.connection,
+            is_settled: true,
+            node_rank: 0,
+        };
+        let domains: Vec<Domain> = self.rooms.domains().map(|it| it.0.clone()).collect();
+        for domain in domains {
+            self.rooms.reconcile(&domain, &view, self.now);
+        }
+        self.rooms.trim(self.now);
+        for (position, change) in self.rooms.since(self.copied) {
+            self.copy.merge(change, self.now);
+            self.copied = position;
+        }
+        self.copy.trim(self.now);
+        self.rooms.gates.take_released();
+        let to_service = self.rooms.take_for_instances().into_iter().map(|it| it.2);
+        to_service
+            .chain(self.rooms.take_output().to_users)
+            .collect()
+    }
+
+    /// The number of joins on each node.
+    #[must_use]
+    pub fn joins(&self) -> [usize; 2] {
+        [self.rooms.len(), self.copy.len()]
+    }
+
+    const fn member(&self) -> Member {
+        Member {
+            stream: StreamId(self.connection, 0),
+            connection: (OWN, RegistrationId(self.connection)),
+            is_connected: true,
+            is_active: true,
+            is_local: true,
+            runs_command: false,
+            rejoin: Some(HOLD),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! One user's join of one room, as nodes record and exchange it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_registry::{ConnectionKey, NodeId};
+
+use super::presence::{Occupant, Presence};
+use crate::instances::StreamId;
+
+/// What a join counts in the record besides its stanza and addresses.
+const OVERHEAD: usize = 512;
+
+/// Orders the joins of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct JoinId {
+    /// Microseconds since 1970, but later than every join that the node knew of.
+    pub(crate) time: u64,
+    pub(crate) node: NodeId,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The instance has the user's join, and has not responded.
+    Requested,
+    /// The instance has a replayed join, and has not responded.
+    Replayed,
+    Joined,
+    /// The room has refused it, or has responded to an earlier stanza. It is never replayed, but can still be accepted.
+    Refused,
+}
+
+/// The stream that has a join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    /// The place with more moves wins.
+    pub(crate) moves: u32,
+    pub(crate) stream: StreamId,
+    /// The connection that received the join.
+    pub(crate) connection: ConnectionKey,
+    /// The registry revision at that time. A node with an older table leaves the join where it is.
+    pub(crate) revision: u64,
+    /// The listener's `hold`.
+    pub(crate) hold: Duration,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Join {
+    pub(crate) id: JoinId,
+    pub(crate) occupant: Arc<Occupant>,
+    /// The version of `phase` and `presence`, and the node that wrote it.
+    pub(crate) edit: (u32, NodeId),
+    pub(crate) phase: Phase,
+    pub(crate) presence: Presence,
+    pub(crate) place: Place,
+}
+
+/// What nodes send each other.
+#[derive(Clone)]
+pub(crate) enum Change {
+    Put(Join),
+    /// With the stream that needs no `unavailable`.
+    End(JoinId, StreamId),
+}
+
+impl Join {
+    pub(crate) fn size(&self) -> usize {
+        let Occupant { room, user, .. } = &*self.occupant;
+        OVERHEAD + self.presence.bytes().len() + room.len() + user.len()
+    }
+}

@@ -1,0 +1,33 @@
+//! The room joins that are in force at instances, and the rules that keep users in their rooms (contract J). No I/O.
+//!
+//! - `presence` reads and builds the stanzas of XEP-0045.
+//! - `record` stores each `join`. Every node has a copy, and copies merge in any order.
+//! - [`Rooms`] owns this node's copy. `traffic` updates it from stanzas, and `placement` moves joins between instances.
+//! - `gates` holds a user's stanzas while a replayed join is under way.
+//! - `shares` decides whose join gives way when one of these stores is full.
+
+mod fuzzing;
+mod gates;
+mod hooks;
+mod join;
+#[cfg(test)]
+mod model_test;
+mod placement;
+mod presence;
+mod proto;
+mod record;
+mod replay;
+mod replication;
+mod shares;
+mod state;
+mod traffic;
+mod view;
+
+pub use fuzzing::RoomsDriver;
+pub(crate) use gates::Released;
+pub(crate) use join::{Change, Join, JoinId, Phase, Place};
+pub(crate) use presence::{Notice, Occupant, Presence, Request};
+pub(crate) use state::Rooms;
+pub(crate) use view::{Member, View};
+
+pub(crate) use replication::Replication;

@@ -1,0 +1,169 @@
+//! One node's copy of the joins. Copies that have merged the same changes are equal, in whatever order they got them.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+
+use switchyard_registry::NodeId;
+
+use super::join::{Change, Join, JoinId, Phase};
+use super::presence::Occupant;
+use super::shares::Shares;
+use crate::instances::StreamId;
+
+/// Bound on the joins, by [`Join::size`].
+const MAX_BYTES: usize = 32 * 1024 * 1024;
+/// Bound on those that a room has confirmed. The others get the rest, and never displace one of these.
+const MAX_CONFIRMED_BYTES: usize = MAX_BYTES / 8 * 7;
+/// How many ended joins are remembered, so that a node with an old copy cannot bring them back.
+const MAX_ENDED: usize = 64 * 1024;
+
+/// What a merge did.
+pub(super) enum Merged {
+    Unchanged,
+    /// With the occupant's earlier join, or the earlier version of this one.
+    Stored(Option<Join>),
+    Ended(Join),
+}
+
+#[derive(Default)]
+pub(super) struct Record {
+    /// Each with its position in `log`.
+    joins: BTreeMap<JoinId, (Join, u64)>,
+    ended: HashMap<JoinId, (StreamId, u64)>,
+    ended_order: VecDeque<JoinId>,
+    by_occupant: HashMap<Arc<Occupant>, JoinId>,
+    /// The latest change of each join.
+    log: BTreeMap<u64, JoinId>,
+    head: u64,
+    confirmed: Shares,
+    unconfirmed: Shares,
+    latest: u64,
+}
+
+impl Record {
+    pub(super) fn len(&self) -> usize {
+        self.joins.len()
+    }
+
+    pub(super) fn get(&self, id: JoinId) -> Option<&Join> {
+        self.joins.get(&id).map(|(join, _)| join)
+    }
+
+    pub(super) fn of(&self, occupant: &Occupant) -> Option<&Join> {
+        self.get(*self.by_occupant.get(occupant)?)
+    }
+
+    /// The id for a join at wall-clock `time`.
+    pub(super) fn next_id(&self, node: NodeId, time: u64) -> JoinId {
+        let time = time.max(self.latest.saturating_add(1));
+        JoinId { time, node }
+    }
+
+    /// The position of the latest change.
+    pub(super) const fn head(&self) -> u64 {
+        self.head
+    }
+
+    /// The changes after position `seen`, each with its position.
+    pub(super) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, Change)> {
+        self.log.range(seen + 1..).filter_map(|(position, id)| {
+            let ended = || Some(Change::End(*id, self.ended.get(id)?.0));
+            let change = self.get(*id).cloned().map(Change::Put).or_else(ended)?;
+            Some((*position, change))
+        })
+    }
+
+    /// The join to end next, while the record is above its bounds.
+    pub(super) fn excess(&self) -> Option<&Join> {
+        let rest = MAX_BYTES.saturating_sub(self.confirmed.bytes());
+        let confirmed = self.confirmed.newest_over(MAX_CONFIRMED_BYTES);
+        self.get(confirmed.or_else(|| self.unconfirmed.oldest_over(rest))?)
+    }
+
+    pub(super) fn merge(&mut self, change: Change) -> Merged {
+        match change {
+            Change::Put(join) => self.put(join),
+            Change::End(id, stream) => self
+                .end(id, stream)
+                .map_or(Merged::Unchanged, Merged::Ended),
+        }
+    }
+
+    fn put(&mut self, mut join: Join) -> Merged {
+        self.latest = self.latest.max(join.id.time);
+        if self.ended.contains_key(&join.id) {
+            return Merged::Unchanged;
+        }
+        let earlier = self.of(&join.occupant).cloned();
+        match &earlier {
+            Some(known) if known.id > join.id => {
+                self.end(join.id, join.place.stream);
+                return Merged::Unchanged;
+            }
+            Some(known) if known.id == join.id => {
+                // A move on one node must not undo a nickname change on another.
+                join.place = join.place.max(known.place);
+                if join.edit <= known.edit {
+                    join = Join {
+                        place: join.place,
+                        ..known.clone()
+                    };
+                }
+                if join == *known {
+                    return Merged::Unchanged;
+                }
+            }
+            _ => {}
+        }
+        let is_confirmed = match join.phase {
+            Phase::Joined => true,
+            Phase::Refused => false,
+            Phase::Requested => self.confirmed.contains(join.id),
+            Phase::Replayed => !self.unconfirmed.contains(join.id),
+        };
+        match &earlier {
+            Some(known) if known.id != join.id => self.end(known.id, known.place.stream),
+            _ => self.take(join.id),
+        };
+        match is_confirmed {
+            true => self.confirmed.add(join.id, &join.occupant, join.size()),
+            false => self.unconfirmed.add(join.id, &join.occupant, join.size()),
+        }
+        self.by_occupant.insert(Arc::clone(&join.occupant), join.id);
+        let position = self.append(join.id);
+        self.joins.insert(join.id, (join, position));
+        Merged::Stored(earlier)
+    }
+
+    fn end(&mut self, id: JoinId, stream: StreamId) -> Option<Join> {
+        self.latest = self.latest.max(id.time);
+        if self.ended.contains_key(&id) {
+            return None;
+        }
+        let position = self.append(id);
+        self.ended.insert(id, (stream, position));
+        self.ended_order.push_back(id);
+        if self.ended_order.len() > MAX_ENDED
+            && let Some(oldest) = self.ended_order.pop_front()
+            && let Some((_, position)) = self.ended.remove(&oldest)
+        {
+            self.log.remove(&position);
+        }
+        self.take(id)
+    }
+
+    fn take(&mut self, id: JoinId) -> Option<Join> {
+        let (join, position) = self.joins.remove(&id)?;
+        self.log.remove(&position);
+        self.by_occupant.remove(&join.occupant);
+        self.confirmed.remove(id);
+        self.unconfirmed.remove(id);
+        Some(join)
+    }
+
+    fn append(&mut self, id: JoinId) -> u64 {
+        self.head += 1;
+        self.log.insert(self.head, id);
+        self.head
+    }
+}

@@ -1,0 +1,223 @@
+//! Copies the record of room joins to the other nodes (contract J4).
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::jid;
+use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, RegistrationId, Registry};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Request, Response, Status};
+
+use super::proto::joins_client::JoinsClient;
+use super::proto::joins_server::{Joins, JoinsServer};
+use super::proto::{MergeRequest, MergeResponse, join};
+use super::{Change, Join, JoinId, Occupant, Phase, Place, Presence, proto};
+use crate::instances::StreamId;
+use crate::instances::millis;
+use crate::router::dispatcher::Dispatcher;
+use crate::router::switch::Switch;
+
+/// A request takes changes until it has this size.
+const REQUEST_BYTES: usize = 128 * 1024;
+const MAX_REQUEST_BYTES: usize = 2 * REQUEST_BYTES;
+const ENDED_BYTES: usize = 64;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone)]
+pub(crate) struct Replication {
+    dispatcher: Arc<Dispatcher>,
+    registry: Registry,
+    /// The position up to which each live node has the changes.
+    copied: watch::Sender<HashMap<NodeId, u64>>,
+}
+
+impl Replication {
+    pub(crate) fn new(switch: &Switch) -> Self {
+        Self {
+            dispatcher: Arc::clone(&switch.dispatcher),
+            registry: switch.registry().clone(),
+            copied: watch::Sender::default(),
+        }
+    }
+
+    pub(crate) fn service(&self) -> JoinsServer<Self> {
+        JoinsServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
+    }
+
+    /// Runs one sender for each other node.
+    pub(crate) async fn run(self) -> Infallible {
+        let mut events = self.registry.routes().subscribe_nodes();
+        // Dropping a set ends its task.
+        let mut senders = HashMap::new();
+        while let Some(event) = events.recv().await {
+            match event {
+                NodeEvent::Joined { id, .. } if id == self.registry.node_id() => {}
+                NodeEvent::Joined { id, info } => {
+                    let (incarnation, mut task) = (info.incarnation, JoinSet::new());
+                    self.copied.send_modify(|it| _ = it.insert(id, 0));
+                    task.spawn(self.clone().send(id, info));
+                    senders.insert(id, (incarnation, task));
+                }
+                NodeEvent::Gone { id, incarnation } => {
+                    if senders.get(&id).is_some_and(|it| it.0 == incarnation) {
+                        senders.remove(&id);
+                        self.copied.send_modify(|it| _ = it.remove(&id));
+                    }
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Waits until the other nodes have every change so far.
+    pub(crate) async fn flush(&self) {
+        let head = self.dispatcher.rooms.state.lock().rooms.head();
+        let mut copied = self.copied.subscribe();
+        let _ = copied
+            .wait_for(|it| it.values().all(|it| *it >= head))
+            .await;
+    }
+
+    async fn send(self, id: NodeId, node: NodeInfo) {
+        let mut copied = 0;
+        loop {
+            let seen = self.dispatcher.rooms.changes.count();
+            let (position, changes) = self.changes_since(copied);
+            if changes.is_empty() {
+                self.dispatcher.rooms.changes.changed(seen).await;
+                continue;
+            }
+            let request = MergeRequest {
+                node: self.registry.node_id().0,
+                changes,
+            };
+            let merged = async {
+                let mut client = JoinsClient::new(self.registry.channel(&node)?);
+                client.merge(request).await
+            };
+            copied = match timeout(REQUEST_TIMEOUT, merged).await {
+                Ok(Ok(_)) => position,
+                Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                    return self.copied.send_modify(|it| _ = it.remove(&id));
+                }
+                _ => {
+                    sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+            };
+            self.copied
+                .send_modify(|it| _ = it.entry(id).and_modify(|it| *it = copied));
+        }
+    }
+
+    /// The next request's changes, and the position of its last.
+    fn changes_since(&self, copied: u64) -> (u64, Vec<proto::Change>) {
+        let (mut last, mut changes, mut bytes) = (copied, Vec::new(), 0);
+        for (position, change) in self.dispatcher.rooms.state.lock().rooms.since(copied) {
+            bytes += match &change {
+                Change::Put(join) => join.size(),
+                Change::End(..) => ENDED_BYTES,
+            };
+            last = position;
+            changes.push(encode(change));
+            if bytes >= REQUEST_BYTES {
+                break;
+            }
+        }
+        (last, changes)
+    }
+}
+
+#[tonic::async_trait]
+impl Joins for Replication {
+    async fn merge(
+        &self,
+        request: Request<MergeRequest>,
+    ) -> Result<Response<MergeResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let MergeRequest { node, changes } = request.into_inner();
+        let gate = self.registry.peer_gate();
+        gate.check_member(&caller, NodeId(node))?;
+        let changes: Vec<_> = changes.into_iter().filter_map(decode).collect();
+        self.dispatcher.with_rooms(|joins| {
+            let now = Instant::now();
+            changes
+                .into_iter()
+                .for_each(|it| joins.rooms.merge(it, now));
+        });
+        Ok(Response::new(MergeResponse {}))
+    }
+}
+
+fn encode(change: Change) -> proto::Change {
+    let (id, stream, join) = match change {
+        Change::End(id, stream) => (id, stream, None),
+        Change::Put(join) => (join.id, join.place.stream, Some(join)),
+    };
+    let join = join.map(|it| proto::Join {
+        room: it.occupant.room.to_string(),
+        user: it.occupant.user.to_string(),
+        edits: it.edit.0,
+        editor: it.edit.1.0,
+        phase: i32::from(match it.phase {
+            Phase::Requested => join::Phase::Requested,
+            Phase::Replayed => join::Phase::Replayed,
+            Phase::Joined => join::Phase::Joined,
+            Phase::Refused => join::Phase::Refused,
+        }),
+        presence: it.presence.bytes().to_vec(),
+        moves: it.place.moves,
+        node: it.place.connection.0.0,
+        registration: it.place.connection.1.0,
+        revision: it.place.revision,
+        hold_ms: millis(it.place.hold),
+    });
+    proto::Change {
+        time: id.time,
+        first_node: id.node.0,
+        stream_high: stream.0,
+        stream_low: stream.1,
+        join,
+    }
+}
+
+/// `None` for a change that this release does not understand.
+fn decode(change: proto::Change) -> Option<Change> {
+    let id = JoinId {
+        time: change.time,
+        node: NodeId(change.first_node),
+    };
+    let stream = StreamId(change.stream_high, change.stream_low);
+    let Some(it) = change.join else {
+        return Some(Change::End(id, stream));
+    };
+    Some(Change::Put(Join {
+        id,
+        phase: match it.phase() {
+            join::Phase::Unspecified => return None,
+            join::Phase::Requested => Phase::Requested,
+            join::Phase::Replayed => Phase::Replayed,
+            join::Phase::Joined => Phase::Joined,
+            join::Phase::Refused => Phase::Refused,
+        },
+        occupant: Arc::new(Occupant {
+            domain: jid::prepared_domain(it.room.as_bytes()).ok()?,
+            room: it.room.into(),
+            user: it.user.into(),
+        }),
+        edit: (it.edits, NodeId(it.editor)),
+        presence: Presence::stored(it.presence.into()),
+        place: Place {
+            moves: it.moves,
+            stream,
+            connection: (NodeId(it.node), RegistrationId(it.registration)),
+            revision: it.revision,
+            hold: Duration::from_millis(it.hold_ms.into()),
+        },
+    }))
+}

@@ -1,0 +1,317 @@
+//! This node's copy of the record, with its timers and the stanzas that it must send.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use switchyard_listener::Domain;
+use switchyard_registry::NodeId;
+use tokio::time::Instant;
+
+use super::gates::Gates;
+use super::join::{Change, Join, JoinId, Phase};
+use super::presence::{Occupant, Presence};
+use super::record::{Merged, Record};
+use super::shares::Shares;
+use super::view::Member;
+use crate::instances::StreamId;
+
+/// How long an instance may take to respond to the `unavailable` for a join that has moved away.
+const DISMISSAL: Duration = Duration::from_secs(30);
+/// Bound on the presence that waits for a room's response or for the end of a stream.
+const MAX_WAITING_BYTES: usize = 4 * 1024 * 1024;
+
+pub(crate) struct Rooms {
+    pub(super) own: NodeId,
+    pub(super) record: Record,
+    pub(crate) gates: Gates,
+    pub(super) progress: HashMap<JoinId, Progress>,
+    pub(super) domains: HashMap<Domain, DomainState>,
+    /// The joins that have left a stream of this node.
+    pub(super) dismissed: HashMap<(StreamId, Arc<Occupant>), Dismissal>,
+    dismissed_order: VecDeque<(Instant, (StreamId, Arc<Occupant>))>,
+    /// The presence in `progress`.
+    waiting: Shares,
+    /// How often a check was requested for right away.
+    wakeups: u64,
+    to_instances: Vec<(Domain, StreamId, Bytes)>,
+    pub(super) output: Output,
+}
+
+#[derive(Default)]
+pub(crate) struct Output {
+    pub(crate) to_users: Vec<Bytes>,
+    pub(crate) replayed: u64,
+    /// Joins that ended because no instance took them.
+    pub(crate) lost: u64,
+    /// Joins that gave way in a full record. Their users stay in the room.
+    pub(crate) unrecorded: u64,
+}
+
+#[derive(Default)]
+pub(super) struct DomainState {
+    pub(super) joins: BTreeSet<JoinId>,
+    /// When each join needs its next check.
+    pub(super) due: BTreeSet<(Instant, JoinId)>,
+    /// From the last view.
+    pub(super) members: Vec<Member>,
+    pub(super) is_settled: bool,
+}
+
+pub(super) struct Dismissal {
+    pub(super) at: Instant,
+    /// The instance has yet to confirm that the user has left.
+    pub(super) is_pending: bool,
+}
+
+/// What only this node knows about a join.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) due: Option<Instant>,
+    pub(super) unconfirmed_since: Option<Instant>,
+    /// Since when its stream has no connection.
+    pub(super) orphaned_since: Option<Instant>,
+    /// Since when this node would move it, but for its revision.
+    pub(super) deferred_since: Option<Instant>,
+    pub(super) retry: Retry,
+    /// It replaces the recorded presence when the room accepts it.
+    pub(super) update: Option<Presence>,
+    /// A shutdown notice, and when the user gets it if the stream is still open.
+    pub(super) withheld: Option<(Instant, Option<Bytes>)>,
+}
+
+#[derive(Default)]
+pub(super) struct Retry {
+    pub(super) count: u8,
+    pub(super) at: Option<Instant>,
+    /// The old copy was still connected, so it may have the nickname for a moment.
+    pub(super) is_contested: bool,
+}
+
+impl Progress {
+    fn waiting_bytes(&self) -> usize {
+        let withheld = self.withheld.as_ref().and_then(|it| it.1.as_ref());
+        let update = self.update.as_ref().map(Presence::bytes);
+        withheld.into_iter().chain(update).map(Bytes::len).sum()
+    }
+}
+
+impl Rooms {
+    pub(crate) fn new(own: NodeId) -> Self {
+        Self {
+            own,
+            record: Record::default(),
+            gates: Gates::default(),
+            progress: HashMap::new(),
+            domains: HashMap::new(),
+            dismissed: HashMap::new(),
+            dismissed_order: VecDeque::new(),
+            waiting: Shares::default(),
+            wakeups: 0,
+            to_instances: Vec::new(),
+            output: Output::default(),
+        }
+    }
+
+    /// The number of joins.
+    pub(crate) fn len(&self) -> usize {
+        self.record.len()
+    }
+
+    /// The domains that have joins, each with the time of its next check.
+    pub(crate) fn domains(&self) -> impl Iterator<Item = (&Domain, Option<Instant>)> {
+        let domains = self.domains.iter();
+        domains.map(|(domain, it)| (domain, it.due.first().map(|it| it.0)))
+    }
+
+    /// The position of the latest change.
+    pub(crate) const fn head(&self) -> u64 {
+        self.record.head()
+    }
+
+    /// The changes that a node needs if it has those up to position `seen`.
+    pub(crate) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, Change)> {
+        self.record.since(seen)
+    }
+
+    /// Differs after each change to the record, and after each call that needs a prompt [`Self::reconcile`].
+    pub(crate) const fn version(&self) -> u64 {
+        self.head() + self.wakeups
+    }
+
+    /// The caller must send these stanzas before anything else can reach the instances.
+    pub(crate) fn take_for_instances(&mut self) -> Vec<(Domain, StreamId, Bytes)> {
+        std::mem::take(&mut self.to_instances)
+    }
+
+    pub(crate) fn take_output(&mut self) -> Output {
+        std::mem::take(&mut self.output)
+    }
+
+    /// Brings the stores back within their bounds. Call it after each batch of changes.
+    ///
+    /// A join that gives way ends on every node, because a copy that kept it would miss the user's leave.
+    pub(crate) fn trim(&mut self, now: Instant) {
+        while let Some(join) = self.record.excess().cloned() {
+            self.end(&join, now);
+            self.output.unrecorded += 1;
+        }
+        while let Some(id) = self.waiting.newest_over(MAX_WAITING_BYTES) {
+            self.update_progress(id, |it| {
+                it.update = None;
+                it.withheld = it.withheld.take().map(|(at, _)| (at, None));
+            });
+        }
+        while let Some(join) = self.gates.excess().and_then(|id| self.record.get(id)) {
+            self.gates.open(join, Some(join.place.stream));
+        }
+    }
+
+    /// Applies a change, from this node or another.
+    pub(crate) fn merge(&mut self, change: Change, now: Instant) {
+        let (id, spared) = match &change {
+            Change::Put(join) => (join.id, None),
+            Change::End(id, stream) => (*id, Some(*stream)),
+        };
+        match self.record.merge(change) {
+            Merged::Unchanged => {}
+            Merged::Stored(earlier) => self.stored(id, earlier, now),
+            Merged::Ended(join) => {
+                // It was replayed here before this node knew of its end.
+                if spared != Some(join.place.stream) && self.is_local(&join) {
+                    self.send_to_holder(&join, join.presence.leave());
+                }
+                if let Some((_, notice)) = self.forget(&join).withheld {
+                    let notice = notice.unwrap_or_else(|| join.presence.removal());
+                    self.output.to_users.push(notice);
+                }
+            }
+        }
+    }
+
+    fn stored(&mut self, id: JoinId, earlier: Option<Join>, now: Instant) {
+        let Some(join) = self.record.get(id).cloned() else {
+            return;
+        };
+        let domain = self.domains.entry(join.occupant.domain.clone());
+        domain.or_default().joins.insert(id);
+        if let Some(earlier) = earlier {
+            if earlier.place.stream != join.place.stream {
+                self.gates.open(&earlier, None);
+                self.dismiss(&earlier, now);
+                self.update_progress(id, |it| {
+                    *it = Progress {
+                        due: it.due,
+                        unconfirmed_since: it.unconfirmed_since,
+                        ..Progress::default()
+                    };
+                });
+            }
+            if earlier.id != id {
+                self.forget(&earlier);
+            }
+        }
+        if matches!(join.phase, Phase::Joined | Phase::Refused) {
+            self.gates.open(&join, Some(join.place.stream));
+        }
+        self.check_soon(&join, now);
+    }
+
+    /// Takes the user out of the room at the copy that had `join`, if that is connected to this node.
+    fn dismiss(&mut self, join: &Join, now: Instant) {
+        if !self.is_local(join) || join.phase == Phase::Refused {
+            return;
+        }
+        self.send_to_holder(join, join.presence.leave());
+        self.expire_dismissals(now);
+        let key = (join.place.stream, Arc::clone(&join.occupant));
+        self.dismissed_order.push_back((now, key.clone()));
+        let dismissal = Dismissal {
+            at: now,
+            is_pending: true,
+        };
+        self.dismissed.insert(key, dismissal);
+    }
+
+    pub(super) fn expire_dismissals(&mut self, now: Instant) {
+        let is_over = |at: Instant| at + DISMISSAL <= now;
+        while let Some((_, key)) = self.dismissed_order.pop_front_if(|(at, _)| is_over(*at)) {
+            if self.dismissed.get(&key).is_some_and(|it| is_over(it.at)) {
+                self.dismissed.remove(&key);
+            }
+        }
+    }
+
+    fn is_local(&self, join: &Join) -> bool {
+        let domain = self.domains.get(&join.occupant.domain);
+        let mut members = domain.into_iter().flat_map(|it| &it.members);
+        members.any(|it| it.is_local && it.stream == join.place.stream)
+    }
+
+    fn forget(&mut self, join: &Join) -> Progress {
+        self.schedule(join, None);
+        self.gates.open(join, Some(join.place.stream));
+        let domain = &join.occupant.domain;
+        if let Some(state) = self.domains.get_mut(domain) {
+            state.joins.remove(&join.id);
+            if state.joins.is_empty() {
+                self.domains.remove(domain);
+            }
+        }
+        self.waiting.remove(join.id);
+        self.progress.remove(&join.id).unwrap_or_default()
+    }
+
+    pub(super) fn send_to_holder(&mut self, join: &Join, stanza: Bytes) {
+        let (domain, stream) = (join.occupant.domain.clone(), join.place.stream);
+        self.to_instances.push((domain, stream, stanza));
+    }
+
+    /// Stores a new phase and presence.
+    pub(super) fn edit(&mut self, join: Join, now: Instant) {
+        if self.record.get(join.id) != Some(&join) {
+            let edit = (join.edit.0.saturating_add(1), self.own);
+            self.merge(Change::Put(Join { edit, ..join }), now);
+        }
+    }
+
+    pub(super) fn end(&mut self, join: &Join, now: Instant) {
+        self.merge(Change::End(join.id, join.place.stream), now);
+    }
+
+    pub(super) fn check_soon(&mut self, join: &Join, now: Instant) {
+        self.wakeups += 1;
+        self.schedule(join, Some(now));
+    }
+
+    /// Sets the time of the next check.
+    pub(super) fn schedule(&mut self, join: &Join, at: Option<Instant>) {
+        let earlier = self.update_progress(join.id, |it| std::mem::replace(&mut it.due, at));
+        if let Some(domain) = self.domains.get_mut(&join.occupant.domain) {
+            if let Some(earlier) = earlier {
+                domain.due.remove(&(earlier, join.id));
+            }
+            domain.due.extend(at.map(|at| (at, join.id)));
+        }
+    }
+
+    /// Runs `change` on the progress of a join.
+    pub(super) fn update_progress<T>(
+        &mut self,
+        id: JoinId,
+        change: impl FnOnce(&mut Progress) -> T,
+    ) -> T {
+        let progress = self.progress.entry(id).or_default();
+        let before = progress.waiting_bytes();
+        let result = change(progress);
+        let bytes = progress.waiting_bytes();
+        if bytes != before {
+            self.waiting.remove(id);
+            if let Some(join) = self.record.get(id).filter(|_| bytes > 0) {
+                self.waiting.add(id, &join.occupant, bytes);
+            }
+        }
+        result
+    }
+}

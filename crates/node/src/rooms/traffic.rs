@@ -1,0 +1,216 @@
+//! Keeps the record true from the presence between users and rooms (contract J1).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::Delivery;
+use tokio::time::Instant;
+
+use super::gates::Released;
+use super::join::{Change, Join, Phase, Place};
+use super::presence::{Notice, NoticeKind, Occupant, Presence, Request};
+use super::state::Rooms;
+use crate::instances::StreamId;
+
+/// A shutdown notice reaches the user only if the stream that sent it is still open after this time.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// slidge refuses joins until it has logged the user in to the other network.
+const LOGIN_RETRIES: u8 = 30;
+const CONFLICT_RETRIES: u8 = 5;
+
+impl Rooms {
+    /// A user has sent `unavailable`. Every node on its way calls this, so that it counts while it is queued.
+    pub(crate) fn leave(&mut self, occupant: &Occupant, now: Instant) {
+        if let Some(join) = self.record.of(occupant).cloned() {
+            self.end(&join, now);
+        }
+    }
+
+    /// The user has been told that a join did not arrive.
+    pub(crate) fn join_bounced(&mut self, occupant: &Occupant, now: Instant) {
+        if self.record.of(occupant).map(|it| it.phase) == Some(Phase::Requested) {
+            self.leave(occupant, now);
+        }
+    }
+
+    /// Whether the stanzas of `occupant` for `stream` must wait for a replayed join.
+    pub(crate) fn must_wait(&self, occupant: &Occupant, stream: StreamId) -> bool {
+        let join = self.record.of(occupant);
+        join.is_some_and(|it| it.place.stream == stream && self.gates.is_closed(it.id))
+    }
+
+    /// Keeps stanzas that [must wait](Self::must_wait).
+    pub(crate) fn hold(&mut self, occupant: &Occupant, delivery: Delivery, now: Instant) {
+        match self.record.of(occupant) {
+            Some(join) => self.gates.hold(join, delivery, now),
+            None => self.gates.pass(Released {
+                domain: occupant.domain.clone(),
+                stream: None,
+                delivery,
+            }),
+        }
+    }
+
+    /// The instance at `place` has received `request`. `time` is the wall clock in microseconds.
+    pub(crate) fn delivered(
+        &mut self,
+        place: Place,
+        (occupant, request): (Arc<Occupant>, Request),
+        (now, time): (Instant, u64),
+    ) {
+        let known = self.record.of(&occupant).cloned();
+        let known =
+            known.filter(|it| it.place.stream == place.stream && it.phase != Phase::Refused);
+        match (request, known) {
+            (Request::Leave, _) => self.leave(&occupant, now),
+            (Request::Join(presence), Some(join)) => {
+                let was_out = self.update_progress(join.id, |it| it.withheld.take().is_some());
+                if join.phase == Phase::Joined && !was_out {
+                    self.update_progress(join.id, |it| it.update = Some(presence));
+                } else {
+                    self.set(join, Phase::Requested, Some(presence), now);
+                }
+            }
+            (Request::Join(presence), None) => {
+                let join = Join {
+                    id: self.record.next_id(self.own, time),
+                    occupant,
+                    edit: (0, self.own),
+                    phase: Phase::Requested,
+                    presence,
+                    place,
+                };
+                self.merge(Change::Put(join), now);
+            }
+            (Request::Update(presence), Some(join)) => {
+                self.update_progress(join.id, |it| it.update = presence.rejoining(&join.presence));
+            }
+            (Request::Update(_) | Request::Other, _) => {}
+        }
+    }
+
+    /// The instance with `stream` has sent `notice`. False if the user must not get it.
+    pub(crate) fn notice(
+        &mut self,
+        stream: StreamId,
+        (occupant, notice): (Arc<Occupant>, Notice),
+        now: Instant,
+    ) -> bool {
+        self.expire_dismissals(now);
+        let join = self.record.of(&occupant).cloned();
+        // Old room services do not send status 110.
+        let has_own_nick = |it: &Join| notice.nick.is_some() && it.presence.nick() == notice.nick;
+        let is_self = notice.is_self || join.as_ref().is_some_and(has_own_nick);
+        let is_leave = is_self
+            && matches!(
+                notice.kind,
+                NoticeKind::Absent | NoticeKind::Fault | NoticeKind::Shutdown
+            );
+        if is_self && notice.kind == NoticeKind::Removed {
+            if let Some(join) = join {
+                self.update_progress(join.id, |it| it.withheld = None);
+                self.merge(Change::End(join.id, stream), now);
+            }
+            return true;
+        }
+        let is_holder = join.as_ref().is_some_and(|it| it.place.stream == stream);
+        let dismissal = self.dismissed.get_mut(&(stream, occupant));
+        // The old copy's response to its dismissal would tell the client that it has left the room.
+        if let Some(dismissal) = dismissal.filter(|it| it.is_pending) {
+            dismissal.is_pending = !(is_leave || is_holder && is_self);
+            if is_leave || !is_holder {
+                return false;
+            }
+        }
+        match join {
+            Some(join) if is_holder => self.notice_of_holder(join, notice, is_self, now),
+            Some(join) => !is_leave || join.phase == Phase::Refused,
+            None => true,
+        }
+    }
+
+    fn notice_of_holder(
+        &mut self,
+        join: Join,
+        notice: Notice,
+        is_self: bool,
+        now: Instant,
+    ) -> bool {
+        match notice.kind {
+            NoticeKind::Conflict | NoticeKind::Deferred | NoticeKind::Refused => {
+                return self.refused(join, &notice, now);
+            }
+            _ if !is_self => {}
+            NoticeKind::Present => {
+                let update = self.update_progress(join.id, |it| {
+                    (it.withheld, it.retry) = Default::default();
+                    it.update.take()
+                });
+                let mut presence = update.unwrap_or_else(|| join.presence.clone());
+                if let Some(nick) = notice
+                    .nick
+                    .filter(|it| presence.nick().as_ref() != Some(it))
+                {
+                    presence = presence.renamed(&nick).unwrap_or(presence);
+                }
+                self.set(join, Phase::Joined, Some(presence), now);
+            }
+            NoticeKind::Renamed(nick) => {
+                let (phase, presence) = (join.phase, join.presence.renamed(&nick));
+                self.set(join, phase, presence, now);
+            }
+            NoticeKind::Shutdown if join.phase != Phase::Refused => {
+                let withheld = (now + SHUTDOWN_GRACE, Some(notice.stanza));
+                self.update_progress(join.id, |it| {
+                    it.withheld.get_or_insert(withheld);
+                });
+                self.check_soon(&join, now);
+                return false;
+            }
+            // A message has overtaken the join, whose own response is still to come.
+            NoticeKind::Fault if join.phase == Phase::Replayed => return false,
+            // A second notice waits with the first.
+            _ if self.update_progress(join.id, |it| it.withheld.is_some()) => return false,
+            _ if join.phase == Phase::Joined => self.end(&join, now),
+            // It can be the response to a leave that came just before this join.
+            _ => self.set(join, Phase::Refused, None, now),
+        }
+        true
+    }
+
+    fn refused(&mut self, join: Join, notice: &Notice, now: Instant) -> bool {
+        let update = self.update_progress(join.id, |it| it.update.take());
+        let is_nick_change =
+            update.is_some_and(|it| it.nick() == notice.nick && it.nick() != join.presence.nick());
+        if is_nick_change || matches!(join.phase, Phase::Joined | Phase::Refused) {
+            return true;
+        }
+        if join.phase == Phase::Replayed {
+            let is_retried = self.update_progress(join.id, |it| {
+                let limit = match notice.kind {
+                    NoticeKind::Deferred => LOGIN_RETRIES,
+                    NoticeKind::Conflict if it.retry.is_contested => CONFLICT_RETRIES,
+                    _ => 0,
+                };
+                it.retry.at = (it.retry.count < limit).then(|| now + RETRY_INTERVAL);
+                it.retry.at.is_some()
+            });
+            if is_retried {
+                self.check_soon(&join, now);
+                return false;
+            }
+            // The client did not ask to join, so it may ignore the error.
+            self.output.to_users.push(join.presence.removal());
+            self.output.lost += 1;
+        }
+        self.set(join, Phase::Refused, None, now);
+        true
+    }
+
+    fn set(&mut self, mut join: Join, phase: Phase, presence: Option<Presence>, now: Instant) {
+        join.phase = phase;
+        join.presence = presence.unwrap_or(join.presence);
+        self.edit(join, now);
+    }
+}

@@ -1,0 +1,176 @@
+//! The cluster as the resolver sees it.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use switchyard_listener::Domain;
+use switchyard_registry::{
+    ClusterVersion, DomainKey, Listing, Name, NodeId, Registration, Registry,
+};
+use tokio::time::Instant;
+
+use crate::federation::Federation;
+use crate::peer::{Link, LinkEvents, Peer, Peers};
+
+/// The component table and the connections that lead out of this node. The model test simulates them.
+pub(crate) trait Topology: Send + Sync {
+    fn own_node(&self) -> NodeId;
+
+    /// Whether components have no other node to go to.
+    fn is_last_node(&self) -> bool;
+
+    /// While this holds, no other node can promote a standby in place of an instance on this node.
+    fn has_lease(&self) -> bool;
+
+    /// Whether all nodes route responses by their tags (contract B2).
+    fn supports_replicas(&self) -> bool;
+
+    /// Whether all nodes have cluster version 4.
+    fn supports_continuity(&self) -> bool;
+
+    /// Increases with each change of the table.
+    fn generation(&self) -> u64;
+
+    /// The position in the log that the table reflects. Unlike the generation, it means the same on every node.
+    fn revision(&self) -> u64;
+
+    /// How many live nodes have a lower id than this one.
+    fn node_rank(&self) -> u32;
+
+    /// Waits until the generation differs from `seen`.
+    fn changed(&self, seen: u64) -> BoxFuture<'_, ()>;
+
+    /// The rows for a domain or an uplink name. Never empty.
+    fn lookup(&self, name: &str) -> Option<Arc<[Registration]>>;
+
+    /// The same with the seats, including those of awaited instances.
+    fn listing(&self, name: &str) -> Listing;
+
+    /// The names under which a component can serve `domain` (contract R4).
+    fn names_of(&self, domain: &Domain) -> Vec<Name>;
+
+    /// For an expected or recently connected domain: when it left, and its `hold` (contract P1).
+    fn absence(&self, domain: &Domain) -> Option<(Instant, Duration)>;
+
+    /// When the last row for `name` was removed.
+    fn left_at(&self, name: &str) -> Instant;
+
+    /// A quorum read. True when the table holds everything committed before the call.
+    fn confirm(&self) -> BoxFuture<'_, bool>;
+
+    /// The link to the node of `row`.
+    fn link(&self, row: &Registration) -> Option<Arc<Link>>;
+
+    /// The links with batches in flight.
+    fn busy_links(&self) -> Vec<Arc<Link>>;
+
+    fn link_events(&self) -> &LinkEvents;
+
+    /// The s2s streams, if federation is on.
+    fn federation(&self) -> Option<&Arc<Federation>>;
+}
+
+/// The topology of a running node.
+pub(crate) struct LiveTopology {
+    pub(crate) registry: Registry,
+    pub(crate) federation: Arc<Federation>,
+    /// Set right after construction, because links deliver to the router.
+    pub(crate) peers: OnceLock<Arc<Peers>>,
+    /// Stands in until `peers` is set.
+    pub(crate) no_events: LinkEvents,
+}
+
+impl Topology for LiveTopology {
+    fn is_last_node(&self) -> bool {
+        self.peers.get().is_none_or(|peers| !peers.reaches_any())
+    }
+
+    fn own_node(&self) -> NodeId {
+        self.registry.node_id()
+    }
+
+    fn has_lease(&self) -> bool {
+        self.registry.lease_runs()
+    }
+
+    fn supports_continuity(&self) -> bool {
+        self.registry.supports(ClusterVersion::V4)
+    }
+
+    fn supports_replicas(&self) -> bool {
+        self.registry.supports_replicas()
+    }
+
+    fn generation(&self) -> u64 {
+        self.registry.routes().generation()
+    }
+
+    fn revision(&self) -> u64 {
+        self.registry.revision()
+    }
+
+    fn node_rank(&self) -> u32 {
+        let nodes = self.registry.routes().nodes();
+        let lower = nodes.iter().filter(|(id, _)| *id < self.own_node());
+        u32::try_from(lower.count()).unwrap_or(u32::MAX)
+    }
+
+    fn changed(&self, seen: u64) -> BoxFuture<'_, ()> {
+        Box::pin(self.registry.routes().changed(seen))
+    }
+
+    fn lookup(&self, name: &str) -> Option<Arc<[Registration]>> {
+        self.registry.routes().lookup(name)
+    }
+
+    fn listing(&self, name: &str) -> Listing {
+        self.registry.routes().listing(name)
+    }
+
+    fn names_of(&self, domain: &Domain) -> Vec<Name> {
+        self.registry.names_of(&DomainKey::prepared(domain.clone()))
+    }
+
+    fn absence(&self, domain: &Domain) -> Option<(Instant, Duration)> {
+        self.registry.absence(&DomainKey::prepared(domain.clone()))
+    }
+
+    fn left_at(&self, name: &str) -> Instant {
+        self.registry.routes().left_at(name)
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.registry.confirm().await.is_ok() })
+    }
+
+    /// The table can name a node just before its link exists, so this creates the link if needed (contract R7).
+    fn link(&self, row: &Registration) -> Option<Arc<Link>> {
+        let peers = self.peers.get()?;
+        peers.link(row.node, row.incarnation).or_else(|| {
+            let node = self.registry.routes().node(row.node)?;
+            if node.incarnation != row.incarnation {
+                return None;
+            }
+            peers.node_joined(Peer::new(row.node, &node), node.address.to_string());
+            peers.link(row.node, row.incarnation)
+        })
+    }
+
+    fn busy_links(&self) -> Vec<Arc<Link>> {
+        self.peers
+            .get()
+            .map(|peers| peers.busy_links())
+            .unwrap_or_default()
+    }
+
+    fn link_events(&self) -> &LinkEvents {
+        self.peers
+            .get()
+            .map_or(&self.no_events, |peers| peers.events())
+    }
+
+    fn federation(&self) -> Option<&Arc<Federation>> {
+        self.federation.is_on().then_some(&self.federation)
+    }
+}

@@ -1,0 +1,219 @@
+use strum::{Display, IntoStaticStr, VariantArray};
+use switchyard_listener::StanzaCondition;
+
+use crate::federation::FailureKind;
+use crate::peer::ReturnReason;
+
+/// Why a stanza cannot be delivered (contract D3). Metrics name it as it is displayed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Undeliverable {
+    /// The component was connected lately, and has not come back in time (contract P1, P2).
+    Away,
+    /// The component's connection ended while the stanza was queued for it.
+    ComponentLost,
+    /// The component's listener does not let the sender in.
+    Denied,
+    /// A drained instance did not respond to the iq request (contract B5).
+    Drained,
+    /// The component's listener is `strict` (contract G2).
+    Filtered,
+    /// The component took nothing for longer than the patience of its senders.
+    Overloaded,
+    /// The node of the component left or died.
+    PeerGone,
+    /// The node of the component cannot be reached.
+    PeerUnreachable,
+    /// The registry has no quorum, so nobody can tell who holds the domain.
+    RegistryUnavailable,
+    /// As many servers of elsewhere are being dialled as may be.
+    RemoteBusy,
+    /// This domain and that of another server may not talk with each other (contract F2).
+    RemoteDenied,
+    /// DNS says nothing about a remote domain.
+    RemoteDns,
+    /// The server of a remote domain does not believe this one, or does not want it.
+    RemoteRefused,
+    /// The server of a remote domain took too long, or takes nothing.
+    RemoteTimeout,
+    /// There is no TLS with the server of a remote domain.
+    RemoteTls,
+    /// The server of a remote domain takes no stanza of that length.
+    RemoteTooLong,
+    /// The stream to the server of a remote domain broke before that had confirmed the stanza.
+    RemoteUnconfirmed,
+    /// A remote domain does not exist, or takes no messages from others.
+    RemoteUnknown,
+    /// The server of a remote domain does not answer.
+    RemoteUnreachable,
+    /// The connection of a component or uplink ended before its TCP acknowledged the stanza.
+    Unacknowledged,
+    /// The sender has resumed, and its previous node had not acknowledged the stanza.
+    Uncertain,
+    /// Nobody in the cluster holds the domain.
+    UnknownDomain,
+    /// The sender of an iq request would end the stream of slixmpp (contract G2).
+    UnparsableSender,
+    /// No node is connected to the server whose component the sender is.
+    UplinkDown,
+}
+
+impl Undeliverable {
+    /// Whether a short error can still reach the recipient in place of the stanza.
+    pub(crate) fn spares_recipient(self) -> bool {
+        matches!(
+            self,
+            Self::Filtered | Self::Overloaded | Self::RemoteTooLong
+        )
+    }
+
+    /// The condition and the text of the error reply.
+    pub(crate) fn error(self) -> (StanzaCondition, &'static str) {
+        use StanzaCondition::{
+            BadRequest, NotAllowed, PolicyViolation, RemoteServerNotFound, RemoteServerTimeout,
+            ResourceConstraint,
+        };
+        match self {
+            Self::Away => (
+                RemoteServerTimeout,
+                "the component is not connected at the moment",
+            ),
+            Self::ComponentLost => (
+                RemoteServerTimeout,
+                "the component disconnected before it took the stanza",
+            ),
+            Self::Denied => (
+                NotAllowed,
+                "the component does not accept stanzas from this sender",
+            ),
+            Self::Drained => (
+                RemoteServerTimeout,
+                "the component was taken out of service before it responded",
+            ),
+            Self::Filtered => (BadRequest, "the component's listener is strict"),
+            Self::UnparsableSender => (
+                BadRequest,
+                "component libraries cannot parse the \"from\" of this request: use an address without emoji or recent Unicode characters",
+            ),
+            Self::Overloaded => (ResourceConstraint, "the component reads stanzas too slowly"),
+            Self::PeerGone => (
+                RemoteServerTimeout,
+                "the component's node went away before it took the stanza",
+            ),
+            Self::PeerUnreachable => (
+                RemoteServerTimeout,
+                "the component's node cannot be reached",
+            ),
+            Self::RegistryUnavailable => (
+                RemoteServerTimeout,
+                "no cluster quorum: the route to this domain is unknown",
+            ),
+            Self::RemoteBusy => (
+                ResourceConstraint,
+                "too many remote connection attempts: try again later",
+            ),
+            Self::RemoteDenied => (
+                NotAllowed,
+                "federation with the remote domain is not allowed",
+            ),
+            Self::RemoteDns => (
+                RemoteServerTimeout,
+                "the DNS lookup of the remote domain failed",
+            ),
+            Self::RemoteRefused => (
+                RemoteServerTimeout,
+                "the remote server does not accept the domain of the sender",
+            ),
+            Self::RemoteTimeout => (
+                RemoteServerTimeout,
+                "the remote server reads stanzas too slowly",
+            ),
+            Self::RemoteTls => (
+                RemoteServerTimeout,
+                "there is no secure connection to the remote server",
+            ),
+            Self::RemoteTooLong => (
+                PolicyViolation,
+                "the stanza exceeds the size limit of the remote server",
+            ),
+            Self::RemoteUnconfirmed => (
+                RemoteServerTimeout,
+                "the remote server may not have received the message: the connection broke",
+            ),
+            Self::RemoteUnknown => (
+                RemoteServerNotFound,
+                "the remote domain does not exist, or does not federate",
+            ),
+            Self::RemoteUnreachable => (RemoteServerTimeout, "the remote server does not answer"),
+            Self::Unacknowledged => (
+                RemoteServerTimeout,
+                "the connection ended before the receiver acknowledged the stanza",
+            ),
+            Self::Uncertain => (
+                RemoteServerTimeout,
+                "the stanza may not have been delivered: the connection to the sender's node broke",
+            ),
+            Self::UplinkDown => (
+                RemoteServerTimeout,
+                "the server of this component's uplink is not connected at the moment",
+            ),
+            Self::UnknownDomain => (
+                RemoteServerNotFound,
+                "no component with this domain is connected to the cluster",
+            ),
+        }
+    }
+}
+
+impl From<ReturnReason> for Undeliverable {
+    fn from(reason: ReturnReason) -> Self {
+        match reason {
+            ReturnReason::Denied => Self::Denied,
+            ReturnReason::Filtered => Self::Filtered,
+            ReturnReason::Lost | ReturnReason::NotHere => Self::ComponentLost,
+            ReturnReason::Overloaded => Self::Overloaded,
+            ReturnReason::PeerGone => Self::PeerGone,
+            ReturnReason::Unreachable => Self::PeerUnreachable,
+        }
+    }
+}
+
+impl From<FailureKind> for Undeliverable {
+    fn from(kind: FailureKind) -> Self {
+        match kind {
+            FailureKind::Unknown => Self::RemoteUnknown,
+            FailureKind::Dns => Self::RemoteDns,
+            FailureKind::Unreachable => Self::RemoteUnreachable,
+            FailureKind::Forbidden => Self::RemoteDenied,
+            FailureKind::Tls => Self::RemoteTls,
+            FailureKind::Refused => Self::RemoteRefused,
+            FailureKind::Timeout => Self::RemoteTimeout,
+            FailureKind::Unconfirmed => Self::RemoteUnconfirmed,
+            FailureKind::TooLong => Self::RemoteTooLong,
+            FailureKind::Busy => Self::RemoteBusy,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels<T: VariantArray + ToString>() -> String {
+        let labels: Vec<String> = T::VARIANTS.iter().map(T::to_string).collect();
+        labels.join(" ")
+    }
+
+    /// Alerts look for them.
+    #[test]
+    fn metrics_keep_the_names_of_reasons() {
+        let undeliverable = "away component_lost denied drained filtered overloaded peer_gone peer_unreachable \
+                             registry_unavailable remote_busy remote_denied remote_dns \
+                             remote_refused remote_timeout remote_tls remote_too_long \
+                             remote_unconfirmed remote_unknown \
+                             remote_unreachable unacknowledged uncertain unknown_domain unparsable_sender uplink_down";
+        assert_eq!(labels::<Undeliverable>(), undeliverable);
+        let returned = "denied filtered lost not_here overloaded peer_gone unreachable";
+        assert_eq!(labels::<ReturnReason>(), returned);
+    }
+}

@@ -1,0 +1,290 @@
+//! Decides whether a domain that requires its uplink may have components (contract U8). It has no I/O and no clock.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use dashmap::{DashMap, DashSet};
+use parking_lot::Mutex;
+use switchyard_listener::{Delivery, Domain, ProbeId, Probes};
+use switchyard_registry::{DomainKey, Name};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::announcements::Announcements;
+use crate::config;
+use crate::peer::{ConnectionRef, Outcome};
+use crate::stanzas::stanzas_in;
+
+/// The name to which a node sends the probes of another node's connection.
+pub(crate) const PROBES: &str = "probes/uplink";
+
+/// A server to which the cluster connects as the component for one domain.
+#[derive(Debug)]
+pub(crate) struct Uplink {
+    pub(crate) domain: Domain,
+    /// The domain as the server writes it. Prosody compares it byte by byte.
+    pub(crate) spelling: String,
+    /// `HOST:PORT`
+    pub(crate) server: String,
+    pub(crate) max_stanza_size: usize,
+    /// Whether the connection carries only stanzas from `domain`.
+    pub(crate) check_from: bool,
+    /// How long stanzas wait for the server.
+    pub(crate) hold: Duration,
+    /// Whether the domain's components need the connection (contract U8).
+    pub(crate) required: bool,
+    /// The name of the connection in the component table.
+    pub(crate) name: Name,
+}
+
+/// The uplinks of one domain, in the order of the configuration.
+pub(crate) struct UplinkGroup {
+    pub(crate) all: Vec<Arc<Uplink>>,
+    /// The connection that this node last sent on.
+    pub(crate) in_use: Mutex<Option<ConnectionRef>>,
+    pub(crate) outage: Arc<Mutex<Outage>>,
+}
+
+/// The configured uplinks, and what their servers announced to this node.
+#[derive(Default)]
+pub(crate) struct Uplinks {
+    groups: ArcSwap<HashMap<Domain, Arc<UplinkGroup>>>,
+    announced: DashMap<Domain, Vec<Arc<Announcements>>>,
+    /// The handovers in which this node waits for the previous holder, by [`Uplink::successor_name`].
+    reports: DashMap<Name, oneshot::Sender<Bytes>>,
+    /// The probes of this node's connections, by [`ProbeId::connection`].
+    probes: DashMap<u64, Weak<Probes>>,
+    /// The servers that have sent one domain's stanzas on another's connection.
+    mixing: DashSet<String>,
+}
+
+impl Uplink {
+    pub(crate) fn new(domain: Domain, spelling: String, settings: &config::Uplink) -> Self {
+        let server = settings.server.to_string().to_ascii_lowercase();
+        // No domain has a slash, so components can neither register nor address this name.
+        let name = Name::of_domain(DomainKey::prepared(format!("uplink/{server}/{domain}")));
+        Self {
+            domain,
+            spelling,
+            server,
+            max_stanza_size: settings.max_stanza_size,
+            check_from: settings.check_from,
+            hold: settings.hold,
+            required: settings.required,
+            name,
+        }
+    }
+
+    /// The name that the holder registers while its connection is being replaced.
+    pub(crate) fn offer_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("offer/{}", self.name)))
+    }
+
+    /// The name that elects the node which takes the uplink from its holder.
+    pub(crate) fn successor_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("successor/{}", self.name)))
+    }
+
+    /// The name that the holder registers when ejabberd grants privileges on its connection.
+    pub(crate) fn privileged_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("privileged/{}", self.name)))
+    }
+
+    /// The name that the holder registers while the server loses stanzas to a stale connection.
+    pub(crate) fn lossy_name(&self) -> Name {
+        Name::of_domain(DomainKey::prepared(format!("lossy/{}", self.name)))
+    }
+
+    /// The domain in `name`, if that is the name of an uplink.
+    pub(crate) fn domain_in(name: &Name) -> Option<&str> {
+        name.domain
+            .as_str()
+            .strip_prefix("uplink/")?
+            .rsplit('/')
+            .next()
+    }
+}
+
+impl UplinkGroup {
+    /// How long stanzas wait for any of the servers.
+    pub(crate) fn hold(&self) -> Duration {
+        self.all.iter().map(|it| it.hold).max().unwrap_or_default()
+    }
+
+    /// The hold, if the domain's components need an open uplink.
+    pub(crate) fn required_hold(&self) -> Option<Duration> {
+        self.all.iter().any(|it| it.required).then(|| self.hold())
+    }
+}
+
+impl Uplinks {
+    /// Replaces the configured uplinks.
+    pub(crate) fn set(&self, uplinks: &[Arc<Uplink>]) {
+        let mut by_domain = HashMap::<_, Vec<_>>::new();
+        for uplink in uplinks {
+            by_domain
+                .entry(uplink.domain.clone())
+                .or_default()
+                .push(Arc::clone(uplink));
+        }
+        let groups = by_domain.into_iter().map(|(domain, all)| {
+            let former = self.of(&domain);
+            let in_use = Mutex::new(former.as_ref().and_then(|it| *it.in_use.lock()));
+            let outage = former.map(|it| Arc::clone(&it.outage)).unwrap_or_default();
+            (
+                domain,
+                Arc::new(UplinkGroup {
+                    all,
+                    in_use,
+                    outage,
+                }),
+            )
+        });
+        self.groups.store(Arc::new(groups.collect()));
+    }
+
+    pub(crate) fn of(&self, domain: &Domain) -> Option<Arc<UplinkGroup>> {
+        self.groups.load().get(domain).cloned()
+    }
+
+    pub(crate) fn groups(&self) -> Vec<Arc<UplinkGroup>> {
+        self.groups.load().values().cloned().collect()
+    }
+
+    /// True the first time that `server` is seen to send one domain's stanzas on another's connection.
+    pub(crate) fn note_mixing(&self, server: &str) -> bool {
+        self.mixing.insert(server.to_owned())
+    }
+
+    /// Lets `probes` receive those that return on another connection.
+    pub(crate) fn add_probes(&self, probes: &Arc<Probes>) {
+        self.probes.retain(|_, it| it.strong_count() > 0);
+        self.probes
+            .insert(probes.connection(), Arc::downgrade(probes));
+    }
+
+    /// True if a connection of this node sent one of the probes in `stanzas`.
+    pub(crate) fn accept_probes(&self, stanzas: &[u8]) -> bool {
+        let accept = |id: ProbeId| {
+            self.probes.get(&id.connection)?.upgrade()?.receive(id);
+            Some(())
+        };
+        let found = stanzas_in(stanzas);
+        let ids = found.iter().filter_map(|it| ProbeId::of(stanzas, it));
+        ids.filter_map(accept).count() > 0
+    }
+
+    pub(crate) fn at_server(&self, server: &str) -> Vec<Arc<Uplink>> {
+        let groups = self.groups.load();
+        let all = groups.values().flat_map(|group| &group.all);
+        all.filter(|it| it.server == server).cloned().collect()
+    }
+
+    /// Receives the next batch that a peer sends to `name`.
+    pub(crate) fn expect_report(&self, name: Name) -> oneshot::Receiver<Bytes> {
+        let (sender, receiver) = oneshot::channel();
+        self.reports.insert(name, sender);
+        receiver
+    }
+
+    /// Accepts a peer's batch if it holds probes or a handover expects it, and otherwise refuses it.
+    pub(crate) fn accept_report(&self, name: &Name, delivery: Delivery) -> Outcome {
+        if name.domain.as_str() == PROBES {
+            self.accept_probes(&delivery.bytes);
+        } else if let Some((_, sender)) = self.reports.remove(name) {
+            // The successor may have timed out.
+            let _ = sender.send(delivery.bytes);
+        } else {
+            delivery.refuse();
+            return Outcome::NotHere;
+        }
+        if let Some(receipt) = delivery.receipt {
+            receipt.written();
+        }
+        Outcome::Accepted
+    }
+
+    pub(crate) fn announcements(&self, domain: &str) -> Vec<Arc<Announcements>> {
+        self.announced
+            .get(domain)
+            .map(|it| it.clone())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn add_announcements(&self, announcements: &Arc<Announcements>) {
+        self.announced
+            .entry(announcements.domain.clone())
+            .or_default()
+            .push(Arc::clone(announcements));
+    }
+
+    pub(crate) fn remove_announcements(&self, announcements: &Arc<Announcements>) {
+        self.announced
+            .remove_if_mut(&announcements.domain, |_, all| {
+                all.retain(|it| !Arc::ptr_eq(it, announcements));
+                all.is_empty()
+            });
+    }
+
+    /// Looks for responses to the server's queries in `stanzas`, which `domain` sends on its uplink.
+    pub(crate) fn note_sent(&self, domain: &str, stanzas: &[u8]) {
+        for announcements in self.announcements(domain) {
+            announcements.note_responses(stanzas);
+        }
+    }
+}
+
+/// What this node has seen of a domain's uplinks.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Outage {
+    /// When an uplink last opened while none was open.
+    pub(crate) opened_at: Option<Instant>,
+    down_since: Option<Instant>,
+}
+
+impl Outage {
+    pub(crate) fn observe(&mut self, is_open: bool, now: Instant) {
+        if !is_open {
+            self.down_since.get_or_insert(now);
+        } else if self.down_since.take().is_some() || self.opened_at.is_none() {
+            self.opened_at = Some(now);
+        }
+    }
+
+    /// When the connected components must leave.
+    pub(crate) fn deadline(&self, hold: Duration) -> Option<Instant> {
+        self.down_since.map(|since| since + hold)
+    }
+
+    pub(crate) fn admits(&self, hold: Duration, now: Instant) -> bool {
+        self.opened_at.is_some() && self.deadline(hold).is_none_or(|deadline| now < deadline)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_u8_components_are_admitted_if_an_uplink_was_open_within_the_hold() {
+        const HOLD: usize = 5;
+        let (start, hold) = (Instant::now(), Duration::from_secs(HOLD as u64));
+        for seed in 0..100 {
+            let (mut random, mut outage) = (fastrand::Rng::with_seed(seed), Outage::default());
+            let history: Vec<_> = (0..60).map(|_| random.u8(..5) == 0).collect();
+            for (second, is_open) in history.iter().enumerate() {
+                let now = start + Duration::from_secs(second as u64);
+                outage.observe(*is_open, now);
+                let expected = history[second.saturating_sub(HOLD)..=second].contains(&true);
+                assert_eq!(
+                    outage.admits(hold, now),
+                    expected,
+                    "seed {seed}, second {second}"
+                );
+            }
+        }
+    }
+}
