@@ -1,7 +1,8 @@
 //! Splits a delivery back into its stanzas.
 
-use switchyard_listener::Stanza;
+use bytes::{Bytes, BytesMut};
 use switchyard_listener::xml::{Framer, Limits};
+use switchyard_listener::{Delivery, Progress, Stanza, StanzaKind, jid};
 
 /// Parses all stanzas of `delivery`. Only deliveries that are undeliverable, traced, or for a
 /// component with an access rule pay this cost.
@@ -11,4 +12,76 @@ pub(crate) fn stanzas_in(delivery: &[u8]) -> Vec<Stanza> {
         .lenient()
         .read_elements(delivery, usize::MAX, &mut stanzas);
     stanzas
+}
+
+/// Splits `delivery` wherever `key` changes from one stanza to the next.
+pub(crate) fn split<K: PartialEq>(
+    mut delivery: Delivery,
+    mut key: impl FnMut(&Stanza) -> K,
+) -> Vec<(K, Delivery)> {
+    let mut runs: Vec<(K, Progress)> = Vec::new();
+    for stanza in stanzas_in(&delivery.bytes) {
+        let (key, bytes) = (key(&stanza), stanza.span.of(&delivery.bytes).len());
+        match runs.last_mut() {
+            Some((last, size)) if *last == key => {
+                size.stanzas += 1;
+                size.bytes += bytes;
+            }
+            _ => runs.push((key, Progress { stanzas: 1, bytes })),
+        }
+    }
+    runs.into_iter()
+        .map(|(key, size)| (key, delivery.take_first(size)))
+        .collect()
+}
+
+/// `stanzas` with each `from` and `to` replaced for which its function returns a new value.
+pub(crate) fn rewrite_addresses(
+    stanzas: &Bytes,
+    from: impl Fn(&[u8]) -> Option<Bytes>,
+    to: impl Fn(&[u8]) -> Option<Bytes>,
+) -> Bytes {
+    let mut edits = Vec::new();
+    for stanza in stanzas_in(stanzas) {
+        edits.extend(
+            stanza
+                .from
+                .and_then(|span| Some((span, from(span.of(stanzas))?))),
+        );
+        edits.extend(
+            stanza
+                .to
+                .and_then(|span| Some((span, to(span.of(stanzas))?))),
+        );
+    }
+    if edits.is_empty() {
+        return stanzas.clone();
+    }
+    edits.sort_unstable_by_key(|(span, _)| span.start);
+    let (mut out, mut written) = (BytesMut::with_capacity(stanzas.len()), 0);
+    for (span, address) in edits {
+        out.extend_from_slice(&stanzas[written..span.start as usize]);
+        out.extend_from_slice(&address);
+        written = span.end as usize;
+    }
+    out.extend_from_slice(&stanzas[written..]);
+    out.freeze()
+}
+
+/// `from` with its domain spelled as `domain`. The bounce of a malformed address comes from the bare domain.
+pub(crate) fn canonical_sender(from: &[u8], domain: &str) -> Option<Bytes> {
+    match jid::check(from) {
+        Ok(_) => jid::with_domain(from, domain),
+        Err(_) => Some(Bytes::copy_from_slice(domain.as_bytes())),
+    }
+}
+
+#[inline]
+pub(crate) fn is_request(bytes: &[u8], stanza: &Stanza) -> bool {
+    stanza.kind == StanzaKind::Iq && matches!(&*stanza.type_in(bytes), "get" | "set")
+}
+
+#[inline]
+pub(crate) fn is_response(bytes: &[u8], stanza: &Stanza) -> bool {
+    stanza.kind == StanzaKind::Iq && matches!(&*stanza.type_in(bytes), "result" | "error")
 }

@@ -1,5 +1,5 @@
 use strum::{Display, IntoStaticStr, VariantArray};
-use switchyard_listener::StanzaCondition;
+use switchyard_listener::{Delivery, StanzaCondition};
 
 use crate::federation::FailureKind;
 use crate::peer::ReturnReason;
@@ -194,6 +194,9 @@ impl From<FailureKind> for Undeliverable {
         }
     }
 }
+
+/// Stanzas to bounce.
+pub(crate) type Rejections = Vec<(Delivery, Undeliverable)>;
 
 #[cfg(test)]
 mod tests {

@@ -141,7 +141,7 @@ impl DomainMonitor {
     }
 
     fn uplinks_of(&self, domain: &Domain) -> Vec<Arc<Uplink>> {
-        let group = self.switch.uplinks().of(domain);
+        let group = self.switch.uplinks.table.of(domain);
         group.map(|it| it.all.clone()).unwrap_or_default()
     }
 
@@ -187,7 +187,7 @@ impl DomainMonitor {
         let (own, server) = (uplink.domain.clone(), uplink.server.clone());
         let name = format!("the uplink of {own} to {server}");
         let endpoints = Endpoints::Uplink { own, server };
-        match self.switch.uplink_state(uplink) {
+        match self.switch.uplinks.state(uplink) {
             UplinkState::Open => None,
             UplinkState::Lossy => Some(format!("{name} is open, but {LOSS}")),
             UplinkState::Down => {
@@ -216,11 +216,11 @@ impl DomainMonitor {
         let count = |name: &str| Domain::prepare(name).map_or(0, |it| self.instances(&it).0);
         let counts = names.iter().map(|it| (it, count(it)));
         scrape.gauges("domain_instances", help, "domain", counts);
-        let groups = self.switch.uplinks().groups();
+        let groups = self.switch.uplinks.table.groups();
         let mut by_uplink = |name, help, test: fn(UplinkState) -> bool| {
             let samples = groups.iter().flat_map(|it| &it.all).map(|it| {
                 let (domain, server) = (it.domain.to_string(), it.server.clone());
-                let value = u64::from(test(self.switch.uplink_state(it)));
+                let value = u64::from(test(self.switch.uplinks.state(it)));
                 (vec![("domain", domain), ("server", server)], value)
             });
             scrape.labelled_gauges(name, help, samples);

@@ -3,20 +3,72 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use switchyard_listener::{
-    Balance, Component, ConflictBehaviour, ConflictScope, Domain, RegisterRequest,
+    Balance, Component, ConflictBehaviour, ConflictScope, Delivery, Domain, RegisterRequest,
 };
 use switchyard_registry::{
     Claim, DomainKey, InstanceId, Name, NewRegistration, Placement, Policy, RegistrationError,
-    SeatRequest,
+    Registry, SeatRequest,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::LocalInstance;
+use super::local_components::LocalComponents;
+use super::local_instance::LocalInstance;
 use super::tag::Tag;
-use crate::router::switch::Switch;
+use super::view::{ClusterView, DEPARTURE_TIMEOUT};
+use crate::undeliverable::Undeliverable;
 
-impl Switch {
+/// What instances need from the router.
+pub(crate) trait InstanceRouter: Send + Sync {
+    /// Whether the router itself serves `domain`, so that no component may register it.
+    fn is_reserved(&self, domain: &str) -> bool;
+
+    /// Whether one of the domains of `name` requires an uplink that is down (contract U8).
+    fn lacks_uplink<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, bool>;
+
+    /// Tells the remaining instances which requests `instance` has left open (contract B2).
+    fn report_open_requests(&self, instance: &LocalInstance);
+
+    fn bounce(&self, delivery: &Delivery, why: Undeliverable);
+}
+
+/// The handles that every step in an instance's lifecycle uses.
+#[derive(Clone)]
+pub(crate) struct InstanceContext {
+    pub(crate) registry: Registry,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) router: Arc<dyn InstanceRouter>,
+}
+
+impl InstanceContext {
+    pub(super) fn locals(&self) -> &LocalComponents {
+        &self.cluster.locals
+    }
+
+    pub(super) fn hosts(&self) -> &[Domain] {
+        &self.cluster.hosts
+    }
+
+    /// Waits until the table shows a change, but not for long, and not without a quorum.
+    pub(super) async fn until_committed(&self, is_committed: impl Fn() -> bool) {
+        let registry = &self.registry;
+        let committed = async {
+            loop {
+                let seen = registry.routes().generation();
+                if is_committed() {
+                    return;
+                }
+                registry.routes().changed(seen).await;
+            }
+        };
+        let mut quorum_lost = registry.quorum_lost();
+        tokio::select! {
+            _ = timeout(DEPARTURE_TIMEOUT, committed) => {}
+            _ = quorum_lost.wait_for(|is_lost| *is_lost) => {}
+        }
+    }
+
     pub(super) fn local_instance(
         &self,
         name: &Name,
@@ -35,7 +87,7 @@ impl Switch {
         };
         if seat.is_some() {
             // Responses to an earlier connection can arrive before this node has applied the row.
-            self.expect_tags(&instance, InstanceId((self.registry().node_id(), id)));
+            self.expect_tags(&instance, InstanceId((self.registry.node_id(), id)));
         }
         Arc::new(instance)
     }
@@ -55,7 +107,7 @@ impl Switch {
             hold_ms: millis(request.hold),
             claim,
         };
-        let registry = self.registry();
+        let registry = &self.registry;
         registry
             .register_seated(new, instance.placement, seat)
             .await?;
@@ -79,7 +131,7 @@ impl Switch {
 
     /// Whether the table lists a connected or awaited instance that gets the untagged responses before `instance`.
     fn has_older_instance(&self, instance: &LocalInstance) -> bool {
-        let (topology, own) = (&self.domains().topology, self.registry().node_id());
+        let (topology, own) = (&self.cluster.topology, self.registry.node_id());
         let has_older = |domain: Domain| {
             let listing = topology.listing(domain.as_str());
             let awaited = listing.seats.iter().filter(|it| it.is_awaited);
@@ -90,11 +142,11 @@ impl Switch {
             let own = (all.clone()).find(|it| (it.node, it.id) == (own, instance.registration));
             own.is_some_and(|own| all.any(|it| it.rank.order < own.rank.order))
         };
-        topology.supports_replicas() && self.dispatcher.domains_of(&instance.name).any(has_older)
+        topology.supports_replicas() && self.cluster.domains_of(&instance.name).any(has_older)
     }
 
     fn expect_tags(&self, instance: &LocalInstance, id: InstanceId) {
-        let domains = self.dispatcher.domains_of(&instance.name);
+        let domains = self.cluster.domains_of(&instance.name);
         let tags = domains.map(|domain| Tag::new(&domain, id));
         instance.state.lock().expect_tags(tags);
     }

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::iq_ids::{digest, response_ids};
 use super::overlap::{OpenIds, Overlap};
-use super::tag::{Tag, is_request, is_response};
+use super::tag::Tag;
 use super::unanswered::Unanswered;
-use crate::stanzas::stanzas_in;
+use crate::stanzas::{is_request, is_response, stanzas_in};
 
 /// Only a drain needs the list of requests. Responses are routed by their tags, so these bounds lose none.
 const MAX_REQUESTS: usize = 1024;

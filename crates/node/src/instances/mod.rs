@@ -11,7 +11,6 @@ mod kick_damper;
 mod leases;
 mod local_components;
 mod local_instance;
-mod losses;
 mod overlap;
 mod registrar;
 mod resumption;
@@ -22,18 +21,15 @@ mod succession;
 mod supervision;
 mod tag;
 mod unanswered;
+mod view;
 
-pub(crate) use instance::{ActiveSet, DrainStep, Requester};
-pub(crate) use kick_damper::{Damping, KickDamper};
-pub(crate) use leases::Leases;
-pub(crate) use local_components::{Local, LocalComponents, Superseded};
+pub(crate) use context::{InstanceContext, InstanceRouter, millis};
+pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
+pub(crate) use instance::{ActiveSet, Requester};
+pub(crate) use local_components::{Local, LocalComponents};
 pub(crate) use local_instance::LocalInstance;
 pub(crate) use overlap::OpenIds;
-pub(crate) use silence_queries::{SilenceQueries, VALIDITY};
-
-pub(crate) use fenced::Fenced;
-pub(crate) use losses::follow as follow_losses;
+pub(crate) use registrar::Instances;
 pub(crate) use stream_key::{StreamId, StreamKey};
-pub(crate) use tag::{Tag, hash, is_request, is_response, mix};
-
-pub(crate) use context::millis;
+pub(crate) use tag::{Tag, hash, mix};
+pub(crate) use view::{ClusterView, DEPARTURE_TIMEOUT, RouteGeneration};

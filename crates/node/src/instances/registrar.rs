@@ -4,21 +4,96 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use switchyard_listener::{
     Admission, Arrival, CloseReason, Component, ConflictBehaviour, ConnectionId, RegisterError,
     RegisterRequest, Registrar, Resumption, Supervision, Suspension,
 };
 use switchyard_registry::{
-    Claim, Name, Policy, Registration, RegistrationError, SeatRequest, Succession,
+    Claim, Loss, Name, Policy, Registration, RegistrationError, RegistrationId, SeatRequest,
+    Succession,
 };
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 
-use super::context::{claim, name, placement};
-use super::{Damping, LocalInstance, Superseded, supervision};
-use crate::router::switch::Switch;
-use crate::telemetry::meters::Kind;
+use super::context::{InstanceContext, claim, name, placement};
+use super::kick_damper::{Damping, KickDamper};
+use super::local_components::Superseded;
+use super::local_instance::LocalInstance;
+use super::silence::SilenceCheck;
+use super::supervision::{self, CommandLeases};
+use super::{drain, resumption, succession};
+use crate::telemetry::meters::{Kind, Meters};
+use crate::telemetry::metrics::Count;
 
-impl Registrar for Switch {
+/// Registers this node's component connections as instances, and ends them.
+pub(crate) struct Instances {
+    cx: InstanceContext,
+    leases: CommandLeases,
+    silence: SilenceCheck,
+    damper: Mutex<KickDamper>,
+    meters: Arc<Meters>,
+    /// Kicks that were delayed because two connections compete for a name (contract S8).
+    pub(crate) damped_kicks: Count,
+    /// Components whose name another node has taken (contract S8).
+    pub(crate) names_lost: Count,
+}
+
+impl Instances {
+    pub(crate) fn new(cx: InstanceContext, meters: Arc<Meters>) -> Arc<Self> {
+        Arc::new(Self {
+            leases: CommandLeases::new(cx.clone()),
+            silence: SilenceCheck::new(cx.clone()),
+            cx,
+            damper: Mutex::default(),
+            meters,
+            damped_kicks: Count::default(),
+            names_lost: Count::default(),
+        })
+    }
+
+    /// See [`drain::start`].
+    pub(crate) fn drain(
+        &self,
+        domain: &str,
+        id: RegistrationId,
+        limit: Duration,
+    ) -> Result<bool, RegistrationError> {
+        drain::start(&self.cx, domain, id, limit)
+    }
+
+    /// Ends the connections of this node's instances of `domain`. False: there is none.
+    pub(crate) fn disconnect(&self, domain: &str) -> bool {
+        let instances = self.cx.locals().all_at(domain);
+        instances
+            .iter()
+            .filter(|it| it.outbox.close(CloseReason::Disconnected))
+            .count()
+            > 0
+    }
+
+    /// Whether this node has a responsive instance of `domain`.
+    pub(crate) fn has_responsive_instance(&self, domain: &str) -> bool {
+        self.silence.has_responsive_instance(domain)
+    }
+
+    /// Closes the connections that lose their names to other nodes, until the registry ends. Also
+    /// refreshes routes when the lease ends or returns, because `standby` depends on it.
+    pub(crate) async fn follow_losses(self: Arc<Self>, mut losses: UnboundedReceiver<Loss>) {
+        let mut incarnation = self.cx.registry.incarnation();
+        loop {
+            tokio::select! {
+                loss = losses.recv() => match loss {
+                    Some(loss) => self.lost(&loss),
+                    None => return,
+                },
+                Ok(()) = incarnation.changed() => self.cx.cluster.invalidate(),
+            }
+        }
+    }
+}
+
+impl Registrar for Instances {
     async fn register(&self, request: RegisterRequest) -> Result<(), RegisterError> {
         self.connect_instance(&request, None).await.map(drop)
     }
@@ -30,7 +105,7 @@ impl Registrar for Switch {
     ) -> Result<Admission, RegisterError> {
         if let Some(Resumption::Release(token)) = &arrival.resumption {
             let name = name(&request.component);
-            self.release_instance(&name, token.digest()).await?;
+            self.leases.release_instance(&name, token.digest()).await?;
             return Ok(Admission::Released);
         }
         if arrival.runs_command {
@@ -44,27 +119,27 @@ impl Registrar for Switch {
         component: &Component,
         connection: ConnectionId,
     ) -> Option<Arc<dyn Supervision>> {
-        self.supervision(&name(component), connection)
+        self.leases.supervision(&name(component), connection)
     }
 
     fn is_isolated(&self) -> bool {
-        *self.registry().quorum_lost().borrow()
+        *self.cx.registry.quorum_lost().borrow()
     }
 
     async fn suspend(&self, component: &Component, connection: ConnectionId, why: Suspension) {
-        self.vacate(&name(component), connection, why).await;
+        resumption::vacate(&self.cx, &self.leases, &name(component), connection, why).await;
     }
 
     fn has_other_instance(&self, component: &Component) -> bool {
-        self.has_responsive_replacement(&name(component))
+        self.silence.has_responsive_replacement(&name(component))
     }
 
     async fn unregister(&self, component: &Component, connection: ConnectionId) {
-        self.end_instance(&name(component), connection).await;
+        self.leases.end_instance(&name(component), connection).await;
     }
 }
 
-impl Switch {
+impl Instances {
     async fn connect_instance(
         &self,
         request: &RegisterRequest,
@@ -72,24 +147,31 @@ impl Switch {
     ) -> Result<Admission, RegisterError> {
         let name = name(&request.component);
         self.refuse_served_hosts(&name)?;
-        if arrival.is_some() && self.lacks_uplink(&name).await {
+        if arrival.is_some() && self.cx.router.lacks_uplink(&name).await {
             return Ok(Admission::UplinkDown);
         }
         if self.check_policy(&name, request).is_err() {
             // The table may still list instances that have left.
-            let _revision = self.registry().confirm().await;
+            let _revision = self.cx.registry.confirm().await;
             self.check_policy(&name, request)?;
         }
         let supervised = arrival.filter(|it| it.runs_command);
         let supervised = supervised.map(|it| match it.resumption {
             Some(Resumption::Resume(_)) => (true, Duration::ZERO),
-            _ => (false, self.kick_delay(&name, request)),
+            _ => (false, self.leases.kick_delay(&name, request)),
         });
         let source = arrival.map(|it| it.source.to_canonical());
         let instance = match (source, arrival.and_then(|it| it.resumption.as_ref())) {
             (Some(source), Some(Resumption::Resume(token))) => {
-                self.resume_instance(&name, request, source, token.digest())
-                    .await?
+                resumption::resume_instance(
+                    &self.cx,
+                    &self.leases,
+                    &name,
+                    request,
+                    source,
+                    token.digest(),
+                )
+                .await?
             }
             (source, resumption) => {
                 let token = match resumption {
@@ -97,9 +179,13 @@ impl Switch {
                     _ => None,
                 };
                 let seat = match source {
-                    Some(source) if placement(request).policy != Policy::Local => Some(
-                        SeatRequest::new(source, token, self.succession(&name, source).await),
-                    ),
+                    Some(source) if placement(request).policy != Policy::Local => {
+                        Some(SeatRequest::new(
+                            source,
+                            token,
+                            succession::find(&self.cx, &name, source).await,
+                        ))
+                    }
                     Some(source) if token.is_some() => {
                         Some(SeatRequest::new(source, token, Succession::Any))
                     }
@@ -110,15 +196,14 @@ impl Switch {
         };
         if let Some((is_resumed, delay)) = supervised {
             instance.runs_command.store(true, Ordering::Relaxed);
-            self.open_lease(&instance, is_resumed, delay);
+            self.leases.open_lease(&instance, is_resumed, delay);
         }
         let domain = request.component.domain.as_str();
-        self.dispatcher
-            .meters
+        self.meters
             .add(Kind::Component, domain, None, &request.outbox);
-        let seat = self.registry().seat(&name, instance.registration);
+        let seat = self.cx.registry.seat(&name, instance.registration);
         if seat.is_some_and(|it| it.heir_to.is_some()) {
-            self.watch_predecessor(instance);
+            succession::watch_predecessor(&self.cx, instance);
         }
         Ok(match seat.and_then(|it| it.token) {
             Some(_) => Admission::Resumable,
@@ -137,11 +222,11 @@ impl Switch {
             self.settle_with_other_nodes(&name, request).await?;
         }
         loop {
-            let holder = self.local_instance(&name, request, seat.as_ref());
-            let Err(present) = self.locals().take(&holder) else {
+            let holder = self.cx.local_instance(&name, request, seat.as_ref());
+            let Err(present) = self.cx.locals().take(&holder) else {
                 let committed = self.commit(&holder, request, seat).await;
                 if committed.is_err() {
-                    self.locals().release(&name, request.connection);
+                    self.cx.locals().release(&name, request.connection);
                 }
                 return committed.map(|()| holder);
             };
@@ -151,7 +236,7 @@ impl Switch {
             }
             self.wait_before_kick(&name, request.deadline).await;
             // They may have ended meanwhile, or have been kicked by somebody else.
-            if present.iter().any(|holder| self.locals().has(holder)) {
+            if present.iter().any(|holder| self.cx.locals().has(holder)) {
                 return self.take_over(&name, request, seat).await;
             }
         }
@@ -159,11 +244,8 @@ impl Switch {
 
     /// A served host is the router's own name, unless the routing chain asks components first.
     fn refuse_served_hosts(&self, name: &Name) -> Result<(), RegisterError> {
-        if self.domains().chain.components_supplant_hosts() {
-            return Ok(());
-        }
-        let mut domains = name.domains(self.hosts()).into_iter();
-        let served = domains.find(|domain| self.domains().is_host(domain.as_str()));
+        let mut domains = name.domains(self.cx.hosts()).into_iter();
+        let served = domains.find(|domain| self.cx.router.is_reserved(domain.as_str()));
         served.map_or(Ok(()), |domain| {
             let text = format!("{domain} is served by the router itself");
             Err(RegisterError::Conflict(text))
@@ -172,14 +254,15 @@ impl Switch {
 
     /// Refuses an instance whose policy differs from that of the connected ones (contract B1).
     fn check_policy(&self, name: &Name, request: &RegisterRequest) -> Result<(), RegisterError> {
-        let (registry, wanted) = (self.registry(), placement(request).policy);
+        let (registry, wanted) = (&self.cx.registry, placement(request).policy);
         let mut policies: Vec<_> = self
+            .cx
             .locals()
             .present(name)
             .iter()
             .map(|it| it.placement.policy)
             .collect();
-        for domain in name.domains(self.hosts()) {
+        for domain in name.domains(self.cx.hosts()) {
             let rows = registry
                 .routes()
                 .lookup(domain.as_str())
@@ -214,7 +297,7 @@ impl Switch {
             return Ok(());
         }
         // The holder may be gone, and this node's table be behind. Without quorum nobody can tell.
-        let is_sure = self.registry().confirm().await.is_ok();
+        let is_sure = self.cx.registry.confirm().await.is_ok();
         if is_sure && self.is_denied_by_others(name, claim) {
             return Err(taken(name));
         }
@@ -223,13 +306,13 @@ impl Switch {
 
     /// Whether other nodes hold `name` in a way that excludes `claim`, as far as this node knows.
     fn is_denied_by_others(&self, name: &Name, claim: Claim) -> bool {
-        let own = self.registry().node_id();
+        let own = self.cx.registry.node_id();
         let denies =
             |route: &Registration| route.node != own && (claim.is_exclusive() || route.exclusive);
-        let domains = name.domains(self.hosts());
+        let domains = name.domains(self.cx.hosts());
         let mut routes = domains
             .iter()
-            .filter_map(|it| self.registry().routes().lookup(it.as_str()));
+            .filter_map(|it| self.cx.registry.routes().lookup(it.as_str()));
         routes.any(|routes| routes.iter().any(denies))
     }
 
@@ -240,6 +323,7 @@ impl Switch {
         seat: Option<SeatRequest>,
     ) -> Result<(), RegisterError> {
         let committed = self
+            .cx
             .register_row(holder, request, claim(request), seat)
             .await;
         if committed == Err(RegistrationError::Taken) {
@@ -262,25 +346,25 @@ impl Switch {
         request: &RegisterRequest,
         seat: Option<SeatRequest>,
     ) -> Result<Arc<LocalInstance>, RegisterError> {
-        let holder = self.local_instance(name, request, seat.as_ref());
-        self.locals().announce(&holder);
+        let holder = self.cx.local_instance(name, request, seat.as_ref());
+        self.cx.locals().announce(&holder);
         let mut takeover = Takeover {
-            switch: self,
+            cx: &self.cx,
             holder: &holder,
             is_done: false,
         };
         self.commit(&holder, request, seat).await?;
         // Who came later may have one domain of the name, and leave the others to who had them.
-        let superseded = self.locals().supersede(&holder);
+        let superseded = self.cx.locals().supersede(&holder);
         let former = superseded.map_err(|Superseded| replaced())?;
         takeover.is_done = true;
         for former in former {
-            let registry = self.registry();
+            let registry = &self.cx.registry;
             registry.unregister(&former.name, former.registration);
             former.outbox.close(CloseReason::Replaced);
         }
         // Another node may have taken the name before this one was known to hold it here.
-        if !self.registry().holds(name, holder.registration) {
+        if !self.cx.registry.holds(name, holder.registration) {
             self.lose(name, holder.registration);
             return Err(replaced());
         }
@@ -290,7 +374,7 @@ impl Switch {
     /// Waits, if the name is fought for, and counts the kick that follows. A newcomer that does not
     /// wait so long kicks nobody, and is not counted.
     async fn wait_before_kick(&self, name: &Name, deadline: Instant) {
-        let domains = name.domains(self.hosts());
+        let domains = name.domains(self.cx.hosts());
         let now = Instant::now();
         let damping = self.damper.lock().next_kick(&domains, now, deadline - now);
         if !damping.delay.is_zero() {
@@ -300,7 +384,7 @@ impl Switch {
     }
 
     async fn slow_down(&self, name: &Name, damping: Damping) {
-        self.metrics().damped_kicks.add(1);
+        self.damped_kicks.add(1);
         if damping.is_said {
             tracing::warn!(
                 event = "kick_loop",
@@ -312,11 +396,38 @@ impl Switch {
         }
         tokio::time::sleep(damping.delay).await;
     }
+
+    fn lost(&self, loss: &Loss) {
+        let own = self.cx.registry.node_id();
+        // Kicks by this node are counted before they happen.
+        if loss.by != Some(own) {
+            let domains = loss.name.domains(self.cx.hosts());
+            self.damper.lock().note(&domains, Instant::now());
+        }
+        if loss.node == own
+            && let Some(instance) = self.lose(&loss.name, loss.registration)
+            // Nobody took the name, so the instance has resumed on another node.
+            && instance.token.is_some()
+            && loss.by.is_none()
+        {
+            self.cx.cluster.fenced.insert(&instance.outbox);
+        }
+    }
+
+    /// Ends the connection that held `name` by `registration`, if it still does: nothing is handed
+    /// to it any more.
+    fn lose(&self, name: &Name, registration: RegistrationId) -> Option<Arc<LocalInstance>> {
+        let holder = self.cx.locals().release_registration(name, registration)?;
+        self.names_lost.add(1);
+        tracing::debug!(domain = %name.domain, "Another node has the name, closing its connection here");
+        holder.outbox.close(CloseReason::Replaced);
+        Some(holder)
+    }
 }
 
 /// A registration under way of a name that somebody holds.
 struct Takeover<'a> {
-    switch: &'a Switch,
+    cx: &'a InstanceContext,
     holder: &'a Arc<LocalInstance>,
     is_done: bool,
 }
@@ -325,11 +436,11 @@ impl Drop for Takeover<'_> {
     /// It failed, or nobody waits for it any more: the name goes back to who had it.
     fn drop(&mut self) {
         if !self.is_done {
-            self.switch.locals().withdraw(self.holder);
+            self.cx.locals().withdraw(self.holder);
             let LocalInstance {
                 name, registration, ..
             } = &**self.holder;
-            self.switch.registry().unregister(name, *registration);
+            self.cx.registry.unregister(name, *registration);
         }
     }
 }

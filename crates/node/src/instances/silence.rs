@@ -13,18 +13,31 @@ use switchyard_registry::{DomainKey, Name, NodeId, Registry};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Code;
 
-use super::{SilenceQueries, VALIDITY};
-use crate::router::switch::Switch;
+use super::context::InstanceContext;
+use super::silence_queries::{SilenceQueries, VALIDITY};
 use crate::telemetry::proto::ConnectionsRequest;
 use crate::telemetry::proto::traffic_client::TrafficClient;
 
-impl Switch {
+/// Finds out whether a silent instance has a responsive replacement.
+pub(super) struct SilenceCheck {
+    cx: InstanceContext,
+    queries: Arc<Mutex<SilenceQueries>>,
+}
+
+impl SilenceCheck {
+    pub(super) fn new(cx: InstanceContext) -> Self {
+        Self {
+            cx,
+            queries: Arc::default(),
+        }
+    }
+
     /// Whether a responsive instance can replace a silent one of `name`. Other nodes are asked in the background, and
     /// the caller's next poll gets their result.
     pub(super) fn has_responsive_replacement(&self, name: &Name) -> bool {
-        let registry = self.registry();
+        let registry = &self.cx.registry;
         let mut remote = BTreeMap::new();
-        for domain in name.domains(self.hosts()) {
+        for domain in name.domains(self.cx.hosts()) {
             let rows = registry.routes().lookup(domain.as_str());
             let Some(rows) = rows.filter(|it| it.len() > 1) else {
                 continue;
@@ -41,18 +54,18 @@ impl Switch {
         if remote.is_empty() {
             return false;
         }
-        let (mut queries, now) = (self.silence.lock(), Instant::now());
+        let (mut queries, now) = (self.queries.lock(), Instant::now());
         if queries.start(name, now) {
-            let queries = Arc::clone(&self.silence);
+            let queries = Arc::clone(&self.queries);
             tokio::spawn(query(registry.clone(), queries, name.clone(), remote, now));
         }
         queries.has_found(name, now)
     }
 
     /// Whether this node has a responsive instance of `domain`.
-    pub(crate) fn has_responsive_instance(&self, domain: &str) -> bool {
-        self.locals().all_at(domain).iter().any(|holder| {
-            let listed = self.registry().instance(&holder.name, holder.registration);
+    pub(super) fn has_responsive_instance(&self, domain: &str) -> bool {
+        self.cx.locals().all_at(domain).iter().any(|holder| {
+            let listed = self.cx.registry.instance(&holder.name, holder.registration);
             listed.is_some_and(|(row, _)| !row.placement.is_draining)
                 && !holder.outbox.is_silent()
                 && holder.outbox.close_reason().is_none()

@@ -10,104 +10,102 @@ use switchyard_registry::{Name, Registration, Seated, Succession};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::LocalInstance;
-use crate::router::switch::Switch;
+use super::context::InstanceContext;
+use super::local_instance::LocalInstance;
 
 /// A timeout makes the new connection an heir, which costs little if the node is merely slow.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often an heir probes the node of its predecessor.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Switch {
-    /// What a connection from `source` asks of the table.
-    pub(super) async fn succession(&self, name: &Name, source: IpAddr) -> Succession {
-        let mut seats = self.seats_of(name);
-        seats.retain(|it| {
-            !it.is_awaited
-                && it.seat.is_open_to(source)
-                && it.registration.node != self.registry().node_id()
-        });
-        // The latest connection of each node stands for the others.
-        seats.sort_by_key(|it| std::cmp::Reverse(it.key()));
-        seats.dedup_by_key(|it| it.registration.node);
-        seats.sort_by_key(|it| it.registration.rank.order);
-        let probes = seats.iter().map(|it| async {
-            if self.is_alive(&it.registration).await {
-                Succession::Any
-            } else if self.refuses_connections(&it.registration).await {
-                Succession::Replaces(it.key())
-            } else if self.link_opens(&it.registration).await {
-                Succession::Any
-            } else {
-                Succession::HeirTo(it.key())
+/// What a connection from `source` asks of the table.
+pub(super) async fn find(cx: &InstanceContext, name: &Name, source: IpAddr) -> Succession {
+    let mut seats = seats_of(cx, name);
+    seats.retain(|it| {
+        !it.is_awaited
+            && it.seat.is_open_to(source)
+            && it.registration.node != cx.registry.node_id()
+    });
+    // The latest connection of each node stands for the others.
+    seats.sort_by_key(|it| std::cmp::Reverse(it.key()));
+    seats.dedup_by_key(|it| it.registration.node);
+    seats.sort_by_key(|it| it.registration.rank.order);
+    let probes = seats.iter().map(|it| async {
+        if is_alive(cx, &it.registration).await {
+            Succession::Any
+        } else if refuses_connections(cx, &it.registration).await {
+            Succession::Replaces(it.key())
+        } else if link_opens(cx, &it.registration).await {
+            Succession::Any
+        } else {
+            Succession::HeirTo(it.key())
+        }
+    });
+    let mut found = join_all(probes).await.into_iter();
+    let found = found.find(|it| *it != Succession::Any);
+    found.unwrap_or(Succession::Any)
+}
+
+/// Makes an heir an instance of its own if its predecessor's node recovers and keeps the old connection.
+pub(super) fn watch_predecessor(cx: &InstanceContext, heir: Arc<LocalInstance>) {
+    let cx = cx.clone();
+    tokio::spawn(async move {
+        let (registry, name) = (&cx.registry, &heir.name);
+        let mut was_alive = false;
+        while let Some(key) = registry
+            .seat(name, heir.registration)
+            .and_then(|it| it.heir_to)
+        {
+            let seats = seats_of(&cx, name);
+            let is_alive = match seats.iter().find(|it| it.key() == key) {
+                Some(predecessor) => is_alive(&cx, &predecessor.registration).await,
+                None => false,
+            };
+            // In between, the node has had time to notice that the old connection is closed.
+            if is_alive && was_alive {
+                return registry.disinherit(name, heir.registration);
             }
-        });
-        let mut found = join_all(probes).await.into_iter();
-        let found = found.find(|it| *it != Succession::Any);
-        found.unwrap_or(Succession::Any)
-    }
+            was_alive = is_alive;
+            sleep(PROBE_INTERVAL).await;
+        }
+    });
+}
 
-    /// Makes an heir an instance of its own if its predecessor's node recovers and keeps the old connection.
-    pub(super) fn watch_predecessor(&self, heir: Arc<LocalInstance>) {
-        let switch = self.clone();
-        tokio::spawn(async move {
-            let (registry, name) = (switch.registry(), &heir.name);
-            let mut was_alive = false;
-            while let Some(key) = registry
-                .seat(name, heir.registration)
-                .and_then(|it| it.heir_to)
-            {
-                let seats = switch.seats_of(name);
-                let is_alive = match seats.iter().find(|it| it.key() == key) {
-                    Some(predecessor) => switch.is_alive(&predecessor.registration).await,
-                    None => false,
-                };
-                // In between, the node has had time to notice that the old connection is closed.
-                if is_alive && was_alive {
-                    return registry.disinherit(name, heir.registration);
-                }
-                was_alive = is_alive;
-                sleep(PROBE_INTERVAL).await;
-            }
-        });
-    }
+fn seats_of(cx: &InstanceContext, name: &Name) -> Vec<Seated> {
+    let Some(domain) = name.domains(cx.hosts()).into_iter().next() else {
+        return Vec::new();
+    };
+    let seats = cx.registry.routes().listing(domain.as_str()).seats;
+    let of_name = seats.iter().filter(|it| it.registration.name == *name);
+    of_name.cloned().collect()
+}
 
-    fn seats_of(&self, name: &Name) -> Vec<Seated> {
-        let Some(domain) = name.domains(self.hosts()).into_iter().next() else {
-            return Vec::new();
-        };
-        let seats = self.registry().routes().listing(domain.as_str()).seats;
-        let of_name = seats.iter().filter(|it| it.registration.name == *name);
-        of_name.cloned().collect()
-    }
+/// A restarted node responds, but has no link to its old incarnation.
+async fn is_alive(cx: &InstanceContext, row: &Registration) -> bool {
+    cx.cluster.is_connected(row) && cx.registry.responds(row.node, PROBE_TIMEOUT).await
+}
 
-    /// A restarted node responds, but has no link to its old incarnation.
-    async fn is_alive(&self, row: &Registration) -> bool {
-        self.domains().is_connected(row) && self.registry().responds(row.node, PROBE_TIMEOUT).await
-    }
+/// Whether a link that is still connecting opens in time. Its node has just joined, and is not silent.
+async fn link_opens(cx: &InstanceContext, row: &Registration) -> bool {
+    let topology = &cx.cluster.topology;
+    let Some(link) = topology.link(row).filter(|it| !it.is_down()) else {
+        return false;
+    };
+    let (phases, was_open) = (&topology.link_events().phases, link.is_open());
+    let opened = async {
+        while let seen = phases.count()
+            && !link.is_open()
+        {
+            phases.changed(seen).await;
+        }
+    };
+    !was_open && timeout(PROBE_TIMEOUT, opened).await.is_ok()
+}
 
-    /// Whether a link that is still connecting opens in time. Its node has just joined, and is not silent.
-    async fn link_opens(&self, row: &Registration) -> bool {
-        let topology = &self.domains().topology;
-        let Some(link) = topology.link(row).filter(|it| !it.is_down()) else {
-            return false;
-        };
-        let (phases, was_open) = (&topology.link_events().phases, link.is_open());
-        let opened = async {
-            while let seen = phases.count()
-                && !link.is_open()
-            {
-                phases.changed(seen).await;
-            }
-        };
-        !was_open && timeout(PROBE_TIMEOUT, opened).await.is_ok()
-    }
-
-    async fn refuses_connections(&self, row: &Registration) -> bool {
-        let Some(node) = self.registry().routes().node(row.node) else {
-            return false;
-        };
-        let connected = timeout(PROBE_TIMEOUT / 2, TcpStream::connect(&*node.address)).await;
-        matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
-    }
+async fn refuses_connections(cx: &InstanceContext, row: &Registration) -> bool {
+    let Some(node) = cx.registry.routes().node(row.node) else {
+        return false;
+    };
+    let connected = timeout(PROBE_TIMEOUT / 2, TcpStream::connect(&*node.address)).await;
+    matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use switchyard_listener::{
     Balance, CloseReason, ConflictBehaviour, ConnectionId, Permit, RegisterError, RegisterRequest,
     Supervision,
@@ -16,8 +17,10 @@ use switchyard_listener::{
 use switchyard_registry::{Name, Policy, Registration, RegistrationError, TokenDigest};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::LocalInstance;
-use crate::router::switch::Switch;
+use super::context::InstanceContext;
+use super::drain;
+use super::leases::Leases;
+use super::local_instance::LocalInstance;
 
 /// When this node fails, only the hold keeps its rows, so that must cover a lease and the time since the last renewal.
 const MIN_HOLD: Duration = Duration::from_secs(15);
@@ -34,7 +37,33 @@ pub(super) fn hold(request: &RegisterRequest) -> Duration {
     }
 }
 
-impl Switch {
+/// Grants the leases of this node's supervised instances, and keeps their rows until those expire.
+#[derive(Clone)]
+pub(super) struct CommandLeases {
+    cx: InstanceContext,
+    leases: Arc<Mutex<Leases>>,
+}
+
+impl CommandLeases {
+    pub(super) fn new(cx: InstanceContext) -> Self {
+        Self {
+            cx,
+            leases: Arc::default(),
+        }
+    }
+
+    pub(super) fn supervision(
+        &self,
+        name: &Name,
+        connection: ConnectionId,
+    ) -> Option<Arc<dyn Supervision>> {
+        let mut present = self.cx.locals().present(name).into_iter();
+        Some(Arc::new(Supervised {
+            owner: self.clone(),
+            instance: present.find(|it| it.connection == connection)?,
+        }))
+    }
+
     /// How long a new connection for `name` must wait for the instances that it kicks.
     pub(super) fn kick_delay(&self, name: &Name, request: &RegisterRequest) -> Duration {
         let kicks = request.conflict == ConflictBehaviour::KickOld && !request.share;
@@ -67,23 +96,23 @@ impl Switch {
     /// Ends the instance of `connection`. While its command may run, its row stays as a draining one, which takes no
     /// traffic and cannot resume.
     pub(super) async fn end_instance(&self, name: &Name, connection: ConnectionId) {
-        let released = self.locals().release(name, connection);
+        let released = self.cx.locals().release(name, connection);
         let Some(instance) = released else {
             self.leases.lock().remove(connection.0);
             return;
         };
         // Before the table sends its responses to another instance.
-        self.dispatcher.report_open_requests(&instance);
+        self.cx.router.report_open_requests(&instance);
         let lingers = self.leases.lock().linger(connection.0, Instant::now());
         let Some(until) = lingers else {
-            return self.registry().unregister(name, instance.registration);
+            return self.cx.registry.unregister(name, instance.registration);
         };
-        let (registry, id) = (self.registry(), instance.registration);
-        let (switch, own_name) = (self.clone(), name.clone());
+        let (registry, id) = (&self.cx.registry, instance.registration);
+        let (owner, own_name) = (self.clone(), name.clone());
         tokio::spawn(async move {
             sleep_until(until).await;
-            if switch.leases.lock().remove(connection.0).is_some() {
-                switch.registry().unregister(&own_name, id);
+            if owner.leases.lock().remove(connection.0).is_some() {
+                owner.cx.registry.unregister(&own_name, id);
             }
         });
         if registry.drain_instance(name, id).is_ok() {
@@ -92,7 +121,7 @@ impl Switch {
                     .instance(name, id)
                     .is_none_or(|(row, _)| row.placement.is_draining)
             };
-            self.until_committed(is_draining).await;
+            self.cx.until_committed(is_draining).await;
         }
     }
 
@@ -118,13 +147,17 @@ impl Switch {
         name: &Name,
         token: TokenDigest,
     ) -> Result<(), RegisterError> {
-        let registry = self.registry();
+        let registry = &self.cx.registry;
         let mut rows = self.leases.lock().release(name, &token);
-        for instance in self.locals().present(name) {
+        for instance in self.cx.locals().present(name) {
             if instance.token.as_deref() == Some(&token)
-                && self.locals().release(name, instance.connection).is_some()
+                && self
+                    .cx
+                    .locals()
+                    .release(name, instance.connection)
+                    .is_some()
             {
-                self.dispatcher.fenced.insert(&instance.outbox);
+                self.cx.cluster.fenced.insert(&instance.outbox);
                 instance.outbox.close(CloseReason::Replaced);
                 rows.push(instance.registration);
             }
@@ -157,8 +190,8 @@ impl Switch {
     /// The connected and the awaited instances of `name`, except heirs.
     fn listed(&self, name: &Name) -> Vec<Registration> {
         let mut all = Vec::new();
-        for domain in name.domains(self.hosts()) {
-            let listing = self.registry().routes().listing(domain.as_str());
+        for domain in name.domains(self.cx.hosts()) {
+            let listing = self.cx.registry.routes().listing(domain.as_str());
             let is_heir = |row: &Registration| {
                 let mut seats = listing.seats.iter();
                 seats.any(|it| it.key() == (row.node, row.id) && it.seat.heir_to.is_some())
@@ -171,7 +204,7 @@ impl Switch {
     }
 
     fn is_row_of(&self, row: &Registration, instance: &LocalInstance) -> bool {
-        (row.node, row.id) == (self.registry().node_id(), instance.registration)
+        (row.node, row.id) == (self.cx.registry.node_id(), instance.registration)
     }
 
     /// The row of `instance`, unless it has to wait for another one. Under `standby` it also waits for an older
@@ -193,33 +226,19 @@ const LEASE: Duration = Duration::from_secs(10);
 
 /// A connection whose client runs a command.
 struct Supervised {
-    switch: Switch,
+    owner: CommandLeases,
     instance: Arc<LocalInstance>,
-}
-
-impl Switch {
-    pub(crate) fn supervision(
-        &self,
-        name: &Name,
-        connection: ConnectionId,
-    ) -> Option<Arc<dyn Supervision>> {
-        let mut present = self.locals().present(name).into_iter();
-        Some(Arc::new(Supervised {
-            switch: self.clone(),
-            instance: present.find(|it| it.connection == connection)?,
-        }))
-    }
 }
 
 impl Supervision for Supervised {
     fn permit(&self, is_moving: bool) -> Permit {
-        let (switch, instance) = (&self.switch, &*self.instance);
+        let (owner, instance) = (&self.owner, &*self.instance);
         // The table is at least as new as the node's lease if it is read afterwards.
-        let kept_until = switch.registry().keeps_rows_until(instance.hold);
-        let Some(row) = switch.active_row(instance) else {
+        let kept_until = owner.cx.registry.keeps_rows_until(instance.hold);
+        let Some(row) = owner.active_row(instance) else {
             return Permit::Denied;
         };
-        if row.placement.is_draining && !switch.has_lease(instance.connection) {
+        if row.placement.is_draining && !owner.has_lease(instance.connection) {
             return Permit::Denied;
         }
         if row.placement.policy != Policy::Standby {
@@ -229,12 +248,7 @@ impl Supervision for Supervised {
         let wanted = if is_moving { instance.hold } else { LEASE };
         let until = kept_until.map(|it| it.min(now + wanted));
         match until.filter(|until| now < *until && !instance.outbox.is_silent()) {
-            Some(until)
-                if switch
-                    .leases
-                    .lock()
-                    .grant(instance.connection.0, now, until) =>
-            {
+            Some(until) if owner.leases.lock().grant(instance.connection.0, now, until) => {
                 Permit::Lease(until - now)
             }
             _ => Permit::Denied,
@@ -243,7 +257,7 @@ impl Supervision for Supervised {
 
     fn permitted(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            let routes = self.switch.registry().routes();
+            let routes = self.owner.cx.registry.routes();
             loop {
                 let seen = routes.generation();
                 if self.permit(false) != Permit::Denied {
@@ -256,10 +270,10 @@ impl Supervision for Supervised {
 
     fn drain(&self, limit: Duration) {
         let instance = &self.instance;
-        let domains = instance.name.domains(self.switch.hosts());
+        let domains = instance.name.domains(self.owner.cx.hosts());
         let started = domains
             .first()
-            .map(|it| self.switch.drain(it.as_str(), instance.registration, limit));
+            .map(|it| drain::start(&self.owner.cx, it.as_str(), instance.registration, limit));
         if started != Some(Ok(true)) {
             instance.outbox.close(CloseReason::Disconnected);
         }

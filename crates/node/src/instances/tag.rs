@@ -10,8 +10,10 @@ use std::hash::Hasher;
 
 use fnv::FnvHasher;
 use memchr::memmem;
-use switchyard_listener::{Domain, Stanza, StanzaKind};
+use switchyard_listener::{Domain, Stanza};
 use switchyard_registry::InstanceId;
+
+use crate::stanzas::is_response;
 
 const PREFIX: &str = "swyd-";
 const DIGITS: usize = 16;
@@ -97,16 +99,6 @@ impl Tag {
         with_quote.rotate_left(Self::LEN);
         Some(&with_quote[..with_quote.len() - Self::LEN - 1])
     }
-}
-
-#[inline]
-pub(crate) fn is_request(bytes: &[u8], stanza: &Stanza) -> bool {
-    stanza.kind == StanzaKind::Iq && matches!(&*stanza.type_in(bytes), "get" | "set")
-}
-
-#[inline]
-pub(crate) fn is_response(bytes: &[u8], stanza: &Stanza) -> bool {
-    stanza.kind == StanzaKind::Iq && matches!(&*stanza.type_in(bytes), "result" | "error")
 }
 
 pub(crate) fn hash(parts: &[&[u8]]) -> u64 {

@@ -31,3 +31,5 @@ pub(crate) use state::Rooms;
 pub(crate) use view::{Member, View};
 
 pub(crate) use replication::Replication;
+
+pub(crate) use replay::{Rejoin, RoomRouter};

@@ -10,8 +10,7 @@ use quick_xml::name::ResolveResult;
 use quick_xml::reader::NsReader;
 use switchyard_listener::{Domain, Stanza, StanzaKind, Tree, jid};
 
-use crate::router::balance::is_response;
-use crate::stanzas::stanzas_in;
+use crate::stanzas::{is_response, stanzas_in};
 
 const MUC: &str = "http://jabber.org/protocol/muc";
 const MUC_USER: &str = "http://jabber.org/protocol/muc#user";

@@ -14,12 +14,10 @@ use tonic::{Code, Request, Response, Status};
 
 use super::proto::joins_client::JoinsClient;
 use super::proto::joins_server::{Joins, JoinsServer};
-use super::proto::{MergeRequest, MergeResponse, join};
-use super::{Change, Join, JoinId, Occupant, Phase, Place, Presence, proto};
-use crate::instances::StreamId;
-use crate::instances::millis;
-use crate::router::dispatcher::Dispatcher;
-use crate::router::switch::Switch;
+use super::proto::{self, MergeRequest, MergeResponse, join};
+use super::replay::{Rejoin, RoomRouter};
+use super::{Change, Join, JoinId, Occupant, Phase, Place, Presence};
+use crate::instances::{StreamId, millis};
 
 /// A request takes changes until it has this size.
 const REQUEST_BYTES: usize = 128 * 1024;
@@ -30,17 +28,23 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 pub(crate) struct Replication {
-    dispatcher: Arc<Dispatcher>,
+    rejoin: Arc<Rejoin>,
+    router: Arc<dyn RoomRouter>,
     registry: Registry,
     /// The position up to which each live node has the changes.
     copied: watch::Sender<HashMap<NodeId, u64>>,
 }
 
 impl Replication {
-    pub(crate) fn new(switch: &Switch) -> Self {
+    pub(crate) fn new(
+        rejoin: Arc<Rejoin>,
+        router: Arc<dyn RoomRouter>,
+        registry: Registry,
+    ) -> Self {
         Self {
-            dispatcher: Arc::clone(&switch.dispatcher),
-            registry: switch.registry().clone(),
+            rejoin,
+            router,
+            registry,
             copied: watch::Sender::default(),
         }
     }
@@ -76,7 +80,7 @@ impl Replication {
 
     /// Waits until the other nodes have every change so far.
     pub(crate) async fn flush(&self) {
-        let head = self.dispatcher.rooms.state.lock().rooms.head();
+        let head = self.rejoin.state.lock().rooms.head();
         let mut copied = self.copied.subscribe();
         let _ = copied
             .wait_for(|it| it.values().all(|it| *it >= head))
@@ -86,10 +90,10 @@ impl Replication {
     async fn send(self, id: NodeId, node: NodeInfo) {
         let mut copied = 0;
         loop {
-            let seen = self.dispatcher.rooms.changes.count();
+            let seen = self.rejoin.changes.count();
             let (position, changes) = self.changes_since(copied);
             if changes.is_empty() {
-                self.dispatcher.rooms.changes.changed(seen).await;
+                self.rejoin.changes.changed(seen).await;
                 continue;
             }
             let request = MergeRequest {
@@ -118,7 +122,7 @@ impl Replication {
     /// The next request's changes, and the position of its last.
     fn changes_since(&self, copied: u64) -> (u64, Vec<proto::Change>) {
         let (mut last, mut changes, mut bytes) = (copied, Vec::new(), 0);
-        for (position, change) in self.dispatcher.rooms.state.lock().rooms.since(copied) {
+        for (position, change) in self.rejoin.state.lock().rooms.since(copied) {
             bytes += match &change {
                 Change::Put(join) => join.size(),
                 Change::End(..) => ENDED_BYTES,
@@ -144,7 +148,7 @@ impl Joins for Replication {
         let gate = self.registry.peer_gate();
         gate.check_member(&caller, NodeId(node))?;
         let changes: Vec<_> = changes.into_iter().filter_map(decode).collect();
-        self.dispatcher.with_rooms(|joins| {
+        self.rejoin.with_rooms(&*self.router, |joins| {
             let now = Instant::now();
             changes
                 .into_iter()

@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 
-pub(crate) use switchyard_listener::jid::domain_of;
-use switchyard_listener::{Delivery, Domain, Progress, Sender, Stanza, jid};
+use switchyard_listener::jid::{self, domain_of};
+use switchyard_listener::{Delivery, Domain, Progress, Sender, Stanza};
 
-use crate::stanzas::stanzas_in;
+use crate::stanzas::{split, stanzas_in};
 
 /// Consecutive stanzas of one connection that share a route.
 #[derive(Debug)]
@@ -76,27 +76,6 @@ impl Batch {
         });
         batches.collect()
     }
-}
-
-/// Splits `delivery` wherever `key` changes from one stanza to the next.
-pub(crate) fn split<K: PartialEq>(
-    mut delivery: Delivery,
-    mut key: impl FnMut(&Stanza) -> K,
-) -> Vec<(K, Delivery)> {
-    let mut runs: Vec<(K, Progress)> = Vec::new();
-    for stanza in stanzas_in(&delivery.bytes) {
-        let (key, bytes) = (key(&stanza), stanza.span.of(&delivery.bytes).len());
-        match runs.last_mut() {
-            Some((last, size)) if *last == key => {
-                size.stanzas += 1;
-                size.bytes += bytes;
-            }
-            _ => runs.push((key, Progress { stanzas: 1, bytes })),
-        }
-    }
-    runs.into_iter()
-        .map(|(key, size)| (key, delivery.take_first(size)))
-        .collect()
 }
 
 /// Splits `delivery` into one part for each `key`. The stanzas of a part keep their order.

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 use memchr::memmem;
-use switchyard_listener::jid::strict;
-use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter, jid};
+use switchyard_listener::jid::{self, strict};
+use switchyard_listener::{Delivery, Stanza, StanzaKind, error_in_place, error_reply, filter};
 
-use super::egress::rewrite_addresses;
+use crate::stanzas::rewrite_addresses;
 use crate::telemetry::trace::{Event, Step, Tracer};
 use crate::undeliverable::Undeliverable;
 

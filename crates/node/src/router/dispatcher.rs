@@ -2,82 +2,58 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use memchr::memmem;
-use parking_lot::Mutex;
 use switchyard_listener::xml::{Framer, Limits};
-use switchyard_listener::{Delivery, Domain, LogLimit, Origin, Outbox, Receipt, Sender, jid};
+use switchyard_listener::{Delivery, Domain, Origin, Outbox, Receipt, Sender, jid};
 use switchyard_registry::Policy;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
-use super::balance::Tag;
 use super::batch::{Batch, Envelope};
-use super::bounce::Errors;
-use super::egress::{Blocked, Egress, Rejections, rewrite_addresses};
+use super::bounce::{self, Errors};
+use super::egress::{Blocked, Egress};
 use super::pending::{Ceiling, PendingQueues, QueueKey, QueueKind, SlowInstance};
 use super::resolver::{Request, Resolver};
 use super::route::{Route, Sink, Target, Targets, Wait};
-use super::{bounce, resolver};
 use crate::federation::{Answering, FailureKind};
-use crate::instances::Fenced;
+use crate::instances::{ClusterView, RouteGeneration, Tag};
 use crate::peer::{ConnectionRef, ReturnReason};
-use crate::rooms::Rooms;
-use crate::signal::Signal;
-use crate::stanzas::stanzas_in;
+use crate::rooms::Rejoin;
+use crate::stanzas::{rewrite_addresses, stanzas_in};
 use crate::telemetry::meters::Meters;
 use crate::telemetry::trace::{Event, Step};
-use crate::undeliverable::Undeliverable;
+use crate::undeliverable::{Rejections, Undeliverable};
 
 pub(crate) struct Dispatcher {
+    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) resolver: Resolver,
     pub(crate) egress: Egress,
     pub(crate) pending: PendingQueues,
     pub(crate) meters: Arc<Meters>,
     /// The node is stopping, so senders no longer wait for room.
-    pub(crate) is_stopping: AtomicBool,
+    pub(super) is_stopping: AtomicBool,
     /// The node is about to exit, so queued stanzas are bounced.
-    pub(crate) is_closing: AtomicBool,
-    pub(crate) fenced: Fenced,
-    pub(crate) rooms: SharedRooms,
+    pub(super) is_closing: AtomicBool,
+    pub(crate) rejoin: Arc<Rejoin>,
     /// Stands in as the sender of stanzas from nodes that have left.
     departed: Arc<Sender>,
     departed_batches: AtomicU64,
 }
 
-/// The room joins that this node knows (contract J). `rejoin` has the methods that use them.
-pub(crate) struct SharedRooms {
-    pub(crate) state: Mutex<Joins>,
-    /// The number of joins, readable without the lock.
-    pub(crate) len: AtomicUsize,
-    /// Whether a replayed join is under way here.
-    pub(crate) is_replaying: AtomicBool,
-    pub(crate) changes: Signal,
-    pub(crate) log: LogLimit,
-}
-
-pub(crate) struct Joins {
-    pub(crate) rooms: Rooms,
-    /// The routes that all joins were last checked against.
-    pub(crate) checked: Option<resolver::Generation>,
-    /// Released stanzas to route again or to bounce, once the lock is free.
-    pub(crate) unsent: Vec<Delivery>,
-    pub(crate) rejected: Rejections,
-}
-
 /// A route of [`Dispatcher::route`] stays valid while this value is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Generation {
-    pub(crate) routes: resolver::Generation,
-    pub(crate) queues: u64,
+pub(super) struct Generation {
+    pub(super) routes: RouteGeneration,
+    pub(super) queues: u64,
 }
 
 /// Replies of the router, with the connection that caused them.
 type Replies = (Option<Arc<Outbox>>, Delivery);
 
 /// Why [`Dispatcher::send`] did not send a batch.
-pub(crate) enum Refusal {
+pub(super) enum Refusal {
     Blocked(Blocked),
     /// One of several instances is full, has a backlog or is awaited. The batch belongs in that instance's queue (contract D4).
     Slow(SlowInstance),
@@ -86,42 +62,32 @@ pub(crate) enum Refusal {
 }
 
 impl Dispatcher {
-    pub(crate) fn new(resolver: Resolver, pending: PendingQueues, meters: Arc<Meters>) -> Self {
-        let rooms = Rooms::new(resolver.domains.topology.own_node());
+    pub(super) fn new(resolver: Resolver, pending: PendingQueues, meters: Arc<Meters>) -> Self {
+        let cluster = Arc::clone(&resolver.domains.cluster);
         Self {
-            rooms: SharedRooms {
-                state: Mutex::new(Joins {
-                    rooms,
-                    checked: None,
-                    unsent: Vec::new(),
-                    rejected: Vec::new(),
-                }),
-                len: AtomicUsize::new(0),
-                is_replaying: AtomicBool::new(false),
-                changes: Signal::default(),
-                log: LogLimit::default(),
-            },
+            rejoin: Arc::new(Rejoin::new(Arc::clone(&cluster))),
+            cluster,
             resolver,
             egress: Egress::new(Arc::clone(meters.tracer())),
             pending,
             meters,
             is_stopping: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
-            fenced: Fenced::default(),
+
             departed: Sender::server(Arc::default(), false),
             departed_batches: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn generation(&self) -> Generation {
+    pub(super) fn generation(&self) -> Generation {
         Generation {
-            routes: self.resolver.generation(),
+            routes: self.cluster.generation(),
             queues: self.pending.generation(),
         }
     }
 
     /// The route of a new batch, which must not overtake queued ones (contract D2).
-    pub(crate) fn route(&self, envelope: &Envelope, sender: Option<&Sender>) -> Route {
+    pub(super) fn route(&self, envelope: &Envelope, sender: Option<&Sender>) -> Route {
         let queue = self.pending.state(&envelope.to);
         if queue.has_backlog {
             return Route::Queue(Wait::Backlog);
@@ -143,13 +109,13 @@ impl Dispatcher {
     }
 
     /// Makes a quorum read (contract R7). False without quorum.
-    pub(crate) async fn confirm(&self) -> bool {
+    pub(super) async fn confirm(&self) -> bool {
         self.egress.metrics.confirmations.add(1);
         self.resolver.confirm().await
     }
 
     /// Sends `delivery` to the target at `index` of a route that was resolved at generation `seen`.
-    pub(crate) fn send(
+    pub(super) fn send(
         self: &Arc<Self>,
         targets: &Targets,
         index: usize,
@@ -161,7 +127,7 @@ impl Dispatcher {
     }
 
     /// Sends `delivery` regardless of queues.
-    pub(crate) fn send_to(
+    pub(super) fn send_to(
         self: &Arc<Self>,
         targets: &Targets,
         target: &Target,
@@ -172,7 +138,7 @@ impl Dispatcher {
     }
 
     /// Resolves a new batch and sends or bounces it. Returns the stanzas that must be queued instead.
-    pub(crate) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
+    pub(super) fn try_route(self: &Arc<Self>, batch: Batch) -> Option<Batch> {
         self.bouncing(|rejected| self.offer_batch(batch, rejected))
     }
 
@@ -242,7 +208,7 @@ impl Dispatcher {
         let is_active = target.component().is_none_or(|it| it.is_active);
         if is_active
             && targets.selector.policy == Policy::Standby
-            && !self.resolver.domains.topology.has_lease()
+            && !self.cluster.topology.has_lease()
         {
             return Err((delivery, Blocked::Gone));
         }
@@ -252,7 +218,10 @@ impl Dispatcher {
             self.egress
                 .try_send((targets, target), envelope, it, self, rejected)
         };
-        match self.behind_joins(instance, delivery, send, (Ok(()), Result::is_ok)) {
+        match self
+            .rejoin
+            .behind_joins(self, instance, delivery, send, (Ok(()), Result::is_ok))
+        {
             // Waiting for this instance would block the traffic of the others.
             Err((responses, Blocked::Gone)) if !is_active && !is_held => {
                 self.egress.discard(
@@ -283,7 +252,7 @@ impl Dispatcher {
     }
 
     /// Queues a new batch. Returns it if there is no room.
-    pub(crate) fn enqueue(&self, key: &QueueKey, batch: Batch, ceiling: Ceiling) -> Option<Batch> {
+    pub(super) fn enqueue(&self, key: &QueueKey, batch: Batch, ceiling: Ceiling) -> Option<Batch> {
         let attempt = self.egress.tracer.attempt(&batch.delivery);
         let refused = self.pending.push_below(ceiling, key, batch);
         if refused.is_none() {
@@ -294,7 +263,7 @@ impl Dispatcher {
     }
 
     /// Splits a delivery without an envelope into batches.
-    pub(crate) fn recover(&self, delivery: Delivery) -> impl Iterator<Item = Batch> {
+    pub(super) fn recover(&self, delivery: Delivery) -> impl Iterator<Item = Batch> {
         let batches = Batch::recover(delivery, self.resolver.ticket(), |to| {
             !self.resolver.domains.contains(to)
         });
@@ -306,7 +275,7 @@ impl Dispatcher {
     }
 
     /// Takes back stanzas that the ended connection of `outbox` did not write.
-    pub(crate) fn take_back_unwritten(
+    pub(super) fn take_back_unwritten(
         self: &Arc<Self>,
         mut delivery: Delivery,
         outbox: Option<&Outbox>,
@@ -322,7 +291,7 @@ impl Dispatcher {
             None => {}
         }
         for mut batch in self.recover(delivery) {
-            let (locals, to) = (&self.resolver.domains.locals, &batch.envelope.to);
+            let (locals, to) = (&self.cluster.locals, &batch.envelope.to);
             let instance = outbox.and_then(|it| locals.leaving_with(to.as_str(), it));
             if let Some(bytes) =
                 instance.and_then(|it| it.state.lock().retag(&batch.delivery.bytes, to))
@@ -340,7 +309,7 @@ impl Dispatcher {
     }
 
     /// Makes this node responsible for a delivery from another node.
-    pub(crate) fn adopt(&self, delivery: &mut Delivery) {
+    pub(super) fn adopt(&self, delivery: &mut Delivery) {
         let number = (self.departed_batches.fetch_add(1, Ordering::Relaxed) + 1) * Origin::STEP;
         delivery.origin = Some(Origin {
             sender: Arc::clone(&self.departed),
@@ -349,7 +318,7 @@ impl Dispatcher {
     }
 
     /// Queues a batch that provably was not delivered, ahead of newer ones. `ended` is the instance that refused it.
-    pub(crate) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) {
+    pub(super) fn take_back(&self, batch: Batch, ended: Option<ConnectionRef>) {
         if self.egress.is_announcement(&batch.delivery) {
             return;
         }
@@ -360,7 +329,7 @@ impl Dispatcher {
     }
 
     /// Bounces each stanza of `delivery`, or counts it as dropped if it must not be bounced.
-    pub(crate) fn bounce(self: &Arc<Self>, delivery: &Delivery, why: Undeliverable) {
+    pub(super) fn bounce(self: &Arc<Self>, delivery: &Delivery, why: Undeliverable) {
         let mut replies = VecDeque::new();
         self.build_errors(delivery, why, &mut replies);
         self.send_replies(replies);
@@ -372,7 +341,7 @@ impl Dispatcher {
         why: Undeliverable,
         replies: &mut VecDeque<Replies>,
     ) {
-        if self.egress.is_announcement(delivery) || self.fenced.sent(delivery) {
+        if self.egress.is_announcement(delivery) || self.cluster.fenced.sent(delivery) {
             return self.egress.discard(delivery, why.error().1);
         }
         let sender = delivery.origin.as_ref().map(|origin| &*origin.sender);
@@ -382,7 +351,7 @@ impl Dispatcher {
             framer = framer.lenient();
         }
         framer.read_elements(&delivery.bytes, usize::MAX, &mut stanzas);
-        self.watch_bounces(&delivery.bytes, &stanzas);
+        self.rejoin.watch_bounces(&delivery.bytes, &stanzas);
         let to = stanzas
             .first()
             .and_then(|first| jid::prepared_domain(first.recipient_in(&delivery.bytes)).ok());
@@ -404,8 +373,7 @@ impl Dispatcher {
             // No stream from that domain can be authenticated, so the bounce uses the domain that the server dialled.
             Some(server) => {
                 let dialled = self
-                    .resolver
-                    .domains
+                    .cluster
                     .topology
                     .federation()
                     .and_then(|it| it.dialled_by(&server.meter));
@@ -424,7 +392,7 @@ impl Dispatcher {
     }
 
     /// Bounces many deliveries without blocking other tasks.
-    pub(crate) async fn bounce_all(self: Arc<Self>, deliveries: Vec<Delivery>, why: Undeliverable) {
+    pub(super) async fn bounce_all(self: Arc<Self>, deliveries: Vec<Delivery>, why: Undeliverable) {
         for delivery in deliveries {
             consume_budget().await;
             self.bounce(&delivery, why);
@@ -478,13 +446,7 @@ impl Dispatcher {
         };
         let instance = stanzas.iter().find_map(|stanza| {
             let to = jid::prepared_domain(stanza.recipient_in(&replies.bytes)).ok()?;
-            Some((
-                self.resolver
-                    .domains
-                    .locals
-                    .with_outbox(to.as_str(), outbox)?,
-                to,
-            ))
+            Some((self.cluster.locals.with_outbox(to.as_str(), outbox)?, to))
         });
         if let Some((instance, _)) = &instance {
             instance.receive(&mut replies);

@@ -10,8 +10,7 @@ use super::batch::{Batch, Envelope};
 use super::dispatcher::Dispatcher;
 use super::session::departure;
 use super::switch::Switch;
-use crate::instances::LocalInstance;
-use crate::instances::StreamKey;
+use crate::instances::{LocalInstance, StreamKey};
 use crate::peer::{Destination, LocalDelivery, Outcome, Parcel, Peer, ReturnReason, Returns};
 use crate::telemetry::trace::{Event, Step};
 use crate::undeliverable::Undeliverable;
@@ -37,7 +36,8 @@ impl LocalDelivery for Switch {
         }
         let accept = |it| self.dispatcher.egress.accept_from_peer(&holder, it);
         let is_taken = |it: &Outcome| matches!(it, Outcome::Accepted | Outcome::Congested);
-        self.dispatcher.behind_joins(
+        self.dispatcher.rejoin.behind_joins(
+            &self.dispatcher,
             Some(&holder),
             delivery,
             accept,

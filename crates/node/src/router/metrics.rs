@@ -25,16 +25,6 @@ pub(crate) struct RouterMetrics {
     pub(crate) filtered: Count,
     /// Misses that were confirmed with the registry before an answer (contract R7).
     pub(crate) confirmations: Count,
-    /// Kicks that had to wait because two connections fight for a name (contract S8).
-    pub(crate) damped_kicks: Count,
-    /// Components whose name another node has taken (contract S8).
-    pub(crate) names_lost: Count,
-    /// Room joins sent to a new instance (contract J2).
-    pub(crate) joins_replayed: Count,
-    /// Room joins whose users were told that they have ended (contract J3).
-    pub(crate) joins_lost: Count,
-    /// Room joins that did not fit into the record (contract J4).
-    pub(crate) joins_unrecorded: Count,
 }
 
 impl RouterMetrics {

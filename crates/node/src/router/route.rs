@@ -7,10 +7,9 @@ use switchyard_listener::{Delivery, Domain, Outbox, Timestamp};
 use switchyard_registry::{InstanceId, NodeId};
 use tokio::time::Instant;
 
-use super::balance::{Selector, Tag};
+use super::balance::Selector;
 use crate::federation::Federation;
-use crate::instances::StreamKey;
-use crate::instances::{ActiveSet, LocalInstance};
+use crate::instances::{ActiveSet, LocalInstance, StreamKey, Tag};
 use crate::peer::{ConnectionRef, Destination, Lineup, Link};
 use crate::undeliverable::Undeliverable;
 use crate::uplink::{Announcements, Uplink};

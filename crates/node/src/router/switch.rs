@@ -2,8 +2,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use switchyard_listener::{CloseReason, Delivery, Domain, Outbox, OutboxAccount, Router, Sender};
+use switchyard_listener::{Delivery, Domain, Outbox, OutboxAccount, Router, Sender};
 use switchyard_registry::{Incarnation, Name, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -17,23 +16,21 @@ use super::worker;
 use crate::config::{Disco, WaitingLimits};
 use crate::entity::Entity;
 use crate::federation::Federation;
-use crate::instances::{KickDamper, Leases, LocalComponents, SilenceQueries};
+use crate::instances::{ClusterView, LocalComponents, withdraw_unacknowledged, withdraw_unwritten};
 use crate::peer::{LinkEvents, Peers};
 use crate::telemetry::meters::Meters;
 use crate::topology::{LiveTopology, Topology};
 use crate::undeliverable::Undeliverable;
-use crate::uplink::Uplink;
+use crate::uplink::UplinkContext;
 
 /// A handle on the node's router.
 #[derive(Clone)]
 pub(crate) struct Switch {
     pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) topology: Arc<LiveTopology>,
+    pub(super) topology: Arc<LiveTopology>,
     /// This node's incarnation while its lease is valid.
-    pub(crate) incarnation: watch::Receiver<Option<Incarnation>>,
-    pub(crate) damper: Arc<Mutex<KickDamper>>,
-    pub(crate) silence: Arc<Mutex<SilenceQueries>>,
-    pub(crate) leases: Arc<Mutex<Leases>>,
+    pub(super) incarnation: watch::Receiver<Option<Incarnation>>,
+    pub(crate) uplinks: UplinkContext,
     sessions: Arc<Context>,
 }
 
@@ -71,25 +68,29 @@ impl Switch {
             peers: OnceLock::new(),
             no_events: LinkEvents::default(),
         });
+        let (registry, first) = (
+            topology.registry.clone(),
+            topology.registry.first_registration(),
+        );
+        let cluster = ClusterView::new(config.hosts, first, topology.clone());
         let resolver = Resolver::new(Domains {
-            locals: LocalComponents::new(
-                Arc::clone(&config.hosts),
-                topology.registry.first_registration(),
-            ),
-            hosts: config.hosts,
+            cluster: Arc::clone(&cluster),
             chain: config.chain,
             route_subdomains: config.route_subdomains,
-            topology: topology.clone(),
         });
+        let uplinks = UplinkContext {
+            registry,
+            cluster,
+            table: Arc::clone(&resolver.uplinks),
+            meters: Arc::clone(&config.meters),
+        };
         let dispatcher = worker::start(resolver, config.waiting, config.outboxes, config.meters);
         let sessions = Context::new(Arc::clone(&dispatcher), entity, routes, config.patience);
         Self {
             dispatcher,
             topology,
             incarnation,
-            damper: Arc::default(),
-            silence: Arc::default(),
-            leases: Arc::default(),
+            uplinks,
             sessions,
         }
     }
@@ -103,7 +104,7 @@ impl Switch {
     }
 
     pub(crate) fn locals(&self) -> &LocalComponents {
-        &self.domains().locals
+        &self.dispatcher.cluster.locals
     }
 
     /// Starts routing for a connection.
@@ -111,36 +112,10 @@ impl Switch {
         Session::new(Arc::clone(&self.sessions), sender)
     }
 
-    /// The server of an open uplink of `domain`, or else the list of its servers. `None` if it has no uplink.
-    pub(crate) fn uplink_of(&self, domain: &Domain) -> Option<Result<String, String>> {
-        let group = self.dispatcher.resolver.uplinks.of(domain)?;
-        let is_open = |uplink: &&Arc<Uplink>| {
-            self.topology
-                .lookup(uplink.name.domain.as_str())
-                .is_some_and(|rows| rows.iter().any(|row| !row.hidden))
-        };
-        let servers = || {
-            group
-                .all
-                .iter()
-                .map(|it| &*it.server)
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
-        Some(
-            group
-                .all
-                .iter()
-                .find(is_open)
-                .map(|it| it.server.clone())
-                .ok_or_else(servers),
-        )
-    }
-
     /// Makes the queue workers bounce what they cannot send.
     fn close_queues(&self) {
         self.dispatcher.is_closing.store(true, Ordering::Relaxed);
-        self.dispatcher.resolver.invalidate();
+        self.dispatcher.cluster.invalidate();
     }
 
     /// Gives the switch its links to other nodes. Only the first call counts.
@@ -151,12 +126,6 @@ impl Switch {
     /// The router's own entity tells what `disco` says from here on.
     pub(crate) fn set_disco(&self, disco: Disco) {
         self.sessions.entity.set_disco(disco);
-    }
-
-    /// What components of these domains write to domains that the cluster does not know goes to these servers from here on.
-    pub(crate) fn set_uplinks(&self, uplinks: &[Arc<Uplink>]) {
-        self.dispatcher.resolver.uplinks.set(uplinks);
-        self.locals().changed();
     }
 
     /// See [`Registry::expect`].
@@ -223,19 +192,9 @@ impl Switch {
         &self.dispatcher.meters
     }
 
-    /// Ends the connections of this node's instances of `domain`. False: there is none.
-    pub(crate) fn disconnect(&self, domain: &str) -> bool {
-        let instances = self.locals().all_at(domain);
-        instances
-            .iter()
-            .filter(|it| it.outbox.close(CloseReason::Disconnected))
-            .count()
-            > 0
-    }
-
     /// `general.hosts`.
     pub(crate) fn hosts(&self) -> &[Domain] {
-        &self.domains().hosts
+        &self.dispatcher.cluster.hosts
     }
 
     /// How many names the components of this node hold.
@@ -258,14 +217,14 @@ impl Router for Switch {
     }
 
     fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>) {
-        self.withdraw_unwritten(outbox, &deliveries);
+        withdraw_unwritten(self.locals(), outbox, &deliveries);
         for delivery in deliveries {
             self.dispatcher.take_back_unwritten(delivery, Some(outbox));
         }
     }
 
     fn unacknowledged(&self, mut delivery: Delivery) {
-        self.withdraw_unacknowledged(&mut delivery);
+        withdraw_unacknowledged(self.locals(), &mut delivery);
         self.dispatcher
             .bounce(&delivery, Undeliverable::Unacknowledged);
     }

@@ -8,10 +8,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::descriptors::Budget;
+use crate::instances::Instances;
 use crate::router::Switch;
 
 /// The listeners for components, and for other servers, that a node has: they come and go with its configuration.
 pub(super) struct ComponentPorts {
+    instances: Arc<Instances>,
     switch: Arc<Switch>,
     serving: TaskTracker,
     stop: Mutex<CancellationToken>,
@@ -31,8 +33,14 @@ pub(super) struct ComponentPorts {
 
 impl ComponentPorts {
     /// None yet; together they may have as many connections as `budget` says.
-    pub(super) fn new(switch: Switch, budget: &Budget, outboxes: Arc<OutboxAccount>) -> Self {
+    pub(super) fn new(
+        instances: Arc<Instances>,
+        switch: Switch,
+        budget: &Budget,
+        outboxes: Arc<OutboxAccount>,
+    ) -> Self {
         Self {
+            instances,
             switch: Arc::new(switch),
             serving: TaskTracker::new(),
             stop: Mutex::default(),
@@ -58,7 +66,7 @@ impl ComponentPorts {
         }
         let listener = listener.within(Arc::clone(&self.components));
         self.serving
-            .spawn(listener.serve(Arc::clone(&switch), switch, stop));
+            .spawn(listener.serve(Arc::clone(&self.instances), switch, stop));
     }
 
     /// The node's outbox budget.

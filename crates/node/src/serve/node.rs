@@ -3,8 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use switchyard_listener::Domain;
-use switchyard_listener::OutboxAccount;
+use switchyard_listener::{Domain, OutboxAccount};
 use switchyard_registry::{DomainKey, LONGEST_QUESTION, PeerServices, Registry};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -29,7 +28,7 @@ use crate::config::profile::NodeProfile;
 use crate::config::{Config, Http, PageAccess};
 use crate::entity::Entity;
 use crate::federation::{Federation, Keys};
-use crate::instances::follow_losses;
+use crate::instances::{InstanceContext, Instances};
 use crate::logging::Logging;
 use crate::peer::Peers;
 use crate::rooms::Replication;
@@ -52,6 +51,7 @@ const UPLINK_HEAD_START: Duration = Duration::from_secs(3);
 pub(super) struct Node {
     registry: Registry,
     switch: Switch,
+    instances: Arc<Instances>,
     federation: Arc<Federation>,
     peers: Arc<Peers>,
     joins: Replication,
@@ -110,6 +110,12 @@ impl Node {
         let switch = Switch::new(switching, registry.clone(), entity);
         switch.expect(config.expected());
         let routing = Arc::new(switch.clone());
+        let context = InstanceContext {
+            registry: registry.clone(),
+            cluster: Arc::clone(&switch.dispatcher.cluster),
+            router: routing.clone(),
+        };
+        let instances = Instances::new(context, Arc::clone(&meters));
         let peers = Peers::new(
             settings::peers(
                 &config,
@@ -119,14 +125,19 @@ impl Node {
                 Arc::clone(&outboxes),
             ),
             routing.clone(),
-            routing,
+            routing.clone(),
         )
         .context("cannot get random numbers from the operating system")?;
         let peers = Arc::new(peers);
         switch.connect(Arc::clone(&peers));
-        let components = ComponentPorts::new(switch.clone(), &budget, Arc::clone(&outboxes));
+        let components = ComponentPorts::new(
+            Arc::clone(&instances),
+            switch.clone(),
+            &budget,
+            Arc::clone(&outboxes),
+        );
         let components = Arc::new(components);
-        let uplinks = Connections::new(switch.clone(), outboxes);
+        let uplinks = Connections::new(switch.uplinks.clone(), routing, outboxes);
         uplinks.set(&config.uplinks);
         let domains = DomainMonitor::new(switch.clone(), Arc::clone(&uplinks), &config);
         let reloader = Reloader {
@@ -147,7 +158,12 @@ impl Node {
         };
         let mut node = Self {
             state: ServiceState::new(registry.clone()),
-            joins: Replication::new(&switch),
+            joins: Replication::new(
+                Arc::clone(&switch.dispatcher.rejoin),
+                Arc::new(Arc::clone(&switch.dispatcher)),
+                registry.clone(),
+            ),
+            instances,
             registry,
             switch,
             federation,
@@ -181,6 +197,7 @@ impl Node {
         let (federation, uplinks) = (Arc::clone(&self.federation), Arc::clone(&self.uplinks));
         let traffic = TrafficService::new(
             self.switch.clone(),
+            Arc::clone(&self.instances),
             federation,
             uplinks,
             self.registry.clone(),
@@ -229,12 +246,12 @@ impl Node {
         servers.spawn(apart("API", || api));
         let reminding = security.certificates().clone().remind();
         servers.spawn(async { match reminding.await {} });
-        let replaying = Arc::clone(&self.switch.dispatcher).follow_rooms();
-        servers.spawn(async { match replaying.await {} });
+        let dispatcher = Arc::clone(&self.switch.dispatcher);
+        servers.spawn(async move { match dispatcher.rejoin.run(&dispatcher).await {} });
         let replicating = self.joins.clone().run();
         servers.spawn(async { match replicating.await {} });
         let follow = links::follow(self.registry.clone(), self.peers.clone());
-        let follow_losses = follow_losses(self.registry.losses(), self.switch.clone());
+        let follow_losses = Arc::clone(&self.instances).follow_losses(self.registry.losses());
         let sample = Arc::clone(self.switch.meters()).run();
         servers.spawn(async {
             tokio::select! {
@@ -282,7 +299,8 @@ impl Node {
         node_metrics::add_registry(&mut metrics, &self.registry);
         self.switch.meters().export(&mut metrics);
         reloads.add_to(&mut metrics);
-        metrics.collect_from(&self.switch, node_metrics::router);
+        let routing = (self.switch.clone(), Arc::clone(&self.instances));
+        metrics.collect_from(&routing, node_metrics::router);
         metrics.collect_from(&self.peers, node_metrics::links);
         metrics.collect_from(&self.components, node_metrics::listeners);
         metrics.collect_from(&self.federation, node_metrics::remotes);

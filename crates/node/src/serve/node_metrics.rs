@@ -12,6 +12,7 @@ use super::component_ports::ComponentPorts;
 use super::service_state::ServiceState;
 use crate::api_access::Gate;
 use crate::federation::Federation;
+use crate::instances::Instances;
 use crate::peer::{LinkStatus, Peers, ReturnReason};
 use crate::router::Switch;
 use crate::telemetry::meters::{Phase, StreamStatus};
@@ -113,8 +114,8 @@ pub(super) fn api(gate: &Arc<Gate>, scrape: &mut Scrape<'_>) {
     scrape.gauge("api_unsent_bytes", help, gate.unsent() as u64);
 }
 
-pub(super) fn router(switch: &Switch, scrape: &mut Scrape<'_>) {
-    let counts = switch.metrics();
+pub(super) fn router((switch, instances): &(Switch, Arc<Instances>), scrape: &mut Scrape<'_>) {
+    let (counts, rejoin) = (switch.metrics(), &switch.dispatcher.rejoin);
     let help = "Stanzas handed to components of this node";
     scrape.counter("stanzas_to_local", help, counts.to_local.get());
     let help = "Stanzas handed to links to other nodes";
@@ -135,13 +136,13 @@ pub(super) fn router(switch: &Switch, scrape: &mut Scrape<'_>) {
     scrape.counter("route_confirmations", help, counts.confirmations.get());
 
     let help = "Room joins replayed to instances of this node";
-    scrape.counter("room_joins_replayed", help, counts.joins_replayed.get());
+    scrape.counter("room_joins_replayed", help, rejoin.replayed.get());
     let help = "Room joins that no instance took; their users were told";
-    scrape.counter("room_joins_lost", help, counts.joins_lost.get());
+    scrape.counter("room_joins_lost", help, rejoin.lost.get());
     let help = "Room joins that did not fit into the record";
-    scrape.counter("room_joins_unrecorded", help, counts.joins_unrecorded.get());
+    scrape.counter("room_joins_unrecorded", help, rejoin.unrecorded.get());
     let help = "Room joins of the whole cluster in this node's record";
-    let joins = switch.dispatcher.recorded_joins();
+    let joins = rejoin.recorded_joins();
     scrape.gauge("room_joins", help, joins as u64);
 
     let waiting = switch.waiting();
@@ -157,9 +158,9 @@ pub(super) fn router(switch: &Switch, scrape: &mut Scrape<'_>) {
     scrape.gauges("waiting_seconds", help, "domain", ages);
 
     let help = "Connections that waited to kick another";
-    scrape.counter("damped_kicks", help, counts.damped_kicks.get());
+    scrape.counter("damped_kicks", help, instances.damped_kicks.get());
     let help = "Components closed because another node has their name";
-    scrape.counter("names_lost", help, counts.names_lost.get());
+    scrape.counter("names_lost", help, instances.names_lost.get());
     let help = "Names held by components of this node";
     scrape.gauge("local_names", help, switch.local_components() as u64);
 }

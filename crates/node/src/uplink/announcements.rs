@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::instances::stream_key::StreamKey;
+use crate::instances::StreamKey;
 use crate::stanzas::stanzas_in;
 
 /// Bounds on the grants and queries kept for one domain and connection.

@@ -1,25 +1,27 @@
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchyard_listener::{Domain, ListenerMetrics, OutboxAccount};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::context::{UplinkContext, UplinkRouter};
 use super::dial::ClientTls;
 use super::driver::Driver;
 use super::rows::Table;
 use super::status::Progress;
 use super::table::Uplink;
 use super::{outages, reset};
-use crate::config;
-use crate::config::FromFiles;
-use crate::router::Switch;
+use crate::config::{self, FromFiles};
 use crate::telemetry::meters::StreamStatus;
 
 /// The connections to servers whose component the cluster is. Each node is ready to have any of them.
 pub(crate) struct Connections {
-    switch: Switch,
+    cx: UplinkContext,
+    /// Runs a driver with the router.
+    run: Box<dyn Fn(Driver) -> BoxFuture<'static, ()> + Send + Sync>,
     metrics: Arc<ListenerMetrics>,
     outboxes: Arc<OutboxAccount>,
     tasks: TaskTracker,
@@ -41,12 +43,17 @@ struct Driven {
 
 impl Connections {
     /// None yet.
-    pub(crate) fn new(switch: Switch, outboxes: Arc<OutboxAccount>) -> Arc<Self> {
+    pub(crate) fn new(
+        cx: UplinkContext,
+        router: Arc<impl UplinkRouter>,
+        outboxes: Arc<OutboxAccount>,
+    ) -> Arc<Self> {
         let (reset_domains, watched) = watch::channel(Vec::new());
-        tokio::spawn(reset::run(switch.clone(), watched));
-        tokio::spawn(outages::run(switch.clone()));
+        tokio::spawn(reset::run(cx.clone(), Arc::clone(&router), watched));
+        tokio::spawn(outages::run(cx.clone()));
         Arc::new(Self {
-            switch,
+            cx,
+            run: Box::new(move |driver| Box::pin(driver.run(Arc::clone(&router)))),
             metrics: Arc::default(),
             outboxes,
             tasks: TaskTracker::new(),
@@ -103,7 +110,7 @@ impl Connections {
 
     fn route_by(&self, driven: &[Driven]) {
         let uplinks: Vec<_> = driven.iter().map(|it| Arc::clone(&it.uplink)).collect();
-        self.switch.set_uplinks(&uplinks);
+        self.cx.set(&uplinks);
         let resetting = driven
             .iter()
             .filter(|it| it.settings.value.reset_components);
@@ -127,7 +134,7 @@ impl Connections {
         };
         let driver = Driver {
             table: Table {
-                switch: self.switch.clone(),
+                cx: self.cx.clone(),
                 uplink: Arc::clone(&driven.uplink),
             },
             metrics: Arc::clone(&self.metrics),
@@ -138,7 +145,7 @@ impl Connections {
             stop: driven.stop.clone(),
             draining: self.stop.lock().clone(),
         };
-        self.tasks.spawn(driver.run());
+        self.tasks.spawn((self.run)(driver));
         driven
     }
 

@@ -4,14 +4,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchyard_listener::Domain;
-use switchyard_registry::{DomainKey, Name, Registration};
+use futures::future::BoxFuture;
+use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router};
+use switchyard_registry::{DomainKey, Name, Registration, Registry};
 use tokio::time::Instant;
 
 use super::table::{Outage, PROBES, Uplink, UplinkGroup, Uplinks};
+use crate::instances::{ClusterView, StreamKey};
 use crate::peer::{Destination, Lineup, Parcel};
-use crate::router::switch::Switch;
 use crate::stanzas::stanzas_in;
+use crate::telemetry::meters::Meters;
+use crate::undeliverable::Undeliverable;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UplinkState {
@@ -21,31 +24,155 @@ pub(crate) enum UplinkState {
     Down,
 }
 
-impl Switch {
-    pub(crate) fn uplinks(&self) -> &Uplinks {
-        &self.dispatcher.resolver.uplinks
+/// What uplinks need from the router, beyond what every connection does.
+pub(crate) trait UplinkRouter: Router {
+    /// Starts routing for a server's connection.
+    fn server_session(&self, meter: Arc<Meter>) -> Self::Session;
+
+    /// Whether `domain` is a served host, or a component has it or is expected to.
+    fn is_local(&self, domain: &Domain) -> bool;
+
+    /// A server has sent from `domain`, so routing to it needs no quorum read.
+    fn note_remote(&self, domain: &Domain);
+
+    /// Routes a reply by its addresses.
+    fn reply(&self, reply: Delivery);
+
+    /// A delivery that is never rerouted or bounced.
+    fn announcement(&self, stanzas: Bytes, count: u32) -> Delivery;
+
+    /// Sends each instance of `domain` the announcements that it has not received. Returns one
+    /// future for each full instance, which completes when it has room. `None` without instances.
+    fn announce(&self, domain: &Domain) -> Option<Vec<BoxFuture<'static, ()>>>;
+
+    /// The streams of the instances of `domain`, each with its outbox if it is on this node.
+    fn streams(&self, domain: &Domain) -> Vec<(StreamKey, Option<Arc<Outbox>>)>;
+
+    /// Whether stanzas are queued for `domain`.
+    fn has_backlog(&self, domain: &Domain) -> bool;
+
+    /// Counts a stanza that a connection has bounced itself, or with `None` has dropped.
+    fn count_refused(&self, bounced: Option<Undeliverable>);
+}
+
+/// The configured uplinks, with the handles that tell which of them are open.
+#[derive(Clone)]
+pub(crate) struct UplinkContext {
+    pub(crate) registry: Registry,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) table: Arc<Uplinks>,
+    pub(crate) meters: Arc<Meters>,
+}
+
+impl UplinkContext {
+    /// The server of an open uplink of `domain`, or else the list of its servers. `None` if it has no uplink.
+    pub(crate) fn server_of(&self, domain: &Domain) -> Option<Result<String, String>> {
+        let group = self.table.of(domain)?;
+        let is_open = |uplink: &&Arc<Uplink>| {
+            self.cluster
+                .topology
+                .lookup(uplink.name.domain.as_str())
+                .is_some_and(|rows| rows.iter().any(|row| !row.hidden))
+        };
+        let servers = || {
+            group
+                .all
+                .iter()
+                .map(|it| &*it.server)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        Some(
+            group
+                .all
+                .iter()
+                .find(is_open)
+                .map(|it| it.server.clone())
+                .ok_or_else(servers),
+        )
+    }
+
+    /// What components of these domains write to domains that the cluster does not know goes to these servers from here on.
+    pub(super) fn set(&self, uplinks: &[Arc<Uplink>]) {
+        self.table.set(uplinks);
+        self.cluster.locals.changed();
+    }
+
+    /// Whether one of the domains of `name` requires an uplink that is down.
+    pub(crate) async fn lacks_uplink(&self, name: &Name) -> bool {
+        let domains = name.domains(&*self.cluster.hosts);
+        let groups = domains
+            .iter()
+            .filter_map(|it| self.table.of(&Domain::prepare(it.as_str()).ok()?));
+        let groups: Vec<_> = groups.collect();
+        let refuses = |group: &Arc<UplinkGroup>| {
+            let (hold, now) = (group.required_hold(), Instant::now());
+            hold.is_some_and(|hold| !self.observe_uplinks(group, now).admits(hold, now))
+        };
+        if !groups.iter().any(refuses) {
+            return false;
+        }
+        // The uplink may have just opened on another node.
+        let _revision = self.registry.confirm().await;
+        groups.iter().any(refuses)
+    }
+
+    /// Sends `stanzas` about `domain` to the node of `row`. They are dropped if they do not arrive.
+    pub(super) fn tell_node(
+        &self,
+        router: &impl UplinkRouter,
+        row: &Registration,
+        to: Destination,
+        domain: &Domain,
+        stanzas: Bytes,
+    ) {
+        let count = u32::try_from(stanzas_in(&stanzas).len()).unwrap_or(u32::MAX);
+        let delivery = router.announcement(stanzas, count);
+        if let Some(link) = self.cluster.topology.link(row) {
+            let _ = link.try_send(Parcel::new(to, domain.clone(), Lineup::default(), delivery));
+        }
+    }
+
+    /// Takes a probe of `domain` that the server returned on another connection to the connection that sent it.
+    pub(super) fn pass_probe(&self, router: &impl UplinkRouter, domain: &Domain, probe: Bytes) {
+        if self.table.accept_probes(&probe) {
+            return;
+        }
+        let topology = &self.cluster.topology;
+        for uplink in self.table.of(domain).iter().flat_map(|it| &it.all) {
+            let rows = topology
+                .lookup(uplink.name.domain.as_str())
+                .unwrap_or_default();
+            for row in rows.iter().filter(|row| row.node != topology.own_node()) {
+                let to = Destination {
+                    name: Name::of_domain(DomainKey::prepared(PROBES)),
+                    registration: row.id,
+                };
+                self.tell_node(router, row, to, domain, probe.clone());
+            }
+        }
     }
 
     /// Without a quorum the table is stale, so the connection must also be reachable.
     fn is_open(&self, uplink: &Uplink) -> bool {
-        let topology = &self.domains().topology;
+        let topology = &self.cluster.topology;
         let rows = topology
             .lookup(uplink.name.domain.as_str())
             .unwrap_or_default();
         rows.iter()
             .filter(|row| !row.hidden)
             .any(|row| match row.node == topology.own_node() {
-                true => self.locals().outbox(&Destination::of(row)).is_some(),
+                true => self.cluster.locals.outbox(&Destination::of(row)).is_some(),
                 false => {
-                    self.incarnation.borrow().is_some()
+                    self.registry.incarnation().borrow().is_some()
                         && topology.link(row).is_some_and(|it| !it.is_down())
                 }
             })
     }
 
-    pub(crate) fn uplink_state(&self, uplink: &Uplink) -> UplinkState {
+    pub(crate) fn state(&self, uplink: &Uplink) -> UplinkState {
         let is_lossy = || {
-            self.domains()
+            self.cluster
                 .topology
                 .lookup(uplink.lossy_name().domain.as_str())
                 .is_some()
@@ -58,63 +185,9 @@ impl Switch {
     }
 
     /// Updates the outage of `group`.
-    pub(crate) fn observe_uplinks(&self, group: &UplinkGroup, now: Instant) -> Outage {
+    pub(super) fn observe_uplinks(&self, group: &UplinkGroup, now: Instant) -> Outage {
         let mut outage = group.outage.lock();
         outage.observe(group.all.iter().any(|it| self.is_open(it)), now);
         *outage
-    }
-
-    /// Whether one of the domains of `name` requires an uplink that is down.
-    pub(crate) async fn lacks_uplink(&self, name: &Name) -> bool {
-        let domains = name.domains(self.hosts());
-        let groups = domains
-            .iter()
-            .filter_map(|it| self.uplinks().of(&Domain::prepare(it.as_str()).ok()?));
-        let groups: Vec<_> = groups.collect();
-        let refuses = |group: &Arc<UplinkGroup>| {
-            let (hold, now) = (group.required_hold(), Instant::now());
-            hold.is_some_and(|hold| !self.observe_uplinks(group, now).admits(hold, now))
-        };
-        if !groups.iter().any(refuses) {
-            return false;
-        }
-        // The uplink may have just opened on another node.
-        let _revision = self.registry().confirm().await;
-        groups.iter().any(refuses)
-    }
-
-    /// Sends `stanzas` about `domain` to the node of `row`. They are dropped if they do not arrive.
-    pub(crate) fn tell_node(
-        &self,
-        row: &Registration,
-        to: Destination,
-        domain: &Domain,
-        stanzas: Bytes,
-    ) {
-        let count = u32::try_from(stanzas_in(&stanzas).len()).unwrap_or(u32::MAX);
-        let delivery = self.dispatcher.egress.announcement(stanzas, count);
-        if let Some(link) = self.domains().topology.link(row) {
-            let _ = link.try_send(Parcel::new(to, domain.clone(), Lineup::default(), delivery));
-        }
-    }
-
-    /// Takes a probe of `domain` that the server returned on another connection to the connection that sent it.
-    pub(crate) fn pass_probe(&self, domain: &Domain, probe: Bytes) {
-        if self.uplinks().accept_probes(&probe) {
-            return;
-        }
-        let topology = &self.domains().topology;
-        for uplink in self.uplinks().of(domain).iter().flat_map(|it| &it.all) {
-            let rows = topology
-                .lookup(uplink.name.domain.as_str())
-                .unwrap_or_default();
-            for row in rows.iter().filter(|row| row.node != topology.own_node()) {
-                let to = Destination {
-                    name: Name::of_domain(DomainKey::prepared(PROBES)),
-                    registration: row.id,
-                };
-                self.tell_node(row, to, domain, probe.clone());
-            }
-        }
     }
 }

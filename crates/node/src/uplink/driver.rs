@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::context::{UplinkContext, UplinkRouter};
 use super::dial::{self, ClientTls};
 use super::exchange::Exchange;
 use super::machine::{Command, Event, Machine, Notice, Record, View};
@@ -27,7 +28,6 @@ use super::status::Progress;
 use crate::config;
 use crate::instances::LocalInstance;
 use crate::peer::Destination;
-use crate::router::Switch;
 use crate::telemetry::meters::Kind;
 
 const FLAG_RETRY: Duration = Duration::from_secs(1);
@@ -69,29 +69,29 @@ enum Outcome {
 }
 
 /// Lets this node's router send to an outbox until it is dropped.
-struct Announced(Switch, Arc<LocalInstance>);
+struct Announced(UplinkContext, Arc<LocalInstance>);
 
 impl Drop for Announced {
     fn drop(&mut self) {
-        self.0.locals().withdraw(&self.1);
+        self.0.cluster.locals.withdraw(&self.1);
     }
 }
 
 impl Driver {
-    pub(super) async fn run(self) {
-        let (table, resolver) = (&self.table, &self.table.switch.dispatcher.resolver);
+    pub(super) async fn run(self, router: Arc<impl UplinkRouter>) {
+        let (table, cluster) = (&self.table, &self.table.cx.cluster);
         let (mut machine, mut held) = (Machine::new(fastrand::u64(..)), Resources::default());
-        let mut incarnation = table.switch.registry().incarnation();
+        let mut incarnation = table.cx.registry.incarnation();
         let (mut event, mut is_stopping) = (None, false);
         loop {
-            let seen = resolver.generation();
+            let seen = cluster.generation();
             incarnation.mark_unchanged();
             match event {
                 Some(event) => machine.handle(event, table, Instant::now()),
                 None => machine.poll(table, Instant::now()),
             }
             while let Some(command) = machine.next_command() {
-                self.execute(command, &mut held);
+                self.execute(&router, command, &mut held);
             }
             if machine.is_stopped() {
                 return;
@@ -123,20 +123,20 @@ impl Driver {
                 }),
                 Some(event) = async { held.exchange.as_mut()?.events.next().await } => Some(event),
                 Some(()) = async { sleep_until(machine.deadline()?).map(Some).await } => None,
-                () = resolver.changed(seen) => None,
+                () = cluster.changed(seen) => None,
                 Ok(()) = incarnation.changed() => None,
             };
         }
     }
 
-    fn execute(&self, command: Command, held: &mut Resources) {
-        let Table { switch, uplink } = &self.table;
+    fn execute(&self, router: &Arc<impl UplinkRouter>, command: Command, held: &mut Resources) {
+        let Table { cx, uplink } = &self.table;
         match command {
             Command::Register(record, claim) => self.register(record, claim, held),
             Command::Flag(record) => {
                 if held.records.iter().all(|(it, _)| *it != record) {
-                    let (switch, uplink) = (switch.clone(), Arc::clone(uplink));
-                    let task = tokio::spawn(flag(Table { switch, uplink }, record));
+                    let (cx, uplink) = (cx.clone(), Arc::clone(uplink));
+                    let task = tokio::spawn(flag(Table { cx, uplink }, record));
                     held.records
                         .push((record, Box::new(AbortOnDropHandle::new(task))));
                 }
@@ -170,13 +170,13 @@ impl Driver {
                 })));
             }
             Command::WaitUntilRefused(node) => {
-                let refused = dial::until_refused(switch.registry().clone(), node);
+                let refused = dial::until_refused(cx.registry.clone(), node);
                 held.operation = Some(Box::pin(
                     refused.map(|()| Outcome::Event(Event::PortRefused)),
                 ));
             }
             Command::Cancel => held.operation = None,
-            Command::Start { inherits } => self.start(inherits, held),
+            Command::Start { inherits } => self.start(router, inherits, held),
             Command::Verify => held.exchange.iter().for_each(|it| it.probes.verify()),
             Command::StopWriting => held
                 .exchange
@@ -184,19 +184,24 @@ impl Driver {
                 .for_each(|it| it.overlap.begun.cancel()),
             Command::Close { flushes } => held.exchange.iter().for_each(|it| it.close(flushes)),
             Command::Report => {
-                let successor = rows::find(switch, &uplink.successor_name());
+                let successor = rows::find(cx, &uplink.successor_name());
                 if let Some((row, exchange)) = successor.zip(held.exchange.as_ref()) {
                     // The marker keeps the batch from being empty. The link is faster than a commit.
                     let report =
                         [overlap::marker(uplink), exchange.overlap.take_captured()].concat();
-                    switch.tell_node(&row, Destination::of(&row), &uplink.domain, report.into());
+                    cx.tell_node(
+                        &**router,
+                        &row,
+                        Destination::of(&row),
+                        &uplink.domain,
+                        report.into(),
+                    );
                 }
             }
             Command::Notify(Notice::Opened) => {
                 if let Some(exchange) = &held.exchange {
                     let (server, domain) = (&uplink.server, Some(&uplink.domain));
-                    switch
-                        .meters()
+                    cx.meters
                         .add(Kind::Uplink, server, domain, &exchange.outbox);
                     self.progress
                         .opened(uplink, exchange.server, Arc::clone(&exchange.outbox));
@@ -207,8 +212,8 @@ impl Driver {
     }
 
     fn register(&self, record: Record, claim: Claim, held: &mut Resources) {
-        let Table { switch, uplink } = &self.table;
-        let row = Row::new(switch, uplink, record);
+        let Table { cx, uplink } = &self.table;
+        let row = Row::new(cx, uplink, record);
         let registering = row
             .register(claim)
             .map(|it| Outcome::Event(Event::Registered(it)));
@@ -224,18 +229,16 @@ impl Driver {
                     row.id,
                     outbox,
                 ));
-                switch.locals().announce(&holder);
-                announced = Some(Announced(switch.clone(), holder));
+                cx.cluster.locals.announce(&holder);
+                announced = Some(Announced(cx.clone(), holder));
             }
-            Record::Ready => {
-                held.report = Some(switch.uplinks().expect_report(uplink.successor_name()))
-            }
+            Record::Ready => held.report = Some(cx.table.expect_report(uplink.successor_name())),
             _ => {}
         }
         held.records.push((record, Box::new((announced, row))));
     }
 
-    fn start(&self, inherits: bool, held: &mut Resources) {
+    fn start(&self, router: &Arc<impl UplinkRouter>, inherits: bool, held: &mut Resources) {
         let Some((stream, server)) = held.dialled.take().zip(held.server) else {
             return;
         };
@@ -248,6 +251,7 @@ impl Driver {
         let accounts = (Arc::clone(&self.metrics), &self.outboxes);
         held.exchange = Some(Exchange::start(
             &self.table,
+            router,
             server,
             accounts,
             stream,
@@ -273,10 +277,10 @@ async fn finish<F: Future + Unpin>(slot: &mut Option<F>) -> F::Output {
 }
 
 /// Keeps `record` registered until the future is dropped.
-async fn flag(Table { switch, uplink }: Table, record: Record) {
+async fn flag(Table { cx, uplink }: Table, record: Record) {
     loop {
-        let row = Row::new(&switch, &uplink, record);
-        if rows::supports_handover(&switch) && row.register(Claim::TakeOver).await.is_ok() {
+        let row = Row::new(&cx, &uplink, record);
+        if rows::supports_handover(&cx) && row.register(Claim::TakeOver).await.is_ok() {
             return pending().await;
         }
         drop(row);

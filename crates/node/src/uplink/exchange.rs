@@ -12,6 +12,7 @@ use switchyard_listener::{
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 
+use super::context::UplinkRouter;
 use super::host_session::HostSession;
 use super::machine::Event;
 use super::overlap::{self, Overlap};
@@ -31,7 +32,8 @@ pub(super) struct Exchange {
 impl Exchange {
     /// `inherited` holds the announcements that the previous connection received for this one.
     pub(super) fn start(
-        Table { switch, uplink }: &Table,
+        Table { cx, uplink }: &Table,
+        router: &Arc<impl UplinkRouter>,
         server: ServerType,
         (metrics, outboxes): (Arc<ListenerMetrics>, &Arc<OutboxAccount>),
         stream: HostStream,
@@ -41,8 +43,8 @@ impl Exchange {
         let [stop, abandon] = std::array::from_fn(|_| CancellationToken::new());
         let overlap = Arc::<Overlap>::default();
         let probes = Probes::new(&uplink.spelling, server, Arc::clone(outboxes));
-        switch.uplinks().add_probes(&probes);
-        let mut session = HostSession::new(switch, uplink, server, &outbox, &overlap, &probes);
+        cx.table.add_probes(&probes);
+        let mut session = HostSession::new(cx, router, uplink, server, &outbox, &overlap, &probes);
         // A server that shares connections continues to read the old one, so it needs no marker.
         let last = match server.shares_connections() {
             true => Bytes::new(),
@@ -52,7 +54,7 @@ impl Exchange {
             .read_only_after(overlap.begun.clone(), last)
             .probed_by(&probes);
         let task = tokio::spawn({
-            let (router, outbox) = (Arc::new(switch.clone()), Arc::clone(&outbox));
+            let (router, outbox) = (Arc::clone(router), Arc::clone(&outbox));
             let (stop, abandon) = (stop.clone(), abandon.clone());
             async move {
                 if !inherited.is_empty() {

@@ -5,27 +5,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
+use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
-    Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, Sender, ServerType,
-    Stanza, StanzaBatch, StanzaCondition, StanzaKind, error_reply, jid,
+    Delivery, Domain, HostRouter, LogLimit, Outbox, Probes, RouteSession, ServerType, Stanza,
+    StanzaBatch, StanzaCondition, StanzaKind, error_reply,
 };
 use tokio::time::Instant;
 
 use super::announcements::{Announcement, Announcements};
+use super::context::{UplinkContext, UplinkRouter};
 use super::overlap::{self, Overlap, QueryGate};
 use super::table::Uplink;
 use super::trust::{GREETING, Hosts};
 use super::{replay, rows};
-use crate::router::{Dispatcher, Session, Switch, canonical_sender, domain_of, rewrite_addresses};
+use crate::stanzas::{canonical_sender, rewrite_addresses};
 use crate::telemetry::trace::{Event, Step};
 use crate::undeliverable::Undeliverable;
 
-pub(super) struct HostSession {
-    switch: Switch,
-    dispatcher: Arc<Dispatcher>,
+pub(super) struct HostSession<R: UplinkRouter> {
+    cx: UplinkContext,
+    router: Arc<R>,
     uplink: Arc<Uplink>,
     outbox: Arc<Outbox>,
-    session: Session,
+    session: R::Session,
     server: ServerType,
     hosts: Hosts,
     probes: Arc<Probes>,
@@ -48,9 +50,10 @@ enum Action {
     Forged,
 }
 
-impl HostSession {
+impl<R: UplinkRouter> HostSession<R> {
     pub(super) fn new(
-        switch: &Switch,
+        cx: &UplinkContext,
+        router: &Arc<R>,
         uplink: &Arc<Uplink>,
         server: ServerType,
         outbox: &Arc<Outbox>,
@@ -58,17 +61,17 @@ impl HostSession {
         probes: &Arc<Probes>,
     ) -> Self {
         Self {
-            switch: switch.clone(),
-            dispatcher: Arc::clone(&switch.dispatcher),
+            cx: cx.clone(),
+            router: Arc::clone(router),
             uplink: Arc::clone(uplink),
             outbox: Arc::clone(outbox),
-            session: switch.open_session(Sender::server(Arc::clone(outbox.meter()), false)),
+            session: router.server_session(Arc::clone(outbox.meter())),
             server,
             hosts: Hosts::new(Instant::now()),
             probes: Arc::clone(probes),
             announced: HashMap::new(),
             overlap: Arc::clone(overlap),
-            queries: QueryGate::new(switch),
+            queries: QueryGate::new(cx),
             log: LogLimit::default(),
             has_siblings: AtomicBool::new(false),
         }
@@ -76,7 +79,6 @@ impl HostSession {
 
     /// `checked` is the last sender domain that was found to be remote.
     fn classify<'a>(&self, bytes: &'a [u8], stanza: &Stanza, checked: &mut &'a [u8]) -> Action {
-        let resolver = &self.dispatcher.resolver;
         let (from, to) = (
             domain_of(stanza.sender_in(bytes)),
             stanza.recipient_in(bytes),
@@ -86,8 +88,8 @@ impl HostSession {
         if domain_of(to) != self.uplink.spelling.as_bytes() {
             // With `global_routes`, ejabberd uses any connection of a listener for all of its domains.
             let shares_server = |to: &Domain| {
-                resolver
-                    .uplinks
+                self.cx
+                    .table
                     .of(to)
                     .is_some_and(|it| it.all.iter().any(|it| it.server == self.uplink.server))
             };
@@ -104,11 +106,11 @@ impl HostSession {
         if from != *checked {
             let Some(remote) = jid::prepared_domain(from)
                 .ok()
-                .filter(|it| !resolver.domains.contains(it))
+                .filter(|it| !self.router.is_local(it))
             else {
                 return Action::Forged;
             };
-            resolver.note_remote(&remote);
+            self.router.note_remote(&remote);
             *checked = from;
         }
         if stanza.kind != StanzaKind::Presence {
@@ -132,7 +134,7 @@ impl HostSession {
         let Uplink { server, domain, .. } = &*self.uplink;
         if other != domain
             && !self.has_siblings.swap(true, Ordering::Relaxed)
-            && self.switch.uplinks().note_mixing(server)
+            && self.cx.table.note_mixing(server)
         {
             tracing::warn!(
                 event = "uplink_order_not_guaranteed",
@@ -144,20 +146,14 @@ impl HostSession {
 
     /// Whether the server itself sent an announcement to `domain`, and not a remote domain.
     fn is_from_host(&mut self, from: &[u8], domain: &Domain) -> bool {
-        let (switch, own, now) = (&self.switch, &self.uplink, Instant::now());
+        let (cx, own, now) = (&self.cx, &self.uplink, Instant::now());
         let is_connecting = |it: &Arc<Uplink>| {
-            let is_dialling = rows::find(switch, &it.name).is_some_and(|row| row.hidden);
-            let group = switch.uplinks().of(&it.domain);
-            let opened_at = group.and_then(|it| switch.observe_uplinks(&it, now).opened_at);
+            let is_dialling = rows::find(cx, &it.name).is_some_and(|row| row.hidden);
+            let group = cx.table.of(&it.domain);
+            let opened_at = group.and_then(|it| cx.observe_uplinks(&it, now).opened_at);
             it.name != own.name && (is_dialling || opened_at.is_some_and(|at| now < at + GREETING))
         };
-        let greets_sibling = || {
-            switch
-                .uplinks()
-                .at_server(&own.server)
-                .iter()
-                .any(is_connecting)
-        };
+        let greets_sibling = || cx.table.at_server(&own.server).iter().any(is_connecting);
         let has_answered = self.probes.has_answered();
         self.hosts
             .contains((from, domain.as_str()), has_answered, greets_sibling, now)
@@ -183,12 +179,7 @@ impl HostSession {
                 {
                     self.overlap.forbidden.cancel();
                 }
-                for earlier in self
-                    .dispatcher
-                    .resolver
-                    .uplinks
-                    .announcements(domain.as_str())
-                {
+                for earlier in self.cx.table.announcements(domain.as_str()) {
                     earlier.supersede(&announcement);
                 }
                 self.announcements(domain)
@@ -221,9 +212,9 @@ impl HostSession {
         };
         if is_stored {
             let stored = || Event::new(Step::Handled, "stored for the component's instances");
-            self.dispatcher
-                .egress
-                .tracer
+            self.cx
+                .meters
+                .tracer()
                 .note_framed(bytes, std::slice::from_ref(stanza), stored);
         }
         is_stored
@@ -236,27 +227,16 @@ impl HostSession {
                 .grants_per_connection()
                 .then(|| self.overlap.reconnect.clone());
             let announcements = Arc::new(Announcements::new(domain.clone(), reconnect));
-            replay::start(&self.dispatcher, &announcements);
+            replay::start(&self.cx, &self.router, &announcements);
             announcements
         })
     }
 
     /// Stores a user's presence. True if no instance is connected, so that the next one gets the stored copy.
     fn track_presence(&self, announcements: &Announcements, bytes: &[u8], stanza: &Stanza) -> bool {
-        let (
-            Dispatcher {
-                resolver,
-                egress,
-                pending,
-                ..
-            },
-            domain,
-        ) = (&*self.dispatcher, &announcements.domain);
-        let targets = resolver.instances(domain);
-        for component in targets.components() {
-            // Instances take their snapshot first, or they would get this stanza twice. The replay task retries a full one.
-            let _blocked = egress.announce(&targets, component);
-        }
+        let domain = &announcements.domain;
+        // Instances take their snapshot first, or they would get this stanza twice. The replay task retries a full one.
+        let had_instances = self.router.announce(domain).is_some();
         let is_stored = announcements.store_presence(bytes, stanza);
         if !is_stored && let Some(suppressed) = self.log.admit() {
             tracing::warn!(
@@ -266,17 +246,17 @@ impl HostSession {
             );
         }
         is_stored
-            && targets.all.is_empty()
-            && resolver.instances(domain).all.is_empty()
-            && !pending.has_backlog(domain)
+            && !had_instances
+            && self.router.streams(domain).is_empty()
+            && !self.router.has_backlog(domain)
     }
 
     /// Bounces a stanza on this connection. Routing the bounce by its addresses would not reach the server.
     fn refuse(&self, bytes: &[u8], stanza: &Stanza, condition: StanzaCondition, text: &str) {
-        let egress = &self.dispatcher.egress;
         self.outbox.meter().count_refused("invalid", 1);
-        egress
-            .tracer
+        self.cx
+            .meters
+            .tracer()
             .note_framed(bytes, std::slice::from_ref(stanza), || {
                 Event::refused(condition, text)
             });
@@ -301,21 +281,17 @@ impl HostSession {
             && self.outbox.push_reply(Delivery::reply(bounce, 1)).is_ok()
         {
             let is_forged = condition == StanzaCondition::NotAllowed;
-            egress.metrics.bounced(
-                if is_forged {
-                    Undeliverable::Denied
-                } else {
-                    Undeliverable::UnknownDomain
-                },
-                1,
-            );
+            self.router.count_refused(Some(match is_forged {
+                true => Undeliverable::Denied,
+                false => Undeliverable::UnknownDomain,
+            }));
         } else {
-            egress.metrics.dropped.add(1);
+            self.router.count_refused(None);
         }
     }
 }
 
-impl RouteSession for HostSession {
+impl<R: UplinkRouter> RouteSession for HostSession<R> {
     async fn route(&mut self, batch: StanzaBatch<'_>) {
         self.feed(batch).await;
         self.flush().await;
@@ -366,18 +342,18 @@ impl RouteSession for HostSession {
     }
 }
 
-impl HostRouter for HostSession {
+impl<R: UplinkRouter> HostRouter for HostSession<R> {
     fn reply(&self, reply: Delivery) {
-        self.dispatcher.reply(None, reply);
+        self.router.reply(reply);
     }
 
     fn pass_probe(&self, domain: &Domain, probe: Bytes) {
         self.note_sibling(domain);
-        self.switch.pass_probe(domain, probe);
+        self.cx.pass_probe(&*self.router, domain, probe);
     }
 }
 
-impl Drop for HostSession {
+impl<R: UplinkRouter> Drop for HostSession<R> {
     fn drop(&mut self) {
         self.announced.values().for_each(|it| it.close());
     }

@@ -27,5 +27,5 @@ pub(crate) use connections::Connections;
 pub(crate) use status::LOSS;
 
 pub(crate) use announcements::Announcements;
-pub(crate) use context::UplinkState;
+pub(crate) use context::{UplinkContext, UplinkRouter, UplinkState};
 pub(crate) use table::{Uplink, UplinkGroup, Uplinks};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
+use super::context::UplinkContext;
 use super::table::UplinkGroup;
-use crate::router::Switch;
 
 /// Lets the bounces for the stanzas whose `hold` has just expired reach the component first.
 const BOUNCE_TIME: Duration = Duration::from_millis(250);
@@ -15,19 +15,16 @@ const TEXT: &str =
     "The uplink to the XMPP server is down, and this domain requires it; please connect again";
 
 /// Never returns.
-pub(super) async fn run(switch: Switch) {
-    let resolver = &switch.dispatcher.resolver;
-    let mut incarnation = switch.registry().incarnation();
+pub(super) async fn run(cx: UplinkContext) {
+    let cluster = &cx.cluster;
+    let mut incarnation = cx.registry.incarnation();
     loop {
-        let (seen, now) = (resolver.generation(), Instant::now());
+        let (seen, now) = (cluster.generation(), Instant::now());
         incarnation.mark_unchanged();
-        let groups = switch.uplinks().groups();
-        let next = groups
-            .iter()
-            .filter_map(|it| enforce(&switch, it, now))
-            .min();
+        let groups = cx.table.groups();
+        let next = groups.iter().filter_map(|it| enforce(&cx, it, now)).min();
         tokio::select! {
-            () = resolver.changed(seen) => {}
+            () = cluster.changed(seen) => {}
             Ok(()) = incarnation.changed() => {}
             Some(()) = async { sleep_until(next?).map(Some).await } => {}
         }
@@ -35,13 +32,13 @@ pub(super) async fn run(switch: Switch) {
 }
 
 /// Returns when to call again at the latest.
-fn enforce(switch: &Switch, group: &UplinkGroup, now: Instant) -> Option<Instant> {
-    let outage = switch.observe_uplinks(group, now);
+fn enforce(cx: &UplinkContext, group: &UplinkGroup, now: Instant) -> Option<Instant> {
+    let outage = cx.observe_uplinks(group, now);
     let deadline = outage.deadline(group.required_hold()?)? + BOUNCE_TIME;
     if now < deadline {
         return Some(deadline);
     }
-    for instance in switch.locals().all_at(group.all.first()?.domain.as_str()) {
+    for instance in cx.cluster.locals.all_at(group.all.first()?.domain.as_str()) {
         instance.outbox.reset(TEXT);
     }
     None

@@ -8,9 +8,9 @@ use switchyard_listener::Stanza;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::context::UplinkContext;
 use super::rows;
 use super::table::Uplink;
-use crate::router::Switch;
 use crate::stanzas::stanzas_in;
 
 const MARKER_ID: &str = "switchyard-handover";
@@ -75,38 +75,38 @@ pub(super) fn is_marker(bytes: &[u8], stanza: &Stanza) -> bool {
 /// Closing a connection revokes the domain's delegations, and with `global_routes` those of the listener's other domains.
 /// Only a response that arrives afterwards restores them.
 pub(super) struct QueryGate {
-    switch: Switch,
+    cx: UplinkContext,
     confirmed_at: Option<Instant>,
 }
 
 impl QueryGate {
-    pub(super) fn new(switch: &Switch) -> Self {
+    pub(super) fn new(cx: &UplinkContext) -> Self {
         Self {
-            switch: switch.clone(),
+            cx: cx.clone(),
             confirmed_at: None,
         }
     }
 
     pub(super) async fn wait(&mut self, server: &str) {
-        let switch = &self.switch;
-        let uplinks = switch.dispatcher.resolver.uplinks.at_server(server);
+        let cx = &self.cx;
+        let uplinks = cx.table.at_server(server);
         if uplinks.len() > 1
-            && !*switch.registry().quorum_lost().borrow()
+            && !*cx.registry.quorum_lost().borrow()
             && self
                 .confirmed_at
                 .is_none_or(|at| at.elapsed() > CONFIRM_INTERVAL)
         {
             // The offer for another domain may not have reached this node yet. Without a quorum, there is no handover.
-            let _ = switch.registry().confirm().await;
+            let _ = cx.registry.confirm().await;
             self.confirmed_at = Some(Instant::now());
         }
         let is_over = || {
             let mut offers = uplinks
                 .iter()
-                .filter_map(|it| rows::find(switch, &it.offer_name()));
-            *switch.registry().quorum_lost().borrow()
-                || !offers.any(|offer| rows::is_reachable(switch, &offer))
+                .filter_map(|it| rows::find(cx, &it.offer_name()));
+            *cx.registry.quorum_lost().borrow()
+                || !offers.any(|offer| cx.cluster.is_connected(&offer))
         };
-        let _ = timeout(MAX_QUERY_DELAY, rows::wait_until(switch, is_over)).await;
+        let _ = timeout(MAX_QUERY_DELAY, rows::wait_until(cx, is_over)).await;
     }
 }

@@ -6,33 +6,35 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::announcements::Announcements;
-use crate::router::{Blocked, Dispatcher};
+use super::context::{UplinkContext, UplinkRouter};
 
 /// Publishes `announcements` to the router and replays them until they are finished.
-pub(super) fn start(dispatcher: &Arc<Dispatcher>, announcements: &Arc<Announcements>) {
-    dispatcher.resolver.uplinks.add_announcements(announcements);
-    dispatcher.resolver.invalidate();
-    tokio::spawn(run(Arc::clone(dispatcher), Arc::clone(announcements)));
+pub(super) fn start(
+    cx: &UplinkContext,
+    router: &Arc<impl UplinkRouter>,
+    announcements: &Arc<Announcements>,
+) {
+    cx.table.add_announcements(announcements);
+    cx.cluster.invalidate();
+    tokio::spawn(run(
+        cx.clone(),
+        Arc::clone(router),
+        Arc::clone(announcements),
+    ));
 }
 
-async fn run(dispatcher: Arc<Dispatcher>, announcements: Arc<Announcements>) {
-    let resolver = &dispatcher.resolver;
-    let instances = || resolver.instances(&announcements.domain);
+async fn run(cx: UplinkContext, router: Arc<impl UplinkRouter>, announcements: Arc<Announcements>) {
+    let domain = &announcements.domain;
     loop {
-        let seen = resolver.generation();
+        let seen = cx.cluster.generation();
         // Looked up for each instance, so that one which the egress has just served is not forgotten.
-        announcements.retain(|instance| instances().components().any(|it| it.stream == instance));
-        let (targets, mut full) = (instances(), FuturesUnordered::new());
-        for component in targets.components() {
-            if let Err(Blocked::Full(sink)) = dispatcher.egress.announce(&targets, component) {
-                full.push(async move { sink.wait_for_room(0).await });
-            }
-        }
+        announcements.retain(|stream| router.streams(domain).iter().any(|it| it.0 == stream));
+        let mut full: FuturesUnordered<_> = router.announce(domain).into_iter().flatten().collect();
         if announcements.is_finished() {
-            return resolver.uplinks.remove_announcements(&announcements);
+            return cx.table.remove_announcements(&announcements);
         }
         tokio::select! {
-            () = resolver.changed(seen) => {}
+            () = cx.cluster.changed(seen) => {}
             () = announcements.changed.notified() => {}
             Some(()) = full.next() => tokio::task::yield_now().await,
         }

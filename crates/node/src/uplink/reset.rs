@@ -7,24 +7,30 @@ use switchyard_listener::Domain;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::context::{UplinkContext, UplinkRouter};
 use super::gaps::Gaps;
 use super::machine::Epoch;
 use super::rows;
 use super::table::Uplink;
 use crate::peer::ConnectionRef;
-use crate::router::{Sink, Switch};
 
 const TEXT: &str = "The connection to the XMPP server was interrupted, please connect again";
 
 /// Watches `domains` until their sender is dropped.
-pub(super) async fn run(switch: Switch, mut domains: watch::Receiver<Vec<Domain>>) {
-    let routes = switch.registry().routes();
+pub(super) async fn run(
+    cx: UplinkContext,
+    router: Arc<impl UplinkRouter>,
+    mut domains: watch::Receiver<Vec<Domain>>,
+) {
+    let routes = cx.registry.routes();
     let mut watched = HashMap::new();
     loop {
         let seen = routes.generation();
         for (domain, gaps) in &mut watched {
-            if Gaps::observe(gaps, open_epochs(&switch, domain), Instant::now()) {
-                reset(&switch, domain);
+            if Gaps::observe(gaps, open_epochs(&cx, domain), Instant::now()) {
+                for outbox in router.streams(domain).into_iter().filter_map(|it| it.1) {
+                    outbox.reset(TEXT);
+                }
             }
         }
         tokio::select! {
@@ -36,7 +42,7 @@ pub(super) async fn run(switch: Switch, mut domains: watch::Receiver<Vec<Domain>
                 let domains = domains.borrow_and_update();
                 watched.retain(|domain, _| domains.contains(domain));
                 for domain in domains.iter() {
-                    let hold = switch.uplinks().of(domain).map(|it| it.hold()).unwrap_or_default();
+                    let hold = cx.table.of(domain).map(|it| it.hold()).unwrap_or_default();
                     watched.entry(domain.clone()).or_insert_with(|| Gaps::new(Instant::now(), hold));
                 }
             }
@@ -45,24 +51,16 @@ pub(super) async fn run(switch: Switch, mut domains: watch::Receiver<Vec<Domain>
 }
 
 /// Each connection of a node that publishes no epochs counts as an epoch of its own.
-fn open_epochs(switch: &Switch, domain: &Domain) -> Vec<(Option<Epoch>, Option<ConnectionRef>)> {
+fn open_epochs(cx: &UplinkContext, domain: &Domain) -> Vec<(Option<Epoch>, Option<ConnectionRef>)> {
     let epoch = |uplink: &Arc<Uplink>| {
-        let row = rows::find(switch, &uplink.name).filter(|row| !row.hidden)?;
+        let row = rows::find(cx, &uplink.name).filter(|row| !row.hidden)?;
         let epoch = rows::epoch_of(&row);
         Some((epoch, epoch.is_none().then_some((row.incarnation, row.id))))
     };
-    let group = switch.dispatcher.resolver.uplinks.of(domain);
+    let group = cx.table.of(domain);
     group
         .iter()
         .flat_map(|it| &it.all)
         .filter_map(epoch)
         .collect()
-}
-
-fn reset(switch: &Switch, domain: &Domain) {
-    for component in switch.dispatcher.resolver.instances(domain).components() {
-        if let Some(Sink::Outbox(outbox)) = &component.sink {
-            outbox.reset(TEXT);
-        }
-    }
 }

@@ -7,9 +7,9 @@ use switchyard_registry::{
     RegistrationId,
 };
 
+use super::context::UplinkContext;
 use super::machine::{Epoch, Listed, Owner, Record, RowError, View};
 use super::table::Uplink;
-use crate::router::Switch;
 
 /// The name, the `hidden` flag and the epoch of a record's row.
 fn encode(uplink: &Uplink, record: Record) -> (Name, bool, Option<Epoch>) {
@@ -32,7 +32,7 @@ pub(super) fn epoch_of(row: &Registration) -> Option<Epoch> {
 
 /// An exclusive registration of this node. Dropping it restores the node's earlier row of that name, if any.
 pub(super) struct Row {
-    switch: Switch,
+    cx: UplinkContext,
     name: Name,
     is_hidden: bool,
     epoch: Option<Epoch>,
@@ -40,14 +40,14 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(switch: &Switch, uplink: &Uplink, record: Record) -> Self {
+    pub(super) fn new(cx: &UplinkContext, uplink: &Uplink, record: Record) -> Self {
         let (name, is_hidden, epoch) = encode(uplink, record);
         Self {
-            switch: switch.clone(),
+            cx: cx.clone(),
             name,
             is_hidden,
             epoch,
-            id: switch.locals().next_registration(),
+            id: cx.cluster.locals.next_registration(),
         }
     }
 
@@ -56,7 +56,7 @@ impl Row {
         &self,
         claim: Claim,
     ) -> impl Future<Output = Result<(), RowError>> + use<> {
-        let (switch, name, id) = (self.switch.clone(), self.name.clone(), self.id);
+        let (cx, name, id) = (self.cx.clone(), self.name.clone(), self.id);
         let new = NewRegistration {
             name: name.clone(),
             id,
@@ -66,10 +66,10 @@ impl Row {
             claim,
         };
         async move {
-            match switch.registry().register(new).await {
+            match cx.registry.register(new).await {
                 // Under `accept_local` a name can be registered on this node only, and other nodes would connect too.
-                Ok(()) => match find(&switch, &name) {
-                    Some(row) if is_own(&switch, &row) && row.id == id => Ok(()),
+                Ok(()) => match find(&cx, &name) {
+                    Some(row) if is_own(&cx, &row) && row.id == id => Ok(()),
                     _ => Err(RowError::Refused("no cluster quorum".to_owned())),
                 },
                 Err(RegistrationError::Taken | RegistrationError::Superseded) => {
@@ -83,13 +83,13 @@ impl Row {
 
 impl Drop for Row {
     fn drop(&mut self) {
-        self.switch.registry().unregister(&self.name, self.id);
+        self.cx.registry.unregister(&self.name, self.id);
     }
 }
 
 /// The records of one uplink in this node's copy of the registry.
 pub(super) struct Table {
-    pub(super) switch: Switch,
+    pub(super) cx: UplinkContext,
     pub(super) uplink: Arc<Uplink>,
 }
 
@@ -100,7 +100,7 @@ impl Table {
         hidden: Record,
         visible: fn(Option<Epoch>) -> Record,
     ) -> Option<Listed> {
-        let row = find(&self.switch, name)?;
+        let row = find(&self.cx, name)?;
         Some(Listed {
             record: if row.hidden {
                 hidden
@@ -108,38 +108,39 @@ impl Table {
                 visible(epoch_of(&row))
             },
             owner: (row.node, row.incarnation),
-            is_own: is_own(&self.switch, &row),
-            is_reachable: is_reachable(&self.switch, &row),
+            is_own: is_own(&self.cx, &row),
+            is_reachable: self.cx.cluster.is_connected(&row),
         })
     }
 
     fn at_server(&self) -> Vec<Arc<Uplink>> {
-        self.switch.uplinks().at_server(&self.uplink.server)
+        self.cx.table.at_server(&self.uplink.server)
     }
 }
 
 impl View for Table {
     fn incarnation(&self) -> Option<Incarnation> {
-        *self.switch.registry().incarnation().borrow()
+        *self.cx.registry.incarnation().borrow()
     }
 
     fn is_joined(&self, (node, incarnation): Owner) -> bool {
-        let node = self.switch.registry().routes().node(node);
+        let node = self.cx.registry.routes().node(node);
         node.is_some_and(|it| it.incarnation == incarnation)
     }
 
     fn serves_without_lease(&self) -> bool {
-        self.switch
-            .locals()
+        self.cx
+            .cluster
+            .locals
             .serves_without_lease(self.uplink.domain.as_str())
     }
 
     fn supports_handover(&self) -> bool {
-        supports_handover(&self.switch)
+        supports_handover(&self.cx)
     }
 
     fn is_last_node(&self) -> bool {
-        self.switch.is_last_node()
+        self.cx.cluster.topology.is_last_node()
     }
 
     fn holder(&self) -> Option<Listed> {
@@ -161,14 +162,14 @@ impl View for Table {
     }
 
     fn has_privileges(&self) -> bool {
-        let is_privileged = |it: &Arc<Uplink>| find(&self.switch, &it.privileged_name()).is_some();
+        let is_privileged = |it: &Arc<Uplink>| find(&self.cx, &it.privileged_name()).is_some();
         self.at_server().iter().any(is_privileged)
     }
 
     fn has_announcements(&self) -> bool {
         !self
-            .switch
-            .uplinks()
+            .cx
+            .table
             .announcements(self.uplink.domain.as_str())
             .is_empty()
     }
@@ -178,38 +179,32 @@ impl View for Table {
     }
 
     fn forwards_probes(&self) -> bool {
-        self.switch.registry().supports(ClusterVersion::V4)
+        self.cx.registry.supports(ClusterVersion::V4)
     }
 }
 
 /// Whether all members act on offers and notice when their uplink is taken over.
-pub(super) fn supports_handover(switch: &Switch) -> bool {
-    switch.registry().supports(ClusterVersion::V3)
+pub(super) fn supports_handover(cx: &UplinkContext) -> bool {
+    cx.registry.supports(ClusterVersion::V3)
 }
 
-pub(super) fn find(switch: &Switch, name: &Name) -> Option<Registration> {
-    let rows = switch.registry().routes().lookup(name.domain.as_str())?;
+pub(super) fn find(cx: &UplinkContext, name: &Name) -> Option<Registration> {
+    let rows = cx.registry.routes().lookup(name.domain.as_str())?;
     rows.first().cloned()
 }
 
-fn is_own(switch: &Switch, row: &Registration) -> bool {
-    row.node == switch.registry().node_id()
-}
-
-/// Whether `row` belongs to this node or to a node with an open link.
-pub(super) fn is_reachable(switch: &Switch, row: &Registration) -> bool {
-    let topology = &switch.domains().topology;
-    is_own(switch, row) || topology.link(row).is_some_and(|link| link.is_open())
+fn is_own(cx: &UplinkContext, row: &Registration) -> bool {
+    row.node == cx.registry.node_id()
 }
 
 /// Repeats `is_reached` whenever the table or a link changes, until it is true.
-pub(super) async fn wait_until(switch: &Switch, is_reached: impl Fn() -> bool) {
-    let resolver = &switch.dispatcher.resolver;
+pub(super) async fn wait_until(cx: &UplinkContext, is_reached: impl Fn() -> bool) {
+    let cluster = &cx.cluster;
     loop {
-        let seen = resolver.generation();
+        let seen = cluster.generation();
         if is_reached() {
             return;
         }
-        resolver.changed(seen).await;
+        cluster.changed(seen).await;
     }
 }

@@ -14,6 +14,7 @@ use tonic::Status;
 use super::fan_out::{FanOut, PEER_TIMEOUT};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{DisconnectRequest, DisconnectResponse, DrainInstanceRequest};
+use crate::instances::Instances;
 use crate::router::Switch;
 
 const DEFAULT_DRAIN_SECONDS: u32 = 30;
@@ -23,13 +24,18 @@ const MAX_DRAIN_SECONDS: u32 = 3600;
 pub(super) struct Disconnection<'a> {
     /// The component's routable domain.
     domain: String,
-    switch: &'a Switch,
+    instances: &'a Instances,
     registry: &'a Registry,
 }
 
 impl<'a> Disconnection<'a> {
     /// Selects the component at the domain `name`, or else the one with that prefix (contract R4).
-    pub(super) fn new(name: &Domain, switch: &'a Switch, registry: &'a Registry) -> Self {
+    pub(super) fn new(
+        name: &Domain,
+        switch: &Switch,
+        instances: &'a Instances,
+        registry: &'a Registry,
+    ) -> Self {
         let registrations = |domain: &str| registry.components_at(&DomainKey::prepared(domain));
         let is_prefix = |below: &String| {
             registrations(name.as_str()).is_empty()
@@ -38,14 +44,14 @@ impl<'a> Disconnection<'a> {
         let below = switch.hosts().first().map(|host| format!("{name}.{host}"));
         Self {
             domain: below.filter(is_prefix).unwrap_or_else(|| name.to_string()),
-            switch,
+            instances,
             registry,
         }
     }
 
     pub(super) fn on_this_node(&self) -> DisconnectResponse {
         let own = self
-            .switch
+            .instances
             .disconnect(&self.domain)
             .then(|| self.registry.name().to_owned());
         DisconnectResponse {
@@ -171,7 +177,7 @@ impl<'a> Disconnection<'a> {
                 seconds => seconds.min(MAX_DRAIN_SECONDS),
             };
             return match self
-                .switch
+                .instances
                 .drain(&self.domain, id, Duration::from_secs(seconds.into()))
             {
                 Ok(is_found) => is_found.then_some(()).ok_or_else(not_found),

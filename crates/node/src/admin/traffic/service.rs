@@ -24,6 +24,7 @@ use super::proto::{
 use super::trace::{ClusterTrace, TraceReports, filter, local_reports};
 use crate::api_access::Role;
 use crate::federation::{Federation, Step};
+use crate::instances::Instances;
 use crate::router::Switch;
 use crate::telemetry::meters::{Endpoints, Phase, StreamStatus};
 use crate::telemetry::trace::TraceAccess;
@@ -39,6 +40,7 @@ const MAX_STREAMS: usize = 10_000;
 #[derive(Clone)]
 pub(crate) struct TrafficService {
     switch: Switch,
+    instances: Arc<Instances>,
     federation: Arc<Federation>,
     uplinks: Arc<Connections>,
     registry: Registry,
@@ -59,6 +61,7 @@ impl TrafficService {
     /// Creates the service with [`Scope::Cluster`].
     pub(crate) fn new(
         switch: Switch,
+        instances: Arc<Instances>,
         federation: Arc<Federation>,
         uplinks: Arc<Connections>,
         registry: Registry,
@@ -71,6 +74,7 @@ impl TrafficService {
         );
         Self {
             switch,
+            instances,
             federation,
             uplinks,
             registry,
@@ -221,7 +225,7 @@ impl Traffic for TrafficService {
         let response = match self.scope {
             Scope::Node if request.get_ref().only_responsiveness => Ok(ConnectionsResponse {
                 unresponsive: !self
-                    .switch
+                    .instances
                     .has_responsive_instance(request.get_ref().domain()),
                 ..ConnectionsResponse::default()
             }),
@@ -253,7 +257,8 @@ impl Traffic for TrafficService {
         let DisconnectRequest { domain, node, at } = request.into_inner();
         self.check_peer(&caller, node)?;
         let domain = prepared(&domain)?;
-        let disconnection = Disconnection::new(&domain, &self.switch, &self.registry);
+        let disconnection =
+            Disconnection::new(&domain, &self.switch, &self.instances, &self.registry);
         if self.scope == Scope::Node {
             return Ok(Response::new(disconnection.on_this_node()));
         }
@@ -278,7 +283,7 @@ impl Traffic for TrafficService {
         let request = request.into_inner();
         self.check_peer(&caller, request.node)?;
         let (domain, instance) = (prepared(&request.domain)?, request.instance.clone());
-        Disconnection::new(&domain, &self.switch, &self.registry)
+        Disconnection::new(&domain, &self.switch, &self.instances, &self.registry)
             .drain(request)
             .await?;
         if self.scope != Scope::Node {
@@ -375,7 +380,7 @@ impl Traffic for TrafficService {
             .switch
             .writer(wanted)
             .map_err(Status::failed_precondition)?;
-        if let Some(connected) = self.switch.uplink_of(&own) {
+        if let Some(connected) = self.switch.uplinks.server_of(&own) {
             let step = uplink_test_step(connected, &own, &remote);
             return Ok(Response::new(Box::pin(stream::once(async { Ok(step) }))));
         }

@@ -3,7 +3,7 @@
 use memchr::{memchr2, memmem};
 use switchyard_listener::{Stanza, Tree};
 
-use crate::instances::is_request;
+use crate::stanzas::is_request;
 
 /// Of all versions.
 const NAMESPACE: &str = "urn:xmpp:delegation:";

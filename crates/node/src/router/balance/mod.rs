@@ -8,8 +8,8 @@ use switchyard_listener::{Domain, Stanza, jid};
 use switchyard_registry::{InstanceId, NodeId, Placement, Policy, Rank, RegistrationId};
 
 use self::delegation::delegating_user;
-pub(crate) use crate::instances::{Tag, is_request, is_response};
-use crate::instances::{hash, mix};
+use crate::instances::{Tag, hash, mix};
+use crate::stanzas::is_response;
 
 /// What the choice needs to know about an instance.
 #[derive(Debug, Clone)]

@@ -1,51 +1,10 @@
 //! Servers end a stream when a domain is spelled differently from the one they authenticated (contract U3, F9).
 
-use bytes::{Bytes, BytesMut};
-use switchyard_listener::{Domain, jid};
+use bytes::Bytes;
+use switchyard_listener::Domain;
+use switchyard_listener::jid::{self, domain_of};
 
-use crate::router::batch::domain_of;
-use crate::stanzas::stanzas_in;
-
-/// `stanzas` with each `from` and `to` replaced for which its function returns a new value.
-pub(crate) fn rewrite_addresses(
-    stanzas: &Bytes,
-    from: impl Fn(&[u8]) -> Option<Bytes>,
-    to: impl Fn(&[u8]) -> Option<Bytes>,
-) -> Bytes {
-    let mut edits = Vec::new();
-    for stanza in stanzas_in(stanzas) {
-        edits.extend(
-            stanza
-                .from
-                .and_then(|span| Some((span, from(span.of(stanzas))?))),
-        );
-        edits.extend(
-            stanza
-                .to
-                .and_then(|span| Some((span, to(span.of(stanzas))?))),
-        );
-    }
-    if edits.is_empty() {
-        return stanzas.clone();
-    }
-    edits.sort_unstable_by_key(|(span, _)| span.start);
-    let (mut out, mut written) = (BytesMut::with_capacity(stanzas.len()), 0);
-    for (span, address) in edits {
-        out.extend_from_slice(&stanzas[written..span.start as usize]);
-        out.extend_from_slice(&address);
-        written = span.end as usize;
-    }
-    out.extend_from_slice(&stanzas[written..]);
-    out.freeze()
-}
-
-/// `from` with its domain spelled as `domain`. The bounce of a malformed address comes from the bare domain.
-pub(crate) fn canonical_sender(from: &[u8], domain: &str) -> Option<Bytes> {
-    match jid::check(from) {
-        Ok(_) => jid::with_domain(from, domain),
-        Err(_) => Some(Bytes::copy_from_slice(domain.as_bytes())),
-    }
-}
+use crate::stanzas::{canonical_sender, rewrite_addresses};
 
 /// `stanzas` with the domains of their s2s stream. Servers ignore ASCII case there.
 pub(super) fn for_stream(stanzas: &Bytes, from: &Domain, to: &Domain) -> Bytes {

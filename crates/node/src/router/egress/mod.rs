@@ -11,16 +11,16 @@ use switchyard_listener::{
 };
 use switchyard_registry::Policy;
 
-pub(crate) use self::addresses::{canonical_sender, rewrite_addresses};
 use super::batch::Envelope;
 use super::metrics::RouterMetrics;
 use super::route::{ComponentTarget, Sink, Target, Targets};
 use crate::federation::{Answering, Federation};
 use crate::instances::LocalInstance;
 use crate::peer::{Lineup, Outcome, Parcel, SendError};
+use crate::stanzas::{canonical_sender, rewrite_addresses};
 use crate::telemetry::metrics::Count;
 use crate::telemetry::trace::{Event, Step, Tracer};
-use crate::undeliverable::Undeliverable;
+use crate::undeliverable::{Rejections, Undeliverable};
 use crate::units;
 use crate::uplink::Uplink;
 
@@ -41,14 +41,11 @@ pub(crate) enum Blocked {
     Reopening(Arc<Outbox>),
 }
 
-/// Stanzas to bounce.
-pub(crate) type Rejections = Vec<(Delivery, Undeliverable)>;
-
 /// The error holds the stanzas that were neither sent nor rejected.
-pub(crate) type Sent = Result<(), (Delivery, Blocked)>;
+pub(super) type Sent = Result<(), (Delivery, Blocked)>;
 
 impl Egress {
-    pub(crate) fn new(tracer: Arc<Tracer>) -> Self {
+    pub(super) fn new(tracer: Arc<Tracer>) -> Self {
         Self {
             metrics: RouterMetrics::default(),
             tracer,
@@ -58,7 +55,7 @@ impl Egress {
     }
 
     /// Sends `delivery` to `target`, one of `targets`. A new s2s stream reports later failures to `returns`.
-    pub(crate) fn try_send(
+    pub(super) fn try_send(
         &self,
         (targets, target): (&Targets, &Target),
         envelope: &Envelope,
@@ -128,7 +125,7 @@ impl Egress {
 
     /// Queues `stanzas` for an instance of this node, behind its announcements. The outbox takes them even if it is
     /// full, because nothing may overtake them. The caller bounds their size.
-    pub(crate) fn announce_now(
+    pub(super) fn announce_now(
         &self,
         targets: &Targets,
         component: &ComponentTarget,
@@ -157,7 +154,7 @@ impl Egress {
         }
     }
 
-    pub(crate) fn is_announcement(&self, delivery: &Delivery) -> bool {
+    pub(super) fn is_announcement(&self, delivery: &Delivery) -> bool {
         delivery
             .origin
             .as_ref()
@@ -218,7 +215,7 @@ impl Egress {
     }
 
     /// Removes the stanzas that the listener of `outbox` denies or filters.
-    pub(crate) fn screen(
+    pub(super) fn screen(
         &self,
         outbox: &Outbox,
         delivery: &mut Delivery,
@@ -361,7 +358,7 @@ impl Egress {
 
     /// Queues a delivery from another node. That node bounces the stanzas which the listener's rules reject, and
     /// drops the stray responses.
-    pub(crate) fn accept_from_peer(
+    pub(super) fn accept_from_peer(
         &self,
         instance: &LocalInstance,
         mut delivery: Delivery,
@@ -416,7 +413,7 @@ impl Egress {
     /// # Errors
     ///
     /// Returns the replies if the connection has ended.
-    pub(crate) fn reply_to(&self, outbox: &Outbox, mut replies: Delivery) -> Result<(), Delivery> {
+    pub(super) fn reply_to(&self, outbox: &Outbox, mut replies: Delivery) -> Result<(), Delivery> {
         let portions = denied(outbox, &replies);
         if !portions.is_empty() {
             self.discard(

@@ -13,8 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fastrand::Rng;
-use switchyard_listener::Domain;
-use switchyard_listener::OutboxShare;
+use switchyard_listener::{Domain, OutboxShare};
 use switchyard_registry::Policy;
 use tokio::time::sleep;
 
@@ -284,7 +283,7 @@ fn contract_d1_d2_r7_each_stanza_has_one_outcome_and_order_holds() {
             world.settle(|it| it.requester.is_none()).await;
             let is_busy = || {
                 dispatcher.pending.total().domains > 0
-                    || !dispatcher.resolver.domains.topology.busy_links().is_empty()
+                    || !dispatcher.cluster.topology.busy_links().is_empty()
             };
             for _ in 0..2 {
                 world.settle(|_| is_busy()).await;
@@ -349,7 +348,7 @@ async fn contract_r6_r7_known_remote_domains_need_no_quorum() {
             (1, 200 * (round + 1))
         );
         world.cluster.has_no_quorum.store(true, Ordering::Relaxed);
-        world.dispatcher.resolver.invalidate();
+        world.dispatcher.cluster.invalidate();
     }
     // The table overrides what the node knew, and a new name still needs quorum.
     let component = world.connect("remote0.test", 2);

@@ -21,13 +21,13 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, Entry, HOLD, OWN};
 use crate::config::{Disco, RoutingModule, WaitingLimits};
 use crate::entity::Entity;
-use crate::instances::{LocalComponents, LocalInstance, Requester};
+use crate::instances::{ClusterView, LocalInstance, Requester, Tag};
 use crate::peer::proto::reject::Reason;
 use crate::peer::{Destination, Link, Peer, PeersConfig, proto};
-use crate::router::balance::Tag;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::resolver::{Chain, Domains, Resolver};
 use crate::router::session::{Context, Session};
-use crate::router::{Dispatcher, worker};
+use crate::router::worker;
 use crate::stanzas::stanzas_in;
 use crate::topology::Topology;
 use crate::uplink::Uplink;
@@ -118,14 +118,12 @@ impl World {
     pub(super) fn new() -> Self {
         let cluster = Arc::<Cluster>::default();
         let resolver = Resolver::new(Domains {
-            hosts: Arc::default(),
+            cluster: ClusterView::new(Arc::default(), RegistrationId(1), cluster.clone()),
             chain: Chain::new(vec![
                 RoutingModule::ExternalLocalnode,
                 RoutingModule::External,
             ]),
             route_subdomains: false,
-            locals: LocalComponents::new(Arc::default(), RegistrationId(1)),
-            topology: cluster.clone(),
         });
         resolver.uplinks.set(&[Arc::new(Uplink {
             domain: Domain::prepare("s0.test").unwrap(),
@@ -337,12 +335,7 @@ impl World {
             holder.state.lock().expect_tags([tag]);
         }
         if node == OWN.0 {
-            self.dispatcher
-                .resolver
-                .domains
-                .locals
-                .take(&holder)
-                .unwrap();
+            self.dispatcher.cluster.locals.take(&holder).unwrap();
         }
         let row = Registration {
             node: NodeId(node),
@@ -413,8 +406,7 @@ impl World {
         } = &mut self.receivers[index];
         if row.node == OWN {
             self.dispatcher
-                .resolver
-                .domains
+                .cluster
                 .locals
                 .release(&row.name, holder.connection);
         }

@@ -6,21 +6,17 @@ use switchyard_registry::{Name, Registration};
 use tokio::time::Instant;
 
 use super::chain::{Chain, Directory, Found, without};
-use crate::instances::{Local, LocalComponents};
+use crate::instances::{ClusterView, Local};
 use crate::peer::{ConnectionRef, Destination};
 use crate::router::route::Sink;
-use crate::topology::Topology;
 
 /// The domains of this cluster, as this node knows them without a quorum read.
 pub(crate) struct Domains {
-    /// `general.hosts`.
-    pub(crate) hosts: Arc<[Domain]>,
+    pub(crate) cluster: Arc<ClusterView>,
     /// `general.routing_modules`.
     pub(crate) chain: Chain,
     /// `general.route_subdomains`.
     pub(crate) route_subdomains: bool,
-    pub(crate) locals: LocalComponents,
-    pub(crate) topology: Arc<dyn Topology>,
 }
 
 /// The instances that can take stanzas. The table can still list instances that have ended.
@@ -35,15 +31,21 @@ impl Directory for Available<'_> {
     }
 
     fn local(&self, domain: &str) -> Option<Local> {
-        self.domains.locals.at(domain)
+        self.domains.cluster.locals.at(domain)
     }
 
     fn anywhere(&self, domain: &str) -> Option<Arc<[Registration]>> {
-        let topology = &self.domains.topology;
+        let topology = &self.domains.cluster.topology;
         let own = topology.own_node();
         let has_ended = |row: &Registration| {
             self.ended.contains(&(row.incarnation, row.id))
-                || row.node == own && self.domains.locals.holder(&Destination::of(row)).is_none()
+                || row.node == own
+                    && self
+                        .domains
+                        .cluster
+                        .locals
+                        .holder(&Destination::of(row))
+                        .is_none()
         };
         without(&topology.lookup(domain)?, has_ended)
     }
@@ -61,23 +63,19 @@ impl Domains {
         )
     }
 
-    pub(crate) fn is_connected(&self, row: &Registration) -> bool {
-        row.node == self.topology.own_node()
-            || self.topology.link(row).is_some_and(|link| link.is_open())
-    }
-
     /// The outbox or link that leads to the connection of `row`.
     pub(super) fn sink(&self, row: &Registration) -> Option<Sink> {
         let to = Destination::of(row);
-        if row.node == self.topology.own_node() {
-            return self.locals.outbox(&to).map(Sink::Outbox);
+        if row.node == self.cluster.topology.own_node() {
+            return self.cluster.locals.outbox(&to).map(Sink::Outbox);
         }
-        Some(Sink::Link(self.topology.link(row)?, to))
+        Some(Sink::Link(self.cluster.topology.link(row)?, to))
     }
 
     /// Whether an open link carries batches for any of `names`.
     pub(super) fn is_in_flight(&self, names: &[Name]) -> bool {
-        self.topology
+        self.cluster
+            .topology
             .busy_links()
             .iter()
             .any(|link| link.is_open() && link.has_some_for(names))
@@ -87,25 +85,28 @@ impl Domains {
     /// `noticed` is the time. `None` if no component is expected.
     pub(super) fn absence(&self, domain: &Domain, noticed: Instant) -> Option<(Instant, Duration)> {
         let listed = self.hold(domain).map(|hold| (noticed, hold));
-        listed.or_else(|| self.topology.absence(domain))
+        listed.or_else(|| self.cluster.topology.absence(domain))
     }
 
     /// The longest `hold` among the listed instances.
     pub(super) fn hold(&self, domain: &Domain) -> Option<Duration> {
-        let rows = self.topology.lookup(domain.as_str())?;
+        let rows = self.cluster.topology.lookup(domain.as_str())?;
         Some(Duration::from_millis(
             rows.iter().map(|row| row.hold_ms).max()?.into(),
         ))
     }
 
     pub(crate) fn is_host(&self, domain: &str) -> bool {
-        self.hosts.iter().any(|host| host.as_str() == domain)
+        self.cluster
+            .hosts
+            .iter()
+            .any(|host| host.as_str() == domain)
     }
 
     /// Whether `domain` is a served host, or a component has it or is expected to.
     pub(crate) fn contains(&self, domain: &Domain) -> bool {
         self.is_host(domain.as_str())
-            || self.locals.at(domain.as_str()).is_some()
+            || self.cluster.locals.at(domain.as_str()).is_some()
             || self.absence(domain, Instant::now()).is_some()
     }
 
@@ -117,7 +118,7 @@ impl Domains {
                 .strip_suffix(host.as_str())
                 .is_some_and(|prefix| prefix.ends_with('.'))
         };
-        !self.route_subdomains && self.hosts.iter().any(is_below)
+        !self.route_subdomains && self.cluster.hosts.iter().any(is_below)
     }
 
     /// Whether `domain` is ours and may use s2s (contract F2).
@@ -135,7 +136,9 @@ impl Domains {
         let why = match self.find(domain, &[]) {
             None if self.contains(domain) => "is away",
             None => "has no open route yet",
-            Some(Found::Instances(rows)) if !rows.iter().any(|row| self.is_connected(row)) => {
+            Some(Found::Instances(rows))
+                if !rows.iter().any(|row| self.cluster.is_connected(row)) =>
+            {
                 "is on an unreachable node"
             }
             Some(_) => "has not read earlier stanzas",

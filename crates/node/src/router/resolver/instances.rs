@@ -22,7 +22,7 @@ pub(super) fn targets(
     ended: &[ConnectionRef],
     prefers_local: bool,
 ) -> Targets {
-    let topology = &domains.topology;
+    let topology = &domains.cluster.topology;
     let own = topology.own_node();
     let seat_of = |key| {
         let seated = listing
@@ -32,7 +32,7 @@ pub(super) fn targets(
         seated.map(|it| &it.seat)
     };
     let (mut candidates, mut all) = (Vec::new(), Vec::new());
-    for holder in domains.locals.all_at(domain.as_str()) {
+    for holder in domains.cluster.locals.all_at(domain.as_str()) {
         let key = (own, holder.registration);
         let (row, seat) = (
             listing.rows.iter().find(|it| (it.node, it.id) == key),

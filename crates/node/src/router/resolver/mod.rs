@@ -24,55 +24,45 @@ use self::quorum_reads::QuorumReads;
 use super::batch::Envelope;
 use super::pending::{QueueState, SlowInstance};
 use super::route::{Held, Route, Targets, Wait};
+use crate::instances::DEPARTURE_TIMEOUT;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::Uplinks;
 
 /// How long the router's own replies wait for their recipient. They cannot be bounced, so this exceeds a usual `hold`.
-pub(crate) const REPLY_HOLD: Duration = Duration::from_secs(60);
-
-/// The longest wait for the table to say whether the instance of an ended connection is awaited.
-pub(crate) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPLY_HOLD: Duration = Duration::from_secs(60);
 
 pub(crate) struct Resolver {
     pub(crate) domains: Domains,
-    pub(crate) uplinks: Uplinks,
+    pub(crate) uplinks: Arc<Uplinks>,
     known_remote: Mutex<KnownRemote>,
     reads: QuorumReads,
 }
 
 /// The input of [`Resolver::resolve`].
-pub(crate) struct Request<'a> {
-    pub(crate) envelope: &'a Envelope,
+pub(super) struct Request<'a> {
+    pub(super) envelope: &'a Envelope,
     /// `None` for the router's own replies.
-    pub(crate) sender: Option<&'a Sender>,
-    pub(crate) queue: &'a QueueState,
-    pub(crate) now: Instant,
+    pub(super) sender: Option<&'a Sender>,
+    pub(super) queue: &'a QueueState,
+    pub(super) now: Instant,
     /// When the caller first found the destination unavailable.
-    pub(crate) absent_since: Option<Instant>,
+    pub(super) absent_since: Option<Instant>,
     /// When the destination's last connection finished closing.
-    pub(crate) closed_at: Option<Instant>,
-}
-
-/// Routes stay valid while this value is unchanged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Generation {
-    locals: u64,
-    table: u64,
-    links: u64,
+    pub(super) closed_at: Option<Instant>,
 }
 
 impl Resolver {
-    pub(crate) fn new(domains: Domains) -> Self {
+    pub(super) fn new(domains: Domains) -> Self {
         Self {
             domains,
-            uplinks: Uplinks::default(),
+            uplinks: Arc::default(),
             known_remote: Mutex::default(),
             reads: QuorumReads::default(),
         }
     }
 
     /// Decides the route. Call it only with a batch to send, because it may recall older batches from a link.
-    pub(crate) fn resolve(&self, request: &Request<'_>) -> Route {
+    pub(super) fn resolve(&self, request: &Request<'_>) -> Route {
         let Request {
             envelope,
             sender,
@@ -83,7 +73,7 @@ impl Resolver {
         let to = &envelope.to;
         // Read before the table, so that the table is at least as new as the confirmation.
         let confirmation = self.reads.outcome(envelope.ticket);
-        let listing = self.domains.topology.listing(to.as_str());
+        let listing = self.domains.cluster.topology.listing(to.as_str());
         let targets = match self.domains.find(to, &queue.ended) {
             Some(Found::Entity) => return Route::Entity,
             found => found.map(|it| {
@@ -142,8 +132,8 @@ impl Resolver {
     /// The wait for a component that is away (contract P2). `None` when its `hold` has expired.
     fn hold(&self, request: &Request<'_>, since: Instant, hold: Duration) -> Option<Wait> {
         let (domains, to) = (&self.domains, &request.envelope.to);
-        let leaving = domains.locals.leaving(to.as_str());
-        if leaving.is_some() || domains.is_in_flight(&domains.topology.names_of(to)) {
+        let leaving = domains.cluster.locals.leaving(to.as_str());
+        if leaving.is_some() || domains.is_in_flight(&domains.cluster.topology.names_of(to)) {
             return Some(Wait::Leaving(leaving));
         }
         let mut until = request.closed_at.unwrap_or(since).max(since) + hold;
@@ -157,7 +147,7 @@ impl Resolver {
     /// Links return the older batches that the peer never received, and bounce the rest if they come back late.
     fn order_barrier(&self, to: &Domain, targets: &Targets, queue: &QueueState) -> Option<Wait> {
         let lineup = targets.lineup;
-        let leaving = self.domains.locals.leaving(to.as_str());
+        let leaving = self.domains.cluster.locals.leaving(to.as_str());
         let is_current = |slow: &SlowInstance| {
             slow.lineup == lineup
                 && targets
@@ -167,11 +157,11 @@ impl Resolver {
         if leaving.is_some() || queue.must_merge || !queue.slow.iter().all(is_current) {
             return Some(Wait::InFlight(leaving));
         }
-        let links = self.domains.topology.busy_links();
+        let links = self.domains.cluster.topology.busy_links();
         if links.is_empty() {
             return None;
         }
-        let names = self.domains.topology.names_of(to);
+        let names = self.domains.cluster.topology.names_of(to);
         let mut is_clear = true;
         for link in links {
             let is_listed = |id| {
@@ -192,12 +182,12 @@ impl Resolver {
     }
 
     /// The same without the preference for this node's instances, so that all nodes make the same choice.
-    pub(crate) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
+    pub(super) fn instances_for_any_node(&self, domain: &Domain) -> Targets {
         self.targets(domain, false)
     }
 
     fn targets(&self, domain: &Domain, prefers_local: bool) -> Targets {
-        let listing = self.domains.topology.listing(domain.as_str());
+        let listing = self.domains.cluster.topology.listing(domain.as_str());
         instances::targets(
             &self.domains,
             &self.uplinks,
@@ -208,8 +198,8 @@ impl Resolver {
     }
 
     /// Whether a quorum read could still add instances that had connected when the batch was read.
-    pub(crate) fn may_be_behind(&self, envelope: &Envelope) -> bool {
-        self.reads.outcome(envelope.ticket).is_none() && self.domains.topology.has_lease()
+    pub(super) fn may_be_behind(&self, envelope: &Envelope) -> bool {
+        self.reads.outcome(envelope.ticket).is_none() && self.domains.cluster.topology.has_lease()
     }
 
     /// Records that another server has `domain`.
@@ -218,45 +208,22 @@ impl Resolver {
     }
 
     /// No server has `domain`, so it may be a component that is about to connect.
-    pub(crate) fn forget_remote(&self, domain: &Domain) {
+    pub(super) fn forget_remote(&self, domain: &Domain) {
         if self.known_remote.lock().remove(domain) {
-            self.invalidate();
+            self.domains.cluster.invalidate();
         }
     }
 
     /// See [`Envelope::ticket`].
-    pub(crate) fn ticket(&self) -> u64 {
+    pub(super) fn ticket(&self) -> u64 {
         self.reads.ticket()
     }
 
     /// Makes a quorum read. False without quorum.
-    pub(crate) async fn confirm(&self) -> bool {
-        self.reads.run(self.domains.topology.confirm()).await
-    }
-
-    pub(crate) fn generation(&self) -> Generation {
-        let topology = &self.domains.topology;
-        Generation {
-            locals: self.domains.locals.generation(),
-            table: topology.generation(),
-            links: topology.link_events().phases.count(),
-        }
-    }
-
-    /// Discards all cached routes and wakes the queue workers.
-    pub(crate) fn invalidate(&self) {
-        self.domains.locals.changed();
-    }
-
-    /// Waits until the generation differs from `seen`.
-    pub(crate) async fn changed(&self, seen: Generation) {
-        let topology = &self.domains.topology;
-        tokio::select! {
-            biased;
-            () = self.domains.locals.changes.changed(seen.locals) => {}
-            () = topology.changed(seen.table) => {}
-            () = topology.link_events().phases.changed(seen.links) => {}
-        }
+    pub(super) async fn confirm(&self) -> bool {
+        self.reads
+            .run(self.domains.cluster.topology.confirm())
+            .await
     }
 }
 

@@ -44,6 +44,7 @@ pub(super) fn exit(
     }
     let may_dial = domains.chain.leads_out() && !domains.is_below_host(&envelope.to);
     let federation = domains
+        .cluster
         .topology
         .federation()
         .filter(|_| may_dial)
@@ -64,9 +65,15 @@ fn trusted_uplinks(
     sender: &Sender,
 ) -> Option<Arc<UplinkGroup>> {
     let name = sender.meter.name()?;
-    let is_served_by_sender =
-        |domain: &String| domains.locals.with_outbox(domain, &sender.outbox).is_some();
+    let is_served_by_sender = |domain: &String| {
+        domains
+            .cluster
+            .locals
+            .with_outbox(domain, &sender.outbox)
+            .is_some()
+    };
     let as_prefix = domains
+        .cluster
         .hosts
         .iter()
         .map(|host| format!("{name}.{host}"))
@@ -84,7 +91,7 @@ pub(super) fn through_uplinks(
     ended: &[ConnectionRef],
     now: Instant,
 ) -> Route {
-    let topology = &domains.topology;
+    let topology = &domains.cluster.topology;
     let connection = |row: &Registration| (row.incarnation, row.id);
     // The row of a connection that is still being dialled is hidden.
     let listed = |uplink: &Arc<Uplink>| {
@@ -116,7 +123,7 @@ pub(super) fn through_uplinks(
         let names: Vec<_> = group.all.iter().map(|it| it.name.clone()).collect();
         let leaving = names
             .iter()
-            .find_map(|name| domains.locals.leaving(name.domain.as_str()));
+            .find_map(|name| domains.cluster.locals.leaving(name.domain.as_str()));
         // The link to a killed holder lasts until its lease expires, which is long after the takeover.
         let may_return = |link: &Arc<Link>| {
             link.has_some_for(&names) && (link.is_open() || !link.make_way(&names, |_, _| false))

@@ -1,4 +1,5 @@
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// Numbers this node's quorum reads. One read confirms the table for every stanza that arrived before it started.
 #[derive(Default)]

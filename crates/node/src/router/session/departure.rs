@@ -1,7 +1,6 @@
 //! Tells the remaining instances which requests a departed one has left open (contract B2).
 
-use switchyard_listener::{Delivery, Domain};
-use switchyard_registry::Name;
+use switchyard_listener::Delivery;
 
 use crate::instances::{LocalInstance, OpenIds};
 use crate::peer::Parcel;
@@ -10,20 +9,20 @@ use crate::router::route::Sink;
 
 impl Dispatcher {
     /// The connection of `instance` has ended. A silent one reports nothing, because its component may have replaced it.
-    pub(crate) fn report_open_requests(&self, instance: &LocalInstance) {
+    pub(in crate::router) fn report_open_requests(&self, instance: &LocalInstance) {
         if instance.outbox.is_silent() {
             return;
         }
         let Some(ids) = instance.state.lock().open_ids(tokio::time::Instant::now()) else {
             return;
         };
-        for domain in self.domains_of(&instance.name) {
+        for domain in self.cluster.domains_of(&instance.name) {
             let targets = self.resolver.instances(&domain);
             for other in targets.components() {
                 match (&other.holder, &other.sink) {
                     (Some(local), _) => local.state.lock().avoid_ids(&ids),
                     (None, Some(Sink::Link(link, to)))
-                        if self.resolver.domains.topology.supports_continuity() =>
+                        if self.cluster.topology.supports_continuity() =>
                     {
                         let report = self.egress.announcement(ids.to_xml().into(), 1);
                         let parcel =
@@ -36,15 +35,10 @@ impl Dispatcher {
             }
         }
     }
-
-    pub(crate) fn domains_of(&self, name: &Name) -> impl Iterator<Item = Domain> {
-        let domains = name.domains(&*self.resolver.domains.hosts).into_iter();
-        domains.filter_map(|it| Domain::prepare(it.as_str()).ok())
-    }
 }
 
 /// Takes `delivery` from another node if it is such a report.
-pub(crate) fn accept_report(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
+pub(in crate::router) fn accept_report(instance: &LocalInstance, delivery: &mut Delivery) -> bool {
     let Some(ids) = OpenIds::from_xml(&delivery.bytes) else {
         return false;
     };

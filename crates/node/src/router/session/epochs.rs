@@ -60,7 +60,7 @@ impl Epochs {
                 (least, progress_at) = (open, Instant::now());
             }
             let is_on_a_link = || {
-                let links = dispatcher.resolver.domains.topology.busy_links();
+                let links = dispatcher.cluster.topology.busy_links();
                 links
                     .iter()
                     .any(|it| it.is_open() && it.carries(&sender.outbox))

@@ -18,9 +18,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use switchyard_listener::jid::{self, domain_of};
 use switchyard_listener::{
     Delivery, OpenConnection, Origin, OutboxShare, RouteSession, Sender, Stanza, StanzaBatch,
-    Timestamp, jid,
+    Timestamp,
 };
 use tokio::time::{Instant, timeout};
 
@@ -31,7 +32,7 @@ use self::epochs::Epochs;
 use self::focus::Focus;
 use self::run::Run;
 use self::source::Source;
-use super::batch::{Batch, domain_of};
+use super::batch::Batch;
 use super::dispatcher::Refusal;
 use super::egress::Blocked;
 use super::pending::{QueueKey, QueueKind};
@@ -124,8 +125,7 @@ impl Session {
             let is_ours = dispatcher.resolver.domains.contains(&entry.envelope.to);
             // An s2s stream for one local domain can carry stanzas for another, whose policy may differ.
             let policy = dispatcher
-                .resolver
-                .domains
+                .cluster
                 .topology
                 .federation()
                 .filter(|it| self.sender.is_outside && it.has_policy_per_host());
@@ -319,10 +319,12 @@ impl RouteSession for Session {
         let resolver = &self.context.dispatcher.resolver;
         let outbox = &self.sender.outbox;
         let component = self.is_component.then_some(&**outbox);
-        let kept = self
-            .context
-            .dispatcher
-            .watch_presence(component, bytes, stanzas);
+        let kept = self.context.dispatcher.rejoin.watch_presence(
+            &self.context.dispatcher,
+            component,
+            bytes,
+            stanzas,
+        );
         let kept = kept.map(|bytes| (stanzas_in(&bytes), bytes));
         let (stanzas, bytes) = kept
             .as_ref()
@@ -468,8 +470,7 @@ impl RouteSession for Session {
     fn until_answered(&self) -> Option<impl Future<Output = ()> + Send> {
         self.context
             .dispatcher
-            .resolver
-            .domains
+            .cluster
             .topology
             .is_last_node()
             .then(|| self.sender.until_answered())

@@ -2,8 +2,9 @@
 
 use switchyard_listener::{Stanza, filter};
 
+use switchyard_listener::jid::domain_of;
+
 use super::cache::RouteCache;
-use crate::router::batch::domain_of;
 use crate::router::route::Route;
 
 /// Adjacent stanzas for one target.

@@ -3,19 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchyard_listener::{Outbox, Stanza, StanzaKind, jid};
+use switchyard_listener::jid::{self, domain_of};
+use switchyard_listener::{Outbox, Stanza, StanzaKind};
 use tokio::time::Instant;
 
-use crate::instances::{LocalInstance, Requester};
-use crate::router::balance::Tag;
-use crate::router::batch::domain_of;
-use crate::router::resolver::{Generation, Resolver};
+use crate::instances::{LocalInstance, Requester, RouteGeneration, Tag};
+use crate::router::resolver::Resolver;
 
 /// The connection's instance, with the decision for the last source domain.
 pub(super) struct Source {
     pub(super) instance: Arc<LocalInstance>,
     spelling: Box<[u8]>,
-    generation: Option<Generation>,
+    generation: Option<RouteGeneration>,
     requester: Requester,
 }
 
@@ -35,7 +34,7 @@ impl Source {
             .peekable();
         iqs.peek()?;
         if source.is_none() {
-            let locals = &resolver.domains.locals;
+            let locals = &resolver.domains.cluster.locals;
             let instance = iqs.find_map(|iq| {
                 let domain = jid::prepared_domain(iq.sender_in(bytes)).ok()?;
                 locals.with_outbox(domain.as_str(), outbox)
@@ -56,7 +55,7 @@ impl Source {
     }
 
     fn requester(&mut self, resolver: &Resolver, spelling: &[u8]) -> Requester {
-        let generation = Some(resolver.generation());
+        let generation = Some(resolver.domains.cluster.generation());
         let is_same_domain = *self.spelling == *spelling;
         if self.generation == generation && is_same_domain {
             return self.requester;
@@ -68,7 +67,8 @@ impl Source {
             let own = targets
                 .components()
                 .find(|it| it.holder.as_ref().is_some_and(is_own))?;
-            let is_shared = targets.all.len() > 1 && resolver.domains.topology.supports_replicas();
+            let is_shared =
+                targets.all.len() > 1 && resolver.domains.cluster.topology.supports_replicas();
             Some(match is_shared {
                 true => Requester::Tagged(Tag::new(&domain, own.id)),
                 false => Requester::Sole(Tag::new(&domain, own.id)),

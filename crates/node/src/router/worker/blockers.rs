@@ -10,7 +10,8 @@ use switchyard_listener::Outbox;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::router::resolver::{Generation, Resolver};
+use crate::instances::RouteGeneration;
+use crate::router::resolver::Resolver;
 use crate::router::route::Sink;
 
 /// A link stops waiting for a silent peer after its grace period, and raises no event when that ends.
@@ -32,16 +33,22 @@ pub(super) enum Blocker {
 /// The blockers of one pass over a queue, with the state from before that pass.
 pub(super) struct Blockers {
     pub(super) all: Vec<Blocker>,
-    routes: Generation,
+    routes: RouteGeneration,
     acknowledgements: u64,
 }
 
 impl Blockers {
     pub(super) fn new(resolver: &Resolver) -> Self {
-        let acknowledgements = resolver.domains.topology.link_events().progress.count();
+        let acknowledgements = resolver
+            .domains
+            .cluster
+            .topology
+            .link_events()
+            .progress
+            .count();
         Self {
             all: Vec::new(),
-            routes: resolver.generation(),
+            routes: resolver.domains.cluster.generation(),
             acknowledgements,
         }
     }
@@ -55,6 +62,7 @@ impl Blockers {
             }
             resolver
                 .domains
+                .cluster
                 .topology
                 .link_events()
                 .progress
@@ -65,7 +73,7 @@ impl Blockers {
             sleep(debounce).await;
             tokio::select! {
                 biased;
-                () = resolver.changed(self.routes) => {}
+                () = resolver.domains.cluster.changed(self.routes) => {}
                 () = acknowledged => {}
             }
         };

@@ -18,9 +18,10 @@ use super::batch::{Batch, Envelope, group};
 use super::dispatcher::{Dispatcher, Generation, Refusal};
 use super::egress::Blocked;
 use super::pending::{PendingQueues, QueueKey, QueueKind, SlowInstance};
-use super::resolver::{DEPARTURE_TIMEOUT, REPLY_HOLD, Request, Resolver};
+use super::resolver::{REPLY_HOLD, Request, Resolver};
 use super::route::{Held, Route, Target, Targets, Wait};
 use crate::config::WaitingLimits;
+use crate::instances::DEPARTURE_TIMEOUT;
 use crate::telemetry::meters::Meters;
 use crate::undeliverable::Undeliverable;
 
@@ -116,7 +117,7 @@ impl Worker {
 
     /// Routes one batch, which was popped at generation `seen`.
     fn step(&mut self, envelope: &Envelope, delivery: Delivery, seen: Generation) -> Step {
-        if self.dispatcher.fenced.sent(&delivery) {
+        if self.dispatcher.cluster.fenced.sent(&delivery) {
             let why = "the sender's connection broke before the stanza was acknowledged";
             self.dispatcher.egress.discard(&delivery, why);
             return Ok(());

@@ -17,14 +17,13 @@ mod retry;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use switchyard_listener::{HostEnd, HostFault, ServerType};
-use switchyard_registry::Incarnation;
-use tokio::time::Instant;
-
 pub(super) use self::interface::{
     Command, Epoch, Event, Failure, Listed, Notice, Owner, Record, RowError, View,
 };
 pub(super) use self::retry::LASTING;
+use switchyard_listener::{HostEnd, HostFault, ServerType};
+use switchyard_registry::Incarnation;
+use tokio::time::Instant;
 
 /// How long either node of a handover waits for the other's next step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);

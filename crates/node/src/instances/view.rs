@@ -1,0 +1,82 @@
+//! The instances of the cluster, as this node sees them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use switchyard_listener::Domain;
+use switchyard_registry::{Name, Registration, RegistrationId};
+
+use super::fenced::Fenced;
+use super::local_components::LocalComponents;
+use crate::topology::Topology;
+
+/// The longest wait for the table to say whether the instance of an ended connection is awaited.
+pub(crate) const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the router, rooms and uplinks read about instances: those connected here, and the table.
+pub(crate) struct ClusterView {
+    /// `general.hosts`.
+    pub(crate) hosts: Arc<[Domain]>,
+    pub(crate) locals: LocalComponents,
+    pub(crate) fenced: Fenced,
+    pub(crate) topology: Arc<dyn Topology>,
+}
+
+/// Routes stay valid while this value is unchanged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RouteGeneration {
+    locals: u64,
+    table: u64,
+    links: u64,
+}
+
+impl ClusterView {
+    /// The view of a node that numbers its registrations from `first`.
+    pub(crate) fn new(
+        hosts: Arc<[Domain]>,
+        first: RegistrationId,
+        topology: Arc<dyn Topology>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            locals: LocalComponents::new(Arc::clone(&hosts), first),
+            fenced: Fenced::default(),
+            hosts,
+            topology,
+        })
+    }
+
+    pub(crate) fn generation(&self) -> RouteGeneration {
+        RouteGeneration {
+            locals: self.locals.generation(),
+            table: self.topology.generation(),
+            links: self.topology.link_events().phases.count(),
+        }
+    }
+
+    /// Discards all cached routes and wakes the queue workers.
+    pub(crate) fn invalidate(&self) {
+        self.locals.changed();
+    }
+
+    /// Waits until the generation differs from `seen`.
+    pub(crate) async fn changed(&self, seen: RouteGeneration) {
+        tokio::select! {
+            biased;
+            () = self.locals.changes.changed(seen.locals) => {}
+            () = self.topology.changed(seen.table) => {}
+            () = self.topology.link_events().phases.changed(seen.links) => {}
+        }
+    }
+
+    /// Whether `row` belongs to this node or to a node with an open link.
+    pub(crate) fn is_connected(&self, row: &Registration) -> bool {
+        row.node == self.topology.own_node()
+            || self.topology.link(row).is_some_and(|link| link.is_open())
+    }
+
+    /// The domains at which `name` is reached (contract R4).
+    pub(crate) fn domains_of(&self, name: &Name) -> impl Iterator<Item = Domain> {
+        let domains = name.domains(&*self.hosts).into_iter();
+        domains.filter_map(|it| Domain::prepare(it.as_str()).ok())
+    }
+}

@@ -1,0 +1,199 @@
+//! What the router does for `instances`, `rooms` and `uplink`: one trait for each.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use switchyard_listener::{Delivery, Domain, Meter, Outbox, Sender};
+use switchyard_registry::Name;
+
+use super::batch::Envelope;
+use super::dispatcher::Dispatcher;
+use super::egress::Blocked;
+use super::route::{ComponentTarget, Sink};
+use super::session::Session;
+use super::switch::Switch;
+use crate::instances::{InstanceRouter, LocalInstance, StreamId, StreamKey};
+use crate::rooms::{Member, Occupant, Released, RoomRouter, View};
+use crate::undeliverable::{Rejections, Undeliverable};
+use crate::uplink::UplinkRouter;
+
+impl InstanceRouter for Switch {
+    fn is_reserved(&self, domain: &str) -> bool {
+        let domains = self.domains();
+        !domains.chain.components_supplant_hosts() && domains.is_host(domain)
+    }
+
+    fn lacks_uplink<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, bool> {
+        self.uplinks.lacks_uplink(name).boxed()
+    }
+
+    fn report_open_requests(&self, instance: &LocalInstance) {
+        self.dispatcher.report_open_requests(instance);
+    }
+
+    fn bounce(&self, delivery: &Delivery, why: Undeliverable) {
+        Dispatcher::bounce(&self.dispatcher, delivery, why);
+    }
+}
+
+impl UplinkRouter for Switch {
+    fn server_session(&self, meter: Arc<Meter>) -> Session {
+        self.open_session(Sender::server(meter, false))
+    }
+
+    fn is_local(&self, domain: &Domain) -> bool {
+        self.domains().contains(domain)
+    }
+
+    fn note_remote(&self, domain: &Domain) {
+        self.dispatcher.resolver.note_remote(domain);
+    }
+
+    fn reply(&self, reply: Delivery) {
+        self.dispatcher.reply(None, reply);
+    }
+
+    fn announcement(&self, stanzas: Bytes, count: u32) -> Delivery {
+        self.dispatcher.egress.announcement(stanzas, count)
+    }
+
+    fn announce(&self, domain: &Domain) -> Option<Vec<BoxFuture<'static, ()>>> {
+        let (targets, mut full) = (self.dispatcher.resolver.instances(domain), Vec::new());
+        for component in targets.components() {
+            if let Err(Blocked::Full(sink)) = self.dispatcher.egress.announce(&targets, component) {
+                full.push(async move { _ = sink.wait_for_room(0).await }.boxed());
+            }
+        }
+        (!targets.all.is_empty()).then_some(full)
+    }
+
+    fn streams(&self, domain: &Domain) -> Vec<(StreamKey, Option<Arc<Outbox>>)> {
+        let stream = |it: &ComponentTarget| match &it.sink {
+            Some(Sink::Outbox(outbox)) => (it.stream, Some(Arc::clone(outbox))),
+            _ => (it.stream, None),
+        };
+        let targets = self.dispatcher.resolver.instances(domain);
+        targets.components().map(stream).collect()
+    }
+
+    fn has_backlog(&self, domain: &Domain) -> bool {
+        self.dispatcher.pending.has_backlog(domain)
+    }
+
+    fn count_refused(&self, bounced: Option<Undeliverable>) {
+        match bounced {
+            Some(why) => self.metrics().bounced(why, 1),
+            None => self.metrics().dropped.add(1),
+        }
+    }
+}
+
+impl RoomRouter for Arc<Dispatcher> {
+    fn view(&self, domain: &Domain, read: &mut dyn FnMut(&View<'_>)) {
+        let topology = &self.cluster.topology;
+        let revision = topology.revision();
+        let targets = self.resolver.instances_for_any_node(domain);
+        let members: Vec<_> = targets.components().map(member).collect();
+        let rows = topology.lookup(domain.as_str()).unwrap_or_default();
+        let listed = rows.iter().filter(|it| it.node == topology.own_node());
+        let mut listed: Vec<_> = listed.map(|it| it.id).collect();
+        let connected = members.iter().filter(|it| it.is_local);
+        let mut connected: Vec<_> = connected.map(|it| it.connection.1).collect();
+        listed.sort_unstable();
+        connected.sort_unstable();
+        // The components of the last node lose their connections, but not their rooms.
+        let is_closing = self.is_closing.load(Ordering::Relaxed);
+        let serving = |it: &Occupant| {
+            let found = targets.serving(domain, it.bare_user().as_bytes(), it.room.as_bytes())?;
+            targets.components().position(|it| std::ptr::eq(it, found))
+        };
+        read(&View {
+            members,
+            policy: targets.selector.policy,
+            serving: &serving,
+            revision,
+            is_settled: topology.has_lease() && listed == connected && !is_closing,
+            node_rank: topology.node_rank(),
+        });
+    }
+
+    fn announce(
+        &self,
+        domain: &Domain,
+        stream: StreamId,
+        batches: &mut dyn Iterator<Item = (Bytes, u32)>,
+    ) {
+        let targets = self.resolver.instances(domain);
+        let mut components = targets.components();
+        if let Some(component) = components.find(|it| it.stream.id(it.node) == stream) {
+            for (bytes, count) in batches {
+                self.egress.announce_now(&targets, component, bytes, count);
+            }
+        }
+    }
+
+    fn release(&self, released: Released, rejected: &mut Rejections) -> Option<Delivery> {
+        let Released {
+            domain,
+            stream,
+            delivery,
+        } = released;
+        let targets = self.resolver.instances(&domain);
+        let is_meant =
+            |it: &ComponentTarget| it.holder.is_some() && Some(it.stream.id(it.node)) == stream;
+        let mut all = targets.all.iter();
+        let Some(target) = all.find(|it| it.component().is_some_and(is_meant)) else {
+            return Some(delivery);
+        };
+        let envelope = Envelope {
+            needs_inspection: true,
+            ..Envelope::new(domain, 0)
+        };
+        let sent = self
+            .egress
+            .try_send((&targets, target), &envelope, delivery, self, rejected);
+        sent.err().map(|(delivery, _)| delivery)
+    }
+
+    fn reroute(&self, delivery: Delivery) {
+        for batch in self.recover(delivery) {
+            self.take_back(batch, None);
+        }
+    }
+
+    fn send(&self, delivery: Delivery) {
+        self.reply(None, delivery);
+    }
+
+    fn bounce(&self, delivery: &Delivery, why: Undeliverable) {
+        Dispatcher::bounce(self, delivery, why);
+    }
+
+    fn discard(&self, delivery: &Delivery, why: &str) {
+        self.egress.discard(delivery, why);
+    }
+
+    fn adopt(&self, delivery: &mut Delivery) {
+        Dispatcher::adopt(self, delivery);
+    }
+}
+
+fn member(target: &ComponentTarget) -> Member {
+    let local = target.holder.as_ref();
+    Member {
+        stream: target.stream.id(target.node),
+        connection: (target.node, target.connection.1),
+        is_connected: match &target.sink {
+            Some(Sink::Outbox(outbox)) => outbox.close_reason().is_none(),
+            Some(Sink::Link(link, _)) => !link.is_down(),
+            None => false,
+        },
+        is_active: target.is_active,
+        is_local: local.is_some(),
+        runs_command: local.is_some_and(|it| it.runs_command.load(Ordering::Relaxed)),
+        rejoin: local.filter(|it| it.rejoins()).map(|it| it.hold),
+    }
+}
