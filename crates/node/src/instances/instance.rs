@@ -10,10 +10,9 @@ use switchyard_listener::{Delivery, Domain, Stanza, StanzaKind, Timestamp};
 use switchyard_registry::InstanceId;
 use tokio::time::Instant;
 
-use super::iq_ids::{digest, response_ids};
 use super::overlap::{OpenIds, Overlap};
 use super::tag::Tag;
-use super::unanswered::Unanswered;
+use super::unanswered::{Unanswered, digest, response_ids};
 use crate::stanzas::{is_request, is_response, stanzas_in};
 
 /// Only a drain needs the list of requests. Responses are routed by their tags, so these bounds lose none.

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchyard_listener::{ConnectionId, Delivery, Outbox};
-use switchyard_registry::{Incarnation, Name, Placement, RegistrationId, TokenDigest};
+use switchyard_registry::{Incarnation, Name, NodeId, Placement, RegistrationId, TokenDigest};
 use tokio::time::Instant;
 
 use super::instance::Instance;
-use super::iq_ids::may_have_request;
-use super::stream_key::StreamKey;
+use super::unanswered::may_have_request;
+use crate::peer::ConnectionRef;
 
 /// An instance's connection to this node.
 #[derive(Debug)]
@@ -81,5 +81,31 @@ impl LocalInstance {
     pub(crate) fn receive(&self, delivery: &mut Delivery) -> Option<bytes::Bytes> {
         let restored = self.state.lock().receive(&delivery.bytes, Instant::now)?;
         Some(std::mem::replace(&mut delivery.bytes, restored))
+    }
+}
+
+/// Names a stream as its component sees it. Each stream receives the announcements and the room joins once
+/// (contract U5, J2, C3).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum StreamKey {
+    Plain(ConnectionRef),
+    /// It continues across connections.
+    Resumable(TokenDigest),
+}
+
+/// A [`StreamKey`] in the form that all nodes agree on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct StreamId(pub(crate) u64, pub(crate) u64);
+
+impl StreamKey {
+    /// `node` is the one that has the connection.
+    pub(crate) fn id(self, node: NodeId) -> StreamId {
+        match self {
+            Self::Plain((_, registration)) => StreamId(node.0, registration.0),
+            Self::Resumable(digest) => {
+                let (words, _) = digest.as_chunks();
+                StreamId(u64::from_be_bytes(words[0]), u64::from_be_bytes(words[1]))
+            }
+        }
     }
 }

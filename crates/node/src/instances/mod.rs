@@ -2,11 +2,9 @@
 
 mod context;
 mod drain;
-mod fenced;
 mod instance;
 #[cfg(test)]
 mod instance_test;
-mod iq_ids;
 mod kick_damper;
 mod leases;
 mod local_components;
@@ -15,8 +13,6 @@ mod overlap;
 mod registrar;
 mod resumption;
 mod silence;
-mod silence_queries;
-mod stream_key;
 mod succession;
 mod supervision;
 mod tag;
@@ -28,8 +24,8 @@ pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
 pub(crate) use instance::{ActiveSet, Requester};
 pub(crate) use local_components::{Local, LocalComponents};
 pub(crate) use local_instance::LocalInstance;
+pub(crate) use local_instance::{StreamId, StreamKey};
 pub(crate) use overlap::OpenIds;
 pub(crate) use registrar::Instances;
-pub(crate) use stream_key::{StreamId, StreamKey};
 pub(crate) use tag::{Tag, hash, mix};
 pub(crate) use view::{ClusterView, DEPARTURE_TIMEOUT, RouteGeneration};

@@ -2,9 +2,12 @@
 //!
 //! It can if another instance is responsive: connected, acknowledging and not draining. Two nodes never both
 //! disconnect their last instance, because each reports its own as silent before it asks the other.
+//!
+//! Remembers whether other nodes have a responsive instance in place of a silent one (contract B3).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -14,7 +17,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Code;
 
 use super::context::InstanceContext;
-use super::silence_queries::{SilenceQueries, VALIDITY};
 use crate::telemetry::proto::ConnectionsRequest;
 use crate::telemetry::proto::traffic_client::TrafficClient;
 
@@ -107,5 +109,66 @@ async fn is_responsive_on(registry: &Registry, node: NodeId, domain: &DomainKey)
     match TrafficClient::new(channel).connections(request).await {
         Ok(response) => !response.into_inner().unresponsive,
         Err(status) => status.code() == Code::Unimplemented,
+    }
+}
+
+/// How long the result of a query counts, from its start. An instance that recovers needs longer than this to time out
+/// again, so no result is applied to an instance that other nodes have seen responsive since the query began.
+pub(crate) const VALIDITY: Duration = Duration::from_secs(2);
+
+/// The current queries to other nodes, at most one per name.
+#[derive(Debug, Default)]
+pub(crate) struct SilenceQueries(HashMap<Name, Query>);
+
+#[derive(Debug)]
+struct Query {
+    started: Instant,
+    has_found: bool,
+}
+
+impl SilenceQueries {
+    /// False if a query for `name` exists already.
+    pub(crate) fn start(&mut self, name: &Name, started: Instant) -> bool {
+        let is_new = !self.0.contains_key(name);
+        if is_new {
+            let has_found = false;
+            self.0.insert(name.clone(), Query { started, has_found });
+        }
+        is_new
+    }
+
+    pub(crate) fn note_found(&mut self, name: &Name) {
+        if let Some(query) = self.0.get_mut(name) {
+            query.has_found = true;
+        }
+    }
+
+    pub(crate) fn has_found(&self, name: &Name, now: Instant) -> bool {
+        let query = self.0.get(name);
+        query.is_some_and(|it| it.has_found && now < it.started + VALIDITY)
+    }
+
+    pub(crate) fn end(&mut self, name: &Name) {
+        self.0.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contract_b3_a_result_counts_only_shortly_after_its_query_started() {
+        let name = Name::of_domain(DomainKey::prepared("bot.example"));
+        let (mut queries, start) = (SilenceQueries::default(), Instant::now());
+        assert!(queries.start(&name, start));
+        assert!(!queries.has_found(&name, start));
+        queries.note_found(&name);
+        assert!(!queries.start(&name, start + VALIDITY / 2));
+        assert!(queries.has_found(&name, start + VALIDITY / 2));
+        assert!(!queries.has_found(&name, start + VALIDITY));
+        queries.end(&name);
+        assert!(queries.start(&name, start + VALIDITY));
+        assert!(!queries.has_found(&name, start + VALIDITY));
     }
 }

@@ -1,12 +1,17 @@
 //! The instances of the cluster, as this node sees them.
+//!
+//! Resumable connections that have broken or been replaced.
+//!
+//! Their clients bounce whatever this node did not acknowledge, so it must not be delivered late or bounce again.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use switchyard_listener::Domain;
+use parking_lot::RwLock;
+use switchyard_listener::{Delivery, Domain, Outbox};
 use switchyard_registry::{Name, Registration, RegistrationId};
 
-use super::fenced::Fenced;
 use super::local_components::LocalComponents;
 use crate::topology::Topology;
 
@@ -78,5 +83,27 @@ impl ClusterView {
     pub(crate) fn domains_of(&self, name: &Name) -> impl Iterator<Item = Domain> {
         let domains = name.domains(&*self.hosts).into_iter();
         domains.filter_map(|it| Domain::prepare(it.as_str()).ok())
+    }
+}
+
+/// By the address of the outbox, which the weak reference keeps unique.
+#[derive(Default)]
+pub(crate) struct Fenced(RwLock<HashMap<usize, Weak<Outbox>>>);
+
+impl Fenced {
+    pub(crate) fn insert(&self, outbox: &Arc<Outbox>) {
+        let mut fenced = self.0.write();
+        if fenced.len() == fenced.capacity() {
+            fenced.retain(|_, it| it.strong_count() > 0);
+        }
+        fenced.insert(Arc::as_ptr(outbox) as usize, Arc::downgrade(outbox));
+    }
+
+    /// Whether one of them sent `delivery`.
+    pub(crate) fn sent(&self, delivery: &Delivery) -> bool {
+        delivery.origin.as_ref().is_some_and(|origin| {
+            let address = Arc::as_ptr(&origin.sender.outbox) as usize;
+            self.0.read().contains_key(&address)
+        })
     }
 }
