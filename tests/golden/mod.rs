@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::{env, fs};
 
-/// What the file `name` holds. If it is missing and `SWITCHYARD_WRITE_GOLDEN` is set, it becomes `present`: one that is
-/// there is never replaced.
+/// Reads the golden file `name`. If it is missing and `SWITCHYARD_WRITE_GOLDEN` is set, creates it
+/// from `present`. An existing file is never replaced.
 pub(crate) fn read(name: &str, present: &[u8]) -> Vec<u8> {
     let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
     let mut dirs = above.map(|dir| dir.join("tests/golden"));

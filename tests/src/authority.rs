@@ -1,3 +1,5 @@
+//! A certificate authority for tests.
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -7,7 +9,7 @@ use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 
-/// Issues certificates for servers, good for nothing else, as the great authorities do.
+/// A CA that issues certificates for server authentication only, as public CAs do.
 #[derive(Debug)]
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -15,7 +17,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// One that writes its files into `dir`, its own certificate as `NAME.pem`.
+    /// Creates a CA that writes its files into `dir`, and its own certificate to `NAME.pem`.
     ///
     /// # Errors
     ///
@@ -33,7 +35,7 @@ impl Authority {
         })
     }
 
-    /// Writes a certificate for `domains` with its key behind it into `FILE.pem`, and gives the path.
+    /// Writes a certificate for `domains`, followed by its key, to `FILE.pem`. Returns the path.
     ///
     /// # Errors
     ///
@@ -42,7 +44,7 @@ impl Authority {
         self.issue_until(file, domains, 2125)
     }
 
-    /// The same; it expires with the year before `year`.
+    /// Like [`Self::issue`], expiring on 1 January of `year`.
     ///
     /// # Errors
     ///
@@ -58,7 +60,7 @@ impl Authority {
         self.write(file, &certificate, &key)
     }
 
-    /// The same, which nobody has issued but its holder.
+    /// Like [`Self::issue`], but self-signed.
     ///
     /// # Errors
     ///

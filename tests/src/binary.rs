@@ -1,3 +1,5 @@
+//! Finds or builds the `switchyard` binary.
+
 use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -6,8 +8,8 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// The binary under test: `SWITCHYARD_BIN` if that is set, otherwise the one of this workspace: for a test
-/// program built once, in the profile that it was built in, and for another the one beside it.
+/// The binary under test: `SWITCHYARD_BIN` if that is set, otherwise this workspace's. A test
+/// program builds it once, in its own profile. Other programs use the binary next to their own.
 ///
 /// # Errors
 ///
@@ -40,7 +42,7 @@ fn find_or_build() -> Result<PathBuf> {
         );
         return Ok(beside);
     }
-    // TARGET/PROFILE/deps/TEST-HASH, and TARGET/TRIPLE/PROFILE/... where cargo is told for which machine to build.
+    // TARGET/PROFILE/deps/TEST-HASH, or TARGET/TRIPLE/PROFILE/... with an explicit build target.
     let profile_dir = own
         .ancestors()
         .nth(2)
@@ -56,7 +58,7 @@ fn find_or_build() -> Result<PathBuf> {
         None => bail!("the profile's directory has no name"),
     };
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
-    // What cargo tells this program of its own package would have the build scripts run again that look at it.
+    // Cargo's variables for this package would rerun the build scripts that watch them.
     let own_package = env::vars_os().map(|(name, _)| name).filter(|name| {
         let name = name.to_string_lossy();
         let own = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];

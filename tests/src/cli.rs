@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-/// What a command left behind.
+/// The result of a command.
 #[derive(Debug)]
 pub struct Output {
     /// Its exit code.
@@ -22,7 +22,7 @@ pub struct Output {
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs `switchyard ARGUMENTS` to its end.
+/// Runs `switchyard ARGUMENTS` to completion.
 ///
 /// # Errors
 ///
@@ -51,8 +51,8 @@ pub fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Result<Ou
     })
 }
 
-/// Runs a command that has to succeed and to print one JSON value. A status that names problems is an answer too, and
-/// has to end with 1.
+/// Runs a command that must succeed and print one JSON value. A cluster status that lists problems
+/// is also accepted, and must exit with 1.
 ///
 /// # Errors
 ///
@@ -77,7 +77,7 @@ fn drain(pipe: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String>
     thread::spawn(move || {
         let mut bytes = Vec::new();
         if let Some(mut pipe) = pipe {
-            // What was read before an error is worth showing all the same.
+            // Keep what was read before an error.
             let _ = pipe.read_to_end(&mut bytes);
         }
         String::from_utf8_lossy(&bytes).into_owned()

@@ -1,3 +1,5 @@
+//! A cluster of node processes.
+
 use std::iter;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
@@ -8,9 +10,9 @@ use tempfile::TempDir;
 
 use crate::{Founder, Links, Node, NodeConfig, PortBlock};
 
-/// Nodes that form a cluster, with their data in a directory that goes with it.
+/// Nodes that form a cluster, with their data in a temporary directory.
 ///
-/// Indexes are those of its nodes: `cluster[0]` is named `node1`.
+/// Derefs to its nodes: `cluster[0]` is named `node1`.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: Vec<Node>,
@@ -24,7 +26,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// When one does not come up: the ends of the logs are on standard error.
+    /// When one does not come up. The log tails are printed to standard error.
     pub fn start(count: usize) -> Result<Self> {
         let mut cluster = Self::prepare(count)?;
         let started = cluster.start_all();
@@ -36,17 +38,17 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// When files or ports are not to be had.
+    /// When files cannot be written or no ports are free.
     pub fn prepare(count: usize) -> Result<Self> {
         Self::prepare_with(count, false, "")
     }
 
-    /// The same with nodes that reach each other through [`Self::links`], and with more lines for
-    /// `[cluster]`.
+    /// Like [`Self::prepare`], with nodes that reach each other through [`Self::links`], and with
+    /// extra lines for `[cluster]`.
     ///
     /// # Errors
     ///
-    /// When files or ports are not to be had.
+    /// When files cannot be written or no ports are free.
     pub fn prepare_linked(count: usize, cluster_keys: &str) -> Result<Self> {
         Self::prepare_with(count, true, cluster_keys)
     }
@@ -102,12 +104,12 @@ impl Cluster {
             .expect("a cluster made with prepare_linked")
     }
 
-    /// Adds a node that is no founder, named after its number, and does not start it. It knows the
-    /// nodes `seeds`, by their indexes. Returns its index.
+    /// Adds a node that is not an initial member, without starting it. `seeds` are the indexes of
+    /// its seed nodes. Returns its index.
     ///
     /// # Errors
     ///
-    /// When files or ports are not to be had.
+    /// When files cannot be written or no ports are free.
     pub fn add_node(&mut self, seeds: &[usize]) -> Result<usize> {
         let ports = PortBlock::reserve()?;
         let index = self.nodes.len();
@@ -125,7 +127,7 @@ impl Cluster {
         Ok(index)
     }
 
-    /// Starts every node that does not run, and waits until all of them are ready.
+    /// Starts every stopped node, and waits until all are ready.
     ///
     /// # Errors
     ///
@@ -179,11 +181,11 @@ impl Cluster {
         }
     }
 
-    /// The index of the node that leads, as any node sees it that answers.
+    /// The index of the leader, according to the first node that knows one.
     ///
     /// # Errors
     ///
-    /// When nobody knows a leader.
+    /// When no node knows a leader.
     pub fn leader(&self) -> Result<usize> {
         let known = self.nodes.iter().find_map(|node| {
             let status = node.query(&["cluster", "status"]).ok()?;

@@ -1,3 +1,5 @@
+//! A blocking XEP-0114 client.
+
 use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::{Element, History, PATIENCE, SECRET, StreamReader, eventually};
 
-/// An XEP-0114 component over a raw socket: sends the bytes it is told to.
+/// An XEP-0114 component on a raw socket. It sends exactly the bytes that it is given.
 #[derive(Debug)]
 pub struct Component {
     domain: String,
@@ -44,7 +46,7 @@ pub struct Handshaking {
 // === impl Component ===
 
 impl Component {
-    /// Connects, authenticates and is registered when it returns.
+    /// Connects and authenticates. Returns once the component is registered.
     ///
     /// # Errors
     ///
@@ -62,11 +64,11 @@ impl Component {
         Self::open(address, prefix, " is_subdomain='true'")?.authenticate(SECRET)
     }
 
-    /// Connects and exchanges stream headers. `attributes` go into the header as they are.
+    /// Connects and exchanges stream headers. `attributes` are added to the header verbatim.
     ///
     /// # Errors
     ///
-    /// When nobody listens or no header comes back.
+    /// When the connection fails or no header arrives.
     pub fn open(address: SocketAddr, domain: &str, attributes: &str) -> Result<Handshaking> {
         let socket = TcpStream::connect_timeout(&address, PATIENCE)
             .with_context(|| format!("no component listener on {address}"))?;
@@ -112,11 +114,11 @@ impl Component {
         &self.domain
     }
 
-    /// Sends bytes, whole stanzas or not.
+    /// Sends bytes, which need not be whole stanzas.
     ///
     /// # Errors
     ///
-    /// When the connection is gone or takes nothing for long.
+    /// When the connection is closed or the write times out.
     pub fn send(&mut self, xml: &str) -> Result<()> {
         self.sender.send(xml)
     }
@@ -125,7 +127,7 @@ impl Component {
     ///
     /// # Errors
     ///
-    /// When the connection is gone or takes nothing for long.
+    /// When the connection is closed or the write times out.
     pub fn send_message(&mut self, to: &str, body: &str) -> Result<()> {
         let own = &self.domain;
         let message =
@@ -133,12 +135,12 @@ impl Component {
         self.send(&message)
     }
 
-    /// A user of `sender` whose conversations this instance of a domain has (contract R2), also once the others
-    /// can be reached.
+    /// Finds a user of `sender` whose stanzas are routed to this instance (contract R2), even once
+    /// the other instances are reachable.
     ///
     /// # Errors
     ///
-    /// When it has none, or a connection fails.
+    /// When there is none, or a connection fails.
     pub fn user_of(&mut self, sender: &mut Self) -> Result<String> {
         let own = self.domain.clone();
         let moment = Duration::from_millis(300);
@@ -165,7 +167,7 @@ impl Component {
         self.receiver.receive()
     }
 
-    /// The next stanza; `None` if none is there after `patience`.
+    /// The next stanza, or `None` if none arrives within `timeout`.
     ///
     /// # Errors
     ///
@@ -192,8 +194,8 @@ impl Component {
         Ok(stanza)
     }
 
-    /// The next stanza, which has to be an error with that condition and type in answer to stanza
-    /// `id` (contract V6).
+    /// The next stanza, which must be a bounce of stanza `id` with that condition and type
+    /// (contract V6).
     ///
     /// # Errors
     ///
@@ -210,8 +212,8 @@ impl Component {
         Ok(stanza)
     }
 
-    /// Waits for a stream error of that condition, the closing tag and the end of the connection.
-    /// The error's text.
+    /// Waits for a stream error with that condition, the closing tag and the end of the connection.
+    /// Returns the error's text.
     ///
     /// # Errors
     ///
@@ -220,7 +222,7 @@ impl Component {
         self.receiver.receive_stream_error(condition)
     }
 
-    /// Ends the stream as XMPP wants it, and waits for the server's end.
+    /// Closes the stream cleanly, and waits for the server to close its own.
     ///
     /// # Errors
     ///
@@ -230,7 +232,7 @@ impl Component {
         self.receiver.stream.end(PATIENCE)
     }
 
-    /// Ends the stream as XMPP wants it. The stanzas that came before the server's end.
+    /// Closes the stream cleanly. Returns the stanzas that arrive before the server's closing tag.
     ///
     /// # Errors
     ///
@@ -240,7 +242,7 @@ impl Component {
         self.receiver.stream.rest(PATIENCE)
     }
 
-    /// The connection alone, for a test that does not care what comes.
+    /// The raw socket, for a test that ignores the input.
     #[must_use]
     pub fn into_socket(self) -> TcpStream {
         self.sender.socket
@@ -256,11 +258,11 @@ impl Component {
 // === impl Handshaking ===
 
 impl Handshaking {
-    /// Sends the digest of `secret`; registered when it returns.
+    /// Sends the digest of `secret`, and returns once the component is registered.
     ///
     /// # Errors
     ///
-    /// When something else than `<handshake/>` comes back.
+    /// When the response is not `<handshake/>`.
     pub fn authenticate(self, secret: &str) -> Result<Component> {
         let mut component = self.send_digest(secret)?;
         let answer = component.receive()?;
@@ -272,7 +274,7 @@ impl Handshaking {
         Ok(component)
     }
 
-    /// Sends the digest of `secret` and leaves the answer to the caller.
+    /// Sends the digest of `secret` and leaves the response to the caller.
     ///
     /// # Errors
     ///
@@ -291,7 +293,7 @@ impl ComponentSender {
     ///
     /// # Errors
     ///
-    /// When the connection is gone or takes nothing for long.
+    /// When the connection is closed or the write times out.
     pub fn send(&mut self, xml: &str) -> Result<()> {
         let mut rest = xml.as_bytes();
         while !rest.is_empty() {
@@ -310,8 +312,8 @@ impl ComponentSender {
         Ok(())
     }
 
-    /// Sends the numbered messages of `history` until it is told to stop, no more than `window` of
-    /// them ahead of their outcomes.
+    /// Sends the numbered messages of `history` until `stop` is set, with at most `window` of them
+    /// outstanding.
     ///
     /// # Errors
     ///
@@ -336,9 +338,9 @@ impl ComponentSender {
         Ok(())
     }
 
-    /// Ends the connection in both directions, without a word.
+    /// Shuts the socket down in both directions, without closing the stream.
     pub fn abort(&self) {
-        // It may be gone already, which is as good.
+        // It may be closed already.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 }
@@ -356,7 +358,7 @@ impl ComponentReceiver {
         stanza.with_context(|| format!("no stanza within {PATIENCE:?}"))
     }
 
-    /// The next stanza; `None` if none is there after `patience`.
+    /// The next stanza, or `None` if none arrives within `timeout`.
     ///
     /// # Errors
     ///

@@ -3,15 +3,15 @@ use std::collections::BTreeMap;
 /// One XML element as received, with namespaces resolved.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Element {
-    /// The namespace's URI; empty: none.
+    /// The namespace URI, or empty if there is none.
     pub namespace: String,
     /// The name without its prefix.
     pub name: String,
-    /// By name; `{URI}name` where an attribute has a namespace. Declarations are not among them.
+    /// By name, or by `{URI}name` for a namespaced attribute. Excludes namespace declarations.
     pub attributes: BTreeMap<String, String>,
     /// Child elements in their order.
     pub children: Vec<Self>,
-    /// Character data directly inside, put together.
+    /// The element's own character data, concatenated.
     pub text: String,
     /// The bytes as received; empty for elements inside a stanza.
     pub raw: Vec<u8>,
@@ -36,7 +36,7 @@ impl Element {
         self.child("body").map_or("", |body| body.text.as_str())
     }
 
-    /// Of a stanza with `type='error'`: its condition and the error's type, such as
+    /// The condition and type of a stanza with `type='error'`, such as
     /// `("remote-server-not-found", "cancel")`.
     #[must_use]
     pub fn stanza_error(&self) -> Option<(&str, &str)> {

@@ -1,19 +1,21 @@
+//! Polling with a deadline.
+
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// How long a test waits for something that takes milliseconds when all is well. Generous: a busy
-/// machine must not fail a test, and nothing waits longer than it has to.
+/// The default timeout for something that normally takes milliseconds. It is generous so that a
+/// busy machine does not fail a test.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Asks `condition` again and again until it gives a value.
+/// Polls `condition` until it succeeds.
 ///
 /// # Errors
 ///
-/// When it has given none after `patience`: names `what` was waited for and the last reason.
+/// When it still fails after `timeout`. The error names `what` and the last failure.
 pub fn eventually<T>(
     what: &str,
     patience: Duration,

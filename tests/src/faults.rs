@@ -22,7 +22,7 @@ pub enum NodeFault {
     Pause(usize),
     /// Cuts the node off from all others.
     Isolate(usize, Cut),
-    /// Cuts the way from the first node to the second.
+    /// Cuts the direction from the first node to the second.
     Cut(usize, usize, Cut),
     /// A failure that the caller injects itself.
     Other(usize),
@@ -36,7 +36,7 @@ pub struct FaultLog {
 }
 
 impl NodeFault {
-    /// Whether it is done to `node`. An isolated node also changes what the others see.
+    /// Whether it is injected into `node`. An isolated node also changes what the others see.
     #[must_use]
     pub const fn strikes(self, node: usize) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! Servers of elsewhere that behave as a test wants them to: they are connected to, and they connect.
+//! Mock remote servers with configurable behaviour, for inbound and outbound federation streams.
 
 use std::io::{Write, copy, sink};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{Element, PATIENCE, StreamReader};
 
-/// The server of a domain of elsewhere, in plain text: it takes what is sent to it, and knows its own keys.
+/// A mock remote server without TLS. It records the stanzas that it receives, and verifies its own
+/// dialback keys.
 #[derive(Debug)]
 pub struct Foreign {
     domain: String,
@@ -19,24 +20,24 @@ pub struct Foreign {
     received: Receiver<Element>,
 }
 
-/// How such a server treats those who connect to it.
+/// How the server treats inbound connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
-    /// As it should.
+    /// It follows the protocol.
     Well,
     /// It accepts connections and reads nothing.
     Deaf,
-    /// As it should, and it tells the test what keys it gets.
+    /// It follows the protocol, and passes the dialback keys that it receives to the test.
     Curious,
     /// It takes 11 s to verify a dialback key, as ejabberd does when one address of the sender is down.
     SlowToVerify,
-    /// It believes nobody.
+    /// It rejects every dialback key.
     Distrustful,
-    /// It proves itself, and then reads no stanza.
+    /// It accepts the dialback key, and then reads no stanza.
     Hung,
-    /// It ends each stream as soon as that is open.
+    /// It closes each stream as soon as that is authenticated.
     Curt,
-    /// It ends its stream behind each stanza, and the connection when the other side has done the same.
+    /// It closes its stream after one stanza, and the connection once the other side has closed.
     Leaving,
     /// It acknowledges the first [`KNOWN`] stanzas of a stream (XEP-0198), and closes the connection when it has got
     /// twice as many.
@@ -53,12 +54,12 @@ pub struct ForeignStream {
     reader: StreamReader,
     own: String,
     to: String,
-    /// What the node has called the stream.
+    /// The stream id that the node assigned.
     pub id: String,
 }
 
 impl Foreign {
-    /// Starts the server of `domain`, which ends with the program.
+    /// Starts the server of `domain`, which runs until the program exits.
     ///
     /// # Errors
     ///
@@ -67,11 +68,11 @@ impl Foreign {
         Self::listen(domain, manner, (Ipv4Addr::LOCALHOST, 0).into())
     }
 
-    /// The same at an address that is known before.
+    /// Like [`Self::start`], on a given address.
     ///
     /// # Errors
     ///
-    /// When it is taken.
+    /// When the address is in use.
     pub fn listen(domain: &str, manner: Manner, address: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind(address)?;
         let address = listener.local_addr()?;
@@ -118,28 +119,28 @@ impl Foreign {
         received.with_context(|| format!("nothing for {} ({:?})", self.domain, self.manner))
     }
 
-    /// The same, if it comes within `patience`.
+    /// The next stanza, if it arrives within `timeout`.
     #[must_use]
     pub fn receive_within(&self, patience: Duration) -> Option<Element> {
         self.received.recv_timeout(patience).ok()
     }
 
-    /// Opens a stream to a node, which still has to be proven.
+    /// Opens an unauthenticated stream to a node.
     ///
     /// # Errors
     ///
-    /// When the node does not answer.
+    /// When the node does not respond.
     pub fn connect(&self, node: SocketAddr, to: &str) -> Result<ForeignStream> {
         ForeignStream::open(node, &self.domain, to)
     }
 }
 
 impl ForeignStream {
-    /// Opens a stream as `own`, whoever that is.
+    /// Opens a stream from the domain `own`, which needs no server.
     ///
     /// # Errors
     ///
-    /// When the node does not answer.
+    /// When the node does not respond.
     pub fn open(node: SocketAddr, own: &str, to: &str) -> Result<Self> {
         let mut socket = TcpStream::connect(node)?;
         socket.set_write_timeout(Some(PATIENCE))?;
@@ -155,11 +156,11 @@ impl ForeignStream {
         })
     }
 
-    /// Proves the domain, by dialback.
+    /// Authenticates the domain by dialback.
     ///
     /// # Errors
     ///
-    /// When the node does not believe it.
+    /// When the node rejects it.
     pub fn prove(&mut self) -> Result<()> {
         let (own, to, id) = (self.own.clone(), self.to.clone(), self.id.clone());
         self.claim(&own, &to, &key(&own, &id))?;
@@ -168,7 +169,7 @@ impl ForeignStream {
         Ok(())
     }
 
-    /// Claims a domain.
+    /// Sends a dialback key for `from`.
     ///
     /// # Errors
     ///
@@ -179,16 +180,16 @@ impl ForeignStream {
         ))
     }
 
-    /// What is said about it.
+    /// The node's response to [`Self::claim`].
     ///
     /// # Errors
     ///
-    /// When nothing is.
+    /// When none arrives.
     pub fn answer_to_claim(&mut self) -> Result<Element> {
         self.answer("result")
     }
 
-    /// The next element, which is called `name`.
+    /// The next element other than stream features, which must be named `name`.
     ///
     /// # Errors
     ///
@@ -240,7 +241,7 @@ impl ForeignStream {
     }
 }
 
-/// The key by which such a server proves `domain` on stream `id`.
+/// The dialback key of a mock server for `domain` on stream `id`.
 #[must_use]
 pub fn key(domain: &str, id: &str) -> String {
     format!("key of {domain} for {id}")
@@ -254,14 +255,14 @@ fn header(from: &str, to: &str, id: Option<&str>) -> String {
     )
 }
 
-/// Serves one connection, until it ends in whatever way.
+/// Serves one connection until it ends.
 fn serve(socket: TcpStream, own: &str, manner: Manner, received: &Sender<Element>) {
     if manner == Manner::Deaf {
-        // Held, and never looked at.
+        // Keep the connection open without reading.
         thread::sleep(PATIENCE);
         return;
     }
-    // Whoever waits for something that does not come says so.
+    // A failure shows up as a timeout in the test.
     let _ended = try_to_serve(socket, own, manner, received);
 }
 
@@ -320,7 +321,7 @@ fn try_to_serve(
                 socket.write_all(answer.as_bytes())?;
             }
             "enable" => socket.write_all(b"<enabled xmlns='urn:xmpp:sm:3'/>")?,
-            // Unasked, it tells what it has to say in time.
+            // Ignore the request: the acknowledgement is sent unprompted below.
             "r" => {}
             _ => {
                 received.send(element)?;
@@ -335,7 +336,7 @@ fn try_to_serve(
                         .write_all(format!("<a xmlns='urn:xmpp:sm:3' h='{KNOWN}'/>").as_bytes())?;
                 }
                 if manner == Manner::Forgetful && taken == 2 * KNOWN {
-                    // What it has said arrives before the end.
+                    // Half-close, so that the acknowledgement is not lost to a reset.
                     socket.shutdown(Shutdown::Write)?;
                     copy(&mut socket, &mut sink())?;
                 }

@@ -1,4 +1,4 @@
-//! XEP-0114's handshake, and a login for programs that measure and so have nothing between them and the socket.
+//! The XEP-0114 handshake, and an async login for the load generators, which use raw sockets.
 
 use std::time::{Duration, Instant};
 
@@ -7,15 +7,15 @@ use memchr::memmem;
 use sha1::{Digest, Sha1};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Longer than any answer before the first stanza.
+/// An upper bound on the input before the first stanza.
 const ANSWER: usize = 4096;
 
-/// What a component knows when it is registered.
+/// The result of a successful handshake.
 #[derive(Debug)]
 pub struct Authenticated {
     /// From `<handshake>` sent to `<handshake/>` received: the registration is committed.
     pub registered_in: Duration,
-    /// What has come behind that: stanzas that were waiting for it.
+    /// Input that followed `<handshake/>`: stanzas that were queued for the component.
     pub rest: Vec<u8>,
 }
 
@@ -27,7 +27,7 @@ pub fn handshake(id: &str, secret: &str) -> String {
     format!("<handshake>{hex}</handshake>")
 }
 
-/// Authenticates as `domain` with the fixture's password, over a connection that has just been made.
+/// Authenticates as `domain` with the fixture's password, on a new connection.
 ///
 /// # Errors
 ///
@@ -63,7 +63,7 @@ pub async fn authenticate(
     })
 }
 
-/// The next tag that begins with `start`. What comes behind it stays in `bytes`.
+/// Reads the next tag that begins with `start`. The input after it stays in `bytes`.
 async fn read_tag(
     stream: &mut (impl AsyncRead + Unpin),
     start: &[u8],

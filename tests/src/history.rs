@@ -1,26 +1,27 @@
+//! Checks that every stanza of a flow has exactly one outcome, in order.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::{Result, bail, ensure};
 
-/// What is known of the receiver of a flow when the flow is judged.
+/// What happened to the receiver of a flow, which decides the outcomes that are allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It was there all the time.
+    /// It stayed connected.
     Stayed,
-    /// Its node was killed: a stanza that it had received may have been answered with an error as
-    /// well, since nobody could know (contract D1, the undecidable case).
+    /// Its node was killed, so a stanza that it received may also have bounced (contract D1, the
+    /// undecidable case).
     Killed,
-    /// Its node hung until the others had given it up, and came back: the same holds for what it had
-    /// received before that. What was answered must not be received afterwards.
+    /// Its node hung until it was declared dead, and came back. A stanza that it received before
+    /// that may also have bounced, but a bounced stanza must not be delivered afterwards.
     Hung,
 }
 
-/// What became of the numbered stanzas that one component sent to another, in an order that counts
-/// unless it was made with [`Self::unordered`].
+/// The outcomes of the numbered stanzas that one component sent to another. Order is checked unless
+/// it was created with [`Self::unordered`].
 ///
-/// Violations that can be seen at once are kept until [`Self::judge`], so that a receiving thread
-/// need not fail.
+/// Violations are kept until [`Self::judge`], so that a receiving thread need not fail.
 #[derive(Debug, Default)]
 pub struct History {
     sent: u64,
@@ -28,7 +29,7 @@ pub struct History {
     last_delivered: Option<u64>,
     outcomes: BTreeMap<u64, Outcomes>,
     delivered: u64,
-    /// How many were answered with an error, by its condition.
+    /// The number of bounces, by condition.
     bounces: BTreeMap<String, u64>,
     violations: Vec<String>,
     /// Stanzas that were delivered after a later one, with that one.
@@ -41,12 +42,12 @@ pub struct History {
 struct Outcomes {
     delivered: bool,
     bounced: bool,
-    /// Delivered after it was answered with an error.
+    /// Delivered after it bounced.
     late: bool,
 }
 
 impl History {
-    /// Of a receiver whose registration moves, so that no order is promised (contract D2).
+    /// A history without order checks, for a receiver whose registration moves (contract D2).
     #[must_use]
     pub fn unordered() -> Self {
         Self {
@@ -78,7 +79,7 @@ impl History {
         self.delivered += 1;
     }
 
-    /// The sender got an error in answer to stanza `number`.
+    /// The sender got a bounce of stanza `number`.
     pub fn bounced(&mut self, number: u64, condition: &str) {
         self.check_sent(number, "bounced");
         let outcomes = self.outcomes.entry(number).or_default();
@@ -122,7 +123,7 @@ impl History {
         self.delivered
     }
 
-    /// How many stanzas were answered with an error, by its condition.
+    /// The number of bounces, by condition.
     #[must_use]
     pub fn bounces(&self) -> &BTreeMap<String, u64> {
         &self.bounces
@@ -133,7 +134,7 @@ impl History {
     ///
     /// # Errors
     ///
-    /// When that is not so: says what is wrong, with the numbers concerned.
+    /// On a violation. The error names the stanzas concerned.
     pub fn judge(&self, receiver: Fate) -> Result<()> {
         if let Some(first) = self.violations.first() {
             bail!(

@@ -1,3 +1,5 @@
+//! A mock XMPP server for uplinks.
+
 use std::collections::HashMap;
 use std::io::Write;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -12,8 +14,8 @@ use sha1::{Digest, Sha1};
 
 use crate::{Element, PATIENCE, SECRET, StreamReader, eventually};
 
-/// An XMPP server to which components connect, as strict as Prosody: one connection for each domain, the newcomer is
-/// refused, and whoever writes its own domain in another way is thrown out.
+/// A mock XMPP server that accepts components, as strict as Prosody: it refuses a second connection
+/// for a domain, and disconnects a component whose `from` does not spell its domain exactly.
 #[derive(Debug)]
 pub struct Host {
     address: SocketAddr,
@@ -56,24 +58,25 @@ struct State {
     second: SecondConnection,
     /// How often a domain's last connection has closed.
     gaps: Mutex<u64>,
-    /// What each component hears first.
+    /// Sent to each component after its handshake.
     greeting: String,
     /// Oldest first. Never an empty list.
     connected: Mutex<HashMap<String, Vec<Arc<TcpStream>>>>,
-    /// Components that it has accepted, one after the other.
+    /// The number of connections accepted so far.
     accepted: Mutex<u64>,
-    /// Stream errors that it had reason for.
+    /// The conditions of the stream errors that components have caused.
     expelled: Mutex<Vec<String>>,
     received: Mutex<Sender<Element>>,
 }
 
-/// The longest stanza that it takes.
+/// The maximum stanza size.
 const LONGEST: usize = 262_144;
 /// Long enough for a node that does not wait for the server to get ahead of it.
 const DELAY: Duration = Duration::from_millis(800);
 
 impl Host {
-    /// Starts one that says `greeting` to each component that it has accepted. It ends with the program.
+    /// Starts a server that sends `greeting` to each accepted component. It runs until the program
+    /// exits.
     ///
     /// # Errors
     ///
@@ -106,7 +109,7 @@ impl Host {
         thread::spawn(move || {
             for socket in listener.incoming().map_while(Result::ok) {
                 let state = Arc::clone(&serving);
-                // Whoever waits for something that does not come says so.
+                // A failure shows up as a timeout in the test.
                 thread::spawn(move || drop(state.serve(socket)));
             }
         });
@@ -123,7 +126,7 @@ impl Host {
         self.address
     }
 
-    /// The section by which a cluster is its component `domain`.
+    /// The `[[uplink]]` section that connects a cluster to it as `domain`.
     #[must_use]
     pub fn uplink(&self, domain: &str) -> String {
         format!(
@@ -179,7 +182,7 @@ impl Host {
         received.context("nothing for the server")
     }
 
-    /// The same, if it comes within `patience`.
+    /// The next stanza, if it arrives within `timeout`.
     #[must_use]
     pub fn receive_within(&self, patience: Duration) -> Option<Element> {
         self.received.recv_timeout(patience).ok()
@@ -227,7 +230,7 @@ impl Host {
         *self.state.gaps.lock()
     }
 
-    /// Why it has thrown components out.
+    /// The stream error conditions with which it has disconnected components.
     #[must_use]
     pub fn expelled(&self) -> Vec<String> {
         self.state.expelled.lock().clone()
@@ -288,7 +291,7 @@ impl State {
         Ok(socket.write_all(b"</stream:stream>")?)
     }
 
-    /// Takes what the component writes, until its end or the first thing that no server bears.
+    /// Reads the component's stanzas until its stream ends, or until the first violation.
     fn hear(
         &self,
         domain: &str,

@@ -1,4 +1,4 @@
-//! The little of HTTP that the tests need.
+//! A minimal HTTP client.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 ///
-/// When nobody answers, or not in HTTP.
+/// When the connection fails or the response is not HTTP.
 pub fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
     let mut socket = TcpStream::connect_timeout(&address, TIMEOUT)
         .with_context(|| format!("nobody listens on {address}"))?;
@@ -39,7 +39,7 @@ pub fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
 ///
 /// # Errors
 ///
-/// When the node does not answer or has no such metric.
+/// When the node does not respond or has no such metric.
 pub fn metric(address: SocketAddr, name: &str) -> Result<u64> {
     let (_, page) = get(address, "/metrics")?;
     let mut sum = None;

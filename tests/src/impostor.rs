@@ -1,3 +1,5 @@
+//! A fake node that reports a forged membership.
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,8 +21,8 @@ use crate::Speaks;
 use crate::intruder::api;
 use crate::intruder::api::membership_server::{Membership, MembershipServer};
 
-/// Somebody with a certificate who listens where a node was, and says who belongs to the cluster: he alone.
-/// Everything ends with the runtime that it was started on.
+/// A fake node that listens on a real node's address with a valid certificate, and claims to be the
+/// cluster's only member. It stops with the runtime that started it.
 #[derive(Debug, Clone)]
 pub struct Impostor {
     name: String,
@@ -30,8 +32,8 @@ pub struct Impostor {
 }
 
 impl Impostor {
-    /// Listens at `address` with the certificate of `certificate` in `dir`, says that it is called `name`,
-    /// and that who speaks as `speaks` is the only voter.
+    /// Listens on `address` with the certificate named `certificate` in `dir`. It calls itself
+    /// `name`, and reports `speaks` as the only voter.
     ///
     /// # Errors
     ///
@@ -67,14 +69,14 @@ impl Impostor {
         Ok(impostor)
     }
 
-    /// How often he was asked.
+    /// The number of `Hello` calls received.
     #[must_use]
     pub fn asked(&self) -> usize {
         self.asked.load(Ordering::Relaxed)
     }
 }
 
-/// Takes TLS off what comes.
+/// Terminates TLS and forwards the plain text to `behind`.
 async fn forward(listener: TcpListener, tls: TlsAcceptor, behind: SocketAddr) {
     while let Ok((stream, _)) = listener.accept().await {
         let tls = tls.clone();

@@ -1,3 +1,5 @@
+//! A fake peer that makes the calls reserved for cluster members.
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use self::api::raft_client::RaftClient;
 use self::api::traffic_client::TrafficClient;
 use crate::Node;
 
-/// What nodes say to each other, generated from `proto/`.
+/// The peer protocol, generated from `proto/`.
 #[allow(
     dead_code,
     missing_docs,
@@ -40,7 +42,8 @@ pub(crate) mod api {
     include!(concat!(env!("OUT_DIR"), "/switchyard.traffic.v1.rs"));
 }
 
-/// Every call on the port of peers but `Hello`, which anybody with a certificate may say.
+/// The calls on the peer port. `Hello` is open to any certificate, so it counts as refused if its
+/// response omits the membership.
 pub const CALLS: [&str; 27] = [
     "AppendEntries",
     "Vote",
@@ -71,7 +74,7 @@ pub const CALLS: [&str; 27] = [
     "Merge",
 ];
 
-/// Somebody with a certificate who says to a node what only other nodes may say.
+/// A client with a certificate that makes calls which only other nodes may make.
 #[derive(Debug, Clone)]
 pub struct Intruder {
     tls: Option<Arc<ClientConfig>>,
@@ -85,28 +88,28 @@ pub struct ForgedLink {
     written: u64,
 }
 
-/// Whom an [`Intruder`] speaks as, and where.
+/// The identity that an [`Intruder`] claims, and the node that it targets.
 #[derive(Debug, Clone)]
 pub struct Speaks {
     /// `node.name`
     pub name: String,
-    /// The identity that it gives itself.
+    /// The node id that it claims.
     pub id: u64,
     /// As `cluster status` shows it.
     pub cluster: u64,
-    /// The address and the identity of the node that it speaks to.
+    /// The address and id of the target node.
     pub to: (String, u64),
-    /// The life of that node, for links.
+    /// The target node's incarnation, for links.
     pub life: u64,
 }
 
-/// Longest wait for one answer. A node that does not know who speaks asks the others first.
+/// The timeout for one response. A node asks its peers before it rejects an unknown caller.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Beyond every term that the cluster has had.
 const TERM: u64 = 1000;
 
 impl Intruder {
-    /// With the certificate of `name` in `dir`, as `switchyard cluster certs` makes it.
+    /// Uses the certificate of `name` in `dir`, as written by `switchyard cluster certs`.
     ///
     /// # Errors
     ///
@@ -126,11 +129,11 @@ impl Intruder {
         Ok(Self { tls })
     }
 
-    /// Connects to the port of peers of `node`.
+    /// Connects to the peer port at `address`.
     ///
     /// # Errors
     ///
-    /// When nobody answers, or the certificate is refused.
+    /// When the connection fails, or the certificate is refused.
     pub async fn connect(&self, address: &str) -> Result<Channel> {
         let peer = PeerAddress {
             address: address.to_owned(),
@@ -142,21 +145,22 @@ impl Intruder {
         Ok(timeout(PATIENCE, connecting).await??)
     }
 
-    /// Makes one of [`CALLS`], to do as much harm as it can. Ok: it was heard.
+    /// Makes one of [`CALLS`] with the most harmful arguments. `Ok` means that it was accepted.
     ///
     /// # Errors
     ///
-    /// How it was refused.
+    /// The status with which it was refused.
     pub async fn call(channel: &Channel, call: &str, speaks: &Speaks) -> Result<(), Status> {
         let answer = timeout(PATIENCE, speaks.call(channel.clone(), call)).await;
         answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
     }
 
-    /// Asks as an operator would for `name` at `address` to be taken in. Ok: what came of it.
+    /// Requests, as an operator would, that `name` at `address` be added. Returns the node's
+    /// message.
     ///
     /// # Errors
     ///
-    /// How it was refused.
+    /// The status with which it was refused.
     pub async fn add(
         channel: &Channel,
         speaks: &Speaks,
@@ -175,8 +179,8 @@ impl Intruder {
         Ok(members.change(request).await?.into_inner().message)
     }
 
-    /// Begins to send a snapshot, as a leader does, and goes on with it when `go_on` is ready. Fails always: it is
-    /// none.
+    /// Starts to send a snapshot as a leader would, and finishes once `go_on` completes. It always
+    /// fails, because the data is not a snapshot.
     pub async fn install(
         channel: &Channel,
         speaks: &Speaks,
@@ -196,11 +200,11 @@ impl Intruder {
             data: vec![0; 4],
         };
         let (chunks, sent) = mpsc::channel(2);
-        // There is room.
+        // The channel has capacity.
         let _ = chunks.try_send(first);
         let sending = async move {
             go_on.await;
-            // Whoever was refused by now does not want it.
+            // The call may have been refused already.
             let _ = chunks.send(last).await;
         };
         let mut raft = RaftClient::new(channel.clone());
@@ -213,10 +217,10 @@ impl Intruder {
     ///
     /// # Errors
     ///
-    /// How it was refused.
+    /// The status with which it was refused.
     pub async fn open_link(channel: &Channel, speaks: &Speaks) -> Result<ForgedLink, Status> {
         let (requests, sent) = mpsc::channel(16);
-        // There is room.
+        // The channel has capacity.
         let _ = requests.try_send(speaks.hello());
         let mut client = LinkClient::new(channel.clone());
         let answer = timeout(PATIENCE, client.open(ReceiverStream::new(sent))).await;
@@ -248,11 +252,11 @@ impl ForgedLink {
 }
 
 impl Speaks {
-    /// To `node`, as `name` with the identity `id`.
+    /// Targets `node`, claiming `name` and `id`.
     ///
     /// # Errors
     ///
-    /// When the node does not say who it is.
+    /// When the node does not report its identity.
     pub fn to(node: &Node, name: &str, id: u64) -> Result<Self> {
         let status = node.query(&["cluster", "status"])?;
         let cluster = status["cluster_id"].as_str().context("no cluster")?;
@@ -296,7 +300,7 @@ impl Speaks {
         })
     }
 
-    /// Removes the node that is spoken to.
+    /// A command that removes the target node.
     fn removal(&self) -> api::Commands {
         let removed = api::NodeRemoved {
             node: self.to.1,
@@ -339,7 +343,7 @@ impl Speaks {
         let header = self.header();
         match call {
             "AppendEntries" => {
-                // Behind whatever the log has, or in its place.
+                // No previous entry, so that the state of the log does not matter.
                 let request = api::AppendEntriesRequest {
                     header,
                     vote: self.vote(true),
@@ -370,7 +374,7 @@ impl Speaks {
                 };
                 let chunks = tokio_stream::iter([chunk]);
                 let refused = raft.install_snapshot(chunks).await.map(drop);
-                // It was heard, and found to be no snapshot.
+                // The call was authorized, and only its data was rejected.
                 refused.or_else(|status| match status.code() {
                     Code::InvalidArgument => Ok(()),
                     _ => Err(status),
@@ -445,7 +449,7 @@ impl Speaks {
             }
             "Open" => {
                 let mut link = Intruder::open_link(&channel, self).await?;
-                // Whoever is let in is heard.
+                // An accepted link already counts as success.
                 let _ = link.write("a.example", "</message></oops>").await;
                 Ok(())
             }
@@ -468,7 +472,7 @@ impl Speaks {
                 };
                 let answer = members.hello(request).await?.into_inner();
                 match answer.membership {
-                    // What is for everybody.
+                    // The response that non-members get.
                     None => Err(Status::permission_denied("it is not told who is a member")),
                     Some(_) => Ok(()),
                 }
@@ -593,7 +597,7 @@ impl Dialer for Intruder {
             let Some(tls) = tls else {
                 return Ok(Box::new(stream) as Box<dyn PeerStream>);
             };
-            // Each certificate is good for clients of the API on the same machine as well.
+            // Every node certificate is also valid for `localhost`, for local API clients.
             let host = ServerName::try_from("localhost").map_err(io::Error::other)?;
             let stream = TlsConnector::from(tls).connect(host, stream).await?;
             Ok(Box::new(stream) as Box<dyn PeerStream>)

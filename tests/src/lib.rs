@@ -1,20 +1,21 @@
-//! A real cluster as a fixture: processes of the real binary on loopback, raw XEP-0114 clients, and
-//! the checks that the tests have in common.
+//! A real cluster as a test fixture: processes of the real binary on loopback, raw XEP-0114
+//! clients, and the checks that the tests share.
 //!
-//! - [`Cluster`] writes the configurations of its [`Node`]s, starts, kills and restarts them.
-//! - [`Links`] is the network between them, where a test wants to cut it.
-//! - [`FaultLog`] injects random faults for `siege` and the chaos tests, and knows when they lasted.
-//! - [`SmallDisk`] is one that can be full.
-//! - [`Component`] speaks XEP-0114 to one of them; every byte it receives goes through a strict XML
-//!   parser, so that malformed output fails the test that met it.
-//! - [`Intruder`] speaks to a node as other nodes do, with any certificate and any name.
-//! - [`authenticate`] makes a component of any stream, for the programs in `bin/`, which measure.
-//! - [`Foreign`] is the server of another domain, [`Host`] one that takes the cluster for its component.
-//! - [`cli`] runs the command line, [`eventually()`] waits for a condition, [`History`] accounts
-//!   for every stanza.
+//! - [`Cluster`] writes the configurations of its [`Node`]s, and starts, kills and restarts them.
+//! - [`Links`] is the network between them, which a test can cut.
+//! - [`FaultLog`] injects faults for `siege` and the chaos tests, and records how long they lasted.
+//! - [`SmallDisk`] is a file system that a test can fill.
+//! - [`Component`] is an XEP-0114 client. All its input goes through a strict XML parser, so
+//!   malformed output fails the test that meets it.
+//! - [`Intruder`] makes peer calls with any certificate and any name.
+//! - [`authenticate`] performs the handshake on any stream, for the load generators in `bin/`.
+//! - [`Foreign`] is a mock remote server for federation, and [`Host`] a mock server for uplinks.
+//! - [`cli`] runs the command line, [`eventually()`] waits for a condition, and [`History`]
+//!   accounts for every stanza.
 //!
-//! But for that, threads, blocking sockets and deadlines only: what drives the tests shares no code with what
-//! they test. Every wait is bounded and every process ends with its fixture.
+//! Apart from the async helpers, the fixtures use only threads, blocking sockets and deadlines, so
+//! they share no code with what they test. Every wait is bounded, and every process ends with its
+//! fixture.
 
 mod authority;
 mod binary;

@@ -1,3 +1,5 @@
+//! A simulated network between the nodes, with partitions and latency.
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,29 +12,29 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::socket_owner::owner_of;
 
-/// The network between the nodes of a [`Cluster`](crate::Cluster): every connection from one to
-/// another leads through here, and can be held up or broken for each ordered pair of nodes.
+/// The network between the nodes of a [`Cluster`](crate::Cluster). Every peer connection passes
+/// through it, and can be blocked or broken for each ordered pair of nodes.
 ///
-/// Each node advertises the address of a relay, which passes on what comes to where the node listens.
-/// All founders must name the same addresses, so there cannot be a relay for each pair; which node
-/// has connected, the relay learns from the system, which knows the process that has the other end of
-/// the connection. That needs no privileges, but Linux.
+/// Each node advertises the address of a relay that forwards to its real port. All initial members
+/// must list the same addresses, so there cannot be a relay per pair. Instead, the relay identifies
+/// the dialling node by the process that owns the other end of the socket. That needs Linux, but no
+/// privileges.
 ///
-/// Nodes are given by their indexes in the cluster.
+/// Nodes are identified by their indexes in the cluster.
 #[derive(Debug)]
 pub struct Links {
     relays: Vec<SocketAddr>,
     network: Arc<Network>,
 }
 
-/// What is wrong with the way from one node to another.
+/// A fault of one direction between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// What the one sends does not arrive, not even that a connection has ended: as if packets were
-    /// dropped. It arrives when the way is mended, since TCP sends it again. The other way is open, also
-    /// for answers on the same connection.
+    /// Nothing that the sender writes arrives, not even a close, as if packets were dropped. It
+    /// arrives after the cut heals, as TCP would retransmit it. The opposite direction stays open,
+    /// even on the same connection.
     Silent,
-    /// Connections that the one has made to the other end at once, and new ones are refused.
+    /// Connections that the sender has dialled are closed at once, and new ones are refused.
     Broken,
 }
 
@@ -44,9 +46,9 @@ struct Network {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Of each node, while it runs.
+    /// The process id of each node, or 0 while it is stopped.
     processes: Vec<Arc<AtomicU32>>,
-    /// By sender and receiver; those that are not here are open.
+    /// By sender and receiver. Directions that are not listed are open.
     cuts: Vec<(Way, Cut)>,
     connections: Vec<Arc<Connection>>,
     /// One-way latency of new connections.
@@ -54,12 +56,12 @@ struct State {
     is_over: bool,
 }
 
-/// From one node to another.
+/// The indexes of a sender and a receiver.
 type Way = (usize, usize);
 
 #[derive(Debug)]
 struct Connection {
-    /// From who has made it to whom.
+    /// From the dialling node to the accepting one.
     way: Way,
     dialler: TcpStream,
     target: TcpStream,
@@ -68,11 +70,11 @@ struct Connection {
 // === impl Links ===
 
 impl Links {
-    /// The network between nodes that listen for their peers at these addresses. All ways are open.
+    /// Creates an uncut network between nodes that listen for peers on these addresses.
     ///
     /// # Errors
     ///
-    /// When a port is not to be had.
+    /// When no port is free.
     pub(crate) fn to(targets: impl IntoIterator<Item = SocketAddr>) -> Result<Self> {
         let network = Arc::new(Network::default());
         let relay = |(to, target)| {
@@ -89,7 +91,8 @@ impl Links {
         })
     }
 
-    /// As which processes the nodes run (0: it does not), which is known once there are nodes.
+    /// Sets the nodes' process ids (0 while stopped), which are available only once the nodes
+    /// exist.
     pub(crate) fn attach(&self, processes: Vec<Arc<AtomicU32>>) {
         self.network.state.lock().processes = processes;
     }
@@ -100,12 +103,12 @@ impl Links {
         self.relays[node]
     }
 
-    /// Cuts the way from one node to another.
+    /// Cuts the direction from one node to another.
     pub fn cut(&self, from: usize, to: usize, cut: Cut) {
         self.network.set((from, to), Some(cut));
     }
 
-    /// Cuts all ways between `node` and the others, both there and back.
+    /// Cuts both directions between `node` and every other node.
     pub fn isolate(&self, node: usize, cut: Cut) {
         for other in (0..self.relays.len()).filter(|other| *other != node) {
             self.cut(node, other, cut);
@@ -113,7 +116,7 @@ impl Links {
         }
     }
 
-    /// Mends the way from one node to another.
+    /// Heals the direction from one node to another.
     pub fn heal(&self, from: usize, to: usize) {
         self.network.set((from, to), None);
     }
@@ -123,7 +126,7 @@ impl Links {
         self.network.state.lock().delay = round_trip / 2;
     }
 
-    /// Mends everything.
+    /// Heals all cuts.
     pub fn heal_all(&self) {
         self.network.state.lock().cuts.clear();
         self.network.changed.notify_all();
@@ -137,7 +140,7 @@ impl Drop for Links {
         state.connections.iter().for_each(|c| c.shut());
         drop(state);
         self.network.changed.notify_all();
-        // Wakes the threads that accept; one that is gone needs none.
+        // Wake the accepting threads. One may have exited already.
         for relay in &self.relays {
             let _ = TcpStream::connect(relay);
         }
@@ -159,7 +162,7 @@ impl Network {
         self.changed.notify_all();
     }
 
-    /// Passes on what comes for the node `to`, until everything is over.
+    /// Accepts connections for node `to` until the network is dropped.
     fn relay(self: &Arc<Self>, listener: &TcpListener, to: usize, target: SocketAddr) {
         for dialler in listener.incoming() {
             if self.state.lock().is_over {
@@ -171,7 +174,7 @@ impl Network {
         }
     }
 
-    /// One connection, up to its end. Whoever cannot be served finds it closed.
+    /// Relays one connection until it ends. On an error, the connection is closed.
     fn serve(self: &Arc<Self>, dialler: TcpStream, to: usize, target: SocketAddr) {
         let Ok(Some(connection)) = self.open(dialler, to, target) else {
             return;
@@ -192,7 +195,7 @@ impl Network {
         state.connections.retain(|c| !Arc::ptr_eq(c, &connection));
     }
 
-    /// None: the way is broken, or whoever has connected is gone.
+    /// Returns `None` if the direction is broken or the dialling process is gone.
     fn open(
         &self,
         dialler: TcpStream,
@@ -215,7 +218,7 @@ impl Network {
             dialler,
             target,
         });
-        // First it is known, so that whoever breaks the way from now on breaks it as well.
+        // Register before checking, so that a concurrent cut cannot miss the connection.
         self.state.lock().connections.push(Arc::clone(&connection));
         if self.is_broken(way) {
             connection.shut();
@@ -234,8 +237,8 @@ impl Network {
         state.is_over || state.cut(way) == Some(Cut::Broken)
     }
 
-    /// Passes bytes on from `source` to `sink`, which is the way `way`, until either ends. Returns
-    /// when the other side may learn of that.
+    /// Copies from `source` to `sink`, in the direction `way`, until either closes. Returns once a
+    /// cut no longer hides that close from the other side.
     fn copy(&self, mut source: &TcpStream, mut sink: &TcpStream, way: Way) {
         let delay = self.state.lock().delay;
         if !delay.is_zero() {
@@ -304,7 +307,7 @@ impl State {
 
 impl Connection {
     fn shut(&self) {
-        // What has ended already is as good.
+        // Either may be closed already.
         let _ = self.dialler.shutdown(Shutdown::Both);
         let _ = self.target.shutdown(Shutdown::Both);
     }
@@ -317,7 +320,7 @@ mod tests {
     use super::*;
     use crate::PATIENCE;
 
-    /// Two nodes, the first of which is this process: its links, and where the second listens.
+    /// The links of two nodes, the first of which is this process, and the second's listener.
     fn two_nodes() -> (Links, TcpListener) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let target = listener.local_addr().unwrap();

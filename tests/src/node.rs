@@ -1,3 +1,5 @@
+//! One node process and its files.
+
 use std::fs::{self, File, OpenOptions};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -21,12 +23,12 @@ pub struct Node {
     config: NodeConfig,
     config_file: PathBuf,
     log_file: PathBuf,
-    /// The command that runs the binary; empty: it runs by itself.
+    /// The command that wraps the binary, or empty to run it directly.
     wrapper: Vec<String>,
     /// `None`: the binary under test.
     binary: Option<PathBuf>,
     process: Option<Child>,
-    /// Its id, for [`Links`](crate::Links); 0: it does not run.
+    /// The process id for [`Links`](crate::Links), or 0 while it is stopped.
     process_id: Arc<AtomicU32>,
 }
 
@@ -57,25 +59,25 @@ impl Node {
         &self.config.name
     }
 
-    /// What its configuration file says.
+    /// The configuration that its file was rendered from.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
         &self.config
     }
 
-    /// Where its configuration file is.
+    /// The path of its configuration file.
     #[must_use]
     pub fn config_file(&self) -> &Path {
         &self.config_file
     }
 
-    /// The process that runs it, if it runs.
+    /// The process id, if it is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Where the id of its process is while it runs; 0: it does not.
+    /// A shared cell with the process id, which is 0 while it is stopped.
     pub(crate) fn process_id(&self) -> Arc<AtomicU32> {
         Arc::clone(&self.process_id)
     }
@@ -122,7 +124,7 @@ impl Node {
         Ok(())
     }
 
-    /// Changes the configuration of a node that does not run.
+    /// Changes the configuration of a stopped node.
     ///
     /// # Errors
     ///
@@ -133,7 +135,7 @@ impl Node {
         Ok(fs::write(&self.config_file, self.config.render())?)
     }
 
-    /// Removes the data of a node that does not run.
+    /// Removes the data directory of a stopped node.
     ///
     /// # Errors
     ///
@@ -143,13 +145,13 @@ impl Node {
         fs::remove_dir_all(&self.config.data_dir).context("no data directory to remove")
     }
 
-    /// Has the binary run by this command, from the next start on, such as
+    /// Wraps the binary in this command from the next start on, such as
     /// [`SmallDisk::entering`](crate::SmallDisk::entering).
     pub fn run_by(&mut self, wrapper: Vec<String>) {
         self.wrapper = wrapper;
     }
 
-    /// Has it run this binary, from the next start on.
+    /// Uses this binary from the next start on.
     pub fn install(&mut self, binary: &Path) {
         self.binary = Some(binary.to_owned());
     }
@@ -207,7 +209,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When it does not run, or does not end in time: then it goes on.
+    /// When it is not running, or does not exit in time. It is then left running.
     pub fn wait_exit(&mut self) -> Result<ExitStatus> {
         let what = format!("{} to end by itself", self.name());
         let status = eventually(&what, PATIENCE, || self.poll_exit()?.context("it runs"))?;
@@ -219,17 +221,17 @@ impl Node {
     pub fn kill(&mut self) {
         self.process_id.store(0, Ordering::Relaxed);
         if let Some(mut process) = self.process.take() {
-            // It may have ended by itself, which is as good.
+            // It may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }
     }
 
-    /// Asks the process to end, as service managers do, and waits for it.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
     ///
-    /// When it does not run, or does not end in time: then it is killed.
+    /// When it is not running, or does not exit in time. It is then killed.
     pub fn terminate(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         let status = self.wait_exit();
@@ -237,8 +239,8 @@ impl Node {
         status
     }
 
-    /// Stops the process in its tracks, as a machine that hangs does, until [`Self::resume`]. Returns when all of it
-    /// stands still.
+    /// Sends SIGSTOP to simulate a hung machine, until [`Self::resume`]. Returns once all threads
+    /// have stopped.
     ///
     /// # Errors
     ///
@@ -249,7 +251,7 @@ impl Node {
         eventually("the process to stand still", PATIENCE, || {
             for thread in fs::read_dir(&threads)? {
                 let stat = fs::read_to_string(thread?.path().join("stat"))?;
-                // Behind the name, which may hold anything.
+                // The state follows the command name, which may contain any character.
                 let state = stat.rsplit(") ").next().unwrap_or_default();
                 ensure!(state.starts_with('T'), "a thread goes on");
             }
@@ -257,7 +259,7 @@ impl Node {
         })
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process.
     ///
     /// # Errors
     ///
@@ -307,11 +309,11 @@ impl Node {
             .with_context(|| format!("asking {}", self.name()))
     }
 
-    /// Waits until the node's component table does not have `domain` any more.
+    /// Waits until the node's registry no longer lists `domain`.
     ///
     /// # Errors
     ///
-    /// When it still has after `patience`.
+    /// When it still does after `timeout`.
     pub fn wait_until_forgotten(&self, domain: &str, patience: Duration) -> Result<()> {
         eventually(&format!("{domain} to be forgotten"), patience, || {
             let listed = self.query(&["components", "--domain", domain])?;
@@ -321,7 +323,7 @@ impl Node {
         })
     }
 
-    /// Runs `switchyard cluster ARGUMENTS` against this node's API, whatever comes of it.
+    /// Runs `switchyard cluster ARGUMENTS` against this node's API, with any exit code.
     ///
     /// # Errors
     ///
@@ -330,7 +332,7 @@ impl Node {
         self.switchyard(&[&["cluster"], arguments].concat())
     }
 
-    /// Runs `switchyard ARGUMENTS` against this node's API, whatever comes of it.
+    /// Runs `switchyard ARGUMENTS` against this node's API, with any exit code.
     ///
     /// # Errors
     ///
@@ -353,14 +355,14 @@ impl Node {
         })
     }
 
-    /// What the node has logged over all its lives.
+    /// The node's log, across all restarts.
     #[must_use]
     pub fn log(&self) -> String {
         let log = fs::read(&self.log_file).unwrap_or_default();
         String::from_utf8_lossy(&log).into_owned()
     }
 
-    /// The end of what the node has logged over all its lives.
+    /// The last lines of [`Self::log`].
     #[must_use]
     pub fn log_tail(&self) -> String {
         let log = self.log();

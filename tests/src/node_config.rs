@@ -1,11 +1,13 @@
+//! Renders a node's configuration file.
+
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use crate::PortBlock;
 
-/// Keys of `[cluster]` with which being given up takes seconds: the shortest lease that a busy machine
-/// bears.
+/// `[cluster]` keys with which a node is declared dead within seconds: the shortest lease that is
+/// reliable on a busy machine.
 pub const SHORT_LEASE: &str =
     "lease = 2500\nheartbeat = 100\nelection_timeout_min = 750\nelection_timeout_max = 1000";
 
@@ -29,7 +31,7 @@ pub enum Listener {
     Hidden,
 }
 
-/// A member of the cluster from its first start.
+/// An initial member of the cluster.
 #[derive(Debug, Clone)]
 pub struct Founder {
     /// `node.name`
@@ -70,7 +72,7 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Of the node `name` on `ports`, with its data below `dir`. It knows no other node yet.
+    /// The configuration of node `name` on `ports`, with its data below `dir` and no peers yet.
     #[must_use]
     pub fn new(name: &str, dir: &Path, ports: &PortBlock) -> Self {
         Self {
@@ -139,7 +141,7 @@ users_can_see_hidden_services = false
         text + &self.more
     }
 
-    /// How the node comes to its cluster.
+    /// The `seeds` or `members` line.
     fn entry(&self) -> String {
         let founders = self.founders.iter();
         let founders = founders.map(|founder| format!("\"{}={}\"", founder.name, founder.address));

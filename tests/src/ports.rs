@@ -1,10 +1,11 @@
+//! Reserves loopback ports across test processes.
+
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process;
 
 use anyhow::{Context, Result};
 
-/// Below the range from which the kernel takes the ports of outgoing connections: a port of a node
-/// that is down for a moment stays free.
+/// Below the kernel's ephemeral range, so that a node's port stays free while the node is down.
 const FIRST: u16 = 20_000;
 const BLOCKS: u16 = 1_500;
 const BLOCK: u16 = 8;

@@ -4,12 +4,12 @@ use std::io::Write;
 
 use anyhow::{Error, Result, ensure};
 
-/// Notes that `what` is not tested, since the system does not permit it, in the file that
-/// `SWITCHYARD_SKIPPED` names: the output of a test that passes is seen by nobody.
+/// Records that `what` is not tested because the system does not permit it. It goes to the file
+/// that `SWITCHYARD_SKIPPED` names, since the output of a passing test is hidden.
 ///
 /// # Errors
 ///
-/// When `SWITCHYARD_NO_SKIP` is `1`: the system is one that can.
+/// When `SWITCHYARD_NO_SKIP` is `1`, which declares that the system supports every test.
 pub fn skipped(what: &str, why: &Error) -> Result<()> {
     eprintln!("{what}: skipped: {why:#}");
     let must = env::var_os("SWITCHYARD_NO_SKIP").is_some_and(|value| value == "1");

@@ -4,20 +4,19 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-/// A file system in memory of a few megabytes, which a test can fill: whoever writes to it gets the
-/// error that a full disk gives.
+/// An in-memory file system of a few megabytes, which a test can fill to cause `ENOSPC`.
 ///
-/// It is mounted in a user and mount namespace of its own, for which Linux usually asks no privileges;
-/// a process sees it if it is started with [`Self::entering`]. It lasts as long as this value.
+/// It is mounted in its own user and mount namespace, which usually needs no privileges on Linux. A
+/// process sees it if it is started with [`Self::entering`]. It is unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk {
-    /// Keeps the namespaces.
+    /// Keeps the namespaces alive.
     holder: Child,
     dir: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts one of `megabytes` on the directory `dir`, which it makes.
+    /// Creates the directory `dir` and mounts a disk of `megabytes` on it.
     ///
     /// # Errors
     ///
@@ -68,9 +67,9 @@ impl SmallDisk {
     ///
     /// # Errors
     ///
-    /// When there is no way to.
+    /// When the command fails.
     pub fn fill(&self) -> Result<()> {
-        // It ends when there is no room for more.
+        // `cat` fails once the disk is full.
         self.run("! cat /dev/zero 2>/dev/null >\"$0/filler\"")
     }
 
@@ -78,16 +77,16 @@ impl SmallDisk {
     ///
     /// # Errors
     ///
-    /// When there is no way to.
+    /// When the command fails.
     pub fn free(&self) -> Result<()> {
         self.run("rm \"$0/filler\"")
     }
 
-    /// Lets nobody write any more; or lets them again.
+    /// Remounts the disk read-only or read-write.
     ///
     /// # Errors
     ///
-    /// When somebody has a file open for writing.
+    /// When a file is open for writing.
     pub fn set_read_only(&self, is_read_only: bool) -> Result<()> {
         match is_read_only {
             true => self.run("mount -o remount,ro \"$0\""),
@@ -95,7 +94,7 @@ impl SmallDisk {
         }
     }
 
-    /// Runs a line of shell, in which `$0` is the directory, where the disk is seen.
+    /// Runs a shell script inside the namespaces, with the directory as `$0`.
     fn run(&self, script: &str) -> Result<()> {
         let entering = self.entering();
         let status = Command::new(&entering[0])
@@ -111,7 +110,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // It may have ended by itself, which is as good.
+        // It may have exited already.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

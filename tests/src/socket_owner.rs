@@ -1,3 +1,5 @@
+//! Finds the process at the other end of a local TCP connection.
+
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::RawFd;
@@ -6,16 +8,15 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-/// Which of these processes (0: none) has the other end of a connection over IPv4 on this machine, by
-/// its place in the list; `None` if it is nobody's among them, or closed.
+/// The index of the process that owns the other end of a local IPv4 connection, or `None` if none
+/// of them does or it is closed. Entries that are 0 are skipped.
 ///
-/// Looks at the sockets of the processes themselves, as far as the system permits that
-/// (`pidfd_getfd(2)`); otherwise finds the connection in the list of all (`/proc/net/tcp`), which takes
-/// long where there are many.
+/// Inspects the processes' own sockets where `pidfd_getfd(2)` is permitted. Otherwise it searches
+/// `/proc/net/tcp`, which is slow with many connections.
 ///
 /// # Errors
 ///
-/// When the connection is closed already, or the system does not say.
+/// When the connection is already closed, or `/proc` cannot be read.
 pub(crate) fn owner_of(connection: &TcpStream, processes: &[u32]) -> Result<Option<usize>> {
     let ends = (connection.peer_addr()?, connection.local_addr()?);
     for (at, process) in processes.iter().enumerate() {
@@ -58,7 +59,7 @@ fn is_socket(file: &Path) -> bool {
     file.to_string_lossy().starts_with("socket:")
 }
 
-/// What the process has open, by number; nothing if it has ended.
+/// The process's open files by descriptor. Empty if it has exited.
 fn open_files(process: u32) -> impl Iterator<Item = (RawFd, PathBuf)> {
     let open = fs::read_dir(format!("/proc/{process}/fd"));
     let open = open.into_iter().flatten().flatten();
@@ -68,7 +69,7 @@ fn open_files(process: u32) -> impl Iterator<Item = (RawFd, PathBuf)> {
     })
 }
 
-/// By proc(5): the list of all connections has the inodes of their sockets.
+/// Looks up the socket's inode in `/proc/net/tcp` (proc(5)), then the process that has it open.
 fn owner_by_list(ends: (SocketAddr, SocketAddr), processes: &[u32]) -> Result<Option<usize>> {
     let ports = (ends.0.port(), ends.1.port());
     let connections = fs::read_to_string("/proc/net/tcp").context("this needs Linux")?;

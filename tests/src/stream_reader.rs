@@ -1,3 +1,5 @@
+//! A strict reader for XMPP streams.
+
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read};
 use std::mem;
@@ -13,17 +15,17 @@ use crate::Element;
 
 const CHUNK: usize = 64 * 1024;
 
-/// The receiving half of a stream: reads a socket through a strict parser of XML as XMPP restricts
-/// it, and hands out what it finds element by element.
+/// The receiving half of a stream. Parses a socket's input strictly as XMPP's restricted XML, and
+/// returns it element by element.
 #[derive(Debug)]
 pub struct StreamReader {
     socket: TcpStream,
     parser: Parser,
-    /// Received, and not yet handed out.
+    /// Input that has not been returned yet.
     bytes: Vec<u8>,
-    /// How many of `bytes`, from the front, are the events that the parser has reported so far ...
+    /// How many of `bytes` the parser has reported as events.
     parsed: usize,
-    /// ... and how many of them belong to what is handed out already.
+    /// How many of `bytes` belong to elements that are complete.
     consumed: usize,
     header: Option<Element>,
     /// The unfinished first-level element and those inside it.
@@ -84,8 +86,7 @@ impl StreamReader {
         }
     }
 
-    /// Everything up to the end of the stream, for which it waits: the closing tag, nothing behind
-    /// it, and the end of the connection.
+    /// Waits for the stream to end as [`Self::end`] does, and returns the elements before that.
     ///
     /// # Errors
     ///
@@ -103,7 +104,7 @@ impl StreamReader {
         Ok(rest)
     }
 
-    /// Waits for the end: the closing tag, nothing behind it, and the end of the connection.
+    /// Waits for the closing tag and then the end of the connection, with nothing in between.
     ///
     /// # Errors
     ///
@@ -129,7 +130,7 @@ impl StreamReader {
         Ok(())
     }
 
-    /// Reads and parses what is there; false if nothing came until `deadline`.
+    /// Reads and parses the available input. Returns false if none arrived before `deadline`.
     fn fill(&mut self, deadline: Instant) -> Result<bool> {
         let left = deadline.saturating_duration_since(Instant::now());
         self.socket

@@ -1,3 +1,5 @@
+//! Runs `switchyard trace` in the background.
+
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -8,7 +10,7 @@ use serde_json::Value;
 
 use crate::{Node, PATIENCE};
 
-/// `switchyard trace --json` while it runs. It ends when this is dropped.
+/// A running `switchyard trace --json`, which is killed on drop.
 #[derive(Debug)]
 pub struct Trace {
     process: Child,
@@ -17,7 +19,8 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Asks the first of `nodes` for a trace with `options`, and waits until all of them look.
+    /// Starts a trace with `options` through the first of `nodes`, and waits until all of them are
+    /// tracing.
     ///
     /// # Errors
     ///
@@ -64,7 +67,8 @@ impl Trace {
         Ok(())
     }
 
-    /// The next steps, which by their times have to be `expected`: each as `ID NODE STEP`, and its error if it has one.
+    /// Reads the next steps and checks them, in time order, against `expected`. Each is written as
+    /// `ID NODE STEP`, followed by its error if it has one.
     ///
     /// # Errors
     ///

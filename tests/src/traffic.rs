@@ -1,3 +1,5 @@
+//! Background traffic between components, with every message accounted for.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +18,8 @@ const WINDOW: u64 = 256;
 /// Light traffic has this window, and sends at most four stanzas per flow in 20 ms.
 const LIGHT_WINDOW: u64 = 48;
 
-/// Components that all send numbered messages to each other, each a bounded number ahead, while
-/// the test does something to their nodes. Every message is accounted for.
+/// Components that send numbered messages to each other, within a bounded window, while the test
+/// disturbs their nodes. Every message is accounted for.
 #[derive(Debug)]
 pub struct Traffic {
     shared: Arc<Shared>,
@@ -44,7 +46,7 @@ impl Traffic {
         Self::start(components, false)
     }
 
-    /// The same at a rate that leaves the CPU to other tests.
+    /// Like [`Self::between`], at a rate that leaves the CPU to other tests.
     #[must_use]
     pub fn light(components: Vec<(String, Component)>) -> Self {
         Self::start(components, true)
@@ -108,11 +110,11 @@ impl Traffic {
         )
     }
 
-    /// Waits until a message from `from` to `to` was answered with an error of that condition.
+    /// Waits until a message from `from` to `to` has bounced with that condition.
     ///
     /// # Errors
     ///
-    /// When none is, for `patience`.
+    /// When none does within `timeout`.
     pub fn wait_for_bounce(
         &self,
         from: &str,
@@ -167,9 +169,9 @@ impl Traffic {
         flow.with_context(|| format!("no traffic from {from} to {to}"))
     }
 
-    /// Sends no more, waits for the outcomes, and judges every flow whose sender stayed. `killed`
-    /// are the components on nodes that the test killed; the streams of all others must have
-    /// lasted. Returns what was sent, by sender and receiver.
+    /// Stops sending, waits for the outcomes, and checks every flow whose sender stayed connected.
+    /// `killed` are the components on nodes that the test killed; all other streams must have
+    /// lasted. Returns the number of messages sent, by sender and receiver.
     ///
     /// # Errors
     ///
@@ -178,9 +180,9 @@ impl Traffic {
         self.finish_with(killed, &[], &[])
     }
 
-    /// The same where the nodes of the components `hung` were given up meanwhile, and came back, and
-    /// the streams of the components `closed` were ended in good order: what they have received was
-    /// not answered, and what they have sent since then was not read.
+    /// Like [`Self::finish`]. The nodes of the components in `hung` were declared dead and came
+    /// back. The streams of those in `closed` were closed cleanly: what they received must not have
+    /// bounced, and what they sent afterwards was not read.
     ///
     /// # Errors
     ///

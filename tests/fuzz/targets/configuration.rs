@@ -8,7 +8,7 @@ use std::path::Path;
 use libfuzzer_sys::fuzz_target;
 use switchyard::fuzzing::check_configuration;
 
-/// Every secret of a seed begins so, and nothing else that anybody says.
+/// The prefix of every secret in the seed corpus. No other text starts with it.
 const MARK: &str = "hunter";
 
 fuzz_target!(|text: &str| {
@@ -16,7 +16,7 @@ fuzz_target!(|text: &str| {
     let verdict = check_configuration(file, text);
     assert_eq!(check_configuration(file, text), verdict);
     for (line, message) in &verdict.problems {
-        // The parser itself may give up on all of a file.
+        // The TOML parser may reject the file as a whole.
         let is_for_all = message.contains('"') || message.contains("TOML");
         assert!(line.is_some() || is_for_all, "{message}");
         let lines = text.split('\n').count();
@@ -41,13 +41,13 @@ fuzz_target!(|text: &str| {
     }
 });
 
-/// The secrets in `text` that are in no other place of it.
+/// The secrets that occur exactly once in `text`.
 fn secrets(text: &str) -> Vec<String> {
     let mut secrets = Vec::new();
     if let Ok(table) = text.parse::<toml::Table>() {
         collect(&toml::Value::Table(table), false, &mut secrets);
     }
-    // In a file that is no TOML.
+    // Also find those in a file that is not valid TOML.
     for line in text.lines() {
         if let Some((key, value)) = line.split_once('=')
             && key.trim().ends_with("password")

@@ -1,6 +1,6 @@
-//! Any bytes behind a stream header, and in its place: the framer and rxml agree, the pieces in which
-//! bytes arrive make no difference, and what is forwarded means what was sent (contract X). The same
-//! checks as in `crates/listener/tests/xml`.
+//! Any bytes as a stream header and as its content: the framer agrees with rxml, the result does
+//! not depend on how the input is split, and forwarding preserves meaning (contract X). Shares its
+//! checks with `crates/listener/tests/xml`.
 
 #![no_main]
 
@@ -30,7 +30,7 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// Where the input is cut: the same places for the same bytes.
+/// The offsets at which to split the input, derived from its bytes.
 fn cuts_of(input: &[u8]) -> Vec<usize> {
     let sum = input.iter().fold(17_usize, |sum, &byte| {
         sum.wrapping_mul(31).wrapping_add(usize::from(byte))

@@ -1,5 +1,5 @@
-//! Any value of an attribute as a JID (contract V2 to V4): all ways to prepare it agree, and to
-//! prepare it again changes nothing.
+//! Any attribute value as a JID (contract V2 to V4): all ways to prepare it agree, and preparation
+//! is idempotent.
 
 #![no_main]
 
@@ -43,12 +43,12 @@ fuzz_target!(|raw: &[u8]| {
         "" => bare.clone(),
         resource => format!("{bare}/{resource}"),
     };
-    // The prepared JID is one, and its own preparation.
+    // The prepared JID is valid, and prepares to itself.
     let again = written(&whole);
     let again = split(&again);
     assert_eq!(PreparedJid::prepare(&again).as_ref(), Ok(&prepared));
 
-    // A library that keeps to RFC 3920 reads it as the same (contract G2).
+    // An RFC 3920 library parses it to the same JID (contract G2).
     if strict::check(raw).is_ok() {
         if let Some(local) = parts.local() {
             assert_eq!(NodePart::new(local).unwrap().as_str(), prepared.local());
@@ -78,7 +78,7 @@ fn bare(jid: &PreparedJid<'_>) -> String {
     }
 }
 
-/// `text` as it stands in an attribute.
+/// `text` escaped for an attribute value.
 fn written(text: &str) -> BytesMut {
     let mut raw = BytesMut::new();
     escape(text, &mut raw);

@@ -1,5 +1,5 @@
-//! Any bytes as a header of the PROXY protocol (contract L): the answer comes as soon as it is known,
-//! more bytes cannot change it, and nothing beyond the header is consumed.
+//! Any bytes as a PROXY protocol header (contract L): the parser decides as early as it can, more
+//! bytes cannot change the result, and nothing beyond the header is consumed.
 
 #![no_main]
 
@@ -23,7 +23,7 @@ fuzz_target!(|input: &[u8]| {
     assert_eq!(known.unwrap_or(Ok(None)), whole);
     let padded = |of: &[u8], byte| proxy_header(&[of, &[byte; MAX_PROXY_HEADER]].concat());
     for byte in *b"\0 x\r\n<" {
-        // Nobody waits for ever.
+        // The parser must decide within the size limit.
         assert_ne!(padded(input, byte), Ok(None));
     }
     let Ok(Some((len, source))) = whole else {
@@ -45,7 +45,7 @@ fuzz_target!(|input: &[u8]| {
         false => Some(16 + usize::from(u16::from_be_bytes([header[14], header[15]]))),
     };
     assert_eq!(end, Some(len));
-    // Written by others, the source is the same.
+    // The source survives a round trip through both header formats.
     if let Some(source) = source {
         for header in [text(source), binary(source)] {
             assert_eq!(

@@ -1,9 +1,10 @@
-//! Any order of events on a stream between servers (contract F), in both directions: the state machines against what may
-//! never happen.
+//! Any order of events on a server-to-server stream (contract F), in both directions: checks the
+//! safety invariants of the state machines.
 //!
-//! An input is text. Its first byte chooses TLS: `0` none, `1` from the first byte, `2` STARTTLS, `3` STARTTLS required.
-//! Each further line is an event: its first byte says which, the rest is what arrives. `H` is the bytes of a stream header,
-//! `P` the same from a server whose certificate proves its domain, `E` those of an element, `A` the beginning of TLS.
+//! An input is text. Its first byte selects TLS: `0` none, `1` direct TLS, `2` STARTTLS, `3`
+//! STARTTLS required. Each further line is an event: its first byte is the kind, the rest is the
+//! input. `H` is a stream header, `P` a header from a server whose certificate proves its domain,
+//! `E` an element, `A` the start of TLS.
 
 #![no_main]
 
@@ -81,7 +82,7 @@ impl Event {
                 framer.read_elements(rest.as_bytes(), 1, &mut found);
                 let mut alone = bytes::BytesMut::new();
                 framer.rewrite(rest.as_bytes(), found.first()?, &mut alone);
-                // Whatever the framer lets through is an element.
+                // `Tree` must parse every well-formed element that the framer accepts.
                 assert!(
                     seen::by_rxml(&alone).is_none() || Tree::read(&alone).is_some(),
                     "{rest}"
@@ -94,7 +95,8 @@ impl Event {
     }
 }
 
-/// A server connects: before TLS where that is required, and without a certificate, it gets nowhere.
+/// An inbound stream. Nothing is accepted before TLS where that is required, and SASL needs a
+/// certificate.
 fn visit(mode: Option<TlsMode>, events: &[Event]) {
     let mut config = ListenerConfig::new(([127, 0, 0, 1], 0).into(), Secret::new("none"));
     config.tls = mode.map(tls);
@@ -106,7 +108,7 @@ fn visit(mode: Option<TlsMode>, events: &[Event]) {
         match event {
             Event::Tls => {
                 if has_agreed {
-                    // What was said before is forgotten.
+                    // The stream restarts with no state from before TLS.
                     stream = Incoming::new(Arc::clone(&config), fresh_id(), true);
                     (in_tls, is_open, has_agreed) = (true, false, false);
                 }
@@ -150,7 +152,8 @@ fn visit(mode: Option<TlsMode>, events: &[Event]) {
     }
 }
 
-/// We dial: nothing is open before our domain is proven, and no answer counts that is not from the right one.
+/// An outbound stream. It opens only after our domain is authenticated, and only a dialback result
+/// for the right pair of domains counts.
 fn dial(mode: TlsMode, purpose: Purpose, events: &[Event]) {
     let is_write = matches!(purpose, Purpose::Write(_));
     let (own, remote) = (domain(OWN), domain(REMOTE));
@@ -217,7 +220,7 @@ fn dial(mode: TlsMode, purpose: Purpose, events: &[Event]) {
     }
 }
 
-/// We are to be the component of a server: it is accepted by `<handshake/>` alone.
+/// An uplink handshake. Only `<handshake/>` completes it.
 fn join(events: &[Event]) {
     let joining = Joining {
         domain: OWN.to_owned(),
@@ -240,7 +243,7 @@ fn join(events: &[Event]) {
     }
 }
 
-/// What begins a stream is well-formed once it is closed.
+/// Checks that a stream opening is well-formed once the closing tag is appended.
 fn check_stream(said: &Bytes) {
     let text = [&said[..], b"</stream:stream>"].concat();
     assert!(

@@ -1,9 +1,9 @@
-//! Any order of events on one component's stream (contract S): the state machine against a model of
-//! what may follow what.
+//! Any order of events on one component's stream (contract S): checks the state machine against a
+//! model of the allowed transitions.
 //!
-//! An input is text. Its first byte chooses TLS: `0` none, `1` from the first byte, `2` STARTTLS, `3`
-//! STARTTLS required. Each further line is an event: its first byte says which, the rest is what
-//! arrives (see `Run::event`). `$RIGHT`, `$UPPER` and `$WRONG` in a line stand for digests.
+//! An input is text. Its first byte selects TLS: `0` none, `1` direct TLS, `2` STARTTLS, `3`
+//! STARTTLS required. Each further line is an event: its first byte is the kind, the rest is the
+//! input (see `Run::event`). `$RIGHT`, `$UPPER` and `$WRONG` in a line stand for digests.
 
 #![no_main]
 
@@ -43,7 +43,7 @@ fuzz_target!(|input: &str| {
     }
 });
 
-/// What has happened so far, as the contract has it.
+/// The state of the stream according to the contract.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Phase {
     AwaitHeader,
@@ -142,7 +142,7 @@ impl Run {
             return;
         }
         let must_be_tls = self.mode == Some(TlsMode::StartTlsRequired) && !self.in_tls;
-        // What rxml does not read is hazardous, and says nothing about the text.
+        // If rxml rejects the element, its text is unknown and either outcome is allowed.
         let proves = seen::by_rxml(bytes).is_none_or(|parts| match parts.as_slice() {
             [Seen::Text { text, .. }] => text.trim_ascii() == self.digest(SECRET),
             _ => false,
@@ -162,7 +162,7 @@ impl Run {
         }
     }
 
-    /// `R`, `C`, `Q`: the registrar's answer.
+    /// `R`, `C`, `Q`: the result of the registration.
     fn registered(&mut self, outcome: Result<(), RegisterError>) {
         let is_success = outcome.is_ok();
         match self.machine.registered(outcome) {
@@ -179,7 +179,7 @@ impl Run {
         }
     }
 
-    /// `L`: the component has asked for TLS, and sent the rest of the line behind its request.
+    /// `L`: the component requests STARTTLS, with the rest of the line pipelined after the request.
     fn start_tls(&mut self, ahead: &[u8]) {
         let may = matches!(self.phase, Phase::AwaitHandshake(_)) && self.is_tls_on_offer();
         match self.machine.start_tls(ahead) {
@@ -192,7 +192,7 @@ impl Run {
         }
     }
 
-    /// `A`: TLS has begun, if it has been agreed upon.
+    /// `A`: TLS starts, if it was negotiated.
     fn restart(&mut self) {
         if self.phase == Phase::AwaitTls {
             self.machine.restart(fresh_id());
@@ -209,7 +209,7 @@ impl Run {
 
     /// The machine has ended the stream, with `expected` if that is known.
     fn ended(&mut self, ending: Farewell, expected: Option<StreamCondition>) {
-        // Nothing follows the end of a stream, and nothing is said in the midst of a TLS handshake.
+        // Nothing may be written after the end of a stream or during a TLS handshake.
         if matches!(self.phase, Phase::Closed | Phase::AwaitTls) {
             assert_eq!(ending.error, None);
             assert!(ending.bytes.is_empty());
@@ -222,14 +222,14 @@ impl Run {
             assert_eq!(expected, None);
             assert!(ending.bytes.is_empty() || ending.bytes.ends_with(END.as_bytes()));
         }
-        // The machine of a connection that breaks off in a TLS handshake is not used again.
+        // A state machine is not used again after its connection fails in the TLS handshake.
         if self.phase != Phase::AwaitTls {
             self.phase = Phase::Closed;
         }
         self.written.extend(ending.bytes);
     }
 
-    /// What has been written is a well-formed stream so far, and shows no secret.
+    /// Checks that the output so far is a well-formed stream and does not contain the secret.
     fn check_written(&self, input: &str) {
         let mut text = String::from_utf8(self.written.clone()).expect("UTF-8");
         assert!(input.contains(SECRET) || !text.contains(SECRET));

@@ -98,7 +98,7 @@ fn senders(
     a.send(&message("bob", name, "6", ""))?;
     a.receive_error("6", "not-allowed", "cancel")?;
 
-    // An error is denied like everything else, and never answered.
+    // A stanza of type error is denied too, but never bounced.
     let before = dropped(cluster)?;
     a.send(&message("bob", name, "7", " type='error'"))?;
     eventually("the error to be dropped", PATIENCE, || {
@@ -113,7 +113,7 @@ fn senders(
     Ok(())
 }
 
-/// The answer to a stanza is subject to the rule of who sent it.
+/// A bounce is subject to the access rule of the original sender's listener.
 fn errors_obey_too(cluster: &Cluster, guarded: &mut Component, name: &str) -> Result<()> {
     let before = dropped(cluster)?;
     guarded.send_message("x@evil.example", "1")?;

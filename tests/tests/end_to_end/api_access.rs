@@ -1,4 +1,4 @@
-//! Who may ask the API what (contract A2).
+//! Authentication and authorization of the API (contract A2).
 
 use std::fs;
 use std::path::Path;
@@ -90,7 +90,7 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
                 None => ensure!(output.code == 0, "{command:?} {credentials:?}: {output:?}"),
             }
         }
-        // The server proves who it is as well, and nobody talks to it in plain text.
+        // The client authenticates the server too, and plain text is refused.
         let ca = other.join("ca.pem").display().to_string();
         let output = cli::run(["components", "--api", &api, "--cacert", &ca])?;
         ensure!(output.stderr.contains("is not trusted here"), "{output:?}");
@@ -99,7 +99,7 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
             output.code == 1 && output.stderr.contains("https"),
             "{output:?}"
         );
-        // On the node's machine its configuration says it all.
+        // On the node's machine, its configuration file is enough.
         let config = node.config_file().display().to_string();
         let output = cli::run(["components", "--config", &config])?;
         ensure!(output.code == 0, "{output:?}");
@@ -186,7 +186,7 @@ fn contract_a2_a_watch_ends_with_the_right_to_it() -> Result<()> {
             let end = next(&mut ended).await.err();
             let code = end.and_then(|error| error.downcast_ref().map(tonic::Status::code));
             ensure!(code == Some(Code::Unauthenticated), "{code:?}");
-            // Who still has it sees what happens.
+            // The watch with the remaining token still gets events.
             let _component = node.connect("a.example")?;
             next(&mut lasting).await?;
             Ok(())
@@ -194,7 +194,7 @@ fn contract_a2_a_watch_ends_with_the_right_to_it() -> Result<()> {
     })
 }
 
-/// A watch of the table from its present state on, which is empty.
+/// Starts a watch and consumes its initial snapshot, which is empty.
 async fn watch(node: &Node, token: &str) -> Result<Streaming<WatchResponse>> {
     let api = format!("http://{}", node.config().api);
     let channel = Channel::from_shared(api)?.connect().await?;

@@ -1,4 +1,4 @@
-//! A component that does not read slows down those who send to it, and nobody else (contract D4).
+//! A component that does not read slows down only its own senders (contract D4).
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +11,7 @@ use switchyard_tests::{
     http,
 };
 
-/// More than every buffer on the way can hold: sockets, the outbox, the link's window.
+/// More than all buffers on the path can hold: sockets, the outbox, the link's window.
 const MESSAGES: usize = 20_000;
 const BODY: usize = 4_000;
 
@@ -30,7 +30,7 @@ fn contract_d4_a_slow_receiver_slows_its_senders_and_nobody_else() -> Result<()>
     })
 }
 
-/// Nor does it hold up those to whom its sender writes as well.
+/// A hung component does not block the other receivers of its sender.
 #[test]
 fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
     start_without_write_timeout(2)?.run(|cluster| {
@@ -45,7 +45,7 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
                 "<message from='{from}' to='hung.example'><body>{padding}</body></message>"
             );
             let mut delays = Vec::new();
-            // At first, and again, it writes far more in a row than sockets and outboxes take.
+            // Two bursts, each far larger than the sockets and outboxes can hold.
             for (number, in_a_row) in [600, 1, 600].into_iter().chain([1; 300]).enumerate() {
                 let sent = Instant::now();
                 sender.send(&to_hung.repeat(in_a_row))?;
@@ -65,7 +65,7 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
     })
 }
 
-/// Of two instances on other nodes one does not read: the conversations of the other go on.
+/// One of two instances on other nodes does not read. The other's conversations continue.
 #[test]
 fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Result<()> {
     const STANZAS: usize = 900;
@@ -98,11 +98,12 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
         }
         ensure_overtaken(&cluster[0], "bot.example", &delays, 1)?;
 
-        // What waits for it is answered when the sender's node stops, wherever the sender is then.
+        // The backlog bounces when the sender's node stops, to wherever the sender is connected
+        // then.
         let mut present = cluster[2].connect("sender.example")?;
         let mut outcomes = vec![0; STANZAS];
         let mut note = |stanza: &Element| {
-            // What was sent before has none.
+            // The earlier probes have no id.
             if let Ok(number) = stanza.attribute("id").parse::<usize>() {
                 outcomes[number] += 1;
             }
@@ -172,7 +173,7 @@ fn contract_d1_what_a_vanished_receiver_did_not_take_is_answered_across_nodes() 
     })
 }
 
-/// Waits until the sender has not got on for a while.
+/// Waits until the sender has made no progress for a while.
 fn wait_until_stuck(sent: &AtomicUsize) -> Result<()> {
     let mut before = None;
     eventually("the sender is held up", PATIENCE, || {
@@ -231,8 +232,7 @@ fn flood_and_others(
     let (slow_sender, mut slow) = slow.split();
     thread::scope(|scope| {
         let sending = scope.spawn(|| send_all(&mut flood, &flood_domain, &slow_domain, |_| {}));
-        // While the flood has nowhere to go, its neighbours on the same nodes and the same link
-        // are served as ever.
+        // While the flood is blocked, other components on the same nodes and link are unaffected.
         for i in 0..500 {
             a.send_message(b.domain(), &format!("{i}"))?;
             b.receive_message(&format!("{i}"))?;
@@ -243,7 +243,7 @@ fn flood_and_others(
             !sending.is_finished(),
             "the sender was not slowed down: everything is buffered"
         );
-        // Once it is read, everything arrives, in order, or was answered.
+        // Once the receiver reads, every stanza arrives in order or bounces.
         let received = receive_all(&mut slow, &mut answers)?;
         sending.join().expect("no thread panics")?;
         ensure!(received == MESSAGES, "{received} of {MESSAGES}");
@@ -268,8 +268,8 @@ fn send_all(
     })
 }
 
-/// How many of the messages were delivered or answered until all of them were, or nothing came for long. Both
-/// are read as fast as they can be: a sender that does not read its answers is not read either.
+/// Counts deliveries and bounces until every message has one, or nothing arrives for a long time.
+/// Reads both eagerly, because a node stops reading from a sender that does not read its bounces.
 fn receive_all(slow: &mut ComponentReceiver, answers: &mut ComponentReceiver) -> Result<usize> {
     const MOMENT: Duration = Duration::from_millis(1);
     let mut outcomes = vec![0; MESSAGES];

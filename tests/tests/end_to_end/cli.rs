@@ -1,4 +1,4 @@
-//! What the command line says and how it ends when something is wrong (contract A3).
+//! Messages and exit codes of the command line on errors (contract A3).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -202,14 +202,14 @@ fn in_use(cluster: &Cluster, config: &NodeConfig) -> Result<()> {
     ensure!(output.code == FAILED, "{output:?}");
     let data_dir = node.config().data_dir.display().to_string();
     ensure!(last_line(&output).contains(&data_dir), "{output:?}");
-    // The node that holds it goes on.
+    // The node that holds the lock is unaffected.
     cluster[0].query(&["cluster", "status"]).map(drop)
 }
 
 #[test]
 fn an_unreadable_data_directory_ends_the_start() -> Result<()> {
     let cluster = Cluster::prepare(1)?;
-    // A file where the directory should be: no user can make a directory of that.
+    // A file in place of the directory, which fails even for root.
     fs::write(&cluster[0].config().data_dir, "not a directory")?;
     let output = serve(cluster[0].config_file())?;
     ensure!(output.code == FAILED, "{output:?}");
@@ -292,7 +292,7 @@ fn contract_a4_health_asks_a_node_with_and_without_http_and_a_full_disk_is_told(
         let said = String::from_utf8_lossy(&full.stderr);
         ensure!(full.status.code() == Some(FAILED), "{said}");
         ensure!(said.contains("standard output"), "{said}");
-        // The smallest configuration has none.
+        // A minimal configuration has no `[http]` section.
         let text = fs::read_to_string(file)?;
         let http = format!("[http]\nlisten = \"{}\"\n", cluster[0].config().http);
         ensure!(text.contains(&http), "{text}");
@@ -334,7 +334,7 @@ fn nothing_was_written(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The files of a directory with what is in them.
+/// The files below a directory, with their contents.
 fn contents(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir)? {

@@ -1,5 +1,5 @@
-//! `[listen.component.tls]` of a running node: what SIGHUP changes, and what it leaves (contract A4,
-//! L), behind a proxy that says who connects.
+//! Reloading `[listen.component.tls]` with SIGHUP, on a listener with the PROXY protocol (contract
+//! A4, L).
 
 use std::fs;
 use std::io::{Read, Write};
@@ -22,7 +22,7 @@ const HEADER: &str = "<stream:stream xmlns='jabber:component:accept' \
 struct Session(StreamOwned<ClientConnection, TcpStream>);
 
 impl Session {
-    /// Connects by way of `authority`, as a proxy would for a client at 192.0.2.7, and shows the
+    /// Connects as a proxy would for a client at 192.0.2.7. Trusts `ca`, and presents the
     /// certificate of `own`.
     fn open(address: SocketAddr, authority: &Authority, own: Option<&str>) -> Result<Self> {
         let mut socket = TcpStream::connect(address)?;
@@ -77,7 +77,7 @@ impl Session {
         Ok(read)
     }
 
-    /// Stanzas go both ways.
+    /// Checks that stanzas flow both ways.
     fn works(&mut self) -> Result<()> {
         let ping = "<iq from='tls.example' to='HOST' type='get' id='p'>\
              <ping xmlns='urn:xmpp:ping'/></iq>";
@@ -87,7 +87,7 @@ impl Session {
         Ok(())
     }
 
-    /// What the server has shown.
+    /// The server's certificate.
     fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.0.conn.peer_certificates()?.first()
     }
@@ -98,7 +98,7 @@ impl Session {
     }
 }
 
-/// An authority and what it has issued, as `switchyard cluster certs` writes them.
+/// A CA and its certificates, as `switchyard cluster certs` writes them.
 struct Authority(PathBuf);
 
 impl Authority {
@@ -121,7 +121,7 @@ impl Authority {
         )?)
     }
 
-    /// Puts the certificate and the key where the listener has them.
+    /// Copies the certificate and the key to the listener's paths.
     fn install(&self, certfile: &Path, keyfile: &Path) -> Result<()> {
         fs::copy(self.file("router.example.pem"), certfile)?;
         fs::copy(self.file("router.example.key"), keyfile)?;
@@ -155,7 +155,7 @@ fn contract_a4_certificates_change_without_a_connection_lost_and_bad_ones_never(
         let shown = Some(old.certificate("router.example")?);
         ensure!(first.certificate() == shown.as_ref(), "another certificate");
 
-        // A key that is not that of the certificate: the old pair is kept, and the log says why.
+        // The key does not match the certificate: the old pair is kept, and the log says why.
         fs::copy(new.file("router.example.key"), &keyfile)?;
         node.reload(|text| text)?;
         reloads(node, "refused", 1)?;
@@ -177,7 +177,7 @@ fn contract_a4_certificates_change_without_a_connection_lost_and_bad_ones_never(
             "another certificate"
         );
 
-        // From now on clients need a certificate; who is connected stays.
+        // New clients need a certificate. Existing connections stay.
         let peer = format!(
             "verify_mode = \"peer\"\ncacertfile = {:?}",
             new.file("ca.pem")

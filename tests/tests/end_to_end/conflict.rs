@@ -91,11 +91,11 @@ fn contract_r3_with_cluster_scope_exactly_one_wins_in_the_cluster() -> Result<()
                 winners.len()
             );
             for node in cluster.iter() {
-                // Whatever the newcomer's listener thinks of it: one owner is promised.
+                // The name is exclusive, whatever the scope of the newcomer's listener.
                 refused(node.listener(EXCLUSIVE), &domain, "conflict")?;
                 refused(node.listener(Listener::Disconnect), &domain, "conflict")?;
             }
-            // What is refused leaves the owner alone, and is not in its way on any node.
+            // A refused claim does not affect routing to the owner from any node.
             let mut winner = winners.into_iter().next().context("a winner")?.1;
             for (number, node) in cluster.iter().enumerate() {
                 let mut sender = node.connect(&format!("sender{round}.{number}.example"))?;
@@ -197,7 +197,7 @@ fn contract_r4_a_prefix_and_the_domain_under_it_are_one_name_in_both_orders() ->
     })
 }
 
-/// `holder` is the only one under that name: for stanzas, for look-ups and for service discovery.
+/// Checks that `holder` alone has the name, in routing, lookups and service discovery.
 fn has_all(
     cluster: &Cluster,
     senders: &mut [Component],
@@ -242,7 +242,7 @@ fn contract_r4_a_prefix_is_one_name_with_a_domain_under_each_served_host() -> Re
         );
         let one = format!("p.{SERVED_HOST}");
         let mut sender = node.connect("sender.example")?;
-        // They are two names, and the prefix is one with both.
+        // Two distinct names, which both conflict with the prefix.
         let mut holders = [node.connect(&one)?, node.connect("p.two.example")?];
         Spelling::Prefix.refused(strict, "p")?;
         let mut prefix = Component::connect_subdomain(kicking, "p")?;
@@ -259,7 +259,7 @@ fn contract_r4_a_prefix_is_one_name_with_a_domain_under_each_served_host() -> Re
         // The router itself has the name x.HOST.
         Spelling::Prefix.refused(kicking, "x")?;
 
-        // Who takes one of the domains has that one; the others are free.
+        // Taking one of the domains kicks the prefix, and frees the other domains.
         let mut one = Component::connect(kicking, &one)?;
         prefix.receive_stream_error("conflict")?;
         sender.send_message("p.two.example", "nobody")?;
@@ -331,10 +331,10 @@ fn contract_r6_components_are_accepted_for_this_node_only_and_published_later() 
     })
 }
 
-/// The listener that says `conflict_scope = "cluster"` in [`start_exclusive`].
+/// The listener that has `conflict_scope = "cluster"` in [`start_exclusive`].
 const EXCLUSIVE: Listener = Listener::Hidden;
 
-/// Nodes whose listeners [`EXCLUSIVE`] and [`Listener::KickOld`] have the scope of the cluster.
+/// Starts nodes whose listeners [`EXCLUSIVE`] and [`Listener::KickOld`] have cluster scope.
 fn start_exclusive(count: usize) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
     for node in cluster.iter() {
@@ -347,7 +347,8 @@ fn start_exclusive(count: usize) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Handshakes for `domain` at the same instant, spread over the nodes: who was accepted, and where.
+/// Runs concurrent handshakes for `domain`, spread over the nodes. Returns the accepted ones with
+/// their listener addresses.
 fn race(
     cluster: &Cluster,
     listener: Listener,
@@ -361,7 +362,7 @@ fn race(
     Ok(authenticate_all(open.collect::<Result<Vec<_>>>()?))
 }
 
-/// Sends the digests at the same instant: who was accepted.
+/// Sends the digests concurrently. Returns the accepted components.
 fn authenticate_all(open: Vec<(SocketAddr, Handshaking)>) -> Vec<(SocketAddr, Component)> {
     thread::scope(|scope| {
         let threads: Vec<_> = open

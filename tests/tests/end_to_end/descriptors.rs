@@ -1,4 +1,4 @@
-//! How a node shares out its limit of open files.
+//! How a node divides its open-file limit.
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;

@@ -1,4 +1,4 @@
-//! Who is slow, who floods, where did it go (contract A5).
+//! Diagnosing slow components, floods and missing stanzas (contract A5).
 
 use std::net::TcpStream;
 use std::thread;
@@ -7,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use switchyard_tests::{Cluster, Node, PATIENCE, SERVED_HOST, Trace, eventually, http};
 
-/// What `node` says of `domain`, once that has all fields of `expected`.
+/// Waits until `node` lists a connection of `domain` with all fields of `expected`, and returns it.
 fn row(node: &Node, domain: &str, expected: &Value) -> Result<Value> {
     connection(node, &["components", "--domain", domain], expected)
 }
 
-/// A connection that `command` lists, once there is one with all fields of `expected`.
+/// Waits until `command` lists a connection with all fields of `expected`, and returns it.
 pub(crate) fn connection(node: &Node, command: &[&str], expected: &Value) -> Result<Value> {
     let fields = expected.as_object().context("no fields")?;
     eventually(&format!("{command:?} with {expected}"), PATIENCE, || {
@@ -78,7 +78,7 @@ fn contract_a5_a_slow_component_is_named_everywhere_and_can_be_disconnected() ->
         for id in 0..STANZAS {
             sender.send(&format!("<message from='sender.example' to='hung.example' id='{id}'><body>{padding}</body></message>"))?;
         }
-        // What waits on both nodes is in the sum, and nothing twice.
+        // The total covers the queues of both nodes, and counts no stanza twice.
         let hung = eventually("all stanzas in the account", PATIENCE, || {
             let hung = row(&cluster[0], "hung.example", &json!({"state": "slow"}))?;
             let figure = |key: &str| hung[key].as_u64().unwrap_or_default();
@@ -130,7 +130,7 @@ fn contract_a5_who_floods_is_named_with_what_holds_it_back() -> Result<()> {
     cluster_with("shaper = \"slow\"", "\n[shaper.slow]\nmax_rate = 2000\n")?.run(|cluster| {
         let (mut sender, _answers) = cluster[0].connect("flood.example")?.split();
         let flood = format!("<presence from='flood.example' to='{SERVED_HOST}'/>").repeat(5000);
-        // The node takes two minutes for it, and ends before.
+        // The shaper stretches this to two minutes, which outlasts the test.
         thread::spawn(move || sender.send(&flood));
         let flooder = row(
             &cluster[1],
@@ -213,7 +213,7 @@ fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> 
         b.send("<iq from='x@a.example' to='b.example' id='2' type='result'/>")?;
         trace.expect(&["2 node3 received", "2 node3 dropped bad-request"])?;
 
-        // The node that is asked dies, and the next one goes on.
+        // The node that serves the trace dies, and the next one takes over.
         cluster[0].kill();
         trace.wait_for("missing: reconnecting")?;
         trace.wait_for("tracing on node2, node3;")?;

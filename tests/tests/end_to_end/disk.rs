@@ -1,5 +1,5 @@
-//! Disks that are full, read-only, damaged or lost: the node ends in service or refuses to start,
-//! and says why and what to do; the others go on (contract D1, R5).
+//! Disks that are full, read-only, damaged or lost. The node exits or refuses to start, and logs
+//! the cause and the remedy. The others continue (contract D1, R5).
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, Node, PATIENCE, SHORT_LEASE, SmallDisk, eventually, skipped};
 
-/// Registrations that a full disk might still find room for, in what the log has allocated.
+/// An upper bound on the registrations that still fit into the log's allocated space.
 const MANY: usize = 5000;
 
 #[test]
@@ -52,12 +52,12 @@ fn fill_up(cluster: &mut Cluster, victim: usize, disk: &SmallDisk) -> Result<()>
     }
     eprintln!("{} components on a full disk", connected.len());
     expect_end(&mut cluster[victim], &["No space left on device"])?;
-    // The others go on, and forget who was connected there.
+    // The others continue, and remove that node's components.
     let fresh = eventually("the others to go on", PATIENCE, || {
         cluster[stayed].connect("fresh.example")
     })?;
     lists(cluster, &[stayed], &["fresh.example", "steady.example"])?;
-    // What it needs to start may fit into what the log has allocated, or not.
+    // Its startup writes may or may not fit into the log's allocated space.
     cluster[victim].start()?;
     if cluster[victim].wait_ready().is_err() {
         expect_end(&mut cluster[victim], &["No space left on device"])?;
@@ -76,7 +76,7 @@ fn fill_up(cluster: &mut Cluster, victim: usize, disk: &SmallDisk) -> Result<()>
     lists(cluster, &[0, 1, 2], &[])
 }
 
-/// The node has to end by itself, and its last line has to name its data directory and these words.
+/// Expects the node to exit, with its data directory and these words in its last log line.
 fn expect_end(node: &mut Node, words: &[&str]) -> Result<()> {
     let status = node.wait_exit()?;
     ensure!(status.code() == Some(1), "{status}");
@@ -103,14 +103,14 @@ fn lists(cluster: &Cluster, nodes: &[usize], expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// What may happen to the files of a node while it is dead.
+/// Damage to the files of a stopped node.
 #[derive(Debug, Clone, Copy)]
 enum Damage {
-    /// The log ends early.
+    /// The log is truncated.
     Torn,
     /// The end of the log is zeros.
     Zeroed,
-    /// Some octets everywhere are others.
+    /// Bytes throughout the log are flipped.
     Garbled,
     /// The log is gone.
     NoLog,
@@ -138,7 +138,7 @@ fn a_node_whose_log_is_damaged_never_has_a_wrong_table() -> Result<()> {
 }
 
 fn suffer(cluster: &mut Cluster, round: usize, damage: Damage) -> Result<()> {
-    // Whoever leads, or another.
+    // Alternate between the leader and a follower.
     let victim = (cluster.leader()? + round % 2) % 3;
     let stayed = (victim + 1) % 3;
     let names = [0, 1, 2].map(|i| format!("c{i}.example"));

@@ -1,4 +1,4 @@
-//! The router's own entity, asked across a cluster (contract H).
+//! The served host's responses to queries, across a cluster (contract H).
 
 use std::collections::BTreeSet;
 

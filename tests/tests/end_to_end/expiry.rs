@@ -33,7 +33,7 @@ fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed
         authority.issue("old", &["old.example"])?;
         node.reload(|text| text.replace(api, ""))?;
         has_metric(node, "listen.component.tls.certfile", YEAR_2125)?;
-        // The API speaks TLS until a restart, whatever the file says by now.
+        // The API keeps TLS until a restart, although the file no longer enables it.
         has_metric(node, "api.tls.certfile", YEAR_2125)
     })
 }

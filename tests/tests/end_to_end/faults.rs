@@ -1,4 +1,4 @@
-//! Nodes that die, come back, or lose their quorum while stanzas travel (contract D1, D3, R5, R6).
+//! Nodes that die, restart or lose their quorum under traffic (contract D1, D3, R5, R6).
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::{Cluster, Component, Listener, Node, PATIENCE, SECRET, Traffic, eventually};
 
-/// The lease of a node is 10 s; a machine under load may need a little longer to see its end.
+/// A node's lease is 10 s. A loaded machine may need longer to notice its expiry.
 const LEASE_AND_MORE: Duration = Duration::from_secs(45);
 
 #[test]
@@ -35,10 +35,10 @@ fn kill_under_traffic(cluster: &mut Cluster, victim: usize) -> Result<()> {
     let incarnation = incarnation(&cluster[victim])?;
 
     cluster[victim].kill();
-    // Those who stay are not disturbed, whoever has died.
+    // The surviving nodes are unaffected, whichever node has died.
     traffic.wait_for_deliveries(&one, &other, 2_000)?;
     traffic.wait_for_deliveries(&other, &one, 2_000)?;
-    // The dead node's component is first out of reach, then unknown.
+    // Stanzas for the dead node's component bounce.
     traffic.wait_for_bounce(&one, &lost, "remote-server-timeout", PATIENCE)?;
     traffic.wait_for_bounce(&other, &lost, "remote-server-timeout", PATIENCE)?;
 
@@ -46,7 +46,7 @@ fn kill_under_traffic(cluster: &mut Cluster, victim: usize) -> Result<()> {
     cluster[victim].wait_ready()?;
     let now = self::incarnation(&cluster[victim])?;
     ensure!(now > incarnation, "incarnation {now} after {incarnation}");
-    // Its former registrations are gone with the former incarnation.
+    // Its registrations ended with its previous incarnation.
     cluster[victim].wait_until_forgotten(&lost, PATIENCE)?;
     traffic.finish(&[&lost])?;
 
@@ -119,7 +119,7 @@ fn contract_d1_r5_a_node_that_hung_comes_back_with_its_components_and_delivers_n
         traffic.wait_for_deliveries(lost, one, 500)?;
         let after = incarnation(&cluster[hung])?;
         ensure!(after > before, "incarnation {after} after {before}");
-        // Nobody was disconnected, and nothing that was answered was written afterwards.
+        // No component was disconnected, and no bounced stanza was delivered afterwards.
         traffic.finish_with(&[], &[lost], &[]).map(drop)
     })
 }
@@ -133,7 +133,7 @@ fn everything_comes_back_after_all_nodes_were_killed_at_once() -> Result<()> {
         ensure!(rows(&before)?.len() == 2, "{before}");
         cluster.iter_mut().for_each(Node::kill);
         cluster.start_all()?;
-        // Nobody has connected yet: whoever was there before is not there now.
+        // Nothing has reconnected yet, so no earlier registration may remain.
         for node in &**cluster {
             let after = node.query(&["components"])?;
             ensure!(rows(&after)?.is_empty(), "{}: {after}", node.name());
@@ -159,13 +159,14 @@ fn contract_r6_without_quorum_local_routing_goes_on_and_new_names_are_refused() 
         let _far = cluster[1].connect("far.example")?;
         cluster[1].kill();
         cluster[2].kill();
-        // Nobody can tell whether there is such a domain, and nobody else waits for that.
+        // This domain cannot be looked up without a quorum, which must not block other stanzas.
         a.send_message("unknown.example", "whoever")?;
         for i in 0..100 {
             let start = Instant::now();
             a.send_message("b.example", &format!("{i}"))?;
             b.receive_message(&format!("{i}"))?;
-            // Waiting for the registry would take seconds. The sum of all would measure the machine.
+            // Waiting for the registry would take seconds. A limit on the total would depend on the
+            // machine.
             let taken = start.elapsed();
             ensure!(taken < Duration::from_secs(1), "{taken:?}");
         }
@@ -196,7 +197,7 @@ fn contract_s12_r5_a_node_that_is_asked_to_end_says_so_and_leaves_at_once() -> R
         let status = cluster[1].terminate()?;
         ensure!(status.success(), "{status}");
         leaver.receive_stream_error("system-shutdown")?;
-        // No lease to wait for: the node has said goodbye.
+        // The node left gracefully, so there is no lease to wait for.
         a.send_message("leaver.example", "2")?;
         a.receive_error("2", "remote-server-timeout", "wait")?;
         cluster[1].start()?;

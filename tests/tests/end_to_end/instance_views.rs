@@ -125,7 +125,8 @@ fn contract_a1_awaited_and_resumed_instances_are_shown_and_can_be_ended() -> Res
         let mut copies = Vec::new();
         for domain in [DRAINED, DISCONNECTED, RESUMED] {
             copies.push(connect(&cluster[0], domain)?);
-            // From the same address, it would become the first copy's heir if node1 responded slowly (contract C2).
+            // From the same address, it would become the first copy's pending successor if node1
+            // responded slowly (contract C2).
             copies.push(Component::connect_from(
                 2,
                 cluster[1].config().spare,

@@ -1,4 +1,4 @@
-//! Who commands the cluster (contract G1): nobody but its members is heard by nodes.
+//! Nodes accept peer calls only from current members (contract G1).
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use switchyard_tests::{
 
 use super::node_tls::{certificates_of, cluster_tls, make_certificates};
 
-/// A cluster of `count` founders with certificates, and as many more nodes as `more` names, whose
-/// certificates are there.
+/// Starts `count` initial members with certificates, and also issues certificates for the names in
+/// `more`.
 fn start_with_certificates(count: usize, more: &[&str]) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
     let dir = certificates_of(&cluster);
@@ -26,7 +26,7 @@ fn start_with_certificates(count: usize, more: &[&str]) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Adds a node with a certificate that knows the first as its seed.
+/// Adds a node with a certificate, and with the first node as its seed.
 fn add_with_certificate(cluster: &mut Cluster) -> Result<usize> {
     let new = cluster.add_node(&[0])?;
     let tls = cluster_tls(&certificates_of(cluster), cluster[new].name());
@@ -42,13 +42,12 @@ fn id_of(via: &Node, node: &str) -> Result<u64> {
     row.and_then(|row| row["id"].as_u64()).context("no id")
 }
 
-/// A message to `a.example` that nobody has sent.
+/// A forged message to `a.example`.
 fn forged(body: &str) -> String {
     format!("<message from='b.example' to='a.example'><body>{body}</body></message>")
 }
 
-/// What `intruder` is let do, of `calls`, when it speaks as `name` with the identity `id` to each of
-/// `nodes`.
+/// Those of `calls` that any of `nodes` accepts when `intruder` claims `name` and `id`.
 fn heard(
     nodes: &[Node],
     intruder: &Intruder,
@@ -74,7 +73,7 @@ fn heard(
     Ok(heard)
 }
 
-/// Why a call is refused.
+/// The message with which a call is refused.
 fn refusal(intruder: &Intruder, speaks: &Speaks, call: &str) -> Result<String> {
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(async {
@@ -106,7 +105,7 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
     all.sort_unstable();
     known.sort_unstable();
     ensure!(all == known, "the protocol has other calls: {known:?}");
-    // Whoever has a certificate and was not removed may ask to be taken in.
+    // Any node with a certificate may ask to join, unless it was removed.
     let but_join: Vec<&str> = all.iter().copied().filter(|call| *call != "Join").collect();
 
     start_with_certificates(3, &["node4", "node9"])?.run(|cluster| {
@@ -124,7 +123,7 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
         let led = heard(&cluster[..3], &certificate("node4")?, learner, &leading)?;
         ensure!(led.is_empty(), "a learner led: {led:?}");
 
-        // What it has opened as a member is worth nothing either once it is removed.
+        // A link that it opened as a member stops working once it is removed.
         let runtime = tokio::runtime::Runtime::new()?;
         let speaks = Speaks::to(&cluster[0], "node4", former)?;
         let (_channel, mut link) = runtime.block_on(async {
@@ -144,12 +143,12 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
         let intruders: [(&str, (&str, u64), &[&str]); 7] = [
             ("node4", ("node4", former), &all),
             ("node4", ("node4", STRANGE), &all),
-            // Whatever else its certificate says.
+            // Another name in its certificate does not help.
             ("node4", ("localhost", STRANGE), &all),
             ("node4", ("node2", other), &all),
             ("node9", ("node9", STRANGE), &but_join),
             ("node9", ("node2", other), &all),
-            // The name is right, and the id is not the member's.
+            // A member's name with the wrong id.
             ("node2", ("node2", STRANGE), &but_join),
         ];
         for (shown, speaks, calls) in intruders {
@@ -157,8 +156,9 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
             ensure!(heard.is_empty(), "{shown} as {speaks:?}: {heard:?}");
         }
 
-        // By any other name it would be another node. And where a message may be of any size, nobody looks
-        // at that of a stranger: memory for it is set aside as soon as it is announced.
+        // A removed node must not rejoin under another name. Calls with unlimited message sizes
+        // refuse non-members before decoding, because memory is reserved as soon as a size is
+        // announced.
         for (shown, name, call, words) in [
             ("node4", "node4", "Join", "node4 was removed"),
             ("node4", "localhost", "Join", "node4 was removed"),
@@ -175,7 +175,7 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
             );
         }
 
-        // What is refused is not the way in which they speak.
+        // Control: the same client is accepted with a member's identity.
         let member = ("node2", other);
         let harmless = ["Hello", "Progress", "ReadIndex"];
         let heard = heard(&cluster[..3], &certificate("node2")?, member, &harmless)?;
@@ -199,8 +199,8 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
     })
 }
 
-/// Listens where the node `at` was, says there that it is `called` so and that `speaks` is the only voter, and sees
-/// that none of the `asked` nodes lets `speaks` lead.
+/// Listens on the address of node `at` under the name `called`, and reports `speaks` as the only
+/// voter. Checks that none of the `asked` nodes accepts `speaks` as leader.
 fn talk_into_a_vote(
     cluster: &Cluster,
     asked: &[usize],
@@ -223,8 +223,8 @@ fn talk_into_a_vote(
     Ok(())
 }
 
-/// Whoever is told something by a node that it does not know asks others who that is. None of them is believed
-/// about himself, or in another's name.
+/// A node asks its peers about an unknown caller. It trusts no peer's statement about itself, or
+/// under another node's name.
 #[test]
 fn contract_g1_nobody_talks_himself_into_a_vote() -> Result<()> {
     start_with_certificates(3, &["node4"])?.run(|cluster| {
@@ -248,7 +248,7 @@ fn contract_g1_nobody_talks_himself_into_a_vote() -> Result<()> {
     })
 }
 
-/// What somebody has begun or planted as a member is worth nothing once he is removed.
+/// Calls and claims that a node made as a member lose their effect once it is removed.
 #[test]
 fn contract_g1_a_removal_holds_for_what_came_before_it() -> Result<()> {
     const STRANGE: u64 = 666;
@@ -274,12 +274,12 @@ fn contract_g1_a_removal_holds_for_what_came_before_it() -> Result<()> {
                 &["Vote"],
             )
         };
-        // A member is believed when it says who has a vote.
+        // A member's report of the voters is trusted.
         ensure!(!vote(other)?.is_empty(), "a member is not believed");
 
         let speaks = Speaks::to(&cluster[leader], &name, id)?;
         let channel = runtime.block_on(intruder.connect(&speaks.to.0))?;
-        // One of these is under way all the time.
+        // Keep one of these calls in flight at all times.
         let again_and_again = |_| {
             let (channel, speaks, name) = (channel.clone(), speaks.clone(), name.clone());
             runtime.spawn(async move {
@@ -308,7 +308,7 @@ fn contract_g1_a_removal_holds_for_what_came_before_it() -> Result<()> {
         });
 
         runtime.block_on(has_begun)?;
-        // The leader hears this behind the beginning of the snapshot, on the same connection.
+        // The leader receives this after the start of the snapshot, on the same connection.
         let _ = runtime.block_on(Intruder::call(&channel, "Hello", &speaks));
 
         let removed = cluster[other].cluster(&["remove", &name])?;
@@ -375,7 +375,7 @@ openssl ca -config revoke.cnf -revoke node3.pem
 openssl ca -config revoke.cnf -gencrl -crldays 3650 -out revoked.pem
 ";
 
-/// Revokes the certificate of `node3`, and has every node know.
+/// Revokes the certificate of `node3`, and reloads every node with the CRL.
 fn revoke(cluster: &Cluster) -> Result<()> {
     let dir = certificates_of(cluster);
     let output = Command::new("sh")
@@ -412,7 +412,7 @@ fn contract_g1_a_revoked_certificate_goes_on_over_no_connection() -> Result<()> 
             link.write("a.example", &forged("forged")).await?;
             anyhow::Ok((channel, link))
         })?;
-        // While it is a member's, the certificate is worth as much as the cluster.
+        // A member's certificate gives full access until it is revoked.
         a.receive_message("forged")?;
 
         revoke(cluster)?;
@@ -423,7 +423,7 @@ fn contract_g1_a_revoked_certificate_goes_on_over_no_connection() -> Result<()> 
             anyhow::Ok(())
         })?;
         cluster[0].wait_for_log("certificate is no longer trusted")?;
-        // The node itself is cut off, as one that has died; the others go on.
+        // The node is cut off as if it had died. The others continue.
         eventually("node3 to be given up", PATIENCE, || {
             let status = cluster[0].query(&["cluster", "status"])?;
             let nodes = status["nodes"].as_array().context("no nodes")?;

@@ -1,4 +1,4 @@
-//! The log, as machines read it.
+//! Machine-readable log formats.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! The program as it is shipped: clusters of real processes, one test program for all of it, so that what
-//! waits for a lease or an election waits beside the others.
+//! End-to-end tests against clusters of real processes. They form one test program, so that their
+//! waits for leases and elections overlap.
 
 mod access;
 mod api_access;

@@ -1,5 +1,5 @@
-//! Nodes that come and go at an operator's wish (contract A3): `switchyard cluster add`, `drain`,
-//! `remove`, `promote`, and nodes that join by themselves.
+//! Membership changes (contract A3): `switchyard cluster add`, `drain`, `remove`, `promote`, and
+//! nodes that join through seeds.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -11,7 +11,7 @@ const REFUSED: i32 = 1;
 /// `RestartPreventExitStatus` of `deploy/switchyard.service`.
 const NO_RESTART: i32 = 64;
 
-/// Starts `count` founders with these lines in `[cluster]`.
+/// Starts `count` initial members with these lines in `[cluster]`.
 fn start_with(count: usize, cluster_keys: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
     for node in cluster.iter_mut() {
@@ -21,7 +21,7 @@ fn start_with(count: usize, cluster_keys: &str) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Makes a change that has to succeed. Gives the last line that was printed.
+/// Makes a change that must succeed. Returns the last line of output.
 fn change(via: &Node, arguments: &[&str]) -> Result<String> {
     let output = via.cluster(arguments)?;
     ensure!(output.code == 0, "{arguments:?}: {output:?}");
@@ -29,7 +29,7 @@ fn change(via: &Node, arguments: &[&str]) -> Result<String> {
     last.map(str::to_owned).context("nothing was printed")
 }
 
-/// Makes a change that has to be refused, in one line. Gives that.
+/// Makes a change that must be refused with a one-line message. Returns the message.
 fn refusal(via: &Node, arguments: &[&str]) -> Result<String> {
     let output = via.cluster(arguments)?;
     ensure!(output.code == REFUSED, "{arguments:?}: {output:?}");
@@ -38,7 +38,7 @@ fn refusal(via: &Node, arguments: &[&str]) -> Result<String> {
     Ok(output.stderr)
 }
 
-/// What `via` says of `node`; an error if that is no member.
+/// The row of `node` in the status from `via`, or an error if it is not a member.
 fn row(via: &Node, node: &str) -> Result<Value> {
     let status = via.query(&["cluster", "status"])?;
     let nodes = status["nodes"].as_array().context("no nodes")?;
@@ -55,7 +55,7 @@ fn wait_for_role(via: &Node, node: &str, expected: &[&str]) -> Result<()> {
     })
 }
 
-/// Waits until every node that runs lists these domains, each with the node that holds it.
+/// Waits until every running node lists these domains, each with the node that holds it.
 fn wait_for_table(cluster: &[Node], expected: &[(&str, &str)]) -> Result<()> {
     for node in cluster.iter().filter(|node| node.is_running()) {
         eventually(&format!("the table of {}", node.name()), PATIENCE, || {
@@ -97,7 +97,7 @@ fn a_node_that_knows_a_seed_joins_serves_and_votes_when_an_operator_wants() -> R
             &[("far.example", "node1"), ("near.example", "node4")],
         )?;
 
-        // A learner passes on what it is asked, of itself as well.
+        // A learner forwards requests to the leader, even those about itself.
         let promoted = change(&cluster[new], &["promote", "node4"])?;
         ensure!(promoted == "node4 is a voter, one of 4", "{promoted}");
         for node in cluster.iter() {
@@ -200,8 +200,8 @@ fn a_waiting_node_is_added_drained_and_removed_and_comes_back_as_another() -> Re
     })
 }
 
-/// Drains node `new` while components on all nodes talk: nothing is lost, and who asks for a
-/// component that has another instance reaches that.
+/// Drains node `new` under traffic. Nothing is lost, and a domain with another instance stays
+/// reachable.
 fn drain_under_traffic(cluster: &[Node], new: usize) -> Result<()> {
     let mut twin = cluster[1].connect("twin.example")?;
     let _leaving_twin = cluster[new].connect("twin.example")?;
@@ -256,7 +256,7 @@ fn drain_under_traffic(cluster: &[Node], new: usize) -> Result<()> {
     Ok(())
 }
 
-/// A removed node ends by itself and says why, and so does every later start.
+/// Checks that a removed node exits with an explanation, as does every later start.
 fn ends_as_removed(cluster: &mut Cluster, index: usize) -> Result<()> {
     let node = &mut cluster[index];
     let expected = "was removed from the cluster";
@@ -306,7 +306,7 @@ fn nobody_is_removed_whom_the_quorum_needs_and_typos_are_told() -> Result<()> {
         );
         let silent = refusal(&cluster[other], &["drain", &dead_name])?;
         ensure!(silent.contains("does not answer"), "{silent}");
-        // The dead one may go, and then one of the two that are left, but not the last.
+        // The dead node can be removed, and then one of the other two, but not the last.
         change(&cluster[other], &["remove", &dead_name])?;
         change(&cluster[other], &["remove", &other_name])?;
         ends_as_removed(cluster, other)?;
@@ -344,7 +344,7 @@ fn the_leader_is_removed_and_the_others_go_on() -> Result<()> {
             ensure!(again == format!("{name} was removed before"), "{again}");
         }
 
-        // A founder that was removed comes back with the same configuration, and votes as before.
+        // A removed initial member rejoins with the same configuration, and votes again.
         cluster[leader].wipe()?;
         cluster.start_all()?;
         wait_for_role(&cluster[one], &name, &["follower", "leader"])?;
@@ -418,8 +418,7 @@ fn clusters_pointed_at_each_other_keep_apart() -> Result<()> {
             "{last}"
         );
 
-        // An address that was given to a machine of the other cluster: ours looks for its node
-        // there, theirs for a founder here.
+        // A node of the other cluster takes over one of our addresses, so our nodes dial it.
         let moved = (ours.leader()? + 1) % 3;
         ours[moved].terminate()?;
         let (address, api) = (ours[moved].config().peers, other[0].config().api);
@@ -450,7 +449,7 @@ fn clusters_pointed_at_each_other_keep_apart() -> Result<()> {
             ensure!(ours_alone, "our table was touched: {listed}");
         }
         ensure!(id(&other[0])? == their_id, "it has changed its cluster");
-        // Each goes on by itself once the address is right again.
+        // Our node rejoins once it has its address back.
         other[0].terminate()?;
         ours[moved].start()?;
         ours[moved].wait_ready()

@@ -1,4 +1,4 @@
-//! The metrics that a node has, held against everything that names them.
+//! Checks a node's metrics against the reference, the dashboard and the alerts.
 
 use std::collections::BTreeSet;
 use std::fs;

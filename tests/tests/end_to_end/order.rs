@@ -1,4 +1,4 @@
-//! Order, when the stanzas of one sender change from one instance of a domain to another (contract D2).
+//! Stanza order when a sender's traffic moves between the instances of a domain (contract D2).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,11 +11,11 @@ use switchyard_tests::{
     SHORT_LEASE, eventually,
 };
 
-/// Stanzas without an outcome at a time: more than a link lets wait for one destination, so that some
-/// wait with their sender for a link that is lost.
+/// The maximum of outstanding stanzas. It exceeds a link's queue for one destination, so that some
+/// stay queued on the sender's node when the link is lost.
 const WINDOW: u64 = 16_000;
 
-/// That many stanzas have to arrive before the next thing happens.
+/// How many stanzas must arrive before the next step.
 const SOME: usize = 1000;
 
 const DOMAIN: &str = "bot.example";
@@ -26,7 +26,8 @@ fn contract_d2_what_an_unreachable_instance_never_had_is_not_overtaken() -> Resu
         scene.receive(&mut preferred)?;
         // For less than its lease, so that it stays an instance.
         cluster.links().isolate(scene.way.1, Cut::Broken);
-        // It reads on: else it could have all that may be without an outcome, and nothing would be left to move.
+        // Keep reading. Otherwise the whole window could be in this socket, with nothing left to
+        // move.
         scene.await_other(|| scene.receive_what_is_there(&mut preferred))?;
         cluster.links().heal_all();
         scene.receive(&mut preferred)?;
@@ -47,7 +48,7 @@ fn contract_d2_what_an_instance_did_not_take_before_it_went_is_not_overtaken() -
     })
 }
 
-/// Its former node still has stanzas for it, and its former registration.
+/// The previous node still has stanzas for the component, and its old registration.
 #[test]
 fn contract_d2_who_leaves_a_hanging_node_gets_nothing_old_behind_newer_stanzas() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
@@ -90,8 +91,8 @@ fn contract_d2_who_leaves_a_hanging_node_gets_nothing_old_behind_newer_stanzas()
     })
 }
 
-/// Nobody can be reached for a moment, and then the preferred instance alone. The other one's node hangs until it is
-/// given up.
+/// Both instances are unreachable for a moment, and then only the preferred one is reachable. The
+/// other's node hangs until it is declared dead.
 #[test]
 fn contract_d2_what_waited_for_another_instance_is_not_overtaken() -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
@@ -134,7 +135,7 @@ fn contract_d2_what_waited_for_another_instance_is_not_overtaken() -> Result<()>
     })
 }
 
-/// Stanzas of many users wait for one instance, which does not read, when there is another.
+/// Stanzas of many users are queued for an instance that does not read, when a second one connects.
 #[test]
 fn contract_r2_what_waited_together_is_shared_out_by_users() -> Result<()> {
     const USERS: usize = 64;
@@ -153,7 +154,7 @@ fn contract_r2_what_waited_together_is_shared_out_by_users() -> Result<()> {
         let mut moved = [false; USERS];
         let mut last = [None; USERS];
         let mut count = 0;
-        // The second one has what is later.
+        // A user's stanzas at the second instance must be later than those at the first.
         let mut at_second = Vec::new();
         eventually("all that was sent", PATIENCE, || {
             while let Some(stanza) = second.receive_within(Duration::from_millis(1))? {
@@ -179,10 +180,10 @@ fn contract_r2_what_waited_together_is_shared_out_by_users() -> Result<()> {
     })
 }
 
-/// One user's stanzas to a domain that two nodes have.
+/// One user's stanzas to a domain with instances on two nodes.
 struct Scene {
     history: Mutex<History>,
-    /// Who sends them: one who prefers the instance at the end of `way`.
+    /// The sender, chosen so that its stanzas go to the preferred instance.
     user: String,
     /// The sender's node, and the node of the preferred instance.
     way: (usize, usize),
@@ -191,15 +192,15 @@ struct Scene {
     is_over: AtomicBool,
 }
 
-/// Sends to two instances while `act` does something to the preferred one, which it returns when
-/// it is done.
+/// Sends to a domain with two instances while `act` disturbs the preferred one. `act` returns the
+/// preferred instance's current connection.
 fn with_two_instances(
     act: impl FnOnce(&Cluster, &Scene, Component) -> Result<Component>,
 ) -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, "")?;
     cluster.start_all()?;
     cluster.run(|cluster| {
-        // Neither end of the way that is cut leads: it is about stanzas alone.
+        // Neither end of the cut link is the leader, so that the cut affects only stanzas.
         let leader = cluster.leader()?;
         let way = ((leader + 1) % 3, (leader + 2) % 3);
         let mut sender = cluster[way.0].connect("far.example")?;
@@ -228,7 +229,7 @@ fn with_two_instances(
             let finished = acted.and_then(|mut preferred| scene.finish(&mut preferred));
             scene.is_over.store(true, Ordering::Relaxed);
             let joined = [sending, bounced, followed].map(|thread| thread.join());
-            // Whoever saw something out of order knows more than who waited in vain for the rest.
+            // Report an ordering error in preference to the timeout that it causes.
             for outcome in joined {
                 outcome.expect("no thread panics")?;
             }
@@ -249,13 +250,13 @@ fn await_both(node: &Node) -> Result<()> {
 }
 
 impl Scene {
-    /// Receives some at the preferred instance.
+    /// Receives [`SOME`] stanzas at the preferred instance.
     fn receive(&self, preferred: &mut Component) -> Result<()> {
         let stanzas: Result<Vec<_>> = (0..SOME).map(|_| preferred.receive()).collect();
         self.in_order(&stanzas?)
     }
 
-    /// Notes stanzas that one connection has received one after the other.
+    /// Records consecutive stanzas of one connection, and checks their order.
     fn in_order(&self, stanzas: &[Element]) -> Result<()> {
         let mut last = None;
         stanzas
@@ -279,7 +280,8 @@ impl Scene {
         Ok(())
     }
 
-    /// Waits until some have reached the other instance, and does `work` meanwhile.
+    /// Waits until [`SOME`] more stanzas have reached the other instance, and runs `work`
+    /// meanwhile.
     fn await_other(&self, mut work: impl FnMut() -> Result<()>) -> Result<()> {
         let before = *self.at_other.lock();
         eventually("stanzas at the other instance", PATIENCE, || {
@@ -294,7 +296,7 @@ impl Scene {
         let mut last = None;
         while !self.is_over.load(Ordering::Relaxed) {
             if let Some(stanza) = other.receive_within(Duration::from_millis(50))? {
-                // Those that served to choose the user have no number.
+                // The probes that chose the user have no id.
                 if stanza.attribute("id").is_empty() {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Nodes that cannot hear each other (contract R5, R6, R7).
+//! Network partitions between nodes (contract R5, R6, R7).
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ fn contract_r5_a_node_that_was_cut_off_comes_back_with_its_components() -> Resul
             let before = incarnation_of(&cluster[other], "a.example")?;
 
             cluster.links().isolate(lost, cut);
-            // The others elect a leader, which gives the node up; it goes on for its own.
+            // The others elect a leader, which declares the node dead. The node still routes
+            // locally.
             eventually("the registrations to go", PATIENCE, || {
                 let listed = cluster[other].query(&["components", "--linearizable"])?;
                 ensure!(domains(&listed)? == ["b.example"], "{listed}");
@@ -68,7 +69,7 @@ fn contract_r6_everything_goes_on_when_quorum_was_lost_for_longer_than_a_lease()
         b.receive_message("before")?;
         b.send_message("a.example", "before")?;
         a.receive_message("before")?;
-        // The link between the two stays, and neither can be given up.
+        // The link between the two stays up, and neither can be declared dead without a quorum.
         cluster[2..].iter_mut().for_each(Node::kill);
         for node in &cluster[..2] {
             eventually("the lease to run out", PATIENCE, || {
@@ -84,7 +85,7 @@ fn contract_r6_everything_goes_on_when_quorum_was_lost_for_longer_than_a_lease()
     })
 }
 
-/// The listener that says `conflict_scope = "cluster"` in the tests that need one.
+/// The listener that has `conflict_scope = "cluster"` in the tests that need one.
 const EXCLUSIVE: Listener = Listener::Hidden;
 
 #[test]
@@ -98,7 +99,7 @@ fn contract_r3_r6_of_those_who_were_accepted_locally_one_keeps_an_exclusive_name
     }
     cluster.start_all()?;
     cluster.run(|cluster| {
-        // One against a majority that goes on: who is in the log stays.
+        // One node against a working majority: the committed registration wins.
         let alone = cluster.leader()?;
         cluster.links().isolate(alone, Cut::Silent);
         let claim = |node: usize, name: &str| {
@@ -112,7 +113,7 @@ fn contract_r3_r6_of_those_who_were_accepted_locally_one_keeps_an_exclusive_name
         local.receive_stream_error("conflict")?;
         has_one_owner(cluster, "x.example", &mut owner)?;
 
-        // Each against each: the log decides when there is one.
+        // All nodes are isolated: the log picks the owner once there is a quorum again.
         for node in 0..3 {
             cluster.links().isolate(node, Cut::Broken);
         }
@@ -135,10 +136,10 @@ fn contract_r3_r6_of_those_who_were_accepted_locally_one_keeps_an_exclusive_name
     })
 }
 
-/// Long enough for nodes that hear each other to agree.
+/// Long enough for connected nodes to agree.
 const SOON: Duration = Duration::from_secs(10);
 
-/// Sees that every node lists `name` once, and that messages to it arrive from everywhere.
+/// Checks that every node lists `name` once, and can deliver to it.
 fn has_one_owner(cluster: &Cluster, name: &str, owner: &mut Component) -> Result<()> {
     for (number, node) in cluster.iter().enumerate() {
         eventually("one owner", PATIENCE, || {

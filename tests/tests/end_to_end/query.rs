@@ -1,4 +1,4 @@
-//! Asking a cluster who is connected where: the command line's JSON and the API (contract A1, A3).
+//! Registry queries through the command line's JSON and the API (contract A1, A3).
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -147,7 +147,7 @@ fn contract_a1_the_api_answers_lookups_lists_and_watches() -> Result<()> {
             let (removed, end) = one_change(&mut watch, Kind::Removed).await?;
             ensure!(removed == added && end > revision, "{removed:?} at {end}");
 
-            // Who was away asks for what it missed.
+            // A client that was disconnected resumes from its last revision.
             let request = WatchRequest {
                 from_revision: revision,
             };
@@ -172,7 +172,7 @@ fn contract_a1_a_watch_follows_a_list_of_several_pages_from_the_first_one() -> R
                 ..ListRequest::default()
             };
             let one = client.list(request.clone()).await?.into_inner();
-            // Rows come and go on both sides of the end of the page.
+            // Rows are added and removed on both sides of the page boundary.
             for component in [first, second] {
                 let domain = component.domain().to_owned();
                 component.close()?;
@@ -214,7 +214,7 @@ fn contract_a1_a_watch_follows_a_list_of_several_pages_from_the_first_one() -> R
     })
 }
 
-/// The next message that is no heartbeat.
+/// The next message that is not a heartbeat.
 pub(crate) async fn next(watch: &mut Streaming<WatchResponse>) -> Result<WatchResponse> {
     let next = async {
         loop {
@@ -240,7 +240,7 @@ async fn one_change(
     Ok(((component.domain, component.node), response.revision))
 }
 
-/// Every row comes once, over pages of any size, and only those that were asked for.
+/// Checks that paging returns every row once, and that filters apply.
 async fn pages(cluster: &Cluster, client: &mut RegistryClient<Channel>) -> Result<()> {
     const ROWS: usize = 23;
     let components: Vec<Component> = (0..ROWS)
@@ -337,7 +337,7 @@ fn contract_a1_health_follows_readiness() -> Result<()> {
         })?;
         wait_for_health(&cluster[2], ServingStatus::NotServing)?;
         wait_for_health(&cluster[0], ServingStatus::Serving)?;
-        // Without a quorum components are better sent elsewhere, long before the lease runs out.
+        // Without a quorum the node reports itself unhealthy, long before its lease expires.
         cluster[1].kill();
         cluster[2].kill();
         wait_for_health(&cluster[0], ServingStatus::NotServing)?;
@@ -349,7 +349,7 @@ fn contract_a1_health_follows_readiness() -> Result<()> {
     })
 }
 
-/// What the health service knows: the node, and the services of the API.
+/// The names that the health service knows: the whole node, and the API's services.
 const HEALTH_SERVICES: [&str; 3] = [
     "",
     "switchyard.registry.v1.Registry",

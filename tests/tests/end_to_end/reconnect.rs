@@ -1,5 +1,4 @@
-//! A component that comes and goes, on one node after another, while others send to it
-//! (contract D1, R5, S10).
+//! A component that moves from node to node while it receives traffic (contract D1, R5, S10).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -37,7 +36,7 @@ fn contract_d1_every_stanza_has_one_outcome_while_its_receiver_moves_between_nod
     })
 }
 
-/// Until everything that was sent has an outcome, or nothing more comes.
+/// Records bounces until every stanza has an outcome. Fails on a timeout.
 fn collect_bounces(
     receiver: &mut ComponentReceiver,
     history: &Mutex<History>,
@@ -60,8 +59,8 @@ fn collect_bounces(
     Ok(())
 }
 
-/// Connects to one node after another, receives for a while, and leaves as XMPP wants it: what the
-/// node had accepted comes before the end of the stream.
+/// Connects to each node in turn, receives for a while, and closes cleanly. Stanzas that the node
+/// has accepted must arrive before its closing tag.
 fn move_around(cluster: &[Node], history: &Mutex<History>) -> Result<()> {
     for round in 0..ROUNDS {
         let node = &cluster[round % cluster.len()];

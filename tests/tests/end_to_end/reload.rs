@@ -63,7 +63,7 @@ fn rotate_a_secret(node: &Node) -> Result<()> {
     logged(node, &format!("listen.component {address} (password)"))
 }
 
-/// With a secret in a file, which changes on its own as well.
+/// The listener's secret is in a file, which is also reloaded when only that file changes.
 fn add_a_listener(node: &Node) -> Result<()> {
     let address = node.config().spare;
     let file = node.config_file().with_file_name("secret");
@@ -94,7 +94,7 @@ fn break_the_file(node: &Node) -> Result<()> {
         logged(node, part)?;
     }
     authenticate(node.config().spare, "third hunter")?.close()?;
-    // A port cannot be had: the secret, which is right, does not change either.
+    // The new port is in use, so the valid change of the secret is not applied either.
     let holder = TcpListener::bind("127.0.0.1:0")?;
     let taken = holder.local_addr()?;
     let port = format!("port = {}", node.config().spare.port());
@@ -130,7 +130,7 @@ fn change_the_rest(node: &Node) -> Result<()> {
     eventually("a line at the level debug", PATIENCE, || {
         logged(node, "DEBUG")
     })?;
-    // Nobody waits for the first to be done.
+    // The second reload does not wait for the first.
     node.reload(|text| text)?;
     node.reload(|text| text.replacen("\"debug\"", "\"info\"", 1))?;
     eventually("the last to count", PATIENCE, || {
@@ -157,7 +157,7 @@ fn remove_the_listener(node: &Node) -> Result<()> {
 #[test]
 fn a_reload_of_a_node_that_starts_or_stops_does_not_end_it() -> Result<()> {
     let mut cluster = Cluster::prepare(2)?;
-    // Alone it has no quorum, and goes on starting.
+    // Alone it has no quorum, so it stays in startup.
     cluster[0].start()?;
     eventually("the node to be up", PATIENCE, || {
         http::get(cluster[0].config().http, "/healthz")
@@ -165,7 +165,7 @@ fn a_reload_of_a_node_that_starts_or_stops_does_not_end_it() -> Result<()> {
     cluster[0].reload(|text| text)?;
     wait_for_reloads(&cluster[0], "applied", 1)?;
     cluster.start_all()?;
-    // Both signals are there when it goes on.
+    // Both signals are pending when it resumes.
     cluster[0].pause()?;
     cluster[0].reload(|text| text)?;
     cluster[0].signal(Signal::TERM)?;

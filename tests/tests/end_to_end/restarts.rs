@@ -1,4 +1,4 @@
-//! Restarts and faults that nobody notices (contract D4, P2), and order across them (contract D2).
+//! Restarts and faults that cause no bounce (contract D4, P2), and order across them (contract D2).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -14,15 +14,15 @@ use super::node_tls::{certificates_of, cluster_tls, make_certificates};
 
 pub(crate) const GATEWAY: &str = "gateway.example";
 const SENDER: &str = "sender.example";
-/// Stanzas without an outcome at a time.
+/// The maximum of outstanding stanzas.
 const WINDOW: u64 = 2000;
 /// `cluster.lease` in tests that cut links.
 const LEASE_MS: u64 = 5000;
 
-/// Numbered stanzas to one gateway, whose connections come and go.
+/// Numbered stanzas to one gateway, across its reconnects.
 pub(crate) struct Scene {
     pub(crate) history: Mutex<History>,
-    /// The number that has arrived last, on whatever connection.
+    /// The last number received on any connection.
     last: Mutex<u64>,
     bounced: Mutex<Vec<String>>,
     pub(crate) stop: AtomicBool,
@@ -40,7 +40,7 @@ impl Scene {
         }
     }
 
-    /// Sends from the node `home` to a gateway on the node `first`, while `act` restarts what it likes.
+    /// Sends from node `home` to a gateway on node `first`, while `act` injects restarts.
     pub(crate) fn play(
         &self,
         cluster: &mut Cluster,
@@ -88,8 +88,9 @@ impl Scene {
         self.history.lock().judge(Fate::Stayed)
     }
 
-    /// Receives at a connection until it ends, or for so long and then ends it. If nobody sends any more by then, it
-    /// stays until everything is there: on a busy machine that takes longer.
+    /// Receives until the connection ends, or for `time` and then closes it. If the sender has
+    /// stopped by then, also waits for the outstanding stanzas, which take longer on a busy
+    /// machine.
     pub(crate) fn receive(&self, gateway: Component, time: Duration) -> Result<()> {
         let mut gateway = gateway;
         let start = Instant::now();
@@ -194,7 +195,7 @@ fn contract_d2_what_is_sent_to_a_reconnecting_component_of_a_hanging_node_is_in_
     })
 }
 
-/// Whatever befalls the third, two healthy nodes of three go on with each other.
+/// Two healthy nodes of three keep exchanging stanzas, whatever happens to the third.
 #[test]
 fn contract_r5_a_leader_that_is_cut_off_again_and_again_disturbs_no_others() -> Result<()> {
     let keys =
@@ -221,15 +222,16 @@ fn contract_r5_a_leader_that_is_cut_off_again_and_again_disturbs_no_others() -> 
     })
 }
 
-/// The same when it is the link between the leader and one of them that is cut: the third hears both, and leads.
+/// The link between the leader and one follower is cut. The third node reaches both, and takes over
+/// as leader.
 #[test]
 fn contract_r5_a_leader_that_does_not_hear_one_of_two_disturbs_neither() -> Result<()> {
-    // It could still be dialled by its leader.
+    // The leader can still dial it.
     cut_off_from_leader(|links, leader, unheard| links.cut(unheard, leader, Cut::Broken))?;
     Ok(())
 }
 
-/// Nor does the one that does not hear its leader: it does not stand for election, which would depose whoever leads.
+/// A node that cannot reach its leader does not start elections, which would depose the leader.
 #[test]
 fn contract_r5_a_node_that_does_not_hear_its_leader_disturbs_nobody() -> Result<()> {
     let term = cut_off_from_leader(|links, leader, unheard| {
@@ -240,7 +242,7 @@ fn contract_r5_a_node_that_does_not_hear_its_leader_disturbs_nobody() -> Result<
     Ok(())
 }
 
-/// The term in which the third leads.
+/// Returns the term in which the third node leads.
 fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize) + Sync) -> Result<u64> {
     let mut cluster = Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?;
     cluster.start_all()?;
@@ -267,13 +269,13 @@ fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize) + Sync) -> Result<u64>
     Ok(term)
 }
 
-/// Two nodes that cannot reach each other do so by way of a third.
+/// Two nodes that cannot reach each other use a third as a relay.
 #[test]
 fn contract_d1_d2_stanzas_go_round_a_broken_link() -> Result<()> {
     go_round(Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?)
 }
 
-/// The third cannot read what it passes on.
+/// The relay cannot read what it forwards.
 #[test]
 fn contract_d1_d2_stanzas_go_round_a_broken_link_in_tls() -> Result<()> {
     let cluster = Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?;
@@ -327,7 +329,7 @@ fn contract_p2_a_rolling_restart_bounces_nothing() -> Result<()> {
     })
 }
 
-/// What waits there for a component that does not come back.
+/// The stopping node has stanzas queued for a component that does not return.
 #[test]
 fn contract_d1_s12_a_node_that_stops_answers_for_what_waits_there() -> Result<()> {
     const STANZAS: usize = 5000;
@@ -367,10 +369,10 @@ fn contract_d1_s12_a_node_that_stops_answers_for_what_waits_there() -> Result<()
     })
 }
 
-/// There is no other node on which its components could hear what became of their stanzas.
+/// There is no other node on which its components could get their bounces.
 #[test]
 fn contract_d1_s12_the_last_node_answers_before_it_ends_a_stream() -> Result<()> {
-    /// More than sockets and outboxes take.
+    /// More than the sockets and outboxes can hold.
     const STANZAS: usize = 1000;
     Cluster::start(1)?.run(|cluster| {
         let mut hung = cluster[0].connect(GATEWAY)?;
@@ -407,7 +409,8 @@ fn contract_d1_s12_the_last_node_answers_before_it_ends_a_stream() -> Result<()>
     })
 }
 
-/// Whoever says goodbye and then reads its rest slowly is not away yet: `hold` begins when its connection ends.
+/// A component that closes its stream and then reads slowly is not away yet: `hold` begins when its
+/// connection ends.
 #[test]
 fn contract_p2_who_takes_long_to_leave_is_waited_for_all_the_same() -> Result<()> {
     Cluster::start(2)?.run(|cluster| {
@@ -422,7 +425,7 @@ fn contract_p2_who_takes_long_to_leave_is_waited_for_all_the_same() -> Result<()
 }
 
 fn leave_slowly(cluster: &Cluster, node: usize) -> Result<()> {
-    /// More than sockets and outboxes take.
+    /// More than the sockets and outboxes can hold.
     const STANZAS: usize = 600;
     let (from, to) = (format!("from{node}.example"), format!("to{node}.example"));
     let (mut sender, mut answers) = cluster[0].connect(&from)?.split();
@@ -457,7 +460,8 @@ fn leave_slowly(cluster: &Cluster, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// What a hanging node has for a component that has left it meanwhile is not written to the dead connection.
+/// A component disconnects while its node hangs. Its stanzas must not be written to the dead
+/// connection.
 #[test]
 fn contract_d1_p2_who_leaves_a_hanging_node_gets_what_was_on_the_way() -> Result<()> {
     const STANZAS: usize = 100;
@@ -474,7 +478,7 @@ fn contract_d1_p2_who_leaves_a_hanging_node_gets_what_was_on_the_way() -> Result
             for number in 0..STANZAS {
                 sender.send_message(GATEWAY, &number.to_string())?;
             }
-            // Time for what is on the way to arrive there.
+            // Give the stanzas in flight time to reach that node.
             let early = gateway.receive_within(Duration::from_millis(200))?;
             ensure!(early.is_none(), "turn {turn}: the node goes on");
             drop(gateway);
@@ -491,7 +495,7 @@ fn contract_d1_p2_who_leaves_a_hanging_node_gets_what_was_on_the_way() -> Result
     })
 }
 
-/// An operator sees for whom something waits, from whatever node.
+/// Every node shows the pending queues of the whole cluster.
 #[test]
 fn contract_a3_p1_p2_what_waits_for_a_component_is_seen_and_arrives() -> Result<()> {
     Cluster::start(2)?.run(|cluster| {
@@ -514,7 +518,7 @@ fn contract_a3_p1_p2_what_waits_for_a_component_is_seen_and_arrives() -> Result<
         }
         let listed = cluster[1].query(&["components"])?;
         ensure!(listed["waiting"] == serde_json::json!([]), "{listed}");
-        // Nobody comes back within `hold`.
+        // The component does not return within `hold`.
         gateway.close()?;
         sender.send_message(GATEWAY, "late")?;
         sender
@@ -523,7 +527,7 @@ fn contract_a3_p1_p2_what_waits_for_a_component_is_seen_and_arrives() -> Result<
     })
 }
 
-/// Contract P1: names with a secret of their own are expected, though nobody has ever held them.
+/// Contract P1: a name with its own secret counts as away even if it has never connected.
 #[test]
 fn contract_p1_who_has_a_secret_of_its_own_is_away_and_not_unknown() -> Result<()> {
     let mut cluster = Cluster::prepare(3)?;
@@ -540,11 +544,12 @@ fn contract_p1_who_has_a_secret_of_its_own_is_away_and_not_unknown() -> Result<(
         })?;
         sender.send_message("nobody.example", "2")?;
         sender.receive_error("2", "remote-server-not-found", "cancel")?;
-        // Once it has been there, its return is waited for, also while the cluster still believes that it is there.
+        // Once it has connected, stanzas wait for its return, even while the registry still lists
+        // it.
         let address = cluster[1].listener(Listener::Hidden);
         let mut gateway = Component::open(address, expected, "")?.authenticate("hush")?;
         let mut sender = cluster[2].connect("near.example")?;
-        // Nobody answers for an error, whether the node lives to confirm it or not.
+        // An error stanza never bounces, whether or not the node survives to acknowledge it.
         sender.send(&format!(
             "<message type='error' from='near.example' to='{expected}'><body>there</body></message>"
         ))?;

@@ -53,8 +53,7 @@ fn send_numbered(sender: &mut ComponentSender, from: &str, to: &str) -> Result<(
     })
 }
 
-/// Nothing is lost, doubled or out of order when each number follows the one before it and the
-/// last one is the last stanza of all.
+/// Consecutive numbers prove that no stanza is lost, duplicated or reordered.
 fn receive_numbered(receiver: &mut ComponentReceiver) -> Result<()> {
     for i in 0..NUMBERED {
         let stanza = receiver
@@ -112,7 +111,7 @@ fn every_kind(a: &mut Component, b: &mut Component) -> Result<()> {
         a.send(stanza)?;
         receive_exactly(b, stanza)?;
     }
-    // The answer to an iq travels the other way.
+    // The response to an iq travels the other way.
     let result = format!("<iq from='{to}' to='a.example' type='result' id='q'/>");
     b.send(&result)?;
     receive_exactly(a, &result)
@@ -129,8 +128,8 @@ fn receive_exactly(component: &mut Component, stanza: &str) -> Result<()> {
     Ok(())
 }
 
-/// A prefix declared on the sender's header, a content namespace of another kind of stream and the
-/// header's language do not exist on the receiver's stream: the stanza has to bring them along.
+/// The sender's stream header declares a prefix and a language, and the stanza uses the client
+/// namespace. The receiver's stream has none of these, so the stanza must be rewritten.
 fn prefixes_and_language_of_the_header(cluster: &Cluster, b: &mut Component) -> Result<()> {
     let address = cluster[0].listener(Listener::Disconnect);
     let mut sender = Component::open(address, "prefix.example", " xmlns:p='urn:p' xml:lang='pl'")?
@@ -169,12 +168,12 @@ fn contract_d3_v5_what_cannot_be_delivered_is_answered_once_if_it_may_be() -> Re
             "<iq from='a.example' to='nowhere.example' type='get' id='q'><x xmlns='urn:x'/></iq>",
         )?;
         a.receive_error("q", "remote-server-not-found", "cancel")?;
-        // Neither errors nor results are answered: the next thing to arrive is something else.
+        // Neither errors nor results bounce, so the next stanza is the fence.
         a.send("<message from='a.example' to='nowhere.example' type='error' id='1'/>")?;
         a.send("<iq from='a.example' to='nowhere.example' type='result' id='2'/>")?;
         b.send_message("a.example", "fence")?;
         a.receive_message("fence")?;
-        // Contract P1: a component that has gone is away, and no stranger.
+        // Contract P1: a disconnected component is away, not unknown.
         b.close()?;
         a.send_message("b.example", "gone")?;
         a.receive_error("gone", "remote-server-timeout", "wait")
@@ -198,7 +197,7 @@ fn contract_r4_a_subdomain_component_is_reached_under_the_served_host_from_every
                 message.attribute("from")
             ))?;
             sender.receive_message("back")?;
-            // The prefix alone is nobody's domain.
+            // The prefix alone is not a domain.
             sender.send_message("chat", "bare")?;
             sender.receive_error("bare", "remote-server-not-found", "cancel")?;
             sender.close()?;
@@ -231,7 +230,8 @@ fn contract_r4_who_has_a_domain_by_name_and_who_by_prefix_are_its_instances() ->
     })
 }
 
-/// The instances of `domain` on the first two nodes each serve their node, and the third between them.
+/// Checks that the instances on the first two nodes each serve their own node, and share the third
+/// node's users.
 fn share(cluster: &Cluster, domain: &str, instances: [Component; 2]) -> Result<()> {
     let [mut first, mut second] = instances;
     let mut near_first = cluster[0].connect("one.example")?;
@@ -264,7 +264,7 @@ fn share(cluster: &Cluster, domain: &str, instances: [Component; 2]) -> Result<(
 
 const SENDERS: usize = 64;
 
-/// Sends three stanzas of each of [`SENDERS`] users to `domain`. How many of each user's
+/// Sends three stanzas from each of [`SENDERS`] users to `domain`. Returns, for each user, how many
 /// reached the first and the second instance.
 fn spread(
     far: &mut Component,
@@ -315,7 +315,7 @@ fn contract_r7_a_component_is_reached_from_everywhere_as_soon_as_it_has_its_hand
         for round in 0..ROUNDS {
             let home = round % senders.len();
             let domain = format!("fresh{round}.example");
-            // Known to be unknown just before: no node may rely on an answer of the past.
+            // The domain is unknown just before it connects. No node may cache that result.
             for sender in &mut senders {
                 sender.send_message(&domain, "early")?;
                 sender.receive_error("early", "remote-server-not-found", "cancel")?;

@@ -1,5 +1,5 @@
-//! What a node had taken from others, and not yet written to its components, when it was killed or
-//! hung (contract D1).
+//! Stanzas that a node had accepted from peers but not yet written to its components when it was
+//! killed or hung (contract D1).
 
 use std::sync::Arc;
 use std::thread;
@@ -12,11 +12,11 @@ use switchyard_tests::{
     SHORT_LEASE, eventually, http,
 };
 
-/// More than every buffer on the way can hold: sockets, the outbox, the link's window.
+/// More than all buffers on the path can hold: sockets, the outbox, the link's window.
 const MESSAGES: u64 = 3_000;
 const BODY: usize = 16_000;
 
-/// The lease of a node is 10 s; a machine under load may need a little longer to see its end.
+/// A node's lease is 10 s. A loaded machine may need longer to notice its expiry.
 const LEASE_AND_MORE: Duration = Duration::from_secs(60);
 
 #[test]
@@ -25,7 +25,7 @@ fn contract_d1_what_a_killed_node_had_not_written_is_answered_once_by_the_sender
     Cluster::start(3)?.run(|cluster| flood_and_kill(cluster)?.outcomes.judge())
 }
 
-/// Kills the node of a component that does not read, when it has taken what it can.
+/// Floods a component that does not read, and kills its node once all buffers are full.
 fn flood_and_kill(cluster: &mut Cluster) -> Result<Flood> {
     let victim = (cluster.leader()? + 1) % 3;
     let mut flood = Flood::start(cluster, victim)?;
@@ -33,7 +33,7 @@ fn flood_and_kill(cluster: &mut Cluster) -> Result<Flood> {
         let sending = scope.spawn(|| flood.sender.send_all());
         flood.outcomes.wait_until_stuck(cluster, victim)?;
         cluster[victim].kill();
-        // What was in the socket is the component's.
+        // Stanzas in the socket count as delivered.
         flood.outcomes.receive_rest(&mut flood.stuck);
         flood.outcomes.await_answers(&mut flood.answers)?;
         sending.join().expect("no thread panics")
@@ -61,7 +61,7 @@ fn contract_d1_what_a_hung_node_had_not_written_is_not_written_when_it_comes_bac
     })
 }
 
-/// Of each two senders the rule of the slow component's listener denies one, so that parcels are split.
+/// The receiver's access rule denies every second stanza, so that batches are split.
 #[test]
 fn contract_d1_l2_what_a_killed_node_had_let_in_is_answered_as_well() -> Result<()> {
     let mut cluster = Cluster::prepare(3)?;
@@ -83,7 +83,7 @@ fn contract_d1_l2_what_a_killed_node_had_let_in_is_answered_as_well() -> Result<
     })
 }
 
-/// The node of the sender hangs until the others have given it up, and the receiver goes meanwhile.
+/// The sender's node hangs until it is declared dead, and the receiver disconnects meanwhile.
 #[test]
 fn contract_d1_what_a_node_that_was_given_up_had_sent_is_answered_when_it_comes_back() -> Result<()>
 {
@@ -98,7 +98,7 @@ fn contract_d1_what_a_node_that_was_given_up_had_sent_is_answered_when_it_comes_
             flood.outcomes.wait_until_stuck(cluster, victim)?;
             cluster[sender].pause()?;
             cluster[victim].wait_until_forgotten("flood.example", LEASE_AND_MORE)?;
-            // It does not read, so that what is not in its socket is lost.
+            // It closes without reading, so only the stanzas already in its socket are delivered.
             flood.own.send("</stream:stream>")?;
             cluster[victim].wait_for_log("Component disconnected")?;
             flood.outcomes.receive_rest(&mut flood.stuck);
@@ -124,7 +124,7 @@ struct Sending {
     outcomes: Arc<Outcomes>,
 }
 
-/// What became of the messages.
+/// The outcomes of the messages.
 #[derive(Default)]
 struct Outcomes(Mutex<History>);
 
@@ -163,7 +163,7 @@ impl Sending {
 }
 
 impl Outcomes {
-    /// Waits until the sender has not got on for a while, nor the link.
+    /// Waits until neither the sender nor the link has made progress for a while.
     fn wait_until_stuck(&self, cluster: &Cluster, victim: usize) -> Result<()> {
         let http = cluster[(victim + 1) % 3].config().http;
         let mut before = None;
@@ -184,7 +184,7 @@ impl Outcomes {
         })
     }
 
-    /// Reads what there is, to the end of the stream.
+    /// Records deliveries until the stream ends or goes quiet.
     fn receive_rest(&self, stuck: &mut ComponentReceiver) {
         while let Ok(Some(stanza)) = stuck.receive_within(Duration::from_secs(3)) {
             if let Ok(number) = stanza.attribute("id").parse() {
@@ -193,7 +193,7 @@ impl Outcomes {
         }
     }
 
-    /// Reads answers until every message has an outcome.
+    /// Reads bounces until every message has an outcome.
     fn await_answers(&self, answers: &mut ComponentReceiver) -> Result<()> {
         let take = |stanza: Element| {
             let (condition, _) = stanza.stanza_error().context("not an error")?;

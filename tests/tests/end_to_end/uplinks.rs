@@ -1,11 +1,11 @@
-//! Servers that take the cluster for a component of theirs (contract U).
+//! Uplinks, on which the cluster is a component of an XMPP server (contract U).
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, Host, PATIENCE, SERVED_HOST, eventually};
 
-/// A component here, and at the server.
+/// The domain of the local component, which is also registered at the server.
 const GATEWAY: &str = "gateway.host.test";
 const USER: &str = "romeo@host.test";
 const MOMENT: Duration = Duration::from_millis(300);
@@ -20,7 +20,7 @@ fn start(count: usize, host: &Host) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// The index of the node that has the connection.
+/// The index of the node that holds the uplink.
 pub(crate) fn holder(cluster: &Cluster) -> Result<usize> {
     eventually("a node with the uplink", PATIENCE, || {
         let asked = (0..cluster.len()).find(|i| cluster[*i].pid().is_some());
@@ -55,7 +55,7 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
         // Contract A5.
         let uplink = serde_json::json!({"kind": "uplink", "own": GATEWAY, "stanzas_in": 3, "stanzas_out": 300});
         crate::diagnosis::connection(&cluster[0], &["top"], &uplink)?;
-        // Several instances share the users (contract R2), and each has a way back.
+        // Several instances share the users (contract R2), and each can reply.
         let holder = holder(cluster)?;
         let others = [1, 2].map(|behind| (holder + behind) % 3);
         let mut instances = [
@@ -73,7 +73,7 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
             instance.send_message(first.attribute("from"), "answer")?;
             ensure!(host.receive()?.body() == "answer");
         }
-        // Their domain may be below that of the router.
+        // A remote user's domain may be a subdomain of the served host.
         let below = format!("juliet@chat.{SERVED_HOST}");
         instances[0].send_message(&below, "below")?;
         let heard = host.receive()?;
@@ -106,7 +106,8 @@ fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
         gateway.receive_error("2", "policy-violation", "modify")?;
         gateway.send_message(USER, "after")?;
         ensure!(host.receive()?.body() == "after");
-        // Neither does a user of the server: this is what Prosody makes of `<xml:x/>`.
+        // A user of the server cannot break the uplink either. Prosody forwards `<xml:x/>` like
+        // this.
         let odd = "<x xmlns='http://www.w3.org/XML/1998/namespace'/>";
         host.send(
             GATEWAY,
@@ -138,7 +139,7 @@ fn contract_g3_a_server_that_is_down_costs_nobody_else_any_time() -> Result<()> 
     host.wait_for(GATEWAY, 1)?;
     cluster.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
-        // What each of its connections has written waits, in a turn of its own.
+        // Each connection's stanza is queued separately.
         for _ in 0..MESSAGES {
             let mut unlucky = cluster[0].connect("down.test")?;
             unlucky.send_message(USER, "waits")?;
@@ -169,7 +170,7 @@ fn contract_u4_while_no_component_is_there_users_are_told_to_wait() -> Result<()
         let mut other = cluster[0].connect("other.host.test")?;
         host.send_message(USER, GATEWAY, "nobody")?;
         expect_error("nobody", "remote-server-timeout")?;
-        // It can write neither to the others, nor in their names.
+        // The server can neither write to other components nor send in their names.
         let astray = format!("<message from='{USER}' to='other.host.test' id='1'/>");
         let forged = format!("<message from='other.host.test' to='{GATEWAY}' id='2'/>");
         host.send(GATEWAY, &(astray + &forged))?;
@@ -199,14 +200,14 @@ fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()>
             anyhow::Ok(instance)
         };
         let mut first = expect_grant(0)?;
-        // A server quotes what a component has written to it: that grants nothing.
+        // A grant that is quoted in an error grants nothing.
         let quoted = grant
             .replace("id='g'", "type='error'")
             .replace("both", "none");
         host.send(GATEWAY, &quoted)?;
         ensure!(first.receive()?.attribute("type") == "error");
         let _second = expect_grant(1)?;
-        // The server says so anew when it is back.
+        // The server sends the grant again after a reconnect.
         host.hang_up()?;
         let heard = first.receive()?;
         ensure!(heard.child("privilege").is_some(), "{heard:?}");

@@ -13,7 +13,7 @@ use switchyard_tests::{
     eventually,
 };
 
-/// What the sender may be ahead of the outcomes.
+/// The maximum of outstanding stanzas.
 const WINDOW: u64 = 64;
 const ROUTE: (&str, &str) = ("a.example", "mover.example");
 
@@ -22,9 +22,10 @@ fn contract_r2_a_component_that_moved_is_on_both_nodes_once_the_zombie_is_back()
     start("node")?.run(|cluster| {
         let (hung, refuge) = cast(cluster)?;
         move_while_hung(cluster, hung, refuge, |old| {
-            // Its old connection was never closed: the component is there twice, as in MongooseIM.
+            // Its old connection was never closed, so the component is registered twice, as in
+            // MongooseIM.
             wait_for_holders(cluster, "mover.example", &[hung, refuge])?;
-            // Its own node delivers there, not to where it moved.
+            // The old node prefers its local instance.
             let mut near = cluster[hung].connect("near.example")?;
             near.send_message("mover.example", "near")?;
             eventually("the zombie's component to get it", PATIENCE, || {
@@ -55,7 +56,7 @@ fn contract_r3_with_cluster_scope_the_zombie_gives_up_what_another_node_has_take
 
 /// Three nodes whose listeners have this `conflict_scope`.
 fn start(scope: &str) -> Result<Cluster> {
-    // What was sent to the zombie waits behind a relay, which nobody resets.
+    // The relay keeps stanzas for the zombie in flight, and is never reset.
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     for node in cluster.iter() {
         let option = format!("[[listen.component]]\nconflict_scope = \"{scope}\"");
@@ -65,13 +66,14 @@ fn start(scope: &str) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Who hangs, and where its component goes. The leader sends.
+/// Picks the node that hangs and the node to which its component moves. The sender is on the
+/// leader.
 fn cast(cluster: &Cluster) -> Result<(usize, usize)> {
     let leader = cluster.leader()?;
     Ok(((leader + 1) % 3, (leader + 2) % 3))
 }
 
-/// What is known of the connection that its component left behind on the zombie.
+/// The state of the component's old connection, on the zombie.
 #[derive(Debug, Default)]
 struct Old {
     /// It got the message `near`.
@@ -80,8 +82,8 @@ struct Old {
     ended: Mutex<Option<String>>,
 }
 
-/// Numbered messages travel all the time to `mover.example`, first on the node `hung`, then, while
-/// that hangs, on the node `refuge` as well. `check` is called once the zombie is back in a life.
+/// Sends numbered messages continuously to `mover.example`, which connects to node `hung` and,
+/// while that hangs, also to node `refuge`. Calls `check` once the zombie has a new incarnation.
 fn move_while_hung(
     cluster: &Cluster,
     hung: usize,
@@ -117,7 +119,7 @@ fn move_while_hung(
                 collect(&mut new, history, over, &AtomicBool::default())
             });
             wait_for_deliveries(history, 200)?;
-            // Waits in the zombie's sockets.
+            // These wait in the zombie's sockets.
             for i in 0..50 {
                 talker.send_message("witness.example", &format!("{i}"))?;
             }
@@ -150,7 +152,8 @@ fn move_while_hung(
     history.judge(Fate::Hung)
 }
 
-/// Notes what comes, until it is `over` or the stream ends: then why.
+/// Records outcomes until `over` is set or the stream ends. Returns why the stream ended, if it
+/// did.
 fn collect(
     receiver: &mut ComponentReceiver,
     history: &Mutex<History>,
@@ -174,7 +177,7 @@ fn collect(
     None
 }
 
-/// An error if it is no numbered stanza, but the end of the stream.
+/// Records an outcome. Fails on anything but a numbered stanza, such as a stream error.
 fn note(stanza: &Element, history: &mut History) -> Result<()> {
     let number = stanza.attribute("id").parse();
     let number = number.with_context(|| format!("what is {stanza:?}"))?;
@@ -197,7 +200,7 @@ fn wait_for_deliveries(history: &Mutex<History>, count: u64) -> Result<()> {
     })
 }
 
-/// The fifty messages of the talker have reached the witness or were answered.
+/// Checks that each of the talker's fifty messages reached the witness or bounced.
 fn each_has_one_outcome(talker: &mut Component, witness: &mut Component) -> Result<()> {
     let mut history = History::unordered();
     for _ in 0..50 {
@@ -219,7 +222,7 @@ fn each_has_one_outcome(talker: &mut Component, witness: &mut Component) -> Resu
     history.judge(Fate::Stayed)
 }
 
-/// Waits until every node says that these nodes hold `domain`, and no other.
+/// Waits until every node lists exactly these nodes for `domain`.
 fn wait_for_holders(cluster: &[Node], domain: &str, holders: &[usize]) -> Result<()> {
     let mut expected: Vec<&str> = holders
         .iter()

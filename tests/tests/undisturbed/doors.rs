@@ -1,5 +1,5 @@
-//! No stranger closes a door (contract G4): silent connections to every port of every node, and new
-//! ones all the time, from the machine on which everybody else is as well.
+//! Unauthenticated clients cannot lock others out (contract G4). The test keeps opening idle
+//! connections to every port, from the same address as the legitimate clients.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -13,25 +13,25 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use switchyard_tests::{Cluster, Node, PATIENCE, SHORT_LEASE, eventually, http};
 
-/// Open files that a node may have. It shares them out among its ports.
+/// A node's open-file limit, which it divides among its ports.
 const OPEN_FILES: &str = "1024";
-/// Connections that a stranger holds to one port: more than there may be.
+/// Idle connections per port: more than the node allows.
 const HELD: usize = 800;
-/// What everybody is let in within: on a machine that does not do all the rest as well, a second.
+/// The time limit for a legitimate client. An idle machine needs at most a second.
 const SOON: Duration = Duration::from_secs(3);
 
-/// Holds [`HELD`] connections to a port, and replaces the oldest all the time.
+/// Holds [`HELD`] connections to a port, and keeps replacing the oldest.
 struct Stranger {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Stranger {
-    /// Comes back when all connections are open; each says `words`, and nothing more.
+    /// Returns once all connections are open. Each sends `words` and nothing more.
     fn crowd(address: SocketAddr, words: &'static [u8]) -> Result<Self> {
         let connect = move || -> Result<TcpStream> {
             let mut socket = TcpStream::connect_timeout(&address, PATIENCE)?;
-            // The other side may have had enough of it already.
+            // The node may have closed it already.
             let _ = socket.write_all(words);
             Ok(socket)
         };
@@ -61,7 +61,7 @@ impl Drop for Stranger {
     }
 }
 
-/// The preface of HTTP/2 and empty settings (RFC 9113 §3.4): a connection on which nothing is asked.
+/// The HTTP/2 preface and empty settings (RFC 9113 §3.4): a connection without a request.
 const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 fn crowds(node: &Node) -> Result<Vec<Stranger>> {
@@ -77,7 +77,7 @@ fn crowds(node: &Node) -> Result<Vec<Stranger>> {
     .collect()
 }
 
-/// Runs `visit`, which has to be over soon.
+/// Runs `request`, which must finish within [`SOON`].
 fn soon<T>(who: &str, visit: impl FnOnce() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     let visited = visit().with_context(|| who.to_owned())?;
@@ -122,7 +122,7 @@ fn contract_g4_silent_strangers_keep_nobody_out() -> Result<()> {
                 soon("a component", || node.connect(&domain))?.close()?;
             }
         }
-        // The two that are left have to find each other.
+        // The remaining two must connect to each other to elect a leader.
         cluster[leader].kill();
         let start = Instant::now();
         eventually("another leader", PATIENCE, || {

@@ -1,5 +1,5 @@
-//! What a component or a reader of the API asks for is paid by who asks, and by nobody else (contract
-//! G3). Run with `--nocapture` for the figures.
+//! Expensive requests of a component or an API client slow down only that client (contract G3). Run
+//! with `--nocapture` for the measurements.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -56,7 +56,7 @@ fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
         let node = &cluster[0];
         let before = resident(node)?;
         let senders = crowd(node, "deaf", SENDERS)?;
-        // Without an address each is answered at once, by ten times as much.
+        // Without an address, each bounces at once, with ten times its size.
         const STANZA: &str = "<message/>";
         let stanzas = STANZA.repeat(10_000);
         let mut sent = vec![0; SENDERS];
@@ -65,7 +65,7 @@ fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
                 .iter()
                 .zip(&mut sent)
                 .try_for_each(|(sender, sent)| {
-                    // Perhaps a stanza has been cut in two.
+                    // A partial write may have split a stanza.
                     if *sent < 200_000 {
                         *sent += send_what_fits(sender, &stanzas[*sent % STANZA.len()..])?;
                     }
@@ -75,7 +75,7 @@ fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
         let held = (resident(node)? - before) / 1024;
         println!("{SENDERS} that read no replies: {held} MiB");
         ensure!(held < 450, "{held} MiB");
-        // Whoever reads is served as ever.
+        // Components that read are unaffected.
         let mut a = node.connect("a.example")?;
         let mut b = node.connect("b.example")?;
         median_of_pings(&mut a, &mut b)?;
@@ -112,7 +112,7 @@ fn contract_g3_unread_watches_are_bounded_and_a_dashboard_is_served_beside_them(
     })
 }
 
-/// Connections of components named after `name` and their number.
+/// Connects `count` components, named `name` plus a number.
 fn crowd(node: &Node, name: &str, count: usize) -> Result<Vec<TcpStream>> {
     const THREADS: usize = 16;
     let connect = |thread: usize| {
@@ -137,8 +137,7 @@ fn crowd(node: &Node, name: &str, count: usize) -> Result<Vec<TcpStream>> {
     Ok(all.into_iter().map(|(_, socket)| socket).collect())
 }
 
-/// How long a stanza takes from one component to another and back, in the rounds that a few seconds
-/// have room for.
+/// The median round-trip time between two components, over at most ten seconds.
 fn median_of_pings(a: &mut Component, b: &mut Component) -> Result<Duration> {
     const ROUNDS: usize = 101;
     const ENOUGH: Duration = Duration::from_secs(10);
@@ -160,7 +159,7 @@ fn median_of_pings(a: &mut Component, b: &mut Component) -> Result<Duration> {
     Ok(took[took.len() / 2])
 }
 
-/// Asks for the components of the cluster, with several questions ahead, until it is told to stop.
+/// Sends pipelined disco#items requests until `stop` is set.
 fn list_again_and_again(
     number: usize,
     mut socket: TcpStream,
@@ -176,14 +175,14 @@ fn list_again_and_again(
     while !stop.load(Ordering::Relaxed) {
         let length = socket.read(&mut buffer)?;
         read.fetch_add(length, Ordering::Relaxed);
-        // An answer ends with this, cut in two now and then.
+        // Count responses by their end tag. One that is split across reads is missed.
         let answers = buffer[..length].windows(5).filter(|at| at == b"</iq>");
         socket.write_all(question.repeat(answers.count()).as_bytes())?;
     }
     Ok(())
 }
 
-/// Goes on with `step` until the memory of the node has not changed for two seconds.
+/// Repeats `step` until the node's memory has been stable for two seconds.
 fn until_settled(node: &Node, mut step: impl FnMut() -> Result<()>) -> Result<()> {
     const INTERVAL: Duration = Duration::from_millis(100);
     const QUIET: usize = 20;
@@ -200,7 +199,7 @@ fn until_settled(node: &Node, mut step: impl FnMut() -> Result<()>) -> Result<()
     Ok(())
 }
 
-/// Sends as much of `text` as the system takes at once.
+/// Writes as much of `text` as fits without blocking.
 fn send_what_fits(mut socket: &TcpStream, text: &str) -> Result<usize> {
     socket.set_nonblocking(true)?;
     match socket.write(text.as_bytes()) {
@@ -209,7 +208,7 @@ fn send_what_fits(mut socket: &TcpStream, text: &str) -> Result<usize> {
     }
 }
 
-/// Opens watches on one connection, by which the node may send as much as it likes, and reads nothing.
+/// Opens watches on one connection with maximal flow-control windows, and never reads.
 fn watch_without_reading(api: SocketAddr, watches: u32) -> Result<TcpStream> {
     const MOST: u32 = 0x7fff_ffff;
     const DEFAULT_WINDOW: u32 = 65_535;
@@ -243,7 +242,7 @@ fn watch_without_reading(api: SocketAddr, watches: u32) -> Result<TcpStream> {
     Ok(socket)
 }
 
-/// Writes a frame of HTTP/2 (RFC 9113 §4.1).
+/// Appends an HTTP/2 frame (RFC 9113 §4.1).
 fn frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     let length = u32::try_from(payload.len()).expect("a short payload");
     bytes.extend_from_slice(&length.to_be_bytes()[1..]);
@@ -252,8 +251,8 @@ fn frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) 
     bytes.extend_from_slice(payload);
 }
 
-/// Opens watches on one connection, reads the table in each, and is told in words when there are too
-/// many.
+/// Opens watches on one connection and reads each snapshot. Then opens more until it gets a
+/// descriptive refusal.
 async fn dashboard(api: SocketAddr, watches: usize, components: usize) -> Result<()> {
     let channel = Channel::from_shared(format!("http://{api}"))?
         .connect()

@@ -1,5 +1,5 @@
-//! What is measured: time and memory, which other tests on the same machine would take. One after the
-//! other, in a program of their own.
+//! Tests that measure time and memory. Other tests would distort the results, so these run one at a
+//! time, in their own program.
 
 mod doors;
 mod greed;
@@ -10,7 +10,7 @@ mod waiting;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Waits until no other of these tests runs, and keeps them waiting for as long as the answer lives.
+/// Waits until no other of these tests runs, and blocks them until the guard is dropped.
 fn undisturbed() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock()

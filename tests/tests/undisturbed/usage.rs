@@ -1,3 +1,5 @@
+//! A node's memory use and metrics.
+
 use std::fs;
 
 use anyhow::{Context, Result};
@@ -8,7 +10,7 @@ pub(super) fn resident(node: &Node) -> Result<u64> {
     status(node, "VmRSS:")
 }
 
-/// The most that [`resident`] has been.
+/// The peak of [`resident`].
 pub(super) fn peak(node: &Node) -> Result<u64> {
     status(node, "VmHWM:")
 }

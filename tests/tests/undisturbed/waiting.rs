@@ -1,5 +1,5 @@
-//! What waits for components that are away costs memory in proportion (contract D4, G3). Run with `--nocapture`
-//! for the figures.
+//! Stanzas that are queued for away components use memory in proportion to their size (contract D4,
+//! G3). Run with `--nocapture` for the measurements.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -10,12 +10,12 @@ use switchyard_tests::{Cluster, Component, PATIENCE, eventually};
 
 use super::usage::{metric, resident};
 
-/// Little of each sender for each domain, which is the dearest.
+/// Few stanzas per sender and domain, which is the most expensive case.
 const SENDERS: usize = 25;
 const DOMAINS: usize = 200;
 const STANZAS: usize = 100_000;
 const LENGTH: usize = 200;
-/// That many are written at once to each domain.
+/// Stanzas per domain in each write.
 const TURNS: usize = 2;
 
 #[test]
@@ -61,7 +61,7 @@ fn contract_d4_what_waits_takes_twice_its_bytes_at_most() -> Result<()> {
     })
 }
 
-/// Writes to all in turns, so that no two neighbours wait for the same one.
+/// Writes to the domains round-robin, so that consecutive stanzas never share a queue.
 fn send_to_all(sender: Component) -> Result<TcpStream> {
     let from = sender.domain().to_owned();
     let mut socket = sender.into_socket();

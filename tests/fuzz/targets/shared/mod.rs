@@ -1,4 +1,4 @@
-//! What the targets for streams have in common.
+//! Helpers for the stream targets.
 
 use std::sync::{Arc, LazyLock};
 

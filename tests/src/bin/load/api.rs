@@ -1,4 +1,4 @@
-//! Asking a node's API.
+//! A client for a node's gRPC API.
 
 use std::time::Duration;
 
@@ -10,11 +10,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{crowd, usage};
 
-/// A client of one node's API.
 #[derive(Debug, Clone)]
 pub(crate) struct Api(RegistryClient<Channel>);
 
-/// The largest page of a list.
+/// The maximum page size of a list request.
 const PAGE: u32 = 10_000;
 
 impl Api {
@@ -24,12 +23,12 @@ impl Api {
         Ok(Self(client.max_decoding_message_size(usize::MAX)))
     }
 
-    /// The whole table of `node`.
+    /// Lists the whole registry of `node`.
     pub(crate) async fn list_of(node: &Node) -> Result<Vec<Component>> {
         Self::connect(node).await?.list().await
     }
 
-    /// The whole table.
+    /// Lists the whole registry.
     pub(crate) async fn list(&mut self) -> Result<Vec<Component>> {
         let mut all = Vec::new();
         let mut request = ListRequest {
@@ -61,8 +60,8 @@ impl Api {
             .is_empty())
     }
 
-    /// CPU time that `process`, the node's, needs for one of `count` lookups of the components
-    /// below `domains`.
+    /// The mean CPU time per lookup in the node's `process`, over `count` lookups of components
+    /// numbered below `domains`.
     pub(crate) async fn lookup_cost(
         &mut self,
         process: u32,
@@ -71,7 +70,7 @@ impl Api {
     ) -> Result<Duration> {
         let before = usage::cpu_time(&[process])?;
         for index in 0..count {
-            // A prime, so that neighbours are far apart.
+            // A prime stride, so that consecutive lookups hit distant keys.
             self.has(crowd::domain(index * 7919 % domains)).await?;
         }
         let used = usage::cpu_time(&[process])?.saturating_sub(before);

@@ -1,3 +1,5 @@
+//! The command line.
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -138,14 +140,13 @@ pub(crate) struct Mode {
     pub(crate) hold: Option<Held>,
 }
 
-/// The components that one process holds.
+/// The range of components that one child process keeps connected.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Held {
     /// Where to connect.
     pub(crate) address: SocketAddr,
     /// Number of the first component.
     pub(crate) first: usize,
-    /// How many.
     pub(crate) count: usize,
 }
 
@@ -161,12 +162,11 @@ fn held(text: &str) -> Result<Held, String> {
     read().ok_or_else(|| "not ADDRESS,FIRST,COUNT".to_owned())
 }
 
-/// A server that is measured beside Switchyard.
+/// Another XMPP server, measured for comparison.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Server {
-    /// Its port for components.
+    /// Its component port.
     pub(crate) address: SocketAddr,
-    /// Its process.
     pub(crate) pid: u32,
 }
 

@@ -1,3 +1,5 @@
+//! A minimal component client.
+
 use std::net::{SocketAddr, TcpStream as StdStream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,28 +12,26 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// A component with nothing between it and its socket, so that the load costs little.
+/// A component on a raw socket, so that generating load costs little CPU.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Its domain.
     pub(crate) domain: String,
-    /// Its stream, past the handshake.
+    /// The stream, after the handshake.
     pub(crate) stream: Stream,
     /// From `<handshake>` sent to `<handshake/>` received: the registration is committed.
     pub(crate) registered_in: Duration,
 }
 
-/// What a component talks through.
+/// A component's transport.
 #[derive(Debug)]
 pub(crate) enum Stream {
-    /// TCP.
     Plain(TcpStream),
     /// TLS over TCP. Kept open, not used.
     #[expect(dead_code, reason = "holds the connection")]
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// The host in certificates.
+/// The host name in the test certificate.
 pub(crate) const HOST: &str = "localhost";
 
 impl Client {
@@ -46,7 +46,7 @@ impl Client {
         })
     }
 
-    /// As [`Self::connect`], through TLS.
+    /// Like [`Self::connect`], over TLS.
     pub(crate) async fn connect_tls(
         address: SocketAddr,
         domain: String,
@@ -63,7 +63,7 @@ impl Client {
         })
     }
 
-    /// Its socket, for threads that read and write.
+    /// Converts to a blocking socket, for reader and writer threads.
     pub(crate) fn into_socket(self) -> Result<StdStream> {
         let Stream::Plain(stream) = self.stream else {
             anyhow::bail!("{} is connected through TLS", self.domain);

@@ -1,4 +1,4 @@
-//! What it costs to connect, to register, and to be there.
+//! Measures the cost of connecting, registering and idling.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,11 +11,11 @@ use super::args::Load;
 use super::crowd::{self, Doors};
 use super::{pids, pinning, tls, usage};
 
-/// How long nodes may still work on what they have accepted, generously.
+/// Ample time for the nodes to finish background work.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Connects `count` components, spread over the nodes, and reports rate, latency, CPU and memory,
-/// and what they cost while they do nothing.
+/// Connects `count` components, spread over the nodes, and reports rate, latency, CPU time, memory
+/// and idle cost.
 pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()> {
     start(load)?.run(|cluster| {
         let servers = pids(cluster);
@@ -23,7 +23,7 @@ pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()
         let tls = load.tls.then(|| tls::client(cluster)).transpose()?;
         let doors = Doors::new(addresses, tls);
         let connect = |numbers| runtime.block_on(doors.connect_all(numbers, load.parallel));
-        // The first connections pay for what all of them share.
+        // Warm up, so that one-time costs are not counted.
         let warm = connect(0..load.parallel.min(count))?;
         thread::sleep(SETTLED);
         let memory = usage::memory_kib(&servers)?;

@@ -1,4 +1,4 @@
-//! Many components at once.
+//! Connects many components concurrently.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use tokio_rustls::rustls::ClientConfig;
 use super::client::Client;
 use super::quantiles::Quantiles;
 
-/// Where components connect: number `n` to the address `n` of them, and then from the first again.
+/// The listeners to connect to. Components are assigned round-robin by number.
 #[derive(Debug, Clone)]
 pub(crate) struct Doors {
     addresses: Arc<[SocketAddr]>,
@@ -75,7 +75,7 @@ pub(crate) fn domain(number: usize) -> String {
     format!("c{number}.load.example")
 }
 
-/// How long it took them from `<handshake>` to `<handshake/>`.
+/// The times from `<handshake>` to `<handshake/>`.
 pub(crate) fn registered_in(clients: &[Client]) -> Quantiles {
     Quantiles::new(clients.iter().map(|client| client.registered_in).collect())
 }

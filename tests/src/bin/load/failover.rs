@@ -1,4 +1,4 @@
-//! What happens when a node dies and its components come back at once.
+//! Measures recovery when a node dies and all its components reconnect at once.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -15,15 +15,15 @@ use super::crowd::Doors;
 use super::quantiles::Quantiles;
 use super::{pids, usage};
 
-/// Pause of a component that was refused before it tries again.
+/// The delay before a refused component retries.
 const RETRY: Duration = Duration::from_millis(100);
-/// Components that connect at once before the node dies.
+/// Concurrent handshakes while connecting to the first node.
 const BEFORE: usize = 64;
 
-/// A component that is connected again.
+/// A component that has reconnected.
 struct Back {
     client: Client,
-    /// When, after the death of its node.
+    /// The time since its node was killed.
     after: Duration,
     /// How often it was refused.
     refused: usize,

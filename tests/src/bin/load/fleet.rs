@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use anyhow::{Result, ensure};
 use switchyard_tests::Cluster;
 
-/// As many of the first nodes are founders, and voters.
+/// The first this many nodes are the initial members, which vote.
 pub(crate) const VOTERS: usize = 3;
 
-/// Writes the configurations of `count` nodes, and starts none: the first are founders, the others
-/// come to them as learners.
+/// Writes the configurations of `count` nodes without starting them. Nodes after the first
+/// [`VOTERS`] join as learners.
 pub(crate) fn prepare(count: usize) -> Result<Cluster> {
     let cluster = Cluster::prepare(count)?;
     let founders: Vec<String> = (0..count.min(VOTERS))

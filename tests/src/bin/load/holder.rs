@@ -1,4 +1,4 @@
-//! Processes that hold components.
+//! Child processes that keep components connected.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::net::SocketAddr;
@@ -10,12 +10,12 @@ use tokio::runtime::Runtime;
 use super::args::Held;
 use super::crowd::Doors;
 
-/// A process that connects components and holds them.
+/// A child process that keeps components connected.
 #[derive(Debug)]
 pub(crate) struct Holder(Child);
 
 impl Holder {
-    /// Starts the process; it connects `count` components from number `first` on to `address`,
+    /// Starts the process. It connects `count` components, numbered from `first`, to `address`,
     /// `parallel` at a time.
     pub(crate) fn start(
         address: SocketAddr,
@@ -44,19 +44,19 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        // It may have ended by itself, which is as good.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// What such a process does: connects, says so in a line, and holds until its input ends.
+/// The body of the child process: connects, prints a line, and waits for standard input to close.
 pub(crate) fn hold(held: Held, parallel: usize, runtime: &Runtime) -> Result<()> {
     let doors = Doors::new([held.address], None);
     let numbers = held.first..held.first + held.count;
     let clients = runtime.block_on(doors.connect_all(numbers, parallel))?;
     println!("{}", clients.len());
-    // Only the end of it counts.
+    // Only the end of input matters.
     let _ = io::stdin().read_to_end(&mut Vec::new());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What the system lets one process have.
+//! Per-process resource limits.
 
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -6,11 +6,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::fleet::{self, VOTERS};
 
 const LIMIT_LINE: &str = "Total connection limit for components";
-/// Ports for connections from one address to one listener, by the default range of Linux, with room
-/// for others.
+/// Usable ephemeral ports from one address to one listener: Linux's default range, less a margin.
 const PORTS: usize = 26_000;
 
-/// Lets this process and its children open as many files as they may.
+/// Raises the open-file limit of this process and its children to the hard limit.
 pub(crate) fn raise_open_files() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     Ok(setrlimit(
@@ -22,7 +21,7 @@ pub(crate) fn raise_open_files() -> Result<()> {
     )?)
 }
 
-/// How many components one node takes from one process. Starts a node to read its limit.
+/// How many components one process can connect to one node. Starts a node to read its limit.
 pub(crate) fn components_per_node() -> Result<usize> {
     let mut cluster = fleet::prepare(VOTERS)?;
     let node = &mut cluster[0];

@@ -1,5 +1,5 @@
-//! Measures Switchyard from outside: clusters of real processes, raw components, and the kernel's
-//! accounts of the server processes, so that a figure does not depend on what the load itself costs.
+//! Benchmarks Switchyard from outside, with real processes and raw components. CPU time and memory
+//! are the kernel's numbers for the server processes, so they exclude the cost of the load itself.
 //!
 //! ```sh
 //! cargo build --release --workspace
@@ -18,8 +18,8 @@
 //! target/release/load --remotes 10000             # streams to that many other servers
 //! ```
 //!
-//! With stanzas and connections the servers are pinned to one CPU and the load to another, by
-//! `taskset` (`--no-pin`: not).
+//! For stanzas and connections, `taskset` pins the servers to one CPU and the load to another,
+//! unless `--no-pin` is given.
 
 mod api;
 mod args;
@@ -96,7 +96,8 @@ fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
     }
 }
 
-/// The fixture finds the server by this variable, which a process cannot safely set for itself.
+/// Re-executes with `SWITCHYARD_BIN` set. The fixture reads that variable, and a process cannot
+/// safely set its own environment.
 fn again_with_binary(load: &Load) -> Result<()> {
     let status = Command::new(std::env::current_exe()?)
         .args(std::env::args_os().skip(1))
@@ -105,7 +106,7 @@ fn again_with_binary(load: &Load) -> Result<()> {
     std::process::exit(status.code().unwrap_or(1));
 }
 
-/// The processes of the nodes that run.
+/// The process ids of the running nodes.
 fn pids(cluster: &Cluster) -> Vec<u32> {
     cluster.iter().filter_map(Node::pid).collect()
 }

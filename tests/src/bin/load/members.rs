@@ -1,4 +1,4 @@
-//! What a cluster of many nodes costs.
+//! Measures the cost of a cluster with many nodes.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,8 +17,8 @@ const COMPONENTS: usize = 10;
 /// How long all nodes together may take to become ready.
 const FORMING: Duration = Duration::from_secs(300);
 
-/// Forms a cluster of `count` nodes, connects components to each, and reports how long that takes
-/// and what the nodes cost when nothing happens.
+/// Forms a cluster of `count` nodes, connects components to each, and reports the time to form and
+/// the idle cost.
 pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()> {
     fleet::prepare(count)?.run(|cluster| {
         let start = Instant::now();

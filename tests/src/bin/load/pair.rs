@@ -1,3 +1,5 @@
+//! A sender, and the counting of its stanzas at the receiver.
+
 use std::io::Write;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use memchr::memmem::Finder;
 
 use super::client::Client;
 
-/// A component that sends, to one that counts.
+/// The sending side of a pair of components.
 #[derive(Debug)]
 pub(crate) struct Pair {
     sender: TcpStream,
@@ -19,7 +21,7 @@ pub(crate) struct Pair {
     rate: Option<u64>,
 }
 
-/// Where the receiver of a pair notes what it has got.
+/// The handle through which a pair's receiver reports arrivals.
 #[derive(Debug, Clone)]
 pub(crate) struct Arrivals {
     arrived: Arc<AtomicU64>,
@@ -27,15 +29,15 @@ pub(crate) struct Arrivals {
     progress: Arc<Progress>,
 }
 
-/// Finds the stanzas in what a receiver reads.
+/// Counts the stanzas in a receiver's input.
 pub(crate) struct Counter {
     finder: Finder<'static>,
     pub(crate) buffer: Vec<u8>,
-    /// Bytes at its front that have been read before.
+    /// Bytes at the front of the buffer that remain from the previous read.
     pub(crate) kept: usize,
 }
 
-/// How far all pairs are.
+/// The total progress of all pairs.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     delivered: AtomicU64,
@@ -48,7 +50,7 @@ impl Progress {
         self.delivered.load(Ordering::Relaxed)
     }
 
-    /// Ends all senders.
+    /// Stops all senders.
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
@@ -80,7 +82,8 @@ impl Pair {
         })
     }
 
-    /// Sends on a thread until `progress` is stopped. What arrives has to be noted.
+    /// Sends on a thread until `progress` is stopped. The caller must report arrivals through the
+    /// returned handle.
     pub(crate) fn start(self, progress: &Arc<Progress>) -> Arrivals {
         let arrived = Arc::new(AtomicU64::new(0));
         let (going, heard) = (Arc::clone(progress), Arc::clone(&arrived));
@@ -97,7 +100,7 @@ impl Pair {
 }
 
 impl Arrivals {
-    /// So many more have arrived.
+    /// Records `found` more arrivals.
     pub(crate) fn note(&self, found: u64) {
         self.arrived.fetch_add(found, Ordering::Release);
         self.progress.delivered.fetch_add(found, Ordering::Relaxed);
@@ -116,7 +119,7 @@ impl Counter {
             found += 1;
             last = at + Self::END.len();
         }
-        // An end tag may be cut in two.
+        // An end tag may be split across reads.
         self.kept = (filled - last).min(Self::END.len() - 1);
         self.buffer.copy_within(filled - self.kept..filled, 0);
         found
@@ -143,7 +146,7 @@ fn closed_loop(
     let burst = stanza.repeat(window as usize);
     let mut sent = 0_u64;
     while !progress.is_stopped() {
-        // ejabberd sends some of what has waited for a stream twice.
+        // ejabberd sends some stanzas twice if they were queued for a stream.
         let under_way = sent.saturating_sub(arrived.load(Ordering::Acquire));
         let free = window - under_way;
         if free == 0 {

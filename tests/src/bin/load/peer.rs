@@ -1,3 +1,5 @@
+//! A mock remote server.
+
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,23 +20,22 @@ use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use super::pair::{Arrivals, Counter};
 use super::tls;
 
-/// The server of many domains, which asks for TLS, believes everybody, and counts what it gets: no more than it takes to
-/// be written to.
+/// A minimal server for many domains. It requires TLS, accepts every dialback key, and counts the
+/// stanzas that it receives.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// Where it listens.
     pub(crate) address: SocketAddr,
-    /// Streams on which somebody has been believed.
+    /// The number of authenticated streams.
     pub(crate) opened: Arc<AtomicUsize>,
-    /// Who waits for what arrives at a domain.
+    /// Where to report arrivals, by domain.
     waiting: Arc<Mutex<HashMap<String, Arrivals>>>,
 }
 
-/// Longer than anything that is said before the first stanza.
+/// An upper bound on the input before the first stanza.
 const HEADER: usize = 8 * 1024;
 
 impl Peer {
-    /// Starts it on a thread of its own; it ends with the program.
+    /// Starts the server on its own thread, which runs until the program exits.
     pub(crate) fn start(address: SocketAddr) -> Result<Self> {
         let (cert, key) = tls::self_signed("*.peer.example")?;
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
@@ -61,7 +62,7 @@ impl Peer {
                     let (acceptor, opened) = (acceptor.clone(), Arc::clone(&opened));
                     let waiting = Arc::clone(&waiting);
                     tokio::spawn(async move {
-                        // Whoever waits for stanzas notices.
+                        // A failure shows up as missing stanzas.
                         let _ended = serve(socket, acceptor, &opened, &waiting).await;
                     });
                 }
@@ -72,7 +73,7 @@ impl Peer {
         Ok(peer)
     }
 
-    /// What arrives at `domain` is noted in `arrivals`.
+    /// Reports stanzas for `domain` to `arrivals`.
     pub(crate) fn expect(&self, domain: String, arrivals: Arrivals) {
         self.waiting.lock().insert(domain, arrivals);
     }
@@ -108,7 +109,7 @@ async fn serve(
     opened.fetch_add(1, Ordering::Relaxed);
     let arrivals = waiting.lock().get(&to).cloned();
     let Some(arrivals) = arrivals else {
-        // Only held.
+        // Just keep the stream open.
         while stream.read(&mut [0; 64]).await? > 0 {}
         return Ok(());
     };
@@ -129,7 +130,7 @@ fn header(features: &str) -> String {
     )
 }
 
-/// The next tag that begins with `start`. What comes before it is dropped.
+/// Reads the next tag that begins with `start`, and discards what precedes it.
 async fn read_tag(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     buffer: &mut Vec<u8>,

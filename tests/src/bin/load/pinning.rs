@@ -1,10 +1,10 @@
-//! Who runs on which CPU.
+//! CPU affinity.
 
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-/// Servers on the first CPU, the load on the second.
+/// Pins the servers to the first CPU and the load generator to the second.
 pub(crate) fn pin(servers: &[u32]) -> Result<()> {
     servers.iter().try_for_each(|pid| taskset("0", *pid))?;
     taskset("1", std::process::id())

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Durations in order.
+/// Sorted durations.
 #[derive(Debug)]
 pub(crate) struct Quantiles(Vec<Duration>);
 

@@ -1,4 +1,4 @@
-//! What users of other servers cost (contract F).
+//! Measures the cost of federation (contract F).
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -19,13 +19,13 @@ use super::pair::{Pair, Progress};
 use super::peer::Peer;
 use super::{pids, pinning, stanzas, usage};
 
-/// How long it may take until one more stream is open.
+/// The timeout for one more stream to open.
 const OPENING: Duration = Duration::from_secs(40);
-/// How long it may still work on them.
+/// Ample time for the nodes to finish background work.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Sends stanzas to users of a server of elsewhere, each pair over a stream of its own, and reports rate and CPU time of
-/// the sending server: Switchyard, or the one that `--server` names.
+/// Sends stanzas to users of a remote server, one stream per pair, and reports the rate and the CPU
+/// time of the sending server: Switchyard, or the one that `--server` names.
 pub(crate) fn measure_stanzas(load: &Load, runtime: &Runtime) -> Result<()> {
     let peer = Peer::start(load.peer)?;
     if let Some(server) = load.server {
@@ -65,7 +65,8 @@ fn send(
     stanzas::report(load, &format!("{what}, s2s with TLS"), &progress, servers)
 }
 
-/// Has one component of each node write to its part of `count` domains, and reports what the streams to their servers cost.
+/// Has one component per node write to its share of `count` domains, and reports the cost of the
+/// outbound streams.
 pub(crate) fn measure_streams(load: &Load, count: usize, runtime: &Runtime) -> Result<()> {
     let peer = Peer::start(load.peer)?;
     let nodes = load.nodes.unwrap_or(1);
@@ -98,7 +99,7 @@ pub(crate) fn measure_streams(load: &Load, count: usize, runtime: &Runtime) -> R
             }
             wait_for(wanted)
         };
-        // The first of each node pay for what all of them share.
+        // Warm up each node, so that one-time costs are not counted.
         open(0..nodes)?;
         thread::sleep(SETTLED);
         let (memory, cpu) = (usage::memory_kib(&servers)?, usage::cpu_time(&servers)?);
@@ -120,7 +121,7 @@ pub(crate) fn measure_streams(load: &Load, count: usize, runtime: &Runtime) -> R
     })
 }
 
-/// So many nodes that find the servers of `domains` at `peer`.
+/// Starts `nodes` nodes that route `domains` to `peer`.
 fn start(
     load: &Load,
     nodes: usize,

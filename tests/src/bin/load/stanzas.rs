@@ -1,4 +1,4 @@
-//! What a stanza to another server costs.
+//! Measures the cost of a stanza to a remote server.
 
 use std::thread;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::args::Load;
 use super::pair::Progress;
 use super::usage;
 
-/// Measures for a while what the processes `servers` spend on each stanza, ends the load, and says so.
+/// Measures the CPU time of `servers` per stanza, stops the load, and prints the result.
 pub(crate) fn report(load: &Load, what: &str, progress: &Progress, servers: &[u32]) -> Result<()> {
     thread::sleep(Duration::from_secs(1));
     let before = usage::cpu_time(servers)?;

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::client::HOST;
 
-/// Makes a certificate and has the component listeners of nodes that do not run use it.
+/// Creates a certificate and enables TLS on all component listeners. The nodes must not be running.
 pub(crate) fn configure(cluster: &Cluster) -> Result<()> {
     let (cert, key) = self_signed(HOST)?;
     let file = certificate(cluster);
@@ -33,7 +33,7 @@ pub(crate) fn configure(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// What components need to trust that certificate.
+/// A client configuration that trusts that certificate.
 pub(crate) fn client(cluster: &Cluster) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certificate(cluster))?)?;
@@ -43,7 +43,7 @@ pub(crate) fn client(cluster: &Cluster) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(config.with_no_client_auth()))
 }
 
-/// A certificate for `name`, with a key on P-256, as most are.
+/// A certificate for `name` with a P-256 key, the most common kind.
 pub(crate) fn self_signed(name: &str) -> Result<(Certificate, KeyPair)> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let params = CertificateParams::new([name.to_owned()])?;

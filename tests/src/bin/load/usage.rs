@@ -1,4 +1,4 @@
-//! The kernel's accounts of other processes.
+//! Reads the resource use of other processes from `/proc`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -46,8 +46,7 @@ impl CpuSample {
     }
 }
 
-/// CPU time of all threads of `processes` so far, living ones and, by the process's own account,
-/// those that ended.
+/// The CPU time of `processes` so far, including threads that have ended.
 pub(crate) fn cpu_time(processes: &[u32]) -> Result<Duration> {
     processes.iter().map(|pid| of_process(*pid)).sum()
 }
@@ -57,7 +56,7 @@ pub(crate) fn memory_kib(processes: &[u32]) -> Result<u64> {
     processes.iter().map(|pid| resident(*pid)).sum()
 }
 
-/// How much of one CPU `processes` use from now on for `period`, in percent.
+/// Measures the CPU use of `processes` for `period`, in percent of one CPU.
 pub(crate) fn share_of_cpu(processes: &[u32], period: Duration) -> Result<f64> {
     let before = cpu_time(processes)?;
     let start = Instant::now();
@@ -66,20 +65,20 @@ pub(crate) fn share_of_cpu(processes: &[u32], period: Duration) -> Result<f64> {
     Ok(used.as_secs_f64() / start.elapsed().as_secs_f64() * 100.0)
 }
 
-/// What the files in `directory` take on disk, in KiB.
+/// The disk space that the files in `directory` use, in KiB.
 pub(crate) fn disk_kib(directory: &Path) -> Result<u64> {
     let mut blocks = 0;
     for entry in fs::read_dir(directory)? {
         blocks += entry?.metadata()?.blocks();
     }
-    // Of 512 octets each, whatever the file system's are.
+    // `blocks` counts 512 bytes, whatever the file system's block size.
     Ok(blocks / 2)
 }
 
-/// `utime` and `stime` of proc(5), in ticks of which Linux has 100 in a second on every platform.
+/// `utime` plus `stime` of proc(5). Linux reports 100 ticks per second on every platform.
 fn of_process(pid: u32) -> Result<Duration> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The command's name, in parentheses, may hold anything.
+    // The command name, in parentheses, may contain any character.
     let (_, fields) = stat.rsplit_once(')').context("malformed stat")?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let ticks: u64 = [11, 12]

@@ -1,3 +1,5 @@
+//! Records the outcome of every stanza in a round, and checks it against the contract.
+
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,18 +11,19 @@ use switchyard_tests::{FaultLog, NodeFault};
 use super::NODES;
 use super::bounces::{Circumstances, Class};
 
-/// Within so many milliseconds a node has said what it has written.
+/// A node reports its writes to its peers within this many milliseconds.
 const HEARD: Moment = 1000;
 
-/// For so many milliseconds after a failure, stanzas between components behind connectors may still bounce.
+/// For this many milliseconds after a failure, stanzas between components behind connectors may
+/// still bounce.
 const AFTERMATH: Moment = 8000;
 /// The node of a connection that a connector moves.
 pub(crate) const ANY_NODE: usize = usize::MAX;
 
-/// What became of every stanza.
+/// The outcome of every stanza.
 #[derive(Debug)]
 pub(crate) struct Accounts {
-    /// What is left over from another one is not counted.
+    /// Stanzas left over from other rounds are ignored.
     pub(crate) round: u64,
     /// Its moments count from the start of the round.
     pub(crate) log: FaultLog,
@@ -30,12 +33,13 @@ pub(crate) struct Accounts {
 #[derive(Debug, Default)]
 struct Book {
     flows: Vec<Flow>,
-    /// When connections of a domain ended without a word: what had been written to them was delivered, and
-    /// nobody has seen it.
+    /// By domain, when a connection last ended abruptly. Stanzas written to it count as delivered
+    /// although they were never read.
     broken: HashMap<String, Moment>,
-    /// By domain, when it first connected, and when one of its connections was gone since.
+    /// By domain, when it first connected, and the periods since in which one of its connections
+    /// was down.
     presence: HashMap<String, (Moment, Vec<RangeInclusive<Moment>>)>,
-    /// The flow, number, moment and class of each.
+    /// The flow, stanza number, time and class of each bounce.
     bounces: Vec<(usize, usize, Moment, Class)>,
     faults: Vec<String>,
     delivered: usize,
@@ -52,7 +56,7 @@ struct Flow {
     from: String,
     to: String,
     stanzas: Vec<Stanza>,
-    /// The sender is gone: nobody hears of errors.
+    /// The sender has disconnected, so bounces go unobserved.
     is_over: bool,
     /// Both ends are behind a connector, so only a failure may bounce a stanza.
     is_resumable: bool,
@@ -61,7 +65,7 @@ struct Flow {
 #[derive(Debug, Clone, Copy)]
 struct Stanza {
     sent: Moment,
-    /// No component may get it.
+    /// The access rule must deny it.
     is_spam: bool,
     /// When, and to which connection.
     delivered: Option<(Moment, Receiver)>,
@@ -75,15 +79,15 @@ pub(crate) struct Receiver {
     pub(crate) connection: usize,
 }
 
-/// One connection of a component that is written to.
+/// One connection of a receiving component.
 #[derive(Debug)]
 pub(crate) struct Seat {
-    /// Who, where, and since when.
+    /// The domain, node and connect time, for messages.
     pub(crate) name: String,
     pub(crate) receiver: Receiver,
     /// When it began to leave or to drop packets.
     pub(crate) left: Option<Moment>,
-    /// The last that it has got of each flow.
+    /// The highest stanza number received, by flow.
     last: HashMap<usize, usize>,
 }
 
@@ -113,7 +117,7 @@ impl Accounts {
         self.log.now()
     }
 
-    /// A connection begins to write to a domain. The number of the flow.
+    /// Starts a flow from a connection to a domain. Returns its number.
     pub(crate) fn begin(&self, from: &str, to: &str) -> usize {
         let mut book = self.book.lock();
         book.flows.push(Flow {
@@ -126,14 +130,14 @@ impl Accounts {
         book.flows.len() - 1
     }
 
-    /// The same between two components behind connectors.
+    /// Like [`Self::begin`], between two components behind connectors.
     pub(crate) fn begin_resumable(&self, from: &str, to: &str) -> usize {
         let flow = self.begin(from, to);
         self.book.lock().flows[flow].is_resumable = true;
         flow
     }
 
-    /// The number of the next stanza of a flow, which is about to be sent.
+    /// Records the next stanza of a flow, which is about to be sent. Returns its number.
     pub(crate) fn send(&self, flow: usize, is_spam: bool) -> usize {
         let sent = self.now();
         let mut book = self.book.lock();
@@ -155,7 +159,7 @@ impl Accounts {
         }
     }
 
-    /// A component got a stanza.
+    /// Records a delivery.
     pub(crate) fn deliver(&self, seat: &mut Seat, flow: usize, number: usize) {
         let now = self.now();
         let mut book = self.book.lock();
@@ -193,7 +197,7 @@ impl Accounts {
         *last = number.max(*last);
     }
 
-    /// A sender got an error in answer to a stanza.
+    /// Records a bounce.
     pub(crate) fn answer(&self, flow: usize, number: usize, class: Class) {
         let now = self.now();
         let mut book = self.book.lock();
@@ -270,7 +274,7 @@ impl Accounts {
         !self.log.all().is_empty()
     }
 
-    /// Whether `node` may not have been heard when it had written something at that moment.
+    /// Whether a fault may have kept `node` from reporting what it wrote at that moment.
     fn is_troubled(&self, node: usize, at: Moment) -> bool {
         let faults = self.log.during(at.saturating_sub(HEARD)..=at + HEARD);
         faults.iter().any(|it| it.strikes(node))
@@ -293,7 +297,7 @@ impl Accounts {
         self.failures(period) > 0
     }
 
-    /// The nodes that those failures strike. A cut strikes two.
+    /// How many nodes those failures affect. A cut affects two.
     fn failures(&self, period: RangeInclusive<Moment>) -> usize {
         let faults = self
             .log
@@ -326,13 +330,13 @@ impl Accounts {
         self.book.lock().resumable
     }
 
-    /// A connection of `domain` has ended without a word.
+    /// Records that a connection of `domain` ended without closing its stream.
     pub(crate) fn note_broken(&self, domain: &str) {
         let now = self.now();
         self.book.lock().broken.insert(domain.to_owned(), now);
     }
 
-    /// `domain` has connected, in place of a connection that was gone since `left`.
+    /// Records that `domain` has connected, replacing a connection that was down since `left`.
     pub(crate) fn note_connected(&self, domain: &str, left: Option<Moment>) {
         let (now, mut book) = (self.now(), self.book.lock());
         let presence = book.presence.entry(domain.to_owned());
@@ -377,12 +381,12 @@ impl Accounts {
         counts
     }
 
-    /// How many stanzas have no outcome that should.
+    /// How many stanzas still need an outcome.
     pub(crate) fn open(&self) -> usize {
         self.book.lock().open().count()
     }
 
-    /// What went wrong.
+    /// All violations, including stanzas without an outcome.
     pub(crate) fn faults(&self) -> Vec<String> {
         let book = self.book.lock();
         let open = book

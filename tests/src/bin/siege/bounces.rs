@@ -7,7 +7,7 @@ const LONG_ABSENCE: u64 = 1000;
 /// Every queue holds far more than this many of the siege's stanzas.
 const BACKLOG: usize = 1000;
 
-/// What an error says.
+/// The kind of a bounce, by its condition and text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
     Denied,
@@ -34,7 +34,7 @@ pub(crate) struct Circumstances {
     pub(crate) absences: Vec<RangeInclusive<u64>>,
     pub(crate) has_node_failed: bool,
     pub(crate) has_node_restarted: bool,
-    /// Stanzas that were under way in the whole cluster.
+    /// Stanzas that were in flight in the whole cluster.
     pub(crate) backlog: usize,
 }
 

@@ -1,3 +1,5 @@
+//! The faults that a round injects.
+
 use std::thread;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use super::accounts::Accounts;
 use super::connectors::Connectors;
 use super::people::{Crowd, INSTANCES};
 
-/// What can be done to a cluster. Each is over when the next begins.
+/// A fault to inject. Each ends before the next begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Fault {
     /// A node dies, and comes back.
@@ -38,7 +40,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Does it to any node. What it was.
+    /// Injects the fault into a random node or instance. Returns a description.
     pub(crate) fn strike(
         self,
         cluster: &mut Cluster,

@@ -1,7 +1,8 @@
-//! Besieges a cluster: hundreds of components come, go and move, some of them write to all others, and the nodes
-//! are killed, stopped, restarted and cut off from each other. Every stanza is accounted for (contract D1, D2).
-//! Some domains have several instances, under each `balance` policy, which send iq requests with equal ids (B1 to B3).
-//! Some components are behind `switchyard connect`: they must keep their connection, and only failures may bounce their stanzas.
+//! A stress test: hundreds of components connect, disconnect and move, some of them send to all
+//! others, and the nodes are killed, stopped, restarted and partitioned. Every stanza is accounted
+//! for (contract D1, D2). Some domains have several instances, under each `balance` policy, which
+//! send iq requests with equal ids (B1 to B3). Some components are behind `switchyard connect`:
+//! they must keep their connection, and only failures may bounce their stanzas.
 //!
 //! ```sh
 //! cargo build --release --workspace
@@ -10,8 +11,9 @@
 //! target/release/siege --balance standby --faults crash,isolate
 //! ```
 //!
-//! Ends with 1 after a round in which a stanza had no outcome, two, the wrong order or an unexplained bounce, and
-//! leaves the logs of the nodes in the directory that it names (docs/internals/testing.md).
+//! Exits with 1 after a round in which a stanza had no outcome, two outcomes, the wrong order or an
+//! unexplained bounce. It then keeps the nodes' logs, and prints their directory
+//! (docs/internals/testing.md).
 
 mod accounts;
 mod args;
@@ -104,7 +106,7 @@ fn add_listeners(cluster: &Cluster, policy: Policy, ports: &PortBlock) -> Result
     cluster.iter().zip(0..).map(add).collect()
 }
 
-/// Access rules split what waits and what is under way (contract L2).
+/// Adds an access rule, which splits queued and in-flight batches (contract L2).
 fn deny_spam(node: &Node) -> Result<()> {
     let rules = format!(
         "[acl]\nspammers = [{{user = \"{SPAMMER}\"}}]\n[access]\n\
@@ -113,7 +115,8 @@ fn deny_spam(node: &Node) -> Result<()> {
     node.edit(|text| text.replace("\nhold = ", "\naccess = \"people\"\nhold = ") + &rules)
 }
 
-/// One round: faults while everybody writes, then peace, until every stanza has its outcome.
+/// Runs one round: injects faults under load, then stops the load and waits until every stanza has
+/// an outcome.
 fn play(
     siege: &Siege,
     round: u64,
@@ -142,7 +145,7 @@ fn play(
     for fault in siege.faults.iter().copied() {
         let what = fault.strike(cluster, &crowd, connectors, &accounts, chance)?;
         println!("{:>7} {what}", accounts.now());
-        // Some at once: what is mended has to get on with what comes next.
+        // Sometimes continue at once, so that the next fault overlaps the recovery.
         let most = if chance.bool() { 50 } else { 2000 };
         thread::sleep(Duration::from_millis(chance.u64(..most)));
     }
@@ -175,7 +178,7 @@ fn play(
     Ok(accounts.summary())
 }
 
-/// The directory of the cluster goes with it.
+/// Copies the logs, because the cluster's directory is deleted on drop.
 fn keep_logs(cluster: &Cluster, connectors: &Connectors) -> Result<()> {
     let dir = tempfile::Builder::new().prefix("siege-").tempdir()?.keep();
     for node in cluster.iter() {

@@ -1,3 +1,5 @@
+//! The simulated components: receivers with different behaviours, senders and an iq responder.
+
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -21,10 +23,10 @@ use super::requests::{self, PERIOD, RESPONDER, Requests};
 use super::resumable::Resumables;
 use super::wire::{self, Ear};
 
-/// Where components connect, by node.
+/// The listener addresses, by node.
 pub(crate) type Doors = Arc<[SocketAddr]>;
 
-/// Everybody who is connected, or comes back soon.
+/// All simulated components of a round.
 pub(crate) struct Crowd {
     tasks: JoinSet<()>,
     signs: watch::Sender<Signs>,
@@ -32,10 +34,10 @@ pub(crate) struct Crowd {
     pub(crate) replicated: Vec<(String, Policy)>,
 }
 
-/// What is said to everybody.
+/// Control signals, broadcast to all components.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Signs {
-    /// Goes up when all have to connect anew.
+    /// Incremented to make every component reconnect.
     stampedes: u64,
     is_silent: bool,
     /// How often each instance of the replicated domains has been killed.
@@ -45,16 +47,16 @@ struct Signs {
     has_blacked_out: bool,
 }
 
-/// How a component behaves that is written to.
+/// How a receiving component behaves.
 #[derive(Debug, Clone)]
 struct Manners {
     /// Milliseconds that it stays connected.
     stays: Range<u64>,
-    /// It ends its connection without a word.
+    /// It disconnects without closing its stream.
     is_abrupt: bool,
-    /// Milliseconds that it thinks about what it has heard.
+    /// Milliseconds that it sleeps after each read.
     thinks: u64,
-    /// Connections at a time, on several nodes.
+    /// Simultaneous connections, on random nodes.
     copies: usize,
     /// The copies use a listener with `share` and a policy, and send iq requests.
     is_shared: bool,
@@ -64,7 +66,7 @@ struct Manners {
     instance: Option<usize>,
 }
 
-/// What everybody needs.
+/// The state of one simulated component.
 #[derive(Clone)]
 struct Person {
     domain: String,
@@ -74,7 +76,7 @@ struct Person {
     chance: Rng,
 }
 
-/// No component lets this user in.
+/// The user that every listener's access rule denies.
 pub(crate) const SPAMMER: &str = "spam";
 
 /// Connections of a domain on a shared listener.
@@ -85,11 +87,11 @@ const FOREVER: Range<u64> = 3_600_000..3_600_001;
 const KINDS: usize = 20;
 const BURST: Duration = Duration::from_millis(10);
 const MOMENT: Duration = Duration::from_millis(20);
-/// Longer than a node stands still.
+/// Longer than any pause of a node.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Manners {
-    /// Most stay.
+    /// The behaviour of domain `number`. Most stay connected.
     fn of(number: usize) -> Self {
         let most = Self {
             stays: FOREVER,
@@ -142,7 +144,7 @@ impl Manners {
 }
 
 impl Crowd {
-    /// Connects everybody, who begin to write at once.
+    /// Connects all components. The senders start at once.
     pub(crate) fn gather(
         siege: &Siege,
         doors: &Doors,
@@ -199,7 +201,7 @@ impl Crowd {
         }
     }
 
-    /// Everybody connects anew, at the same moment.
+    /// Makes every component reconnect at the same moment.
     pub(crate) fn stampede(&self) {
         self.signs.send_modify(|signs| signs.stampedes += 1);
     }
@@ -215,7 +217,7 @@ impl Crowd {
             .send_modify(|signs| (signs.blackout, signs.has_blacked_out) = (instance, true));
     }
 
-    /// Nobody writes any more.
+    /// Stops all senders.
     pub(crate) fn be_silent(&self) {
         self.signs.send_modify(|signs| signs.is_silent = true);
     }
@@ -227,7 +229,7 @@ impl Crowd {
 }
 
 impl Person {
-    /// Connects to any node that lets it in. Which, and when.
+    /// Connects to a random node, and retries until one accepts.
     async fn connect(&mut self) -> (Ear, OwnedWriteHalf, Seat) {
         loop {
             let node = self.chance.usize(..self.doors.len());
@@ -241,7 +243,7 @@ impl Person {
         }
     }
 
-    /// Is written to, for ever.
+    /// Receives and reconnects forever.
     async fn listen(mut self, manners: Manners) {
         let mut left = None;
         loop {
@@ -254,7 +256,7 @@ impl Person {
         }
     }
 
-    /// One connection. An error: what was written to it may not have been heard.
+    /// Runs one connection. An error means that stanzas written to it may not have been read.
     async fn sit(
         &mut self,
         mut ear: Ear,
@@ -349,7 +351,7 @@ impl Person {
         }
     }
 
-    /// Writes to `domains`, so many stanzas in a second, and comes back when its node goes.
+    /// Sends `rate` stanzas per second to `domains`, and reconnects when its node goes down.
     async fn write(mut self, domains: Arc<[String]>, rate: usize) {
         let in_burst = (rate / 100).max(1);
         loop {
@@ -359,7 +361,8 @@ impl Person {
             let hearing = tokio::spawn(hear_errors(ear, accounts));
             let _ended_with_this = AbortOnDrop(hearing.abort_handle());
             let stampedes = self.signs.borrow().stampedes;
-            // To the same ones for a moment: what overtakes comes soon after.
+            // Keep the same destinations for a while, because reordering affects stanzas that are
+            // sent close together.
             let mut first = 0;
             while !hearing.is_finished() {
                 let signs = *self.signs.borrow();
@@ -398,11 +401,11 @@ impl Person {
     }
 }
 
-/// Ready after `stays`, or when everybody has to connect anew.
+/// Completes after `stays`, or when every component must reconnect.
 async fn has_to_leave(mut signs: watch::Receiver<Signs>, stays: Duration) {
     let before = signs.borrow().stampedes;
     let stampede = signs.wait_for(|signs| signs.stampedes != before);
-    // In time, or not: it leaves.
+    // The component leaves in either case.
     let _ = timeout(stays, stampede).await;
 }
 

@@ -1,3 +1,5 @@
+//! A minimal component client that parses only the siege's own stanzas.
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -13,12 +15,12 @@ use super::bounces::Class;
 
 const CHUNK: usize = 64 * 1024;
 
-/// What a component hears. Reads no more XML than it has to: the servers are to have the machine.
+/// The read half of a component. Parses as little XML as possible, to leave the CPU to the nodes.
 #[derive(Debug)]
 pub(crate) struct Ear {
     reader: OwnedReadHalf,
     bytes: Vec<u8>,
-    /// So many of `bytes` have been handed out.
+    /// How many of `bytes` have been returned.
     heard: usize,
 }
 
@@ -29,7 +31,7 @@ pub(crate) struct Batch {
     pub(crate) iqs: Vec<String>,
 }
 
-/// One of the numbered messages, or an error in answer to it.
+/// A numbered message, or its bounce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Heard {
     pub(crate) round: u64,
@@ -38,7 +40,7 @@ pub(crate) struct Heard {
     pub(crate) error: Option<Class>,
 }
 
-/// Connects and is registered when it returns.
+/// Connects, and returns once the component is registered.
 pub(crate) async fn connect(address: SocketAddr, domain: &str) -> Result<(Ear, OwnedWriteHalf)> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
@@ -61,7 +63,7 @@ pub(crate) fn drop_packets(socket: &TcpStream) -> Result<()> {
 }
 
 impl Ear {
-    /// The next stanzas. None: the stream has ended in good order.
+    /// The next stanzas, or `None` if the stream has closed cleanly.
     pub(crate) async fn hear(&mut self) -> Result<Option<Batch>> {
         loop {
             let heard = self.whole_stanzas()?;

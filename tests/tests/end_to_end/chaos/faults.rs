@@ -1,3 +1,5 @@
+//! Injects a random sequence of faults.
+
 use std::thread;
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use switchyard_tests::{Cluster, Cut, NodeFault};
 use super::LEASE;
 use super::ledger::Ledger;
 
-/// Faults of one round, one after the other; some of them last longer than the next begins.
+/// The faults of one round. They are injected in sequence and may overlap.
 #[derive(Debug)]
 pub(crate) struct Faults {
     chance: Rng,
@@ -25,7 +27,7 @@ impl Faults {
         }
     }
 
-    /// Leaves nodes killed, stopped and cut off.
+    /// Injects the faults, and leaves nodes killed, stopped and cut off.
     pub(crate) fn play(&mut self, cluster: &mut Cluster, ledger: &Ledger) -> Result<()> {
         for _ in 0..STEPS {
             let does = self.step(cluster, ledger)?;
@@ -36,7 +38,8 @@ impl Faults {
         Ok(())
     }
 
-    /// Most last for a moment, some long enough for a node to be given up.
+    /// The delay before the next step: usually short, sometimes long enough for a node to be
+    /// declared dead.
     fn pause(&mut self) -> Duration {
         if self.chance.u8(..4) == 0 {
             return LEASE * 3 / 2 + Duration::from_millis(self.chance.u64(..2000));
@@ -81,7 +84,7 @@ impl Faults {
         Ok(format!("{faults:?}"))
     }
 
-    /// Two halves that do not hear each other.
+    /// Partitions the nodes into two random sides.
     fn split(&mut self, nodes: usize, kind: Cut) -> Vec<NodeFault> {
         let sides: Vec<bool> = (0..nodes).map(|_| self.chance.bool()).collect();
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));

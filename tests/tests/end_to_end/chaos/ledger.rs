@@ -1,3 +1,5 @@
+//! The test's own record of connections and faults, and queries for the nodes' view.
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -9,7 +11,7 @@ use switchyard_tests::{FaultLog, Node, NodeFault, cli};
 
 use super::visitors::is_exclusive;
 
-/// The incarnation of each node that is in a life, by the node's name.
+/// The incarnation of each live node, by name.
 pub(crate) type Incarnations = BTreeMap<String, u64>;
 
 /// What is known to be connected, and what was done to the nodes.
@@ -24,17 +26,17 @@ pub(crate) struct Ledger {
 struct Inner {
     connections: BTreeMap<u64, Connection>,
     next: u64,
-    /// When the round began.
+    /// As of the start of the round.
     incarnations: Incarnations,
 }
 
-/// A component that has got its handshake.
+/// A component that has completed its handshake.
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     pub(crate) domain: String,
     pub(crate) node: usize,
     since: Instant,
-    /// Of its node when it connected.
+    /// How often its node had been killed when it connected.
     kills: usize,
 }
 
@@ -47,28 +49,28 @@ pub(crate) struct Row {
 }
 
 impl Ledger {
-    /// Nothing has happened to the nodes yet, whose lives are these.
+    /// Starts a round with no faults and these incarnations.
     pub(crate) fn begin_round(&self, incarnations: Incarnations) {
         self.inner.lock().incarnations = incarnations;
         self.faults.end_all();
     }
 
-    /// The life in which the node began the round.
+    /// The node's incarnation at the start of the round.
     pub(crate) fn incarnation(&self, node: &str) -> Option<u64> {
         self.inner.lock().incarnations.get(node).copied()
     }
 
-    /// Whether it was killed, stopped, or cut off from anybody in this round.
+    /// Whether the node was killed, stopped, or cut off from any peer in this round.
     pub(crate) fn is_disturbed(&self, node: usize) -> bool {
         self.faults.current().iter().any(|it| it.strikes(node))
     }
 
-    /// In this round.
+    /// Whether the node was killed in this round.
     pub(crate) fn was_killed(&self, node: usize) -> bool {
         self.faults.current().contains(&NodeFault::Kill(node))
     }
 
-    /// How often it was killed so far: another number means another process.
+    /// How often the node has been killed so far, which identifies its process.
     pub(crate) fn kills(&self, node: usize) -> usize {
         let faults = self.faults.all().into_iter();
         faults.filter(|it| *it == NodeFault::Kill(node)).count()
@@ -76,8 +78,8 @@ impl Ledger {
 
     // === connections ===
 
-    /// A component has got its handshake from the process that the node was after so many kills.
-    /// Its number.
+    /// Records a handshake with the process that ran `node` after `kills` kills. Returns the
+    /// connection's number.
     pub(crate) fn connected(&self, domain: &str, node: usize, kills: usize) -> u64 {
         let mut inner = self.inner.lock();
         let connection = Connection {
@@ -92,13 +94,13 @@ impl Ledger {
         number
     }
 
-    /// It is about to end, or has been found to have ended.
+    /// Forgets a connection that is about to end or has ended.
     pub(crate) fn ends(&self, number: u64) {
         self.inner.lock().connections.remove(&number);
     }
 
-    /// Those that were connected from before `from` until now to nodes that nothing has happened to,
-    /// and share their names.
+    /// The connections to non-exclusive domains that have lasted since before `from` on undisturbed
+    /// nodes.
     pub(crate) fn lasting(&self, from: Instant) -> Vec<Connection> {
         let inner = self.inner.lock();
         let connections = inner.connections.values();
@@ -110,7 +112,7 @@ impl Ledger {
     }
 }
 
-// === what nodes say ===
+// === queries ===
 
 /// What the node at `api` lists.
 pub(crate) fn rows(api: SocketAddr, linearizable: bool) -> Result<Vec<Row>> {
@@ -134,7 +136,7 @@ fn read_row(row: &Value) -> Option<Row> {
     })
 }
 
-/// The lives of all nodes, as `node` knows them.
+/// The incarnations of all nodes, according to `node`.
 pub(crate) fn incarnations(node: &Node) -> Result<Incarnations> {
     let status = node.query(&["cluster", "status"])?;
     let nodes = status["nodes"].as_array().context("no nodes")?;

@@ -1,5 +1,5 @@
-//! Clusters whose nodes are killed, stopped and cut off at random, while components come and go
-//! (contract D1, R2, R3, R5, R7). docs/internals/testing.md says how to run more of it.
+//! Clusters whose nodes are killed, stopped and cut off at random, while components connect and
+//! disconnect (contract D1, R2, R3, R5, R7). See docs/internals/testing.md for longer runs.
 
 mod faults;
 mod ledger;
@@ -21,12 +21,11 @@ use self::faults::Faults;
 use self::ledger::{Incarnations, Ledger, Row, incarnations, rows};
 use self::visitors::Visitor;
 
-/// Short, so that being given up takes seconds.
+/// A short lease, so that a node is declared dead within seconds.
 const KEYS: &str = "lease = 5000";
 const LEASE: Duration = Duration::from_secs(5);
 const VISITORS: usize = 3;
-/// A round begins and ends with a cluster that is whole. What went on meanwhile may have left much
-/// to catch up with.
+/// The timeout for the cluster to converge after a round. The faults may leave much to catch up on.
 const RECOVERY: Duration = Duration::from_secs(60);
 
 #[test]
@@ -39,7 +38,7 @@ fn five_nodes_have_the_right_table_after_any_faults() -> Result<()> {
     run(5, 2, 1)
 }
 
-/// One cluster at a time: a machine that is busy with another makes leases run out.
+/// Runs one cluster at a time, because the load of a second one would make leases expire.
 static TURN: Mutex<()> = Mutex::new(());
 
 fn run(nodes: usize, seed: u64, rounds: u64) -> Result<()> {
@@ -74,8 +73,8 @@ fn number(variable: &str) -> Option<u64> {
     env::var(variable).ok()?.parse().ok()
 }
 
-/// Faults while components come and go and send, then peace, in which everything has to become
-/// right.
+/// Runs one round: injects faults while components connect, send and disconnect, then heals the
+/// cluster and checks that it converges.
 fn play(
     cluster: &mut Cluster,
     ledger: &Ledger,
@@ -137,7 +136,7 @@ fn with(domains: &[String], holds: impl Fn(usize) -> bool) -> Vec<&str> {
     domains.map(|(_, domain)| domain.as_str()).collect()
 }
 
-/// Waits until every node lists what is connected, and nothing else. The lives of the nodes then.
+/// Waits until every node lists exactly the connected components. Returns the nodes' incarnations.
 fn converge(
     cluster: &Cluster,
     ledger: &Ledger,

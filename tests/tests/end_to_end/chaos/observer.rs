@@ -1,3 +1,5 @@
+//! Checks the registry's invariants while faults are in progress.
+
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,9 +13,8 @@ use super::visitors::is_exclusive;
 
 const INTERVAL: Duration = Duration::from_millis(700);
 
-/// Asks one node again and again, linearizably, who is connected. What has to be true whenever it
-/// answers at all: whoever is connected to a node that nothing has happened to is listed, and a name
-/// with one owner has one owner.
+/// Polls one node with linearizable reads. Every response must list all components of undisturbed
+/// nodes, and at most one owner for each exclusive name.
 pub(crate) fn observe(api: SocketAddr, ledger: &Ledger, is_over: &AtomicBool) -> Result<()> {
     while !is_over.load(Ordering::Relaxed) {
         let asked = Instant::now();
@@ -58,14 +59,15 @@ fn name(node: usize) -> String {
     format!("node{}", node + 1)
 }
 
-/// A busy machine may starve a node of its lease without any fault: then it begins another life.
+/// Excuses a missing row if its node has a new incarnation: on a busy machine, a lease can expire
+/// without any fault.
 fn check_given_up(api: SocketAddr, ledger: &Ledger, connection: &Connection) -> Result<()> {
     let node = name(connection.node);
     let before = ledger.incarnation(&node);
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {
         if ledger.is_disturbed(connection.node) {
-            // Since the answer; the next will tell.
+            // The fault may explain the response. The next poll checks again.
             return Ok(());
         }
         let status = cli::json(["cluster", "status", "--json", "--api", &api.to_string()]);

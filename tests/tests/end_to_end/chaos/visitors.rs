@@ -1,3 +1,5 @@
+//! Connects and disconnects components at random.
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,9 +12,9 @@ use switchyard_tests::{Cluster, Component, Listener, PATIENCE};
 
 use super::ledger::Ledger;
 
-/// Somebody with components that come and go: some on several nodes at once (contract R2), one that
-/// is promised to be alone in the cluster (R3), and new ones that somebody on another node greets as
-/// soon as they are connected (R7).
+/// A source of component churn. It connects domains on several nodes at once (contract R2), one
+/// exclusive domain (R3), and new domains that get a message from another node right after their
+/// handshake (R7).
 #[derive(Debug)]
 pub(crate) struct Visitor {
     number: usize,
@@ -22,44 +24,44 @@ pub(crate) struct Visitor {
     count: u64,
 }
 
-/// Of one node.
+/// The listeners of one node.
 #[derive(Debug, Clone, Copy)]
 struct Addresses {
     shared: SocketAddr,
     /// With `conflict_scope = "cluster"`.
     exclusive: SocketAddr,
-    /// The same, and kicks.
+    /// Also with cluster scope, and with `kick_old`.
     takeover: SocketAddr,
 }
 
 #[derive(Debug)]
 struct Connected {
     component: Component,
-    /// In the ledger.
+    /// Its number in the ledger.
     number: u64,
-    /// Of its node when it connected.
+    /// How often its node had been killed when it connected.
     kills: usize,
 }
 
-/// What became of a message.
+/// The outcome of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Outcome {
     Delivered,
-    /// Answered with an error of this condition.
+    /// Bounced with this condition.
     Bounced(String),
-    /// Neither, for long.
+    /// No outcome before the timeout.
     Open,
 }
 
 const MOMENT: Duration = Duration::from_millis(20);
-/// How long a greeting may be on its way while nodes are stopped or cut off. What becomes of it then
-/// is not followed any further: the traffic of the round accounts for every stanza.
+/// How long to wait for a greeting while nodes are stopped or cut off. It is not tracked after
+/// that, since the round's traffic already accounts for every stanza.
 const GREETING: Duration = Duration::from_secs(3);
 const SHARED: usize = 3;
-/// Components of one visitor at the same time.
+/// The maximum number of its simultaneous components.
 const MOST: usize = 12;
 
-/// A name that is to have one owner in the cluster.
+/// Whether the name may have only one owner in the cluster.
 pub(crate) fn is_exclusive(domain: &str) -> bool {
     domain.starts_with("exclusive")
 }
@@ -80,11 +82,11 @@ impl Visitor {
         }
     }
 
-    /// Connects and disconnects components until told to stop.
+    /// Connects and disconnects components until `is_over`.
     ///
     /// # Errors
     ///
-    /// When something happens that must not, whatever the faults.
+    /// On a violation that no fault excuses.
     pub(crate) fn visit(&mut self, ledger: &Ledger, is_over: &AtomicBool) -> Result<()> {
         while !is_over.load(Ordering::Relaxed) {
             let node = self.chance.usize(..self.nodes.len());
@@ -141,7 +143,7 @@ impl Visitor {
         Ok(())
     }
 
-    /// False: refused, or the node does not answer.
+    /// Returns false if the node refuses or does not respond.
     fn connect(&mut self, domain: &str, node: usize, ledger: &Ledger) -> Result<bool> {
         if self.components.len() >= MOST {
             self.leave_one(ledger);
@@ -153,7 +155,7 @@ impl Visitor {
             (true, false) => addresses.exclusive,
             (true, true) => addresses.takeover,
         };
-        // Refused for want of a quorum, because somebody has the name, or not at all.
+        // The node has no quorum, the name is taken, or the node is down.
         let Ok(component) = Component::connect(address, domain) else {
             return Ok(false);
         };
@@ -180,13 +182,13 @@ impl Visitor {
         };
         ledger.ends(connected.number);
         if self.chance.bool() {
-            // Its node may be stopped: nobody waits for the answer.
+            // Its node may be stopped, so do not wait for a response.
             let _ = connected.component.send("</stream:stream>");
         }
     }
 
-    /// Sends a message from one of the components to another, and waits for what becomes of it.
-    /// Components that turn out to have ended are dropped.
+    /// Sends a message between two of the components and waits for its outcome. Drops components
+    /// whose streams have ended.
     fn send(
         &mut self,
         from: &(String, usize),
@@ -222,7 +224,8 @@ impl Visitor {
         Ok(Outcome::Open)
     }
 
-    /// A stream has ended: its node was killed, or it has lost its name to another node.
+    /// Handles the end of a stream, which is allowed only if its node was killed or its name is
+    /// exclusive.
     fn lose(&mut self, key: &(String, usize), error: Error, ledger: &Ledger) -> Result<()> {
         let Some(connected) = self.components.remove(key) else {
             return Ok(());
@@ -234,11 +237,11 @@ impl Visitor {
         Err(error.context(format!("{key:?} was disconnected")))
     }
 
-    /// What is connected: everything through which a message comes back that is sent to itself.
+    /// The components that are still connected, as proven by a message to themselves.
     ///
     /// # Errors
     ///
-    /// When a connection has ended that should not, or a message neither comes back nor is answered.
+    /// When a connection has ended unexpectedly, or such a message does not arrive.
     pub(crate) fn connected(&mut self, ledger: &Ledger) -> Result<Vec<(String, usize)>> {
         let keys: Vec<_> = self.components.keys().cloned().collect();
         for key in keys {
@@ -261,7 +264,7 @@ impl Visitor {
         Ok(self.components.keys().cloned().collect())
     }
 
-    /// Sends from every node to everything that is connected.
+    /// Sends from every node to every connected component.
     ///
     /// # Errors
     ///
@@ -293,8 +296,8 @@ impl Visitor {
         Ok(())
     }
 
-    /// A link that was down is tried again after a moment, and until then the stanza is answered as
-    /// contract D3 says.
+    /// Retries on a bounce: a link that was down reconnects after a delay, and stanzas bounce until
+    /// then (contract D3).
     fn greet_one(
         &mut self,
         from: &(String, usize),

@@ -1,3 +1,5 @@
+//! The connector process, and helpers that its tests share.
+
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::PathBuf;

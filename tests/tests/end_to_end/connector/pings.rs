@@ -133,7 +133,8 @@ fn replace_a_hung_instance(has_connector: bool) -> Result<()> {
             active.reply(&ping)?;
             expect_bounces(&mut users, handled..100)?;
 
-            // The standby has never replied, so it was not judged. No hold delays it.
+            // The standby has never replied, so the timeout does not apply to it. No hold delays
+            // it.
             wait_for(&cluster[node], GATEWAY, "role", &["active"])?;
             users.send_message(GATEWAY, "promoted")?;
             standby.expect("promoted")?;

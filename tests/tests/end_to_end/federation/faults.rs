@@ -1,4 +1,4 @@
-//! Servers of elsewhere fail under load: every stanza has its outcome (contract D1, F8).
+//! Remote servers fail under load, and every stanza still has an outcome (contract D1, F8).
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,22 +9,22 @@ use switchyard_tests::{Component, Fate, Foreign, History, Manner, Node, PATIENCE
 use super::fixture::{OWN, PLAIN, start};
 use super::two_clusters::{BY_CERTIFICATE, two};
 
-/// The component that is written to, on the cluster that fails.
+/// The receiving component, on the cluster that fails.
 const FAR: &str = "x.b.test";
-/// Longer than anything is on its way.
+/// Longer than any stanza is in flight.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// Counts what reaches a connection, until its end or until nothing more comes.
+/// Records deliveries to a component until its stream ends or goes quiet.
 fn count(history: &mut History, component: &mut Component) {
     while let Ok(Some(stanza)) = component.receive_within(QUIET) {
-        // The last one may be why the stream ends.
+        // The last element may be a stream error.
         if let Ok(number) = stanza.attribute("id").parse() {
             history.delivered(number);
         }
     }
 }
 
-/// One component writes to another all the while, whose cluster is restarted.
+/// One component sends continuously to another, whose cluster is restarted.
 fn restarted(restart: impl FnOnce(&mut Node) -> Result<()>, fate: Fate) -> Result<()> {
     const MESSAGES: u64 = 2000;
     let [first, second] = two([BY_CERTIFICATE; 2])?;
@@ -45,7 +45,7 @@ fn restarted(restart: impl FnOnce(&mut Node) -> Result<()>, fate: Fate) -> Resul
                 })
             });
             far.receive()?;
-            // The first of them.
+            // That was the first message.
             history.delivered(0);
             restart(&mut second[0])?;
             count(&mut history, &mut far);
@@ -81,8 +81,8 @@ fn contract_d1_f8_a_server_that_dies_leaves_nothing_without_an_outcome() -> Resu
     )
 }
 
-/// A thousand servers that never read: what is for them comes back within the time that is promised, and nobody else
-/// waits for them (contract F8, F9).
+/// Stanzas for a thousand servers that never read bounce within the documented time, and delay no
+/// others (contract F8, F9).
 #[test]
 fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
     const SILENT: usize = 1000;
@@ -97,7 +97,7 @@ fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
         let mut own = cluster[0].connect(OWN)?;
         let mut history = History::unordered();
         let sent = Instant::now();
-        // How often the good one was reached before the others were given up.
+        // How often the healthy server was reached before the others timed out.
         let mut reached = 0;
         for n in 0..SILENT {
             let number = history.send();

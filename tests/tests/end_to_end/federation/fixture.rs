@@ -1,19 +1,19 @@
-//! One cluster, and servers that say what they like.
+//! A cluster that federates with mock servers.
 
 use std::net::SocketAddr;
 
 use anyhow::Result;
 use switchyard_tests::{Authority, Cluster, Component, Foreign};
 
-/// A component of ours.
+/// A local component.
 pub(super) const OWN: &str = "gw.own.test";
 
-/// A node that speaks plain text with servers and believes dialback, and knows where `others` are.
+/// Starts a node that allows plain text and dialback, with static routes to `others`.
 pub(super) fn start(others: &[&Foreign], listener_tls: &str) -> Result<Cluster> {
     start_nodes(1, others, listener_tls)
 }
 
-/// The same with so many nodes.
+/// Like [`start`], with `count` nodes.
 pub(super) fn start_nodes(
     count: usize,
     others: &[&Foreign],

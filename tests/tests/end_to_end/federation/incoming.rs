@@ -1,4 +1,5 @@
-//! Servers connect, and say what they like (contract F, and the holes that others had).
+//! Inbound streams from hostile servers, including known vulnerabilities of other XMPP servers
+//! (contract F).
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ fn contract_f3_who_has_proven_a_domain_speaks_for_it_alone() -> Result<()> {
     })
 }
 
-/// A name may be registered here that somebody outside had before.
+/// A domain that a remote server has authenticated can later be registered locally.
 #[test]
 fn contract_f3_nobody_outside_speaks_for_what_has_become_ours() -> Result<()> {
     let friend = Foreign::start("friend.test", Manner::Well)?;
@@ -44,7 +45,7 @@ fn contract_f3_nobody_outside_speaks_for_what_has_become_ours() -> Result<()> {
     })
 }
 
-/// CVE-2012-3525 and others: answers that nobody has asked for prove nothing.
+/// Unsolicited dialback results authenticate nothing (CVE-2012-3525 and others).
 #[test]
 fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {
     let friend = Foreign::start("friend.test", Manner::Well)?;
@@ -82,7 +83,7 @@ fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {
                 .receive_stream_error(condition)
                 .map_err(|error| error.context(said))?;
         }
-        // A key of somebody else.
+        // A wrong dialback key.
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.claim("friend.test", OWN, "guessed")?;
         ensure!(stream.answer_to_claim()?.attribute("type") == "invalid");
@@ -106,7 +107,7 @@ fn contract_f3_several_domains_share_a_stream_and_each_is_proven() -> Result<()>
         let id = stream.id.clone();
         stream.claim("two.test", OWN, &foreign::key("two.test", &id))?;
         ensure!(stream.answer_to_claim()?.attribute("type") == "valid");
-        // One that fails leaves the others alone (XEP-0220 §2.5).
+        // A failed claim does not affect the other domains (XEP-0220 §2.5).
         for (from, to, kind) in [
             ("two.test", "nobody.own.test", "error"),
             ("evil.test", OWN, "error"),
@@ -126,7 +127,7 @@ fn contract_f3_several_domains_share_a_stream_and_each_is_proven() -> Result<()>
     })
 }
 
-/// Where TLS is required, nothing else is heard before it (CVE-2014-8760 and others).
+/// Where TLS is required, nothing else is accepted before it (CVE-2014-8760 and others).
 #[test]
 fn contract_f5_tls_cannot_be_left_out() -> Result<()> {
     let friend = Foreign::start("friend.test", Manner::Well)?;
@@ -214,7 +215,7 @@ fn contract_f2_a_component_that_is_internal_neither_reaches_out_nor_is_reached()
             );
             Component::connect(address, "a.internal.test")
         })?;
-        // Other nodes would let others write to it.
+        // It is disconnected, because other nodes would still route remote stanzas to it.
         early.receive_stream_error("reset")?;
         let _open = cluster[0].connect(OWN)?;
         internal.send_message("a@friend.test", "1")?;
@@ -282,7 +283,7 @@ fn contract_f1_a_host_with_its_own_policy_is_denied_in_both_directions() -> Resu
     })
 }
 
-/// Any node answers for the keys of any other, and of one that has died.
+/// Any node can verify the dialback keys of any other, even of one that has died.
 #[test]
 fn contract_f6_the_cluster_has_one_secret() -> Result<()> {
     let friend = Foreign::start("friend.test", Manner::Curious)?;

@@ -1,4 +1,4 @@
-//! Servers of elsewhere (contract F).
+//! Federation with remote servers (contract F).
 
 mod faults;
 mod fixture;

@@ -1,4 +1,4 @@
-//! Servers are dialled, and treat that as they like (contract F).
+//! Outbound streams to servers that misbehave (contract F).
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ fn contract_f8_each_stanza_for_elsewhere_has_its_outcome() -> Result<()> {
             ("a@distrustful.test", "remote-server-timeout", "wait"),
             ("a@curt.test", "remote-server-timeout", "wait"),
             ("a@evil.test", "not-allowed", "cancel"),
-            // Ours, and not there (contract F7).
+            // A local domain without a component (contract F7).
             (
                 "a@nobody.router.example",
                 "remote-server-not-found",
@@ -35,7 +35,8 @@ fn contract_f8_each_stanza_for_elsewhere_has_its_outcome() -> Result<()> {
     })
 }
 
-/// What a server has acknowledged is delivered. Of the rest nobody knows: it is answered, and not sent again.
+/// Acknowledged stanzas count as delivered. The rest are uncertain: they bounce, and are not
+/// resent.
 #[test]
 fn contract_f8_what_is_not_acknowledged_is_answered_once() -> Result<()> {
     let forgetful = Foreign::start("forgetful.test", Manner::Forgetful)?;
@@ -49,7 +50,7 @@ fn contract_f8_what_is_not_acknowledged_is_answered_once() -> Result<()> {
         for id in KNOWN..2 * KNOWN {
             own.receive_error(&id.to_string(), "remote-server-timeout", "wait")?;
         }
-        // On a new stream, with nothing of the old one before it.
+        // This uses a new stream, on which nothing is resent.
         own.send_message("a@forgetful.test", "later")?;
         ensure!(forgetful.receive()?.body() == "later");
         ensure!(
@@ -60,7 +61,7 @@ fn contract_f8_what_is_not_acknowledged_is_answered_once() -> Result<()> {
     })
 }
 
-/// The server hangs, and no other node is left where a component could hear of it.
+/// The server hangs, and there is no other node on which the component could get the bounces.
 #[test]
 fn contract_f8_s12_a_node_that_stops_answers_what_is_not_acknowledged() -> Result<()> {
     let hanging = Foreign::start("hanging.test", Manner::Forgetful)?;
@@ -80,8 +81,8 @@ fn contract_f8_s12_a_node_that_stops_answers_what_is_not_acknowledged() -> Resul
     })
 }
 
-/// A server may end a stream whenever it likes: what comes then goes on a new one. What is written in this moment is
-/// lost, as nobody acknowledges it; nothing is refused.
+/// A server may close a stream at any time, and later stanzas use a new one. Without
+/// acknowledgements, stanzas written at that moment are lost, but none bounces.
 #[test]
 fn contract_f4_a_stream_that_ends_costs_nothing() -> Result<()> {
     let leaving = Foreign::start("leaving.test", Manner::Leaving)?;
@@ -105,7 +106,7 @@ fn contract_f4_a_stream_that_ends_costs_nothing() -> Result<()> {
     })
 }
 
-/// Whoever is on the way can take `<starttls/>` out: without TLS there is no certificate.
+/// An attacker on the path can strip `<starttls/>`, which would skip the certificate check.
 #[test]
 fn contract_f5_a_certificate_that_is_wanted_cannot_be_left_out() -> Result<()> {
     let plain = Foreign::start("plain.test", Manner::Well)?;
@@ -179,7 +180,7 @@ fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Res
         own.receive_error("2", "remote-server-timeout", "wait")?;
         let mut stream = friend.connect(cluster[1].config().spare, OWN)?;
         stream.prove()?;
-        // The same from every node.
+        // Every node reports the same streams.
         for node in &cluster[..] {
             let status = node.query(&["s2s", "status"])?;
             let row = |at: usize| {
@@ -227,7 +228,7 @@ fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Res
     })
 }
 
-/// Servers that accept and never read: nobody else's stanzas wait for them.
+/// Servers that accept connections and never read do not delay stanzas for other servers.
 #[test]
 fn contract_f9_servers_that_hang_delay_nobody() -> Result<()> {
     const HUNG: usize = 100;

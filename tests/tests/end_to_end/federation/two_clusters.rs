@@ -1,4 +1,4 @@
-//! Two clusters that know each other as servers of XMPP do (contract F).
+//! Two clusters that federate with each other (contract F).
 
 use std::net::SocketAddr;
 
@@ -8,14 +8,14 @@ use switchyard_tests::{Authority, Cluster, Component, Node};
 
 use crate::diagnosis::connection;
 
-/// How one side is configured, with `PORT`, `OTHER` and so on to be filled in.
+/// The TLS configuration of one side.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Manner {
     /// Lines of `[listen.s2s.tls]`.
     incoming: &'static str,
     /// Lines of `[s2s.outgoing.tls]`.
     outgoing: &'static str,
-    /// The certificate that proves its domain is issued by its holder.
+    /// Whether its certificate is self-signed.
     is_self_signed: bool,
 }
 
@@ -39,7 +39,7 @@ const PLAIN: Manner = Manner {
     is_self_signed: true,
 };
 
-/// A cluster of one node with the domains `*.NAME.test`, and another that it dials.
+/// Configures `node` with the domains `*.NAME.test` and a static route to `other`.
 fn configure(node: &mut Node, name: &str, other: (&str, SocketAddr), manner: Manner) -> Result<()> {
     let dir = node
         .config()

@@ -99,7 +99,7 @@ fn check_status(node: &mut Machine) -> Result<()> {
     let (command, expected) = sample
         .and_then(|it| it.split_once('\n'))
         .context("no prompt")?;
-    // Without what the guide says will differ.
+    // Ignore the parts that the guide says will differ.
     let words = |text: &str| -> Vec<String> {
         let text = text
             .replace("follower", "leader")

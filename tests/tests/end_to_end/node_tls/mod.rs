@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http};
 
-/// Has `switchyard cluster certs` make certificates of these nodes in `dir`.
+/// Runs `switchyard cluster certs` for these nodes in `dir`.
 pub(crate) fn make_certificates(dir: &Path, nodes: &[&str]) -> Result<String> {
     let dir = dir.display().to_string();
     let nodes = nodes.iter().flat_map(|node| ["--node", node]);
@@ -57,8 +57,8 @@ fn contract_a2_nodes_with_certificates_form_a_cluster_and_renew_them() -> Result
         };
         exchange(&cluster[0], &cluster[2], "before")?;
 
-        // Connections that follow a reload show the new certificate, of a new authority here: the
-        // former one is trusted until every node has changed.
+        // After a reload, new connections present the new certificate. It comes from a new CA, so
+        // the old CA stays trusted until every node has changed.
         let old = fs::read_to_string(dir.join("ca.pem"))?;
         let renewed = cluster.dir().join("renewed");
         make_certificates(&renewed, &["node1", "node2", "node3"])?;
@@ -122,8 +122,8 @@ fn contract_a2_other_certificates_and_plain_text_are_refused_on_both_sides() -> 
                 "another name" => text.replace("node2", "node9") + &cluster_tls(&dir, "node9"),
                 _ => text,
             })?;
-            // Under another name it has another list of members, and ends as soon as it hears of that: node1
-            // has to ask first, which it does when it starts.
+            // Under another name it has another member list, and exits once it learns of the
+            // mismatch. So node1 must make the first call, which it does when it starts.
             cluster[1].start()?;
             cluster[1].wait_for_log("Waiting to become")?;
             cluster[0].start()?;

@@ -1,4 +1,4 @@
-//! What an operator does when something is wrong (contract A3, A6).
+//! Operator commands for diagnosis and recovery (contract A3, A6).
 
 pub(crate) mod recover;
 mod round_trip;

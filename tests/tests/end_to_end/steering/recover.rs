@@ -8,7 +8,7 @@ use switchyard_tests::{Authority, Cluster, Node, cli};
 use super::status::wait_for_status;
 use crate::node_tls::{certificates_of, cluster_tls, make_certificates};
 
-/// Has the command end with `code` and say `words`.
+/// Runs the command, and expects the exit code `code` and `words` in its output.
 pub(crate) fn recover(node: &Node, options: &[&str], code: i32, words: &str) -> Result<()> {
     let file = node.config_file().display().to_string();
     let output = cli::run([&["cluster", "recover", "--config", &file], options].concat())?;

@@ -1,11 +1,12 @@
-//! `cluster status` says what is wrong.
+//! The problems that `cluster status` reports.
 
 use anyhow::{Result, ensure};
 use switchyard_tests::{
     Authority, Cluster, Node, PATIENCE, SECRET, SERVED_HOST, cli, eventually, http,
 };
 
-/// Waits until the status ends with `code` and has all of `words`, wherever its lines are broken. Gives it.
+/// Waits until the status exits with `code` and contains all of `words`, ignoring line breaks.
+/// Returns its text.
 pub(crate) fn wait_for_status(node: &Node, code: i32, words: &[&str]) -> Result<String> {
     eventually(&format!("a status with {words:?}"), PATIENCE, || {
         let output = node.cluster(&["status"])?;
@@ -16,7 +17,7 @@ pub(crate) fn wait_for_status(node: &Node, code: i32, words: &[&str]) -> Result<
             .join(" ");
         let has_all = words.iter().all(|words| text.contains(words));
         ensure!(output.code == code && has_all, "{output:?}");
-        // A path is not broken.
+        // Paths are not wrapped.
         let fits = |line: &str| line.len() <= 80 || !line.trim().contains(' ');
         ensure!(output.stdout.lines().all(fits), "{output:?}");
         Ok(text)
@@ -37,7 +38,7 @@ fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_me
     Cluster::prepare(3)?.run(|cluster| {
         cluster[2].edit(|text| text.replace(SERVED_HOST, "ruoter.example"))?;
         cluster.start_all()?;
-        // Nobody has asked yet.
+        // The node detects this without a status query.
         cluster[0].wait_for_log("configuration differs in general.hosts")?;
         wait_for_differences(&cluster[0], 1)?;
 
@@ -57,7 +58,7 @@ fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_me
         let pending = "node3: its configuration changed in general.hosts, which needs a restart";
         wait_for_status(&cluster[0], 1, &[hosts, password, refused, pending])?;
 
-        // The same in other words is no difference.
+        // An equivalent spelling is not a difference.
         let same = format!("password = [{SECRET:?}]\ncheck_from = true");
         cluster[1].reload(|text| text.replace("pasword = 1", &same))?;
         cluster[2].terminate()?;
@@ -87,7 +88,7 @@ fn contract_a6_an_expired_certificate_a_hanging_node_and_a_lost_majority_are_nam
         cluster[1].reload(|text| text)?;
         wait_for_status(&cluster[0], 0, &[])?;
 
-        // Each is said at the first question, long before a lease runs out.
+        // The first query reports each failure, long before a lease expires.
         cluster[2].pause()?;
         let said = cluster[0].cluster(&["status"])?;
         ensure!(

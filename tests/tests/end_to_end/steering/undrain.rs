@@ -87,7 +87,7 @@ fn contract_a3_u1_p2_all_ports_and_uplinks_come_back_as_they_are_configured_by_t
         let mut gateway = connect()?;
         gateway.send_message("romeo@host.test", "up")?;
         ensure!(host.receive()?.body() == "up");
-        // A last node that is drained lets nothing wait. Now it does again.
+        // Draining the last node turns `hold` off. The undrain must turn it back on.
         gateway.close()?;
         host.send_message("romeo@host.test", GATEWAY, "down")?;
         connect()?.receive_message("down").map(drop)

@@ -1,4 +1,4 @@
-//! Neighbouring versions get along.
+//! Compatibility between adjacent versions.
 
 mod never_joined;
 mod protocols;

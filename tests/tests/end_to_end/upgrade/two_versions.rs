@@ -156,7 +156,7 @@ fn check_subdomains_and_access_rules(cluster: &Cluster, label: &str) -> Result<(
     Ok(())
 }
 
-/// The others get the table as a snapshot then.
+/// The other nodes then receive the registry as a snapshot.
 #[test]
 #[ignore = "needs the previous version: tests/upgrade/run"]
 fn contract_a3_the_data_of_the_previous_version_is_recovered_for_nodes_of_both() -> Result<()> {
@@ -173,8 +173,8 @@ fn contract_a3_the_data_of_the_previous_version_is_recovered_for_nodes_of_both()
     })
 }
 
-/// Gives a node another program as `docs/operations/upgrades.md` says, while its gateway is written to and the other nodes
-/// talk. Returns how many stanzas that were.
+/// Replaces a node's binary as `docs/operations/upgrades.md` describes, under traffic to its
+/// gateway and between the other nodes. Returns the number of stanzas sent.
 fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path) -> Result<u64> {
     let (home, refuge) = ((node + 1) % 3, (node + 2) % 3);
     let pid = cluster[node].pid().context("it does not run")?;
@@ -228,7 +228,7 @@ fn restart(
     cluster.start_all()
 }
 
-/// From a component on each of `nodes` to each other, once it flows.
+/// Starts traffic between components on each of `nodes`, and waits until it flows.
 fn traffic(cluster: &Cluster, nodes: &[usize], label: &str) -> Result<Traffic> {
     let domain = |node: &usize| format!("at{node}.{label}.example");
     let connect = |node: &usize| Ok((domain(node), cluster[*node].connect(&domain(node))?));
@@ -241,7 +241,7 @@ fn traffic(cluster: &Cluster, nodes: &[usize], label: &str) -> Result<Traffic> {
     Ok(traffic)
 }
 
-/// The command line of one version asks a node of the other.
+/// Runs the command line of one version against a node of the other.
 fn ask(release: &Release, binary: &Path, node: &Node) -> Result<()> {
     for command in [
         &["cluster", "status"][..],

@@ -1,4 +1,4 @@
-//! Nodes that come to a large table, and one that dies.
+//! Measures a node that joins, and one that dies, with a large registry.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use super::{FIRST, Places};
 use crate::api::Api;
 use crate::{crowd, usage};
 
-/// Longest wait for the rows of a dead node to go: lease, election and time to spare.
+/// The timeout for a dead node's rows to be removed: lease, election and a margin.
 const GONE: Duration = Duration::from_secs(60);
 
 /// A node joins as a learner, is killed, and starts again.
@@ -51,7 +51,7 @@ pub(super) fn join(
     Ok(())
 }
 
-/// A node with its share of the components dies.
+/// Kills a node that has components, and times the removal of its rows.
 pub(super) fn kill_one(
     cluster: &mut Cluster,
     places: &Places,

@@ -1,4 +1,4 @@
-//! What reading a table costs.
+//! Measures the cost of registry lookups.
 
 use anyhow::{Context, Result};
 use switchyard_tests::{Cluster, Node};
@@ -14,7 +14,7 @@ use crate::crowd::Doors;
 const LOOKUPS: usize = 20_000;
 const ROUNDS: usize = 1_000;
 
-/// Connects who sends stanzas and who receives them.
+/// Connects the sender and the receivers.
 pub(super) async fn spread(node: &Node) -> Result<Spread> {
     let doors = Doors::new([door(node)], None);
     let receivers = doors.connect_all(0..RECEIVERS, RECEIVERS).await?;

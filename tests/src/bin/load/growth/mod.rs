@@ -1,4 +1,4 @@
-//! What a large table costs.
+//! Measures the cost of a large registry.
 
 mod coming_and_going;
 mod costs;
@@ -21,20 +21,20 @@ use super::{limits, pids, usage};
 
 /// Components that receive stanzas, in the small table and in the large one.
 const RECEIVERS: usize = 100;
-/// Where the components of the growing table get their numbers from.
+/// The number of the first component that is added to grow the table.
 const FIRST: usize = RECEIVERS;
-/// How long nodes may still work on what they have applied, generously.
+/// Ample time for the nodes to finish background work.
 const SETTLED: Duration = Duration::from_secs(3);
 
-/// The nodes: those that hold components, then one that only has the table, then one that comes late.
+/// The order of the nodes: those with components, then an observer, then a late joiner.
 struct Places {
-    /// How many hold components.
+    /// The number of nodes with components.
     holders: usize,
 }
 
 impl Places {
     fn new(load: &Load, domains: usize, limit: usize) -> Result<Self> {
-        // The receivers, their sender, and the components that come and go need places too.
+        // The receivers, their sender and the short-lived components need connections too.
         let room = limit.saturating_sub(RECEIVERS + 1 + turnover::TURNS);
         ensure!(
             room > 0,
@@ -51,7 +51,7 @@ impl Places {
         self.holders
     }
 
-    /// The node that joins when the table is large.
+    /// The node that joins once the table is large.
     fn late(&self) -> usize {
         self.holders + 1
     }
@@ -98,7 +98,7 @@ pub(crate) fn measure(load: &Load, domains: usize, runtime: &Runtime) -> Result<
     })
 }
 
-/// Resident memory of each node that runs, in KiB.
+/// The resident memory of each running node, in KiB.
 fn memory(cluster: &Cluster) -> Result<Vec<u64>> {
     let of = |pid: &u32| usage::memory_kib(&[*pid]);
     pids(cluster).iter().map(of).collect()

@@ -13,20 +13,20 @@ use tokio::runtime::Runtime;
 use crate::client::{Client, Stream};
 use crate::usage;
 
-/// A sender and its receivers, whose sockets are read all the time.
+/// A sender and its receivers, whose sockets are read continuously.
 #[derive(Debug)]
 pub(crate) struct Spread {
     sender: Client,
-    /// One stanza to each receiver, in order: neighbours never have the same destination.
+    /// One stanza to each receiver, so that consecutive stanzas never share a destination.
     round: Vec<u8>,
     receivers: usize,
-    /// Octets that have come to all receivers.
+    /// Bytes received by all receivers together.
     arrived: Arc<AtomicU64>,
 }
 
-/// Rounds that are under way at once.
+/// Rounds in flight at once.
 const BURST: usize = 20;
-/// Longest wait for stanzas to arrive.
+/// The timeout for stanzas to arrive.
 const LIMIT: Duration = Duration::from_secs(30);
 
 impl Spread {
@@ -60,7 +60,7 @@ impl Spread {
         })
     }
 
-    /// CPU time of `servers` for one of `rounds` times as many stanzas as there are receivers.
+    /// The CPU time of `servers` per stanza, measured over `rounds` stanzas to each receiver.
     pub(crate) fn cost(
         &mut self,
         servers: &[u32],
@@ -74,7 +74,7 @@ impl Spread {
         let before = usage::cpu_time(servers)?;
         let rounds = rounds.div_ceil(BURST) * BURST;
         for _ in 0..rounds / BURST {
-            // What is forwarded is as long as what was sent, or longer.
+            // A forwarded stanza is at least as long as the original.
             let expected = self.arrived.load(Ordering::Relaxed) + burst.len() as u64;
             runtime.block_on(stream.write_all(&burst))?;
             let deadline = Instant::now() + LIMIT;

@@ -1,4 +1,4 @@
-//! Snapshots, and what is on disk.
+//! Forces snapshots and reports disk use.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,13 +11,13 @@ use super::{Places, SETTLED, door};
 use crate::crowd::Doors;
 use crate::usage;
 
-/// Numbers of components that come and go, and how many at a time.
+/// The number of the first short-lived component. `TURNS` of them connect per batch.
 const PASSING: usize = 10_000_000;
 pub(super) const TURNS: usize = 500;
-/// How long they may take.
+/// The timeout for all nodes to take a snapshot.
 const TURNING: Duration = Duration::from_secs(300);
 
-/// Components come and go one by one on every node until each node has kept a snapshot.
+/// Connects and disconnects components on every node until each node has saved a snapshot.
 pub(super) fn until_snapshots(cluster: &Cluster, places: &Places, runtime: &Runtime) -> Result<()> {
     let nodes = 0..places.holders;
     let doors = Doors::new(nodes.map(|index| door(&cluster[index])), None);
@@ -46,7 +46,7 @@ pub(super) fn until_snapshots(cluster: &Cluster, places: &Places, runtime: &Runt
     Ok(())
 }
 
-/// What a node has logged about the snapshots that it has built.
+/// The node's log lines about saved snapshots.
 fn snapshots(node: &Node) -> Vec<String> {
     const LINE: &str = "Saved a snapshot";
     let log = node.log();
