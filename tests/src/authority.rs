@@ -11,12 +11,12 @@ use rcgen::{
 
 /// A CA that issues certificates for server authentication only, as public CAs do.
 #[derive(Debug)]
-pub struct Authority {
+pub struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: PathBuf,
 }
 
-impl Authority {
+impl TestCa {
     /// Creates a CA that writes its files into `dir`, and its own certificate to `NAME.pem`.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use std::thread;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
-use crate::{Founder, Links, Node, NodeConfig, PortBlock};
+use crate::{InitialMember, Links, Node, NodeConfig, PortBlock};
 
 /// Nodes that form a cluster, with their data in a temporary directory.
 ///
@@ -66,17 +66,17 @@ impl Cluster {
             false => None,
         };
         let address = |i| links.as_ref().map_or(listens[i], |links| links.address(i));
-        let founders: Vec<Founder> = (0..count)
-            .map(|i| Founder {
+        let initial_members: Vec<InitialMember> = (0..count)
+            .map(|i| InitialMember {
                 name: format!("node{}", i + 1),
                 address: address(i),
             })
             .collect();
-        let nodes: Vec<Node> = iter::zip(&founders, &ports)
-            .map(|(founder, ports)| {
-                let mut config = NodeConfig::new(&founder.name, dir.path(), ports);
-                config.advertise = founder.address;
-                config.founders.clone_from(&founders);
+        let nodes: Vec<Node> = iter::zip(&initial_members, &ports)
+            .map(|(member, ports)| {
+                let mut config = NodeConfig::new(&member.name, dir.path(), ports);
+                config.advertise = member.address;
+                config.initial_members.clone_from(&initial_members);
                 cluster_keys.clone_into(&mut config.cluster_keys);
                 Node::new(dir.path(), config)
             })

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 
-use crate::{Element, History, PATIENCE, SECRET, StreamReader, eventually};
+use crate::{Element, History, SECRET, StreamReader, TIMEOUT, eventually};
 
 /// An XEP-0114 component on a raw socket. It sends exactly the bytes that it is given.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Component {
     ///
     /// When the connection fails or no header arrives.
     pub fn open(address: SocketAddr, domain: &str, attributes: &str) -> Result<Handshaking> {
-        let socket = TcpStream::connect_timeout(&address, PATIENCE)
+        let socket = TcpStream::connect_timeout(&address, TIMEOUT)
             .with_context(|| format!("no component listener on {address}"))?;
         Self::open_on(socket, domain, attributes)
     }
@@ -83,13 +83,13 @@ impl Component {
     pub fn connect_from(host: u8, address: SocketAddr, domain: &str) -> Result<Self> {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into())?;
-        socket.connect_timeout(&address.into(), PATIENCE)?;
+        socket.connect_timeout(&address.into(), TIMEOUT)?;
         Self::open_on(socket.into(), domain, "")?.authenticate(SECRET)
     }
 
     fn open_on(socket: TcpStream, domain: &str, attributes: &str) -> Result<Handshaking> {
         socket.set_nodelay(true)?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
         let stream = StreamReader::new(socket.try_clone()?);
         let received = Arc::default();
         let mut component = Self {
@@ -104,7 +104,7 @@ impl Component {
             "<stream:stream xmlns='jabber:component:accept' \
              xmlns:stream='http://etherx.jabber.org/streams' to='{domain}'{attributes}>"
         ))?;
-        let header = component.receiver.stream.header(PATIENCE)?;
+        let header = component.receiver.stream.header(TIMEOUT)?;
         Ok(Handshaking { component, header })
     }
 
@@ -144,7 +144,7 @@ impl Component {
     pub fn user_of(&mut self, sender: &mut Self) -> Result<String> {
         let own = self.domain.clone();
         let moment = Duration::from_millis(300);
-        eventually("a user of this instance", PATIENCE, || {
+        eventually("a user of this instance", TIMEOUT, || {
             for user in 0..64 {
                 let from = format!("{user}@{}", sender.domain);
                 sender.send(&format!("<message from='{from}' to='{own}'/>"))?;
@@ -162,7 +162,7 @@ impl Component {
     ///
     /// # Errors
     ///
-    /// When none comes for [`PATIENCE`], or the stream has ended.
+    /// When none comes for [`TIMEOUT`], or the stream has ended.
     pub fn receive(&mut self) -> Result<Element> {
         self.receiver.receive()
     }
@@ -172,8 +172,8 @@ impl Component {
     /// # Errors
     ///
     /// When the stream has ended.
-    pub fn receive_within(&mut self, patience: Duration) -> Result<Option<Element>> {
-        self.receiver.receive_within(patience)
+    pub fn receive_within(&mut self, timeout: Duration) -> Result<Option<Element>> {
+        self.receiver.receive_within(timeout)
     }
 
     /// The next stanza, which has to be a message with that body and no error.
@@ -229,7 +229,7 @@ impl Component {
     /// When the server does not end its stream, or sends one more stanza.
     pub fn close(mut self) -> Result<()> {
         self.send("</stream:stream>")?;
-        self.receiver.stream.end(PATIENCE)
+        self.receiver.stream.end(TIMEOUT)
     }
 
     /// Closes the stream cleanly. Returns the stanzas that arrive before the server's closing tag.
@@ -239,7 +239,7 @@ impl Component {
     /// When the server does not end its stream.
     pub fn close_and_receive_rest(mut self) -> Result<Vec<Element>> {
         self.send("</stream:stream>")?;
-        self.receiver.stream.rest(PATIENCE)
+        self.receiver.stream.rest(TIMEOUT)
     }
 
     /// The raw socket, for a test that ignores the input.
@@ -265,11 +265,11 @@ impl Handshaking {
     /// When the response is not `<handshake/>`.
     pub fn authenticate(self, secret: &str) -> Result<Component> {
         let mut component = self.send_digest(secret)?;
-        let answer = component.receive()?;
+        let response = component.receive()?;
         ensure!(
-            answer.name == "handshake",
+            response.name == "handshake",
             "no handshake but {}",
-            String::from_utf8_lossy(&answer.raw)
+            String::from_utf8_lossy(&response.raw)
         );
         Ok(component)
     }
@@ -301,8 +301,8 @@ impl ComponentSender {
             match self.socket.write(rest) {
                 Ok(count) => rest = &rest[count..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // A node stops reading from a component that has a backlog of error replies. The write timeout
-                // does not apply while the test works through that backlog.
+                // A node stops reading from a component that has a backlog of error replies. The
+                // write timeout does not apply while the test works through that backlog.
                 Err(error)
                     if error.kind() == ErrorKind::WouldBlock
                         && self.received.load(Ordering::Relaxed) > received => {}
@@ -352,10 +352,10 @@ impl ComponentReceiver {
     ///
     /// # Errors
     ///
-    /// When none comes for [`PATIENCE`], or the stream has ended.
+    /// When none comes for [`TIMEOUT`], or the stream has ended.
     pub fn receive(&mut self) -> Result<Element> {
-        let stanza = self.receive_within(PATIENCE)?;
-        stanza.with_context(|| format!("no stanza within {PATIENCE:?}"))
+        let stanza = self.receive_within(TIMEOUT)?;
+        stanza.with_context(|| format!("no stanza within {TIMEOUT:?}"))
     }
 
     /// The next stanza, or `None` if none arrives within `timeout`.
@@ -363,22 +363,23 @@ impl ComponentReceiver {
     /// # Errors
     ///
     /// When the stream has ended.
-    pub fn receive_within(&mut self, patience: Duration) -> Result<Option<Element>> {
-        let stanza = self.stream.element(patience)?;
+    pub fn receive_within(&mut self, timeout: Duration) -> Result<Option<Element>> {
+        let stanza = self.stream.element(timeout)?;
         self.received
             .fetch_add(u64::from(stanza.is_some()), Ordering::Relaxed);
         Ok(stanza)
     }
 
-    /// Passes stanzas to `take` until the stream is idle and `condition` holds. `patience` counts from the latest
-    /// stanza, because parsing a large backlog can take any time on a busy machine.
+    /// Passes stanzas to `take` until the stream is idle and `condition` holds. `timeout` counts
+    /// from the latest stanza, because parsing a large backlog can take any time on a busy machine.
     ///
     /// # Errors
     ///
-    /// When `take` fails, the stream ends, or `condition` still fails after `patience` without a stanza.
+    /// When `take` fails, the stream ends, or `condition` still fails after `timeout` without a
+    /// stanza.
     pub fn receive_until(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         mut take: impl FnMut(Element) -> Result<()>,
         mut condition: impl FnMut() -> Result<()>,
     ) -> Result<()> {
@@ -389,8 +390,8 @@ impl ComponentReceiver {
                 latest = Instant::now();
             }
             let outcome = condition();
-            if outcome.is_ok() || latest.elapsed() >= patience {
-                return outcome.with_context(|| format!("no stanza for {patience:?}"));
+            if outcome.is_ok() || latest.elapsed() >= timeout {
+                return outcome.with_context(|| format!("no stanza for {timeout:?}"));
             }
         }
     }
@@ -408,7 +409,7 @@ impl ComponentReceiver {
             element.child(condition).is_some(),
             "not {condition} but {shown}"
         );
-        self.stream.end(PATIENCE)?;
+        self.stream.end(TIMEOUT)?;
         Ok(element
             .child("text")
             .map_or_else(String::new, |text| text.text.clone()))

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 
 /// The default timeout for something that normally takes milliseconds. It is generous so that a
 /// busy machine does not fail a test.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 const INTERVAL: Duration = Duration::from_millis(10);
 
@@ -18,15 +18,15 @@ const INTERVAL: Duration = Duration::from_millis(10);
 /// When it still fails after `timeout`. The error names `what` and the last failure.
 pub fn eventually<T>(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     mut condition: impl FnMut() -> Result<T>,
 ) -> Result<T> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         match condition() {
             Ok(value) => return Ok(value),
             Err(error) if Instant::now() >= deadline => {
-                bail!("waited {patience:?} in vain for {what}: {error:#}")
+                bail!("waited {timeout:?} in vain for {what}: {error:#}")
             }
             Err(_) => thread::sleep(INTERVAL),
         }

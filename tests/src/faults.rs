@@ -38,7 +38,7 @@ pub struct FaultLog {
 impl NodeFault {
     /// Whether it is injected into `node`. An isolated node also changes what the others see.
     #[must_use]
-    pub const fn strikes(self, node: usize) -> bool {
+    pub const fn affects(self, node: usize) -> bool {
         match self {
             Self::Cut(from, to, _) => node == from || node == to,
             Self::Kill(it)

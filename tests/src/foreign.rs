@@ -8,48 +8,49 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{Element, PATIENCE, StreamReader};
+use crate::{Element, StreamReader, TIMEOUT};
 
 /// A mock remote server without TLS. It records the stanzas that it receives, and verifies its own
 /// dialback keys.
 #[derive(Debug)]
-pub struct Foreign {
+pub struct RemoteServer {
     domain: String,
     address: SocketAddr,
-    manner: Manner,
+    behaviour: RemoteBehaviour,
     received: Receiver<Element>,
 }
 
 /// How the server treats inbound connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum RemoteBehaviour {
     /// It follows the protocol.
-    Well,
+    Normal,
     /// It accepts connections and reads nothing.
-    Deaf,
+    NeverReads,
     /// It follows the protocol, and passes the dialback keys that it receives to the test.
-    Curious,
-    /// It takes 11 s to verify a dialback key, as ejabberd does when one address of the sender is down.
+    ReportsKeys,
+    /// It takes 11 s to verify a dialback key, as ejabberd does when one address of the sender is
+    /// down.
     SlowToVerify,
     /// It rejects every dialback key.
-    Distrustful,
+    RejectsKeys,
     /// It accepts the dialback key, and then reads no stanza.
     Hung,
     /// It closes each stream as soon as that is authenticated.
-    Curt,
+    ClosesAtOnce,
     /// It closes its stream after one stanza, and the connection once the other side has closed.
-    Leaving,
-    /// It acknowledges the first [`KNOWN`] stanzas of a stream (XEP-0198), and closes the connection when it has got
-    /// twice as many.
-    Forgetful,
+    ClosesAfterStanza,
+    /// It acknowledges the first [`ACKNOWLEDGED`] stanzas of a stream (XEP-0198), and closes the
+    /// connection when it has got twice as many.
+    PartialAcks,
 }
 
-/// Stanzas that a [`Manner::Forgetful`] server acknowledges.
-pub const KNOWN: usize = 5;
+/// Stanzas that a [`RemoteBehaviour::PartialAcks`] server acknowledges.
+pub const ACKNOWLEDGED: usize = 5;
 
 /// A stream from such a server to a node.
 #[derive(Debug)]
-pub struct ForeignStream {
+pub struct RemoteStream {
     socket: TcpStream,
     reader: StreamReader,
     own: String,
@@ -58,14 +59,14 @@ pub struct ForeignStream {
     pub id: String,
 }
 
-impl Foreign {
+impl RemoteServer {
     /// Starts the server of `domain`, which runs until the program exits.
     ///
     /// # Errors
     ///
     /// When no port is free.
-    pub fn start(domain: &str, manner: Manner) -> Result<Self> {
-        Self::listen(domain, manner, (Ipv4Addr::LOCALHOST, 0).into())
+    pub fn start(domain: &str, behaviour: RemoteBehaviour) -> Result<Self> {
+        Self::listen(domain, behaviour, (Ipv4Addr::LOCALHOST, 0).into())
     }
 
     /// Like [`Self::start`], on a given address.
@@ -73,7 +74,7 @@ impl Foreign {
     /// # Errors
     ///
     /// When the address is in use.
-    pub fn listen(domain: &str, manner: Manner, address: SocketAddr) -> Result<Self> {
+    pub fn listen(domain: &str, behaviour: RemoteBehaviour, address: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind(address)?;
         let address = listener.local_addr()?;
         let (sender, received) = channel();
@@ -81,13 +82,13 @@ impl Foreign {
         thread::spawn(move || {
             for socket in listener.incoming().map_while(Result::ok) {
                 let (own, sender) = (own.clone(), sender.clone());
-                thread::spawn(move || serve(socket, &own, manner, &sender));
+                thread::spawn(move || serve(socket, &own, behaviour, &sender));
             }
         });
         Ok(Self {
             domain: domain.to_owned(),
             address,
-            manner,
+            behaviour,
             received,
         })
     }
@@ -115,14 +116,14 @@ impl Foreign {
     ///
     /// When none comes in time.
     pub fn receive(&self) -> Result<Element> {
-        let received = self.received.recv_timeout(PATIENCE);
-        received.with_context(|| format!("nothing for {} ({:?})", self.domain, self.manner))
+        let received = self.received.recv_timeout(TIMEOUT);
+        received.with_context(|| format!("nothing for {} ({:?})", self.domain, self.behaviour))
     }
 
     /// The next stanza, if it arrives within `timeout`.
     #[must_use]
-    pub fn receive_within(&self, patience: Duration) -> Option<Element> {
-        self.received.recv_timeout(patience).ok()
+    pub fn receive_within(&self, timeout: Duration) -> Option<Element> {
+        self.received.recv_timeout(timeout).ok()
     }
 
     /// Opens an unauthenticated stream to a node.
@@ -130,12 +131,12 @@ impl Foreign {
     /// # Errors
     ///
     /// When the node does not respond.
-    pub fn connect(&self, node: SocketAddr, to: &str) -> Result<ForeignStream> {
-        ForeignStream::open(node, &self.domain, to)
+    pub fn connect(&self, node: SocketAddr, to: &str) -> Result<RemoteStream> {
+        RemoteStream::open(node, &self.domain, to)
     }
 }
 
-impl ForeignStream {
+impl RemoteStream {
     /// Opens a stream from the domain `own`, which needs no server.
     ///
     /// # Errors
@@ -143,10 +144,10 @@ impl ForeignStream {
     /// When the node does not respond.
     pub fn open(node: SocketAddr, own: &str, to: &str) -> Result<Self> {
         let mut socket = TcpStream::connect(node)?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
         socket.write_all(header(own, to, None).as_bytes())?;
         let mut reader = StreamReader::new(socket.try_clone()?);
-        let id = reader.header(PATIENCE)?.attribute("id").to_owned();
+        let id = reader.header(TIMEOUT)?.attribute("id").to_owned();
         Ok(Self {
             socket,
             reader,
@@ -164,8 +165,8 @@ impl ForeignStream {
     pub fn prove(&mut self) -> Result<()> {
         let (own, to, id) = (self.own.clone(), self.to.clone(), self.id.clone());
         self.claim(&own, &to, &key(&own, &id))?;
-        let answer = self.answer_to_claim()?;
-        ensure!(answer.attribute("type") == "valid", "{answer:?}");
+        let response = self.claim_response()?;
+        ensure!(response.attribute("type") == "valid", "{response:?}");
         Ok(())
     }
 
@@ -185,8 +186,8 @@ impl ForeignStream {
     /// # Errors
     ///
     /// When none arrives.
-    pub fn answer_to_claim(&mut self) -> Result<Element> {
-        self.answer("result")
+    pub fn claim_response(&mut self) -> Result<Element> {
+        self.receive_named("result")
     }
 
     /// The next element other than stream features, which must be named `name`.
@@ -194,7 +195,7 @@ impl ForeignStream {
     /// # Errors
     ///
     /// When another one comes, or none.
-    pub fn answer(&mut self, name: &str) -> Result<Element> {
+    pub fn receive_named(&mut self, name: &str) -> Result<Element> {
         loop {
             let element = self.receive()?;
             if element.name == name {
@@ -219,7 +220,7 @@ impl ForeignStream {
     ///
     /// When none comes in time, or the stream has ended.
     pub fn receive(&mut self) -> Result<Element> {
-        self.reader.element(PATIENCE)?.context("nothing in time")
+        self.reader.element(TIMEOUT)?.context("nothing in time")
     }
 
     /// Waits for a stream error of that condition, and the end.
@@ -235,7 +236,7 @@ impl ForeignStream {
                     element.child(condition).is_some(),
                     "not {condition} but {element:?}"
                 );
-                return self.reader.end(PATIENCE);
+                return self.reader.end(TIMEOUT);
             }
         }
     }
@@ -256,26 +257,26 @@ fn header(from: &str, to: &str, id: Option<&str>) -> String {
 }
 
 /// Serves one connection until it ends.
-fn serve(socket: TcpStream, own: &str, manner: Manner, received: &Sender<Element>) {
-    if manner == Manner::Deaf {
+fn serve(socket: TcpStream, own: &str, behaviour: RemoteBehaviour, received: &Sender<Element>) {
+    if behaviour == RemoteBehaviour::NeverReads {
         // Keep the connection open without reading.
-        thread::sleep(PATIENCE);
+        thread::sleep(TIMEOUT);
         return;
     }
     // A failure shows up as a timeout in the test.
-    let _ended = try_to_serve(socket, own, manner, received);
+    let _ended = try_to_serve(socket, own, behaviour, received);
 }
 
 fn try_to_serve(
     mut socket: TcpStream,
     own: &str,
-    manner: Manner,
+    behaviour: RemoteBehaviour,
     received: &Sender<Element>,
 ) -> Result<()> {
     let mut reader = StreamReader::new(socket.try_clone()?);
-    let from = reader.header(PATIENCE)?.attribute("from").to_owned();
-    let acknowledges = match manner {
-        Manner::Forgetful => "<sm xmlns='urn:xmpp:sm:3'/>",
+    let from = reader.header(TIMEOUT)?.attribute("from").to_owned();
+    let acknowledges = match behaviour {
+        RemoteBehaviour::PartialAcks => "<sm xmlns='urn:xmpp:sm:3'/>",
         _ => "",
     };
     let features = format!(
@@ -284,28 +285,29 @@ fn try_to_serve(
     socket.write_all((header(own, &from, Some("foreign")) + &features).as_bytes())?;
     let mut taken = 0;
     loop {
-        let element = reader.element(PATIENCE * 4)?.context("silence")?;
+        let element = reader.element(TIMEOUT * 4)?.context("silence")?;
         let [from, to] = ["from", "to"].map(|name| element.attribute(name).to_owned());
         match &*element.name {
             "result" => {
-                if manner == Manner::SlowToVerify {
+                if behaviour == RemoteBehaviour::SlowToVerify {
                     thread::sleep(Duration::from_secs(11));
                 }
-                let verdict = if manner == Manner::Distrustful {
+                let verdict = if behaviour == RemoteBehaviour::RejectsKeys {
                     "invalid"
                 } else {
                     "valid"
                 };
-                let end = match manner {
-                    Manner::Curt => "</stream:stream>",
+                let end = match behaviour {
+                    RemoteBehaviour::ClosesAtOnce => "</stream:stream>",
                     _ => "",
                 };
-                let answer = format!("<db:result from='{to}' to='{from}' type='{verdict}'/>{end}");
-                socket.write_all(answer.as_bytes())?;
-                match manner {
-                    Manner::Curious => received.send(element)?,
-                    Manner::Hung => thread::sleep(PATIENCE * 4),
-                    Manner::Curt => return Ok(()),
+                let response =
+                    format!("<db:result from='{to}' to='{from}' type='{verdict}'/>{end}");
+                socket.write_all(response.as_bytes())?;
+                match behaviour {
+                    RemoteBehaviour::ReportsKeys => received.send(element)?,
+                    RemoteBehaviour::Hung => thread::sleep(TIMEOUT * 4),
+                    RemoteBehaviour::ClosesAtOnce => return Ok(()),
                     _ => {}
                 }
             }
@@ -316,9 +318,9 @@ fn try_to_serve(
                 } else {
                     "invalid"
                 };
-                let answer =
+                let response =
                     format!("<db:verify from='{to}' to='{from}' id='{id}' type='{verdict}'/>");
-                socket.write_all(answer.as_bytes())?;
+                socket.write_all(response.as_bytes())?;
             }
             "enable" => socket.write_all(b"<enabled xmlns='urn:xmpp:sm:3'/>")?,
             // Ignore the request: the acknowledgement is sent unprompted below.
@@ -326,16 +328,17 @@ fn try_to_serve(
             _ => {
                 received.send(element)?;
                 taken += 1;
-                if manner == Manner::Leaving {
+                if behaviour == RemoteBehaviour::ClosesAfterStanza {
                     socket.write_all(b"</stream:stream>")?;
                     copy(&mut socket, &mut sink())?;
                     return Ok(());
                 }
-                if manner == Manner::Forgetful && taken == KNOWN {
-                    socket
-                        .write_all(format!("<a xmlns='urn:xmpp:sm:3' h='{KNOWN}'/>").as_bytes())?;
+                if behaviour == RemoteBehaviour::PartialAcks && taken == ACKNOWLEDGED {
+                    socket.write_all(
+                        format!("<a xmlns='urn:xmpp:sm:3' h='{ACKNOWLEDGED}'/>").as_bytes(),
+                    )?;
                 }
-                if manner == Manner::Forgetful && taken == 2 * KNOWN {
+                if behaviour == RemoteBehaviour::PartialAcks && taken == 2 * ACKNOWLEDGED {
                     // Half-close, so that the acknowledgement is not lost to a reset.
                     socket.shutdown(Shutdown::Write)?;
                     copy(&mut socket, &mut sink())?;

@@ -8,7 +8,7 @@ use sha1::{Digest, Sha1};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// An upper bound on the input before the first stanza.
-const ANSWER: usize = 4096;
+const MAX_PREAMBLE: usize = 4096;
 
 /// The result of a successful handshake.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub async fn authenticate(
          xmlns:stream='http://etherx.jabber.org/streams' to='{domain}'>"
     );
     stream.write_all(header.as_bytes()).await?;
-    let mut bytes = Vec::with_capacity(ANSWER);
+    let mut bytes = Vec::with_capacity(MAX_PREAMBLE);
     let header = read_tag(stream, b"<stream:stream", &mut bytes).await?;
     let id = header
         .split_once("id=")
@@ -51,10 +51,10 @@ pub async fn authenticate(
     stream
         .write_all(handshake(id, crate::SECRET).as_bytes())
         .await?;
-    let answer = read_tag(stream, b"<", &mut bytes).await?;
+    let response = read_tag(stream, b"<", &mut bytes).await?;
     ensure!(
-        answer.starts_with("<handshake"),
-        "{domain} was refused: {answer}{}",
+        response.starts_with("<handshake"),
+        "{domain} was refused: {response}{}",
         String::from_utf8_lossy(&bytes)
     );
     Ok(Authenticated {
@@ -78,7 +78,7 @@ async fn read_tag(
             return Ok(tag);
         }
         let text = String::from_utf8_lossy(bytes);
-        ensure!(bytes.len() < ANSWER, "too long an answer: {text}");
+        ensure!(bytes.len() < MAX_PREAMBLE, "too long an answer: {text}");
         let read = stream.read_buf(bytes).await?;
         let text = String::from_utf8_lossy(bytes);
         ensure!(read > 0, "the connection ended after {text:?}");

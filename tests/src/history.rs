@@ -7,9 +7,9 @@ use anyhow::{Result, bail, ensure};
 
 /// What happened to the receiver of a flow, which decides the outcomes that are allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum ReceiverStatus {
     /// It stayed connected.
-    Stayed,
+    Connected,
     /// Its node was killed, so a stanza that it received may also have bounced (contract D1, the
     /// undecidable case).
     Killed,
@@ -21,7 +21,7 @@ pub enum Fate {
 /// The outcomes of the numbered stanzas that one component sent to another. Order is checked unless
 /// it was created with [`Self::unordered`].
 ///
-/// Violations are kept until [`Self::judge`], so that a receiving thread need not fail.
+/// Violations are kept until [`Self::verify`], so that a receiving thread need not fail.
 #[derive(Debug, Default)]
 pub struct History {
     sent: u64,
@@ -135,7 +135,7 @@ impl History {
     /// # Errors
     ///
     /// On a violation. The error names the stanzas concerned.
-    pub fn judge(&self, receiver: Fate) -> Result<()> {
+    pub fn verify(&self, receiver: ReceiverStatus) -> Result<()> {
         if let Some(first) = self.violations.first() {
             bail!(
                 "{first} (and {} more violations)",
@@ -162,9 +162,9 @@ impl History {
         );
         let mut outcomes = self.outcomes.iter();
         let wrong = outcomes.find(|(_, outcomes)| match receiver {
-            Fate::Stayed => outcomes.delivered && outcomes.bounced,
-            Fate::Hung => outcomes.late,
-            Fate::Killed => false,
+            ReceiverStatus::Connected => outcomes.delivered && outcomes.bounced,
+            ReceiverStatus::Hung => outcomes.late,
+            ReceiverStatus::Killed => false,
         });
         if let Some((number, outcomes)) = wrong {
             bail!("{number} delivered and answered with an error: {outcomes:?}");
@@ -203,7 +203,7 @@ mod tests {
         history.bounced(1, "remote-server-timeout");
         assert_eq!(history.outstanding(), 1);
         history.delivered(2);
-        history.judge(Fate::Stayed).unwrap();
+        history.verify(ReceiverStatus::Connected).unwrap();
         assert_eq!(history.delivered_count(), 2);
         assert_eq!(
             history.bounces(),
@@ -216,7 +216,10 @@ mod tests {
         let wrong = |sent, happen: &dyn Fn(&mut History)| {
             let mut history = history(sent);
             happen(&mut history);
-            history.judge(Fate::Stayed).unwrap_err().to_string()
+            history
+                .verify(ReceiverStatus::Connected)
+                .unwrap_err()
+                .to_string()
         };
         assert!(wrong(1, &|_| ()).contains("without an outcome"));
         assert!(wrong(0, &|h| h.delivered(0)).contains("never sent"));
@@ -237,15 +240,15 @@ mod tests {
         let mut history = history(1);
         history.delivered(0);
         history.bounced(0, "remote-server-timeout");
-        history.judge(Fate::Killed).unwrap();
-        history.judge(Fate::Hung).unwrap();
+        history.verify(ReceiverStatus::Killed).unwrap();
+        history.verify(ReceiverStatus::Hung).unwrap();
     }
 
     #[test]
-    fn contract_d1_a_node_that_hung_writes_nothing_that_was_answered() {
+    fn contract_d1_a_hung_node_must_not_deliver_a_bounced_stanza() {
         let mut history = history(1);
         history.bounced(0, "remote-server-timeout");
         history.delivered(0);
-        history.judge(Fate::Hung).unwrap_err();
+        history.verify(ReceiverStatus::Hung).unwrap_err();
     }
 }

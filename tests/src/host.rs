@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 
-use crate::{Element, PATIENCE, SECRET, StreamReader, eventually};
+use crate::{Element, SECRET, StreamReader, TIMEOUT, eventually};
 
 /// A mock XMPP server that accepts components, as strict as Prosody: it refuses a second connection
 /// for a domain, and disconnects a component whose `from` does not spell its domain exactly.
@@ -29,7 +29,7 @@ pub enum SecondConnection {
     /// As Prosody by default.
     Refuse,
     /// As a busy Prosody with `kick_old`: it is slow to read the message that precedes a handover, and
-    /// [`Host::expelled`] reports a connection that was replaced with unread input.
+    /// [`Host::stream_errors`] reports a connection that was replaced with unread input.
     KickOld,
     /// As ejabberd. The oldest connection receives everything, including the greeting for a newer one.
     /// Closing a connection is slow.
@@ -45,7 +45,7 @@ pub enum HostFailure {
     /// It closes new connections at once.
     Down,
     /// It reads stanzas and discards them, as a proxy does whose server is gone.
-    Deaf,
+    Discarding,
     /// It returns a component's messages to itself on any connection, as ejabberd does.
     Spreading,
 }
@@ -65,12 +65,12 @@ struct State {
     /// The number of connections accepted so far.
     accepted: Mutex<u64>,
     /// The conditions of the stream errors that components have caused.
-    expelled: Mutex<Vec<String>>,
+    stream_errors: Mutex<Vec<String>>,
     received: Mutex<Sender<Element>>,
 }
 
 /// The maximum stanza size.
-const LONGEST: usize = 262_144;
+const MAX_STANZA_SIZE: usize = 262_144;
 /// Long enough for a node that does not wait for the server to get ahead of it.
 const DELAY: Duration = Duration::from_millis(800);
 
@@ -102,7 +102,7 @@ impl Host {
             greeting: greeting.to_owned(),
             connected: Mutex::default(),
             accepted: Mutex::default(),
-            expelled: Mutex::default(),
+            stream_errors: Mutex::default(),
             received: Mutex::new(sender),
         });
         let serving = Arc::clone(&state);
@@ -141,7 +141,7 @@ impl Host {
     ///
     /// When it is not in time.
     pub fn wait_for(&self, domain: &str, times: u64) -> Result<()> {
-        eventually("a component at its server", PATIENCE, || {
+        eventually("a component at its server", TIMEOUT, || {
             let accepted = *self.state.accepted.lock();
             let is_there = self.state.connected.lock().contains_key(domain);
             ensure!(is_there && accepted == times, "{accepted} until now");
@@ -178,14 +178,14 @@ impl Host {
     ///
     /// When none comes in time.
     pub fn receive(&self) -> Result<Element> {
-        let received = self.received.recv_timeout(PATIENCE);
+        let received = self.received.recv_timeout(TIMEOUT);
         received.context("nothing for the server")
     }
 
     /// The next stanza, if it arrives within `timeout`.
     #[must_use]
-    pub fn receive_within(&self, patience: Duration) -> Option<Element> {
-        self.received.recv_timeout(patience).ok()
+    pub fn receive_within(&self, timeout: Duration) -> Option<Element> {
+        self.received.recv_timeout(timeout).ok()
     }
 
     /// Ends all connections, as a restart does.
@@ -212,7 +212,7 @@ impl Host {
     /// When they do not come in time.
     pub fn wait_for_probes(&self) -> Result<()> {
         let before = *self.state.returned.lock();
-        eventually("two probes", PATIENCE, || {
+        eventually("two probes", TIMEOUT, || {
             ensure!(*self.state.returned.lock() >= before + 2);
             Ok(())
         })
@@ -232,8 +232,8 @@ impl Host {
 
     /// The stream error conditions with which it has disconnected components.
     #[must_use]
-    pub fn expelled(&self) -> Vec<String> {
-        self.state.expelled.lock().clone()
+    pub fn stream_errors(&self) -> Vec<String> {
+        self.state.stream_errors.lock().clone()
     }
 }
 
@@ -241,7 +241,7 @@ impl State {
     fn serve(&self, mut socket: TcpStream) -> Result<()> {
         ensure!(*self.failure.lock() != HostFailure::Down);
         let mut reader = StreamReader::new(socket.try_clone()?);
-        let domain = reader.header(PATIENCE)?.attribute("to").to_owned();
+        let domain = reader.header(TIMEOUT)?.attribute("to").to_owned();
         let id = if self.second == SecondConnection::Share {
             "4242424242"
         } else {
@@ -252,7 +252,7 @@ impl State {
              xmlns:stream='http://etherx.jabber.org/streams' from='{domain}' id='{id}'>"
         );
         socket.write_all(header.as_bytes())?;
-        let handshake = reader.element(PATIENCE)?.context("no handshake")?;
+        let handshake = reader.element(TIMEOUT)?.context("no handshake")?;
         if format!("<handshake>{}</handshake>", handshake.text) != crate::handshake(id, SECRET) {
             return refuse(&socket, "not-authorized");
         }
@@ -271,7 +271,7 @@ impl State {
             let _closed = (&*all[0]).write_all(self.greeting.as_bytes());
             *self.accepted.lock() += 1;
         }
-        let outcome = self.hear(&domain, &own, &mut reader);
+        let outcome = self.read_stanzas(&domain, &own, &mut reader);
         if self.second == SecondConnection::Share {
             thread::sleep(DELAY);
         }
@@ -285,25 +285,25 @@ impl State {
         }
         drop(connected);
         if let Err(why) = outcome {
-            self.expelled.lock().push(why.to_owned());
+            self.stream_errors.lock().push(why.to_owned());
             return refuse(&socket, why);
         }
         Ok(socket.write_all(b"</stream:stream>")?)
     }
 
     /// Reads the component's stanzas until its stream ends, or until the first violation.
-    fn hear(
+    fn read_stanzas(
         &self,
         domain: &str,
         own: &Arc<TcpStream>,
         reader: &mut StreamReader,
     ) -> Result<(), &'static str> {
-        while let Ok(element) = reader.element(PATIENCE * 4) {
+        while let Ok(element) = reader.element(TIMEOUT * 4) {
             let Some(element) = element else {
                 continue;
             };
             let failure = *self.failure.lock();
-            if failure == HostFailure::Deaf {
+            if failure == HostFailure::Discarding {
                 continue;
             }
             let from = element.attribute("from");
@@ -311,7 +311,7 @@ impl State {
             if from.rsplit('@').next() != Some(domain) {
                 return Err("invalid-from");
             }
-            if element.raw.len() > LONGEST {
+            if element.raw.len() > MAX_STANZA_SIZE {
                 return Err("policy-violation");
             }
             if self.second == SecondConnection::KickOld {
@@ -341,7 +341,7 @@ impl State {
                 continue;
             }
             // The test may have ended.
-            let _unheard = self.received.lock().send(element);
+            let _closed = self.received.lock().send(element);
         }
         Ok(())
     }

@@ -21,11 +21,11 @@ pub fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
         socket,
         "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
     )?;
-    let mut answer = String::new();
+    let mut response = String::new();
     socket
-        .read_to_string(&mut answer)
+        .read_to_string(&mut response)
         .context("no whole answer")?;
-    let (head, body) = answer
+    let (head, body) = response
         .split_once("\r\n\r\n")
         .context("an answer without a head")?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());

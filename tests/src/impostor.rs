@@ -17,7 +17,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use crate::Speaks;
+use crate::ForgedIdentity;
 use crate::intruder::api;
 use crate::intruder::api::membership_server::{Membership, MembershipServer};
 
@@ -26,14 +26,14 @@ use crate::intruder::api::membership_server::{Membership, MembershipServer};
 #[derive(Debug, Clone)]
 pub struct Impostor {
     name: String,
-    speaks: Speaks,
+    identity: ForgedIdentity,
     address: SocketAddr,
     asked: Arc<AtomicUsize>,
 }
 
 impl Impostor {
     /// Listens on `address` with the certificate named `certificate` in `dir`. It calls itself
-    /// `name`, and reports `speaks` as the only voter.
+    /// `name`, and reports `identity` as the only voter.
     ///
     /// # Errors
     ///
@@ -42,11 +42,11 @@ impl Impostor {
         (dir, certificate): (&Path, &str),
         address: SocketAddr,
         name: &str,
-        speaks: Speaks,
+        identity: ForgedIdentity,
     ) -> Result<Self> {
         let impostor = Self {
             name: name.to_owned(),
-            speaks,
+            identity,
             address,
             asked: Arc::default(),
         };
@@ -96,28 +96,28 @@ impl Membership for Impostor {
     ) -> Result<Response<api::HelloResponse>, Status> {
         self.asked.fetch_add(1, Ordering::Relaxed);
         let address = self.address.to_string();
-        let himself = api::Member {
-            id: self.speaks.id,
-            name: self.speaks.name.clone(),
+        let own_member = api::Member {
+            id: self.identity.id,
+            name: self.identity.name.clone(),
             address: address.clone(),
         };
         let voters = api::VoterSet {
-            ids: vec![self.speaks.id],
+            ids: vec![self.identity.id],
         };
         let membership = api::StoredMembership {
-            log_id: self.speaks.last_log_id(),
+            log_id: self.identity.last_log_id(),
             config: Some(api::MembershipConfig {
                 voters: vec![voters],
-                members: vec![himself.clone()],
+                members: vec![own_member.clone()],
             }),
         };
         Ok(Response::new(api::HelloResponse {
             cluster: "test".to_owned(),
-            id: self.speaks.id,
+            id: self.identity.id,
             name: self.name.clone(),
             founders: Vec::new(),
-            cluster_id: self.speaks.cluster,
-            leader: Some(himself),
+            cluster_id: self.identity.cluster,
+            leader: Some(own_member),
             address,
             membership: Some(membership),
             hears_leader: false,

@@ -90,7 +90,7 @@ pub struct ForgedLink {
 
 /// The identity that an [`Intruder`] claims, and the node that it targets.
 #[derive(Debug, Clone)]
-pub struct Speaks {
+pub struct ForgedIdentity {
     /// `node.name`
     pub name: String,
     /// The node id that it claims.
@@ -100,11 +100,11 @@ pub struct Speaks {
     /// The address and id of the target node.
     pub to: (String, u64),
     /// The target node's incarnation, for links.
-    pub life: u64,
+    pub incarnation: u64,
 }
 
 /// The timeout for one response. A node asks its peers before it rejects an unknown caller.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Beyond every term that the cluster has had.
 const TERM: u64 = 1000;
 
@@ -142,7 +142,7 @@ impl Intruder {
         let connector = Connector::new(Arc::new(self.clone()), peer);
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
         let connecting = endpoint.connect_with_connector(connector);
-        Ok(timeout(PATIENCE, connecting).await??)
+        Ok(timeout(TIMEOUT, connecting).await??)
     }
 
     /// Makes one of [`CALLS`] with the most harmful arguments. `Ok` means that it was accepted.
@@ -150,9 +150,13 @@ impl Intruder {
     /// # Errors
     ///
     /// The status with which it was refused.
-    pub async fn call(channel: &Channel, call: &str, speaks: &Speaks) -> Result<(), Status> {
-        let answer = timeout(PATIENCE, speaks.call(channel.clone(), call)).await;
-        answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
+    pub async fn call(
+        channel: &Channel,
+        call: &str,
+        identity: &ForgedIdentity,
+    ) -> Result<(), Status> {
+        let response = timeout(TIMEOUT, identity.call(channel.clone(), call)).await;
+        response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
     }
 
     /// Requests, as an operator would, that `name` at `address` be added. Returns the node's
@@ -163,7 +167,7 @@ impl Intruder {
     /// The status with which it was refused.
     pub async fn add(
         channel: &Channel,
-        speaks: &Speaks,
+        identity: &ForgedIdentity,
         name: &str,
         address: &str,
     ) -> Result<String, Status> {
@@ -172,23 +176,23 @@ impl Intruder {
             address: address.to_owned(),
         };
         let request = api::ChangeRequest {
-            header: speaks.header(),
+            header: identity.header(),
             change: Some(api::change_request::Change::Add(add)),
         };
         let mut members = MembershipClient::new(channel.clone());
         Ok(members.change(request).await?.into_inner().message)
     }
 
-    /// Starts to send a snapshot as a leader would, and finishes once `go_on` completes. It always
-    /// fails, because the data is not a snapshot.
+    /// Starts to send a snapshot as a leader would, and finishes once `proceed` completes. It
+    /// always fails, because the data is not a snapshot.
     pub async fn install(
         channel: &Channel,
-        speaks: &Speaks,
-        go_on: impl Future<Output = ()> + Send + 'static,
+        identity: &ForgedIdentity,
+        proceed: impl Future<Output = ()> + Send + 'static,
     ) -> Status {
         let head = api::SnapshotHead {
-            header: speaks.header(),
-            vote: speaks.vote(true),
+            header: identity.header(),
+            vote: identity.vote(true),
             size: 8,
         };
         let first = api::SnapshotChunk {
@@ -203,7 +207,7 @@ impl Intruder {
         // The channel has capacity.
         let _ = chunks.try_send(first);
         let sending = async move {
-            go_on.await;
+            proceed.await;
             // The call may have been refused already.
             let _ = chunks.send(last).await;
         };
@@ -218,16 +222,19 @@ impl Intruder {
     /// # Errors
     ///
     /// The status with which it was refused.
-    pub async fn open_link(channel: &Channel, speaks: &Speaks) -> Result<ForgedLink, Status> {
+    pub async fn open_link(
+        channel: &Channel,
+        identity: &ForgedIdentity,
+    ) -> Result<ForgedLink, Status> {
         let (requests, sent) = mpsc::channel(16);
         // The channel has capacity.
-        let _ = requests.try_send(speaks.hello());
+        let _ = requests.try_send(identity.hello());
         let mut client = LinkClient::new(channel.clone());
-        let answer = timeout(PATIENCE, client.open(ReceiverStream::new(sent))).await;
-        let answer = answer.map_err(|_| Status::deadline_exceeded("no answer in time"))?;
+        let response = timeout(TIMEOUT, client.open(ReceiverStream::new(sent))).await;
+        let response = response.map_err(|_| Status::deadline_exceeded("no answer in time"))?;
         Ok(ForgedLink {
             requests,
-            responses: answer?.into_inner(),
+            responses: response?.into_inner(),
             written: 0,
         })
     }
@@ -251,7 +258,7 @@ impl ForgedLink {
     }
 }
 
-impl Speaks {
+impl ForgedIdentity {
     /// Targets `node`, claiming `name` and `id`.
     ///
     /// # Errors
@@ -271,7 +278,7 @@ impl Speaks {
                 node.config().peers.to_string(),
                 row["id"].as_u64().context("no id")?,
             ),
-            life: row["incarnation"].as_u64().context("no life")?,
+            incarnation: row["incarnation"].as_u64().context("no life")?,
         })
     }
 
@@ -328,7 +335,7 @@ impl Speaks {
             cluster_id: format!("{:016x}", self.cluster),
             sender: Some(sender),
             receiver_id: self.to.1,
-            receiver_incarnation: self.life,
+            receiver_incarnation: self.incarnation,
             rejects_seen: 0,
             sent_through: 0,
         };
@@ -409,8 +416,8 @@ impl Speaks {
                     lease_ms: 0,
                     drained: false,
                 };
-                let answer = members.renew(request).await?.into_inner();
-                match answer.removed && !answer.renewed {
+                let response = members.renew(request).await?.into_inner();
+                match response.removed && !response.renewed {
                     true => Err(Status::permission_denied("it was removed")),
                     false => Ok(()),
                 }
@@ -470,8 +477,8 @@ impl Speaks {
                     founders: Vec::new(),
                     cluster_id: self.cluster,
                 };
-                let answer = members.hello(request).await?.into_inner();
-                match answer.membership {
+                let response = members.hello(request).await?.into_inner();
+                match response.membership {
                     // The response that non-members get.
                     None => Err(Status::permission_denied("it is not told who is a member")),
                     Some(_) => Ok(()),

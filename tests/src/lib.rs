@@ -9,7 +9,8 @@
 //!   malformed output fails the test that meets it.
 //! - [`Intruder`] makes peer calls with any certificate and any name.
 //! - [`authenticate`] performs the handshake on any stream, for the load generators in `bin/`.
-//! - [`Foreign`] is a mock remote server for federation, and [`Host`] a mock server for uplinks.
+//! - [`RemoteServer`] is a mock remote server for federation, and [`Host`] a mock server for
+//!   uplinks.
 //! - [`cli`] runs the command line, [`eventually()`] waits for a condition, and [`History`]
 //!   accounts for every stanza.
 //!
@@ -45,23 +46,23 @@ pub mod tls;
 mod trace;
 mod traffic;
 
-pub use authority::Authority;
+pub use authority::TestCa;
 pub use binary::switchyard;
 pub use cluster::Cluster;
 pub use component::{Component, ComponentReceiver, ComponentSender, Handshaking};
 pub use config_text::ConfigText;
 pub use element::Element;
-pub use eventually::{PATIENCE, eventually};
+pub use eventually::{TIMEOUT, eventually};
 pub use faults::{FaultLog, Moment, NodeFault};
-pub use foreign::{Foreign, ForeignStream, Manner};
+pub use foreign::{RemoteBehaviour, RemoteServer, RemoteStream};
 pub use handshake::{Authenticated, authenticate, handshake};
-pub use history::{Fate, History};
+pub use history::{History, ReceiverStatus};
 pub use host::{Host, HostFailure, SecondConnection};
 pub use impostor::Impostor;
-pub use intruder::{CALLS, ForgedLink, Intruder, Speaks};
+pub use intruder::{CALLS, ForgedIdentity, ForgedLink, Intruder};
 pub use links::{Cut, Links};
 pub use node::Node;
-pub use node_config::{Founder, Listener, NodeConfig, SECRET, SERVED_HOST, SHORT_LEASE};
+pub use node_config::{InitialMember, Listener, NodeConfig, SECRET, SERVED_HOST, SHORT_LEASE};
 pub use ports::PortBlock;
 pub use skipped::skipped;
 pub use small_disk::SmallDisk;

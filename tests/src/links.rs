@@ -49,7 +49,7 @@ struct State {
     /// The process id of each node, or 0 while it is stopped.
     processes: Vec<Arc<AtomicU32>>,
     /// By sender and receiver. Directions that are not listed are open.
-    cuts: Vec<(Way, Cut)>,
+    cuts: Vec<(Direction, Cut)>,
     connections: Vec<Arc<Connection>>,
     /// One-way latency of new connections.
     delay: Duration,
@@ -57,12 +57,12 @@ struct State {
 }
 
 /// The indexes of a sender and a receiver.
-type Way = (usize, usize);
+type Direction = (usize, usize);
 
 #[derive(Debug)]
 struct Connection {
     /// From the dialling node to the accepting one.
-    way: Way,
+    direction: Direction,
     dialler: TcpStream,
     target: TcpStream,
 }
@@ -150,12 +150,15 @@ impl Drop for Links {
 // === impl Network ===
 
 impl Network {
-    fn set(&self, way: Way, cut: Option<Cut>) {
+    fn set(&self, direction: Direction, cut: Option<Cut>) {
         let mut state = self.state.lock();
-        state.cuts.retain(|(other, _)| *other != way);
-        state.cuts.extend(cut.map(|cut| (way, cut)));
+        state.cuts.retain(|(other, _)| *other != direction);
+        state.cuts.extend(cut.map(|cut| (direction, cut)));
         if cut == Some(Cut::Broken) {
-            let broken = state.connections.iter().filter(|c| c.way == way);
+            let broken = state
+                .connections
+                .iter()
+                .filter(|c| c.direction == direction);
             broken.for_each(|connection| connection.shut());
         }
         drop(state);
@@ -179,7 +182,7 @@ impl Network {
         let Ok(Some(connection)) = self.open(dialler, to, target) else {
             return;
         };
-        let (from, to) = connection.way;
+        let (from, to) = connection.direction;
         let back = {
             let (network, connection) = (Arc::clone(self), Arc::clone(&connection));
             thread::spawn(move || {
@@ -205,22 +208,22 @@ impl Network {
         let Some(from) = owner_of(&dialler, &self.processes())? else {
             return Ok(None);
         };
-        let way = (from, to);
-        self.wait_until_open(way);
-        if self.is_broken(way) {
+        let direction = (from, to);
+        self.wait_until_open(direction);
+        if self.is_broken(direction) {
             return Ok(None);
         }
         let target = TcpStream::connect(target).context("the node does not listen")?;
         dialler.set_nodelay(true)?;
         target.set_nodelay(true)?;
         let connection = Arc::new(Connection {
-            way,
+            direction,
             dialler,
             target,
         });
         // Register before checking, so that a concurrent cut cannot miss the connection.
         self.state.lock().connections.push(Arc::clone(&connection));
-        if self.is_broken(way) {
+        if self.is_broken(direction) {
             connection.shut();
         }
         Ok(Some(connection))
@@ -232,27 +235,27 @@ impl Network {
         processes.map(|p| p.load(Ordering::Relaxed)).collect()
     }
 
-    fn is_broken(&self, way: Way) -> bool {
+    fn is_broken(&self, direction: Direction) -> bool {
         let state = self.state.lock();
-        state.is_over || state.cut(way) == Some(Cut::Broken)
+        state.is_over || state.cut(direction) == Some(Cut::Broken)
     }
 
-    /// Copies from `source` to `sink`, in the direction `way`, until either closes. Returns once a
-    /// cut no longer hides that close from the other side.
-    fn copy(&self, mut source: &TcpStream, mut sink: &TcpStream, way: Way) {
+    /// Copies from `source` to `sink`, in the direction `direction`, until either closes. Returns
+    /// once a cut no longer hides that close from the other side.
+    fn copy(&self, mut source: &TcpStream, mut sink: &TcpStream, direction: Direction) {
         let delay = self.state.lock().delay;
         if !delay.is_zero() {
-            return self.copy_delayed(source, sink, way, delay);
+            return self.copy_delayed(source, sink, direction, delay);
         }
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let count = source.read(&mut buffer).unwrap_or(0);
-            self.wait_until_open(way);
+            self.wait_until_open(direction);
             if count == 0 {
                 return;
             }
             if sink.write_all(&buffer[..count]).is_err() {
-                let (from, to) = way;
+                let (from, to) = direction;
                 return self.wait_until_open((to, from));
             }
         }
@@ -263,7 +266,7 @@ impl Network {
         &self,
         mut source: &TcpStream,
         mut sink: &TcpStream,
-        way: Way,
+        direction: Direction,
         delay: Duration,
     ) {
         let (sender, in_flight) = mpsc::channel();
@@ -281,7 +284,7 @@ impl Network {
             });
             for (due, bytes) in in_flight {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
-                self.wait_until_open(way);
+                self.wait_until_open(direction);
                 if sink.write_all(&bytes).is_err() {
                     break;
                 }
@@ -289,18 +292,18 @@ impl Network {
         });
     }
 
-    /// Waits while nothing gets through on `way`.
-    fn wait_until_open(&self, way: Way) {
+    /// Waits while nothing gets through on `direction`.
+    fn wait_until_open(&self, direction: Direction) {
         let mut state = self.state.lock();
-        while state.cut(way) == Some(Cut::Silent) && !state.is_over {
+        while state.cut(direction) == Some(Cut::Silent) && !state.is_over {
             self.changed.wait(&mut state);
         }
     }
 }
 
 impl State {
-    fn cut(&self, way: Way) -> Option<Cut> {
-        let cut = self.cuts.iter().find(|(other, _)| *other == way);
+    fn cut(&self, direction: Direction) -> Option<Cut> {
+        let cut = self.cuts.iter().find(|(other, _)| *other == direction);
         cut.map(|(_, cut)| *cut)
     }
 }
@@ -318,7 +321,7 @@ mod tests {
     use std::process;
 
     use super::*;
-    use crate::PATIENCE;
+    use crate::TIMEOUT;
 
     /// The links of two nodes, the first of which is this process, and the second's listener.
     fn two_nodes() -> (Links, TcpListener) {
@@ -335,7 +338,7 @@ mod tests {
         let near = TcpStream::connect(links.address(1)).unwrap();
         let (far, _) = listener.accept().unwrap();
         for end in [&near, &far] {
-            end.set_read_timeout(Some(PATIENCE)).unwrap();
+            end.set_read_timeout(Some(TIMEOUT)).unwrap();
         }
         (near, far)
     }
@@ -349,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_cut_holds_one_direction_up_until_it_is_healed() {
+    fn a_silent_cut_blocks_one_direction_until_it_is_healed() {
         let (links, listener) = two_nodes();
         let (mut near, mut far) = connect(&links, &listener);
         pass(&near, &far, 1);
@@ -360,20 +363,20 @@ mod tests {
             .unwrap();
         far.read_exact(&mut [0]).unwrap_err();
         links.heal(0, 1);
-        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        far.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut received = [0];
         far.read_exact(&mut received).unwrap();
         assert_eq!(received, [2]);
     }
 
     #[test]
-    fn a_broken_way_ends_connections_and_refuses_new_ones() {
+    fn a_broken_cut_ends_connections_and_refuses_new_ones() {
         let (links, listener) = two_nodes();
         let (mut near, _far) = connect(&links, &listener);
         links.isolate(1, Cut::Broken);
         assert_eq!(near.read(&mut [0]).unwrap_or(0), 0);
         let mut refused = TcpStream::connect(links.address(1)).unwrap();
-        refused.set_read_timeout(Some(PATIENCE)).unwrap();
+        refused.set_read_timeout(Some(TIMEOUT)).unwrap();
         assert_eq!(refused.read(&mut [0]).unwrap_or(0), 0);
         links.heal_all();
         let (near, far) = connect(&links, &listener);

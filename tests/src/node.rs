@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::{Component, ConfigText, Listener, NodeConfig, PATIENCE, cli, eventually, http};
+use crate::{Component, ConfigText, Listener, NodeConfig, TIMEOUT, cli, eventually, http};
 
 /// Lines of a node's log that are shown when a test fails.
 const TAIL: usize = 60;
@@ -185,7 +185,7 @@ impl Node {
     pub fn wait_ready(&mut self) -> Result<()> {
         let name = self.name().to_owned();
         let mut ended = None;
-        let ready = eventually(&format!("{name} to be ready"), PATIENCE, || {
+        let ready = eventually(&format!("{name} to be ready"), TIMEOUT, || {
             if let Some(status) = self.poll_exit()? {
                 ended = Some(status);
                 return Ok(());
@@ -212,7 +212,7 @@ impl Node {
     /// When it is not running, or does not exit in time. It is then left running.
     pub fn wait_exit(&mut self) -> Result<ExitStatus> {
         let what = format!("{} to end by itself", self.name());
-        let status = eventually(&what, PATIENCE, || self.poll_exit()?.context("it runs"))?;
+        let status = eventually(&what, TIMEOUT, || self.poll_exit()?.context("it runs"))?;
         self.kill();
         Ok(status)
     }
@@ -248,7 +248,7 @@ impl Node {
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
         let threads = format!("/proc/{}/task", self.pid().context("it does not run")?);
-        eventually("the process to stand still", PATIENCE, || {
+        eventually("the process to stand still", TIMEOUT, || {
             for thread in fs::read_dir(&threads)? {
                 let stat = fs::read_to_string(thread?.path().join("stat"))?;
                 // The state follows the command name, which may contain any character.
@@ -314,8 +314,8 @@ impl Node {
     /// # Errors
     ///
     /// When it still does after `timeout`.
-    pub fn wait_until_forgotten(&self, domain: &str, patience: Duration) -> Result<()> {
-        eventually(&format!("{domain} to be forgotten"), patience, || {
+    pub fn wait_until_forgotten(&self, domain: &str, timeout: Duration) -> Result<()> {
+        eventually(&format!("{domain} to be forgotten"), timeout, || {
             let listed = self.query(&["components", "--domain", domain])?;
             let is_forgotten = listed["components"].as_array().is_some_and(Vec::is_empty);
             ensure!(is_forgotten, "{listed}");
@@ -346,10 +346,10 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When it has not, for [`PATIENCE`].
+    /// When it has not, for [`TIMEOUT`].
     pub fn wait_for_log(&self, words: &str) -> Result<()> {
         let what = format!("{} to log {words:?}", self.name());
-        eventually(&what, PATIENCE, || {
+        eventually(&what, TIMEOUT, || {
             ensure!(self.log().contains(words), "it has not");
             Ok(())
         })

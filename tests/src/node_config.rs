@@ -33,7 +33,7 @@ pub enum Listener {
 
 /// An initial member of the cluster.
 #[derive(Debug, Clone)]
-pub struct Founder {
+pub struct InitialMember {
     /// `node.name`
     pub name: String,
     /// `cluster.advertise`
@@ -56,7 +56,7 @@ pub struct NodeConfig {
     /// More lines for `[cluster]`.
     pub cluster_keys: String,
     /// `cluster.members`
-    pub founders: Vec<Founder>,
+    pub initial_members: Vec<InitialMember>,
     /// `cluster.seeds`, in place of `cluster.members`
     pub seeds: Option<Vec<SocketAddr>>,
     /// `api.listen`
@@ -81,7 +81,7 @@ impl NodeConfig {
             cluster: "test".to_owned(),
             peers: ports.address(0),
             advertise: ports.address(0),
-            founders: Vec::new(),
+            initial_members: Vec::new(),
             seeds: None,
             cluster_keys: String::new(),
             api: ports.address(1),
@@ -143,14 +143,18 @@ users_can_see_hidden_services = false
 
     /// The `seeds` or `members` line.
     fn entry(&self) -> String {
-        let founders = self.founders.iter();
-        let founders = founders.map(|founder| format!("\"{}={}\"", founder.name, founder.address));
+        let initial_members = self.initial_members.iter();
+        let initial_members =
+            initial_members.map(|member| format!("\"{}={}\"", member.name, member.address));
         match &self.seeds {
             Some(seeds) => {
                 let seeds = seeds.iter().map(|seed| format!("\"{seed}\""));
                 format!("seeds = [{}]", seeds.collect::<Vec<_>>().join(", "))
             }
-            None => format!("members = [{}]", founders.collect::<Vec<_>>().join(", ")),
+            None => format!(
+                "members = [{}]",
+                initial_members.collect::<Vec<_>>().join(", ")
+            ),
         }
     }
 }

@@ -60,21 +60,21 @@ impl StreamReader {
     /// # Errors
     ///
     /// When none comes, or not XML.
-    pub fn header(&mut self, patience: Duration) -> Result<Element> {
-        let deadline = Instant::now() + patience;
+    pub fn header(&mut self, timeout: Duration) -> Result<Element> {
+        let deadline = Instant::now() + timeout;
         while self.header.is_none() {
-            ensure!(self.fill(deadline)?, "no stream header within {patience:?}");
+            ensure!(self.fill(deadline)?, "no stream header within {timeout:?}");
         }
         self.header.clone().context("no stream header")
     }
 
-    /// The next first-level element; `None` if none is complete after `patience`.
+    /// The next first-level element; `None` if none is complete after `timeout`.
     ///
     /// # Errors
     ///
     /// When the stream has ended, breaks, or is not well-formed.
-    pub fn element(&mut self, patience: Duration) -> Result<Option<Element>> {
-        let deadline = Instant::now() + patience;
+    pub fn element(&mut self, timeout: Duration) -> Result<Option<Element>> {
+        let deadline = Instant::now() + timeout;
         loop {
             if let Some(element) = self.complete.pop_front() {
                 return Ok(Some(element));
@@ -91,16 +91,16 @@ impl StreamReader {
     /// # Errors
     ///
     /// When the stream does not end in time, breaks, or is not well-formed.
-    pub fn rest(&mut self, patience: Duration) -> Result<Vec<Element>> {
-        let deadline = Instant::now() + patience;
+    pub fn rest(&mut self, timeout: Duration) -> Result<Vec<Element>> {
+        let deadline = Instant::now() + timeout;
         while !self.ended {
             ensure!(
                 self.fill(deadline)?,
-                "the stream did not end within {patience:?}"
+                "the stream did not end within {timeout:?}"
             );
         }
         let rest = self.complete.drain(..).collect();
-        self.end(patience)?;
+        self.end(timeout)?;
         Ok(rest)
     }
 
@@ -109,19 +109,19 @@ impl StreamReader {
     /// # Errors
     ///
     /// When anything else comes first.
-    pub fn end(&mut self, patience: Duration) -> Result<()> {
-        let deadline = Instant::now() + patience;
+    pub fn end(&mut self, timeout: Duration) -> Result<()> {
+        let deadline = Instant::now() + timeout;
         while !self.ended {
             ensure!(
                 self.fill(deadline)?,
-                "the stream did not end within {patience:?}"
+                "the stream did not end within {timeout:?}"
             );
         }
         if let Some(element) = self.complete.pop_front() {
             bail!("the stream ended after one more element: {element:?}");
         }
         let mut rest = [0; 64];
-        self.socket.set_read_timeout(Some(patience))?;
+        self.socket.set_read_timeout(Some(timeout))?;
         let count = self
             .socket
             .read(&mut rest)
@@ -250,17 +250,17 @@ mod tests {
         StreamReader::new(client)
     }
 
-    fn patient_element(reader: &mut StreamReader) -> Result<Option<Element>> {
-        reader.element(crate::PATIENCE)
+    fn next_element(reader: &mut StreamReader) -> Result<Option<Element>> {
+        reader.element(crate::TIMEOUT)
     }
 
     #[test]
     fn elements_come_with_their_own_bytes_and_nothing_else() {
         let stanza = "<m a='1&amp;2'><x:y xmlns:x='urn:x'>t<![CDATA[&]]></x:y></m>";
         let mut reader = reading(&format!("{HEADER} {stanza}\n {stanza}<e/></s:stream>"));
-        assert_eq!(reader.header(crate::PATIENCE).unwrap().attribute("id"), "1");
+        assert_eq!(reader.header(crate::TIMEOUT).unwrap().attribute("id"), "1");
         for _ in 0..2 {
-            let element = patient_element(&mut reader).unwrap().unwrap();
+            let element = next_element(&mut reader).unwrap().unwrap();
             assert_eq!(String::from_utf8(element.raw.clone()).unwrap(), stanza);
             assert_eq!(element.attribute("a"), "1&2");
             let child = element.child("y").unwrap();
@@ -269,12 +269,12 @@ mod tests {
                 ("urn:x", "t&")
             );
         }
-        assert_eq!(patient_element(&mut reader).unwrap().unwrap().name, "e");
-        reader.end(crate::PATIENCE).unwrap();
+        assert_eq!(next_element(&mut reader).unwrap().unwrap().name, "e");
+        reader.end(crate::TIMEOUT).unwrap();
     }
 
     #[test]
-    fn what_no_stream_may_carry_is_an_error() {
+    fn malformed_or_restricted_xml_is_an_error() {
         for wrong in [
             "<m>",
             "<m></n>",
@@ -284,19 +284,19 @@ mod tests {
             "<!-- c -->",
         ] {
             let mut reader = reading(&format!("{HEADER}{wrong}</s:stream>"));
-            let outcome = patient_element(&mut reader);
+            let outcome = next_element(&mut reader);
             assert!(outcome.is_err(), "{wrong}: {outcome:?}");
         }
     }
 
     #[test]
-    fn an_end_has_to_be_the_end() {
+    fn end_fails_on_a_missing_closing_tag_or_an_unread_element() {
         for wrong in ["", "<m/></s:stream>"] {
             let mut reader = reading(&format!("{HEADER}{wrong}"));
-            assert!(reader.end(crate::PATIENCE).is_err(), "{wrong}");
+            assert!(reader.end(crate::TIMEOUT).is_err(), "{wrong}");
         }
         let mut reader = reading(&format!("{HEADER}</s:stream>"));
-        reader.end(crate::PATIENCE).unwrap();
-        assert!(patient_element(&mut reader).is_err());
+        reader.end(crate::TIMEOUT).unwrap();
+        assert!(next_element(&mut reader).is_err());
     }
 }

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::ClientConnection;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 
 /// Accepts direct TLS on loopback and forwards the plain text to another port.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ pub fn presents(address: SocketAddr, name: &str, expected: &CertificateDer<'_>) 
         name.to_owned().try_into()?,
     )?;
     let mut socket = TcpStream::connect(address)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     // A port that requires a client certificate refuses only after it has presented its own.
     let outcome = session.complete_io(&mut socket);
     let chain = session

@@ -8,14 +8,14 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::{Node, PATIENCE};
+use crate::{Node, TIMEOUT};
 
 /// A running `switchyard trace --json`, which is killed on drop.
 #[derive(Debug)]
 pub struct Trace {
     process: Child,
     steps: Receiver<String>,
-    remarks: Receiver<String>,
+    stderr: Receiver<String>,
 }
 
 impl Trace {
@@ -45,7 +45,7 @@ impl Trace {
             .spawn()?;
         let trace = Self {
             steps: lines(process.stdout.take().context("no output")?),
-            remarks: lines(process.stderr.take().context("no output")?),
+            stderr: lines(process.stderr.take().context("no output")?),
             process,
         };
         let names: Vec<_> = nodes.iter().map(Node::name).collect();
@@ -59,10 +59,10 @@ impl Trace {
     ///
     /// When none comes.
     pub fn wait_for(&self, words: &str) -> Result<()> {
-        let mut said = String::new();
-        while !said.contains(words) {
-            let next = self.remarks.recv_timeout(PATIENCE);
-            said += &next.with_context(|| format!("no {words:?} in {said:?}"))?;
+        let mut printed = String::new();
+        while !printed.contains(words) {
+            let next = self.stderr.recv_timeout(TIMEOUT);
+            printed += &next.with_context(|| format!("no {words:?} in {printed:?}"))?;
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Trace {
     pub fn expect(&self, expected: &[&str]) -> Result<Vec<Value>> {
         let mut steps: Vec<Value> = Vec::new();
         for _ in expected {
-            let line = self.steps.recv_timeout(PATIENCE);
+            let line = self.steps.recv_timeout(TIMEOUT);
             steps.push(serde_json::from_str(
                 &line.with_context(|| format!("{expected:?}, but only {steps:#?}"))?,
             )?);

@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 
 use crate::{
-    Component, ComponentReceiver, ComponentSender, Element, Fate, History, PATIENCE, eventually,
+    Component, ComponentReceiver, ComponentSender, Element, History, ReceiverStatus, TIMEOUT,
+    eventually,
 };
 
 /// Stanzas of one flow that may be without an outcome before the sender waits.
@@ -97,7 +98,7 @@ impl Traffic {
         let goal = flow.lock().delivered_count() + count;
         eventually(
             &format!("{count} messages from {from} to {to}"),
-            PATIENCE,
+            TIMEOUT,
             || {
                 let so_far = flow.lock().delivered_count();
                 ensure!(
@@ -120,22 +121,18 @@ impl Traffic {
         from: &str,
         to: &str,
         condition: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<()> {
         let flow = self.flow(from, to)?;
-        eventually(
-            &format!("{condition} from {to} to {from}"),
-            patience,
-            || {
-                let flow = flow.lock();
-                ensure!(
-                    flow.bounces().contains_key(condition),
-                    "only {:?}",
-                    flow.bounces()
-                );
-                Ok(())
-            },
-        )
+        eventually(&format!("{condition} from {to} to {from}"), timeout, || {
+            let flow = flow.lock();
+            ensure!(
+                flow.bounces().contains_key(condition),
+                "only {:?}",
+                flow.bounces()
+            );
+            Ok(())
+        })
     }
 
     /// As [`Self::finish`], where every message has to be delivered. Returns how many there were.
@@ -194,14 +191,14 @@ impl Traffic {
         closed: &[&str],
     ) -> Result<BTreeMap<(String, String), u64>> {
         self.shared.stopping.store(true, Ordering::Relaxed);
-        let judged = self
+        let checked = self
             .shared
             .flows
             .iter()
             .filter(|((from, _), _)| !killed.contains(&from.as_str()))
             .filter(|((from, _), _)| !closed.contains(&from.as_str()));
-        let settled = eventually("an outcome for every message", PATIENCE, || {
-            let open = judged
+        let settled = eventually("an outcome for every message", TIMEOUT, || {
+            let open = checked
                 .clone()
                 .find(|(_, history)| history.lock().outstanding() > 0);
             ensure!(open.is_none(), "{:?} has none", open.map(|(flow, _)| flow));
@@ -220,25 +217,25 @@ impl Traffic {
             unexpected.is_none(),
             "a stream ended that should not: {unexpected:?}"
         );
-        for ((from, to), history) in judged.clone() {
+        for ((from, to), history) in checked.clone() {
             eprintln!("{from} to {to}: {}", history.lock());
             if self.had_crash {
                 history.lock().allow_for_crash();
             }
-            let fate = if self.had_crash || killed.contains(&to.as_str()) {
-                Fate::Killed
+            let status = if self.had_crash || killed.contains(&to.as_str()) {
+                ReceiverStatus::Killed
             } else if hung.contains(&to.as_str()) {
-                Fate::Hung
+                ReceiverStatus::Hung
             } else {
-                Fate::Stayed
+                ReceiverStatus::Connected
             };
             history
                 .lock()
-                .judge(fate)
+                .verify(status)
                 .with_context(|| format!("from {from} to {to}"))?;
         }
         settled?;
-        Ok(judged
+        Ok(checked
             .map(|(flow, history)| (flow.clone(), history.lock().sent()))
             .collect())
     }

@@ -1,7 +1,7 @@
 //! Access rules and shapers of component listeners, across processes (contract L2, L3).
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, Listener, Node, PATIENCE, eventually, http};
+use switchyard_tests::{Cluster, Component, Listener, Node, TIMEOUT, eventually, http};
 
 const RULES: &str = r#"
 [acl]
@@ -101,7 +101,7 @@ fn senders(
     // A stanza of type error is denied too, but never bounced.
     let before = dropped(cluster)?;
     a.send(&message("bob", name, "7", " type='error'"))?;
-    eventually("the error to be dropped", PATIENCE, || {
+    eventually("the error to be dropped", TIMEOUT, || {
         let now = dropped(cluster)?;
         ensure!(now == before + 1.0, "{now} dropped, {before} before");
         Ok(())
@@ -128,7 +128,7 @@ fn errors_obey_too(cluster: &Cluster, guarded: &mut Component, name: &str) -> Re
 }
 
 #[test]
-fn contract_l3_a_shaper_pauses_reading_loses_nothing_and_holds_up_nobody_else() -> Result<()> {
+fn contract_l3_a_shaper_pauses_reading_loses_nothing_and_blocks_no_other_component() -> Result<()> {
     start(1)?.run(|cluster| {
         let node = &cluster[0];
         let mut a = node.connect("a.example")?;
@@ -138,7 +138,7 @@ fn contract_l3_a_shaper_pauses_reading_loses_nothing_and_holds_up_nobody_else() 
             shaped.send_message("a.example", &id.to_string())?;
         }
         let paused = || metric(node, "switchyard_shaper_paused_seconds_total");
-        eventually("reading to pause", PATIENCE, || {
+        eventually("reading to pause", TIMEOUT, || {
             ensure!(paused()? > 0.0, "no pause was counted");
             Ok(())
         })?;
@@ -160,7 +160,7 @@ fn contract_l3_a_pause_ends_with_the_connection() -> Result<()> {
         for _ in 0..4 {
             shaped.send(&" ".repeat(64 * 1024))?;
         }
-        eventually("reading to pause", PATIENCE, || {
+        eventually("reading to pause", TIMEOUT, || {
             ensure!(metric(&cluster[0], "switchyard_shaper_paused_connections")? == 1.0);
             Ok(())
         })?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{WatchRequest, WatchResponse};
-use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http};
+use switchyard_tests::{Cluster, Node, TIMEOUT, cli, eventually, http};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
@@ -15,7 +15,7 @@ use crate::query::next;
 use super::node_tls::{certificates_of, cluster_tls, make_certificates};
 
 #[test]
-fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
+fn contract_a2_the_api_requires_authentication_and_enforces_roles() -> Result<()> {
     let mut cluster = Cluster::prepare(1)?;
     let dir = certificates_of(&cluster);
     make_certificates(&dir, &["node1"])?;
@@ -105,7 +105,7 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
         ensure!(output.code == 0, "{output:?}");
 
         node.reload(|text| text.replace(tokens[0], tokens[1]))?;
-        eventually("the new token to count", PATIENCE, || {
+        eventually("the new token to count", TIMEOUT, || {
             let output = ask(list, &["--token-file", &second])?;
             ensure!(output.code == 0, "{output:?}");
             Ok(())
@@ -128,7 +128,7 @@ fn contract_a2_the_api_is_for_those_who_prove_who_they_are() -> Result<()> {
 }
 
 #[test]
-fn contract_a2_an_api_for_everybody_off_loopback_needs_the_operators_word() -> Result<()> {
+fn contract_a2_an_unprotected_api_off_loopback_is_refused() -> Result<()> {
     let cluster = Cluster::prepare(1)?;
     let dir = certificates_of(&cluster);
     make_certificates(&dir, &["node1"])?;
@@ -164,7 +164,7 @@ fn contract_a2_an_api_for_everybody_off_loopback_needs_the_operators_word() -> R
 }
 
 #[test]
-fn contract_a2_a_watch_ends_with_the_right_to_it() -> Result<()> {
+fn contract_a2_a_watch_ends_when_its_token_is_removed() -> Result<()> {
     let mut cluster = Cluster::prepare(1)?;
     let mut tokens = String::new();
     for name in ["first", "second"] {

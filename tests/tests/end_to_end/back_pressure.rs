@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{
-    Cluster, Component, ComponentReceiver, ComponentSender, Element, Node, PATIENCE, eventually,
+    Cluster, Component, ComponentReceiver, ComponentSender, Element, Node, TIMEOUT, eventually,
     http,
 };
 
@@ -32,14 +32,14 @@ fn contract_d4_a_slow_receiver_slows_its_senders_and_nobody_else() -> Result<()>
 
 /// A hung component does not block the other receivers of its sender.
 #[test]
-fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
+fn contract_d4_one_hung_component_blocks_no_other() -> Result<()> {
     start_without_write_timeout(2)?.run(|cluster| {
         for node in 0..2 {
             let _hung = cluster[node].connect("hung.example")?;
             let mut healthy = cluster[node].connect("healthy.example")?;
             // The bounces of one round must not reach the sender of the next.
             let from = format!("sender{node}.example");
-            let (mut sender, mut answers) = cluster[0].connect(&from)?.split();
+            let (mut sender, mut bounces) = cluster[0].connect(&from)?.split();
             let padding = "x".repeat(32 * 1024);
             let to_hung = format!(
                 "<message from='{from}' to='hung.example'><body>{padding}</body></message>"
@@ -57,7 +57,7 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
             }
             ensure_overtaken(&cluster[0], "hung.example", &delays, 2)
                 .with_context(|| format!("receivers on node {node}"))?;
-            let refused = answers.receive_within(Duration::from_millis(10))?;
+            let refused = bounces.receive_within(Duration::from_millis(10))?;
             ensure!(refused.is_none(), "there was room: {refused:?}");
             sender.abort();
         }
@@ -67,7 +67,7 @@ fn contract_d4_one_hung_component_holds_up_nobody_else() -> Result<()> {
 
 /// One of two instances on other nodes does not read. The other's conversations continue.
 #[test]
-fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Result<()> {
+fn contract_d4_r2_one_hung_instance_blocks_no_conversation_of_another() -> Result<()> {
     const STANZAS: usize = 900;
     const TAKEN: usize = 200;
     start_without_write_timeout(3)?.run(|cluster| {
@@ -76,7 +76,7 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
             cluster[1].connect("bot.example")?,
             cluster[2].connect("bot.example")?,
         ];
-        eventually("both instances in the sender's table", PATIENCE, || {
+        eventually("both instances in the sender's table", TIMEOUT, || {
             let listed = cluster[0].query(&["components", "--domain", "bot.example"])?;
             let rows = listed["components"].as_array().map_or(0, Vec::len);
             ensure!(rows == 2, "{listed}");
@@ -85,7 +85,7 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
         let [hung, other] = &mut instances;
         let (to_hung, to_other) = (hung.user_of(&mut sender)?, other.user_of(&mut sender)?);
         let padding = "x".repeat(32 * 1024);
-        let (mut sender, mut answers) = sender.split();
+        let (mut sender, mut bounces) = sender.split();
         let mut delays = Vec::new();
         for number in 0..STANZAS {
             let sent = Instant::now();
@@ -113,8 +113,8 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
             note(&hung.receive()?);
         }
         ensure!(cluster[0].terminate()?.success());
-        while let Ok(Some(answer)) = answers.receive_within(Duration::from_secs(1)) {
-            note(&answer);
+        while let Ok(Some(bounce)) = bounces.receive_within(Duration::from_secs(1)) {
+            note(&bounce);
         }
         for receiver in [&mut present, hung] {
             while let Some(stanza) = receiver.receive_within(Duration::from_secs(2))? {
@@ -128,11 +128,11 @@ fn contract_d4_r2_one_hung_instance_holds_up_no_conversation_of_another() -> Res
 }
 
 #[test]
-fn contract_d1_what_a_vanished_receiver_did_not_take_is_answered_across_nodes() -> Result<()> {
+fn contract_d1_unwritten_stanzas_of_a_vanished_receiver_bounce_across_nodes() -> Result<()> {
     Cluster::start(2)?.run(|cluster| {
         let flood = cluster[0].connect("flood.example")?;
         let stuck = cluster[1].connect("stuck.example")?;
-        let (mut flood, mut answers) = flood.split();
+        let (mut flood, mut bounces) = flood.split();
         let (stuck, _unread) = stuck.split();
         let sent = AtomicUsize::new(0);
         thread::scope(|scope| {
@@ -143,31 +143,31 @@ fn contract_d1_what_a_vanished_receiver_did_not_take_is_answered_across_nodes() 
             });
             wait_until_stuck(&sent)?;
             stuck.abort();
-            let answered = Cell::new(0);
-            let take = |answer: Element| {
-                ensure!(answer.attribute("type") == "error", "not an error");
-                let was_written = String::from_utf8_lossy(&answer.raw).contains("acknowledged");
-                answered.set(answered.get() + u64::from(!was_written));
+            let bounced = Cell::new(0);
+            let take = |bounce: Element| {
+                ensure!(bounce.attribute("type") == "error", "not an error");
+                let was_written = String::from_utf8_lossy(&bounce.raw).contains("acknowledged");
+                bounced.set(bounced.get() + u64::from(!was_written));
                 Ok(())
             };
             // Every unwritten stanza bounces. `dead_hosts` covers the written ones.
-            let accounted = answers.receive_until(PATIENCE, take, || {
+            let accounted = bounces.receive_until(TIMEOUT, take, || {
                 let written =
                     http::metric(cluster[1].config().http, "switchyard_stanzas_out_total")?;
-                let (sent, answered) = (sent.load(Ordering::Relaxed), answered.get());
+                let (sent, bounced) = (sent.load(Ordering::Relaxed), bounced.get());
                 ensure!(
-                    answered + written == MESSAGES as u64,
-                    "{sent} sent, {answered} answered, {written} written"
+                    bounced + written == MESSAGES as u64,
+                    "{sent} sent, {bounced} answered, {written} written"
                 );
                 Ok(())
             });
             let sending = sending.join().expect("no thread panics");
             accounted.with_context(|| format!("the sender ended with {sending:?}"))?;
             sending?;
-            ensure!(answered.get() > 0, "the receiver was never stuck");
-            let total = answered.get();
-            answers.receive_until(PATIENCE, take, || Ok(()))?;
-            ensure!(answered.get() == total);
+            ensure!(bounced.get() > 0, "the receiver was never stuck");
+            let total = bounced.get();
+            bounces.receive_until(TIMEOUT, take, || Ok(()))?;
+            ensure!(bounced.get() == total);
             Ok(())
         })
     })
@@ -176,7 +176,7 @@ fn contract_d1_what_a_vanished_receiver_did_not_take_is_answered_across_nodes() 
 /// Waits until the sender has made no progress for a while.
 fn wait_until_stuck(sent: &AtomicUsize) -> Result<()> {
     let mut before = None;
-    eventually("the sender is held up", PATIENCE, || {
+    eventually("the sender is held up", TIMEOUT, || {
         thread::sleep(Duration::from_millis(500));
         let now = sent.load(Ordering::Relaxed);
         ensure!(now < MESSAGES, "everything is buffered");
@@ -228,7 +228,7 @@ fn flood_and_others(
     b: &mut Component,
 ) -> Result<()> {
     let (flood_domain, slow_domain) = (flood.domain().to_owned(), slow.domain().to_owned());
-    let (mut flood, mut answers) = flood.split();
+    let (mut flood, mut bounces) = flood.split();
     let (slow_sender, mut slow) = slow.split();
     thread::scope(|scope| {
         let sending = scope.spawn(|| send_all(&mut flood, &flood_domain, &slow_domain, |_| {}));
@@ -244,7 +244,7 @@ fn flood_and_others(
             "the sender was not slowed down: everything is buffered"
         );
         // Once the receiver reads, every stanza arrives in order or bounces.
-        let received = receive_all(&mut slow, &mut answers)?;
+        let received = receive_all(&mut slow, &mut bounces)?;
         sending.join().expect("no thread panics")?;
         ensure!(received == MESSAGES, "{received} of {MESSAGES}");
         drop(slow_sender);
@@ -270,22 +270,22 @@ fn send_all(
 
 /// Counts deliveries and bounces until every message has one, or nothing arrives for a long time.
 /// Reads both eagerly, because a node stops reading from a sender that does not read its bounces.
-fn receive_all(slow: &mut ComponentReceiver, answers: &mut ComponentReceiver) -> Result<usize> {
+fn receive_all(slow: &mut ComponentReceiver, bounces: &mut ComponentReceiver) -> Result<usize> {
     const MOMENT: Duration = Duration::from_millis(1);
     let mut outcomes = vec![0; MESSAGES];
     let mut last = None;
     let mut total = 0;
     let mut latest = Instant::now();
-    while total < MESSAGES && latest.elapsed() < PATIENCE {
-        for (answered, receiver) in [(false, &mut *slow), (true, &mut *answers)] {
+    while total < MESSAGES && latest.elapsed() < TIMEOUT {
+        for (bounced, receiver) in [(false, &mut *slow), (true, &mut *bounces)] {
             while let Some(stanza) = receiver.receive_within(MOMENT)? {
                 latest = Instant::now();
                 let id: usize = stanza
                     .attribute("id")
                     .parse()
                     .context("an unknown stanza")?;
-                ensure!(answered || Some(id) > last, "{id} after {last:?}");
-                last = if answered { last } else { Some(id) };
+                ensure!(bounced || Some(id) > last, "{id} after {last:?}");
+                last = if bounced { last } else { Some(id) };
                 outcomes[id] += 1;
                 ensure!(outcomes[id] == 1, "two outcomes of {id}");
                 total += 1;

@@ -106,7 +106,7 @@ fn contract_l1_a_configuration_that_cannot_be_read_is_refused() -> Result<()> {
 }
 
 #[test]
-fn contract_a2_peers_off_loopback_in_plain_text_have_to_be_asked_for() -> Result<()> {
+fn contract_a2_plain_text_peers_off_loopback_require_the_insecure_key() -> Result<()> {
     let cluster = Cluster::prepare(1)?;
     let file = cluster[0].config_file();
     let text = fs::read_to_string(file)?;
@@ -163,7 +163,7 @@ fn a_data_directory_of_another_node_or_cluster_is_refused_and_not_touched() -> R
     let renamed = |name: &str, cluster: &str| {
         let mut config = spare.clone();
         config.name = name.to_owned();
-        config.founders[0].name = name.to_owned();
+        config.initial_members[0].name = name.to_owned();
         config.cluster = cluster.to_owned();
         config
     };
@@ -254,8 +254,7 @@ fn contract_a3_usage_errors_and_failures_have_their_own_exit_codes() -> Result<(
 }
 
 #[test]
-fn contract_a3_queries_with_a_configuration_that_cannot_be_used_say_so_by_their_exit_code()
--> Result<()> {
+fn contract_a3_queries_with_an_invalid_configuration_exit_with_its_code() -> Result<()> {
     let cluster = Cluster::prepare(1)?;
     let file = cluster[0].config_file();
     let text = fs::read_to_string(file)?;
@@ -278,7 +277,7 @@ fn contract_a3_queries_with_a_configuration_that_cannot_be_used_say_so_by_their_
 }
 
 #[test]
-fn contract_a4_health_asks_a_node_with_and_without_http_and_a_full_disk_is_told() -> Result<()> {
+fn contract_a4_health_works_with_and_without_http_and_reports_a_full_disk() -> Result<()> {
     Cluster::start(1)?.run(|cluster| {
         let file = &cluster[0].config_file().to_owned();
         let health = || cli::run([Path::new("health"), Path::new("--config"), file]);

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_listener::tls::provider;
-use switchyard_tests::{Cluster, Node, PATIENCE, SECRET, cli, eventually, http};
+use switchyard_tests::{Cluster, Node, SECRET, TIMEOUT, cli, eventually, http};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -24,20 +24,20 @@ struct Session(StreamOwned<ClientConnection, TcpStream>);
 impl Session {
     /// Connects as a proxy would for a client at 192.0.2.7. Trusts `ca`, and presents the
     /// certificate of `own`.
-    fn open(address: SocketAddr, authority: &Authority, own: Option<&str>) -> Result<Self> {
+    fn open(address: SocketAddr, ca: &GeneratedCa, own: Option<&str>) -> Result<Self> {
         let mut socket = TcpStream::connect(address)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.write_all(b"PROXY TCP4 192.0.2.7 192.0.2.1 40000 5275\r\n")?;
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(authority.file("ca.pem"))?)?;
+        roots.add(CertificateDer::from_pem_file(ca.file("ca.pem"))?)?;
         let builder = ClientConfig::builder_with_provider(Arc::clone(provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
         let config = match own {
             None => builder.with_no_client_auth(),
             Some(name) => builder.with_client_auth_cert(
-                vec![authority.certificate(name)?],
-                PrivateKeyDer::from_pem_file(authority.file(&format!("{name}.key")))?,
+                vec![ca.certificate(name)?],
+                PrivateKeyDer::from_pem_file(ca.file(&format!("{name}.key")))?,
             )?,
         };
         let name = ServerName::try_from("router.example")?;
@@ -48,8 +48,8 @@ impl Session {
     }
 
     /// Opens and authenticates.
-    fn connect(address: SocketAddr, authority: &Authority, own: Option<&str>) -> Result<Self> {
-        let mut session = Self::open(address, authority, own)?;
+    fn connect(address: SocketAddr, ca: &GeneratedCa, own: Option<&str>) -> Result<Self> {
+        let mut session = Self::open(address, ca, own)?;
         session.read_until("?>")?;
         let header = session.read_until(">")?;
         let (_, rest) = header.split_once(" id='").context("no id")?;
@@ -67,7 +67,7 @@ impl Session {
     fn read_until(&mut self, end: &str) -> Result<String> {
         let (mut read, start) = (String::new(), Instant::now());
         while !read.ends_with(end) {
-            ensure!(start.elapsed() < PATIENCE, "no {end} after {read:?}");
+            ensure!(start.elapsed() < TIMEOUT, "no {end} after {read:?}");
             let mut byte = [0];
             self.0
                 .read_exact(&mut byte)
@@ -82,8 +82,8 @@ impl Session {
         let ping = "<iq from='tls.example' to='HOST' type='get' id='p'>\
              <ping xmlns='urn:xmpp:ping'/></iq>";
         self.send(&ping.replace("HOST", switchyard_tests::SERVED_HOST))?;
-        let answer = self.read_until("</iq>")?;
-        ensure!(answer.contains(r#"type="result""#), "{answer}");
+        let response = self.read_until("</iq>")?;
+        ensure!(response.contains(r#"type="result""#), "{response}");
         Ok(())
     }
 
@@ -99,9 +99,9 @@ impl Session {
 }
 
 /// A CA and its certificates, as `switchyard cluster certs` writes them.
-struct Authority(PathBuf);
+struct GeneratedCa(PathBuf);
 
-impl Authority {
+impl GeneratedCa {
     fn new(dir: PathBuf) -> Result<Self> {
         let path = dir.display().to_string();
         let line = ["cluster", "certs", "--dir", &path, "--node"];
@@ -134,8 +134,8 @@ fn contract_a4_certificates_change_without_a_connection_lost_and_bad_ones_never(
     Cluster::start(1)?.run(|cluster| {
         let node = &cluster[0];
         let address = node.config().spare;
-        let old = Authority::new(cluster.dir().join("old"))?;
-        let new = Authority::new(cluster.dir().join("new"))?;
+        let old = GeneratedCa::new(cluster.dir().join("old"))?;
+        let new = GeneratedCa::new(cluster.dir().join("new"))?;
         let (certfile, keyfile) = (
             cluster.dir().join("cert.pem"),
             cluster.dir().join("key.pem"),
@@ -197,7 +197,7 @@ fn contract_a4_certificates_change_without_a_connection_lost_and_bad_ones_never(
 
 fn reloads(node: &Node, outcome: &str, count: u64) -> Result<()> {
     let line = format!("switchyard_config_reloads_total{{outcome=\"{outcome}\"}} {count}");
-    eventually(&line, PATIENCE, || {
+    eventually(&line, TIMEOUT, || {
         let (_, metrics) = http::get(node.config().http, "/metrics")?;
         ensure!(
             metrics.lines().any(|found| found == line),

@@ -5,7 +5,7 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{
-    Cluster, Component, Handshaking, Listener, PATIENCE, SECRET, SERVED_HOST, eventually,
+    Cluster, Component, Handshaking, Listener, SECRET, SERVED_HOST, TIMEOUT, eventually,
 };
 
 #[test]
@@ -108,7 +108,7 @@ fn contract_r3_with_cluster_scope_exactly_one_wins_in_the_cluster() -> Result<()
 }
 
 #[test]
-fn contract_s8_with_cluster_scope_the_newcomer_kicks_who_is_on_another_node() -> Result<()> {
+fn contract_s8_with_cluster_scope_the_newcomer_kicks_a_connection_on_another_node() -> Result<()> {
     start_exclusive(3)?.run(|cluster| {
         let mut senders = cluster
             .iter()
@@ -184,7 +184,7 @@ fn contract_r4_a_prefix_and_the_domain_under_it_are_one_name_in_both_orders() ->
                 };
                 has_all(cluster, &mut senders, &mut holder, &name).context(case)?;
                 holder.close()?;
-                eventually("the name to be free in both spellings", PATIENCE, || {
+                eventually("the name to be free in both spellings", TIMEOUT, || {
                     for spelling in [first, second] {
                         let again = spelling.open(cluster[1].listener(EXCLUSIVE), &name)?;
                         again.authenticate(SECRET)?.close()?;
@@ -219,8 +219,8 @@ fn has_all(
             "<iq from='{from}' to='{SERVED_HOST}' type='get' id='i'>\
              <query xmlns='http://jabber.org/protocol/disco#items'/></iq>"
         ))?;
-        let answer = sender.receive()?;
-        let query = answer.child("query").context("no query")?;
+        let response = sender.receive()?;
+        let query = response.child("query").context("no query")?;
         let items = query.children.iter();
         let count = items.filter(|item| item.attribute("jid") == domain).count();
         ensure!(count == 1, "{domain} is listed {count} times");
@@ -317,7 +317,7 @@ fn contract_r6_components_are_accepted_for_this_node_only_and_published_later() 
         let node = &cluster[1];
         eventually(
             "the components to be known on the other node",
-            PATIENCE,
+            TIMEOUT,
             || {
                 let held = node.query(&["components", "--node", "node1"])?;
                 let rows = held["components"].as_array().map_or(0, Vec::len);
@@ -371,11 +371,11 @@ fn authenticate_all(open: Vec<(SocketAddr, Handshaking)>) -> Vec<(SocketAddr, Co
                 scope.spawn(move || (address, handshaking.authenticate(SECRET)))
             })
             .collect();
-        let answers = threads
+        let responses = threads
             .into_iter()
             .map(|t| t.join().expect("no thread panics"));
-        answers
-            .filter_map(|(address, answer)| Some((address, answer.ok()?)))
+        responses
+            .filter_map(|(address, response)| Some((address, response.ok()?)))
             .collect()
     })
 }

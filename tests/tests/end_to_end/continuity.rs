@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, PATIENCE, SECRET, eventually};
+use switchyard_tests::{Cluster, Component, SECRET, TIMEOUT, eventually};
 
 use crate::replicas::{BOT, expect_response, request, response, spread, wait_for_roles};
 
@@ -56,7 +56,7 @@ fn contract_c1_c2_a_copy_keeps_its_role_and_responses_when_its_node_stops_or_die
         wait_for_roles(cluster, &[2], &["active", "standby"])?;
         cluster[1].kill();
         // A node refuses components while it has no leader.
-        let mut active = eventually("a connection", PATIENCE, || connect(cluster, 0, 11))?;
+        let mut active = eventually("a connection", TIMEOUT, || connect(cluster, 0, 11))?;
         wait_for_roles(cluster, &[2], &["active", "standby"])?;
         peer.send_message(BOT, "long before the lease ends")?;
         active.receive_message("long before the lease ends")?;
@@ -91,7 +91,7 @@ fn contract_c2_a_copy_that_leaves_a_frozen_node_gets_its_role_with_the_lease() -
         let mut peer = cluster[leader].connect("peer.test")?;
         cluster[frozen].pause()?;
         let mut new = connect(cluster, leader, 11)?;
-        eventually("the role", PATIENCE, || {
+        eventually("the role", TIMEOUT, || {
             peer.send_message(BOT, "again")?;
             new.receive_within(Duration::from_millis(300))?
                 .context("nothing arrived")

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Cluster, Component, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Component, TIMEOUT, eventually};
 
 /// The limits for components with 256 open files: without s2s, and with outbound s2s.
 const WITHOUT_S2S: usize = 168;
@@ -28,7 +28,7 @@ fn components_may_use_the_descriptors_of_s2s_until_a_reload_adds_it() -> Result<
         components
             .drain(WITH_S2S..)
             .try_for_each(Component::close)?;
-        eventually("the reload to succeed", PATIENCE, || {
+        eventually("the reload to succeed", TIMEOUT, || {
             node.signal(Signal::HUP)?;
             ensure!(node.log().contains("Configuration reloaded"), "it has not");
             Ok(())

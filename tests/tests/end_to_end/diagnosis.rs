@@ -5,7 +5,7 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use switchyard_tests::{Cluster, Node, PATIENCE, SERVED_HOST, Trace, eventually, http};
+use switchyard_tests::{Cluster, Node, SERVED_HOST, TIMEOUT, Trace, eventually, http};
 
 /// Waits until `node` lists a connection of `domain` with all fields of `expected`, and returns it.
 fn row(node: &Node, domain: &str, expected: &Value) -> Result<Value> {
@@ -15,7 +15,7 @@ fn row(node: &Node, domain: &str, expected: &Value) -> Result<Value> {
 /// Waits until `command` lists a connection with all fields of `expected`, and returns it.
 pub(crate) fn connection(node: &Node, command: &[&str], expected: &Value) -> Result<Value> {
     let fields = expected.as_object().context("no fields")?;
-    eventually(&format!("{command:?} with {expected}"), PATIENCE, || {
+    eventually(&format!("{command:?} with {expected}"), TIMEOUT, || {
         let listed = node.query(command)?;
         let mut rows = listed["connections"].as_array().into_iter().flatten();
         let row = rows.find(|row| fields.iter().all(|(key, value)| row[key] == *value));
@@ -24,7 +24,7 @@ pub(crate) fn connection(node: &Node, command: &[&str], expected: &Value) -> Res
 }
 
 fn metric(node: &Node, line: &str) -> Result<()> {
-    eventually(line, PATIENCE, || {
+    eventually(line, TIMEOUT, || {
         let (_, page) = http::get(node.config().http, "/metrics")?;
         ensure!(page.contains(&format!("\nswitchyard_{line}")), "{page}");
         Ok(())
@@ -79,11 +79,11 @@ fn contract_a5_a_slow_component_is_named_everywhere_and_can_be_disconnected() ->
             sender.send(&format!("<message from='sender.example' to='hung.example' id='{id}'><body>{padding}</body></message>"))?;
         }
         // The total covers the queues of both nodes, and counts no stanza twice.
-        let hung = eventually("all stanzas in the account", PATIENCE, || {
+        let hung = eventually("all stanzas in the account", TIMEOUT, || {
             let hung = row(&cluster[0], "hung.example", &json!({"state": "slow"}))?;
-            let figure = |key: &str| hung[key].as_u64().unwrap_or_default();
-            ensure!(figure("waiting_stanzas") + figure("stanzas_out") == STANZAS as u64, "{hung}");
-            ensure!(figure("oldest_ms") > 1000 && figure("senders_held_ms") > 500, "{hung}");
+            let statistic = |key: &str| hung[key].as_u64().unwrap_or_default();
+            ensure!(statistic("waiting_stanzas") + statistic("stanzas_out") == STANZAS as u64, "{hung}");
+            ensure!(statistic("oldest_ms") > 1000 && statistic("senders_held_ms") > 500, "{hung}");
             Ok(hung)
         })?;
         row(&cluster[0], "well.example", &json!({"state": "ok", "waiting_bytes": 0}))?;
@@ -103,7 +103,7 @@ fn contract_a5_a_slow_component_is_named_everywhere_and_can_be_disconnected() ->
 }
 
 #[test]
-fn contract_a5_s11_of_a_component_that_was_given_up_it_is_said_where_and_why() -> Result<()> {
+fn contract_a5_s11_a_write_timeout_is_reported_with_its_node_and_reason() -> Result<()> {
     cluster_with("write_timeout = 2000", "")?.run(|cluster| {
         let _hung = cluster[1].connect("hung.example")?;
         let padding = "x".repeat(32 * 1024);
@@ -126,9 +126,9 @@ fn contract_a5_s11_of_a_component_that_was_given_up_it_is_said_where_and_why() -
 }
 
 #[test]
-fn contract_a5_who_floods_is_named_with_what_holds_it_back() -> Result<()> {
+fn contract_a5_a_flooding_component_is_named_with_what_throttles_it() -> Result<()> {
     cluster_with("shaper = \"slow\"", "\n[shaper.slow]\nmax_rate = 2000\n")?.run(|cluster| {
-        let (mut sender, _answers) = cluster[0].connect("flood.example")?.split();
+        let (mut sender, _bounces) = cluster[0].connect("flood.example")?.split();
         let flood = format!("<presence from='flood.example' to='{SERVED_HOST}'/>").repeat(5000);
         // The shaper stretches this to two minutes, which outlasts the test.
         thread::spawn(move || sender.send(&flood));
@@ -200,14 +200,14 @@ fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> 
         let secret =
             "<message from='x@a.example/r' to='u@b.example' id='1'><body>secret \u{9b}\u{1f682}</body></message>";
         a.send(secret)?;
-        let way = [
+        let steps = [
             "1 node2 received",
             "1 node2 forwarded",
             "1 node3 queued",
             "1 node3 delivered",
         ];
-        ensure!(!json!(trace.expect(&way)?).to_string().contains("secret"));
-        ensure!(bodies.expect(&way)?[0]["payload"] == secret);
+        ensure!(!json!(trace.expect(&steps)?).to_string().contains("secret"));
+        ensure!(bodies.expect(&steps)?[0]["payload"] == secret);
         drop(bodies);
 
         b.send("<iq from='x@a.example' to='b.example' id='2' type='result'/>")?;
@@ -227,7 +227,7 @@ fn contract_a5_a_trace_shows_each_step_and_outcome_on_all_nodes() -> Result<()> 
 }
 
 #[test]
-fn contract_a5_a_trace_says_why_a_stanza_waits_and_why_it_comes_back() -> Result<()> {
+fn contract_a5_a_trace_shows_why_a_stanza_waits_and_why_it_bounces() -> Result<()> {
     let mut cluster = Cluster::prepare(1)?;
     cluster[0].edit(|text| text.replace("hold = 2000", "hold = 600000"))?;
     cluster.start_all()?;

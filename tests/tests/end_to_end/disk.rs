@@ -6,13 +6,13 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Node, PATIENCE, SHORT_LEASE, SmallDisk, eventually, skipped};
+use switchyard_tests::{Cluster, Node, SHORT_LEASE, SmallDisk, TIMEOUT, eventually, skipped};
 
 /// An upper bound on the registrations that still fit into the log's allocated space.
 const MANY: usize = 5000;
 
 #[test]
-fn a_node_whose_disk_is_full_or_read_only_ends_in_words_and_comes_back() -> Result<()> {
+fn a_node_whose_disk_is_full_or_read_only_exits_with_a_reason_and_recovers() -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     let mut disks = Vec::new();
     for node in cluster.iter_mut() {
@@ -53,7 +53,7 @@ fn fill_up(cluster: &mut Cluster, victim: usize, disk: &SmallDisk) -> Result<()>
     eprintln!("{} components on a full disk", connected.len());
     expect_end(&mut cluster[victim], &["No space left on device"])?;
     // The others continue, and remove that node's components.
-    let fresh = eventually("the others to go on", PATIENCE, || {
+    let fresh = eventually("the others to go on", TIMEOUT, || {
         cluster[stayed].connect("fresh.example")
     })?;
     lists(cluster, &[stayed], &["fresh.example", "steady.example"])?;
@@ -92,7 +92,7 @@ fn expect_end(node: &mut Node, words: &[&str]) -> Result<()> {
 /// Waits until these nodes list these domains.
 fn lists(cluster: &Cluster, nodes: &[usize], expected: &[&str]) -> Result<()> {
     for node in nodes.iter().map(|node| &cluster[*node]) {
-        eventually("the right table", PATIENCE, || {
+        eventually("the right table", TIMEOUT, || {
             let listed = node.query(&["components"])?;
             let rows = listed["components"].as_array().context("no components")?;
             let domains: Vec<_> = rows.iter().filter_map(|r| r["domain"].as_str()).collect();
@@ -131,13 +131,13 @@ fn a_node_whose_log_is_damaged_never_has_a_wrong_table() -> Result<()> {
             Damage::Lost,
         ];
         for (round, damage) in damages.into_iter().enumerate() {
-            suffer(cluster, round, damage).with_context(|| format!("{damage:?}"))?;
+            damage_and_recover(cluster, round, damage).with_context(|| format!("{damage:?}"))?;
         }
         Ok(())
     })
 }
 
-fn suffer(cluster: &mut Cluster, round: usize, damage: Damage) -> Result<()> {
+fn damage_and_recover(cluster: &mut Cluster, round: usize, damage: Damage) -> Result<()> {
     // Alternate between the leader and a follower.
     let victim = (cluster.leader()? + round % 2) % 3;
     let stayed = (victim + 1) % 3;
@@ -146,8 +146,8 @@ fn suffer(cluster: &mut Cluster, round: usize, damage: Damage) -> Result<()> {
     let _lost = cluster[victim].connect("lost.example")?;
     cluster[victim].kill();
     let data_dir = cluster[victim].config().data_dir.clone();
-    inflict(damage, &data_dir).context("damaging it")?;
-    let far = eventually("the others to go on", PATIENCE, || {
+    apply_damage(damage, &data_dir).context("damaging it")?;
+    let far = eventually("the others to go on", TIMEOUT, || {
         cluster[stayed].connect(&names[1])
     })?;
 
@@ -168,7 +168,7 @@ fn suffer(cluster: &mut Cluster, round: usize, damage: Damage) -> Result<()> {
     lists(cluster, &[0, 1, 2], &[])
 }
 
-fn inflict(damage: Damage, data_dir: &Path) -> Result<()> {
+fn apply_damage(damage: Damage, data_dir: &Path) -> Result<()> {
     const END: u64 = 64 * 1024;
     let path = data_dir.join("registry.redb");
     match damage {
@@ -184,9 +184,9 @@ fn inflict(damage: Damage, data_dir: &Path) -> Result<()> {
         Damage::Zeroed => log.write_all_at(&[0; END as usize], end)?,
         _ => {
             for at in (0..length).step_by(997) {
-                let mut octet = [0];
-                log.read_exact_at(&mut octet, at)?;
-                log.write_all_at(&[!octet[0]], at)?;
+                let mut byte = [0];
+                log.read_exact_at(&mut byte, at)?;
+                log.write_all_at(&[!byte[0]], at)?;
             }
         }
     }

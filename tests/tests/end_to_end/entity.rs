@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use switchyard_tests::{Cluster, Component, Element, Listener, SERVED_HOST};
 
 #[test]
-fn contract_h1_h2_the_served_host_answers_disco_on_every_node() -> Result<()> {
+fn contract_h1_h2_the_served_host_responds_to_disco_on_every_node() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         let _hidden = Component::connect(cluster[1].listener(Listener::Hidden), "hidden.example")?;
@@ -57,26 +57,26 @@ fn ask(component: &mut Component, from: &str, payload: &str) -> Result<Element> 
     component.send(&format!(
         "<iq from='{from}' to='{SERVED_HOST}' type='get' id='i'>{payload}</iq>"
     ))?;
-    let answer = component.receive()?;
-    let is_result = answer.attribute("type") == "result"
-        && answer.attribute("id") == "i"
-        && answer.attribute("from") == SERVED_HOST
-        && answer.attribute("to") == from;
+    let response = component.receive()?;
+    let is_result = response.attribute("type") == "result"
+        && response.attribute("id") == "i"
+        && response.attribute("from") == SERVED_HOST
+        && response.attribute("to") == from;
     ensure!(
         is_result,
         "{payload}: {}",
-        String::from_utf8_lossy(&answer.raw)
+        String::from_utf8_lossy(&response.raw)
     );
-    Ok(answer)
+    Ok(response)
 }
 
 fn items(component: &mut Component, from: &str) -> Result<BTreeSet<String>> {
-    let answer = ask(
+    let response = ask(
         component,
         from,
         "<query xmlns='http://jabber.org/protocol/disco#items'/>",
     )?;
-    let query = answer.child("query").context("no query")?;
+    let query = response.child("query").context("no query")?;
     Ok(query
         .children
         .iter()

@@ -1,7 +1,7 @@
 //! Certificates that expire (contract A6).
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Authority, Cluster, Node, PATIENCE, cli, eventually, http};
+use switchyard_tests::{Cluster, Node, TIMEOUT, TestCa, cli, eventually, http};
 
 /// The start of these years, in seconds since 1970.
 const YEAR_2021: &str = " 1609459200";
@@ -10,12 +10,12 @@ const YEAR_2125: &str = " 4891363200";
 #[test]
 fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
-        let authority = Authority::new(cluster.dir(), "ca")?;
-        let old = authority.issue_until("old", &["old.example"], 2021)?;
+        let issuer = TestCa::new(cluster.dir(), "ca")?;
+        let old = issuer.issue_until("old", &["old.example"], 2021)?;
         let (old, ca) = (old.display().to_string(), cluster.dir().join("ca.pem").display().to_string());
         let api = "[api.tls]\ncertfile = \"api.pem\"\ncacertfile = \"ca.pem\"\n";
         let listener = "[listen.component.tls]\ncertfile = \"old.pem\"\nverify_mode = \"none\"\n";
-        authority.issue("api", &[&cluster[0].config().api.ip().to_string()])?;
+        issuer.issue("api", &[&cluster[0].config().api.ip().to_string()])?;
         cluster[0].edit(|text| text + listener + api)?;
         cluster.start_all()?;
         let node = &cluster[0];
@@ -30,7 +30,7 @@ fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed
         cli::run(["components", "--api", &address, "--cacert", &ca, "--cert", &old, "--key", &old])?;
         node.wait_for_log(&format!("The certificate of a client has expired {named}"))?;
 
-        authority.issue("old", &["old.example"])?;
+        issuer.issue("old", &["old.example"])?;
         node.reload(|text| text.replace(api, ""))?;
         has_metric(node, "listen.component.tls.certfile", YEAR_2125)?;
         // The API keeps TLS until a restart, although the file no longer enables it.
@@ -40,7 +40,7 @@ fn contract_a6_an_expired_certificate_is_named_on_both_sides_until_it_is_renewed
 
 fn has_metric(node: &Node, key: &str, words: &str) -> Result<()> {
     let start = format!("switchyard_certificate_expiry_timestamp_seconds{{key=\"{key}\"");
-    eventually(key, PATIENCE, || {
+    eventually(key, TIMEOUT, || {
         let (_, page) = http::get(node.config().http, "/metrics")?;
         let lines: Vec<_> = page
             .lines()

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use switchyard_tests::{Cluster, Component, Listener, Node, PATIENCE, SECRET, Traffic, eventually};
+use switchyard_tests::{Cluster, Component, Listener, Node, SECRET, TIMEOUT, Traffic, eventually};
 
 /// A node's lease is 10 s. A loaded machine may need longer to notice its expiry.
 const LEASE_AND_MORE: Duration = Duration::from_secs(45);
@@ -39,15 +39,15 @@ fn kill_under_traffic(cluster: &mut Cluster, victim: usize) -> Result<()> {
     traffic.wait_for_deliveries(&one, &other, 2_000)?;
     traffic.wait_for_deliveries(&other, &one, 2_000)?;
     // Stanzas for the dead node's component bounce.
-    traffic.wait_for_bounce(&one, &lost, "remote-server-timeout", PATIENCE)?;
-    traffic.wait_for_bounce(&other, &lost, "remote-server-timeout", PATIENCE)?;
+    traffic.wait_for_bounce(&one, &lost, "remote-server-timeout", TIMEOUT)?;
+    traffic.wait_for_bounce(&other, &lost, "remote-server-timeout", TIMEOUT)?;
 
     cluster[victim].start()?;
     cluster[victim].wait_ready()?;
     let now = self::incarnation(&cluster[victim])?;
     ensure!(now > incarnation, "incarnation {now} after {incarnation}");
     // Its registrations ended with its previous incarnation.
-    cluster[victim].wait_until_forgotten(&lost, PATIENCE)?;
+    cluster[victim].wait_until_forgotten(&lost, TIMEOUT)?;
     traffic.finish(&[&lost])?;
 
     let mut back = cluster[victim].connect(&lost)?;
@@ -59,7 +59,7 @@ fn kill_under_traffic(cluster: &mut Cluster, victim: usize) -> Result<()> {
 }
 
 fn incarnation(node: &Node) -> Result<u64> {
-    eventually("the node's incarnation", PATIENCE, || {
+    eventually("the node's incarnation", TIMEOUT, || {
         let status = node.query(&["cluster", "status"])?;
         let nodes = status["nodes"].as_array().context("no nodes")?;
         let own = nodes
@@ -179,7 +179,7 @@ fn contract_r6_without_quorum_local_routing_goes_on_and_new_names_are_refused() 
         a.receive_error("far", "remote-server-timeout", "wait")?;
 
         cluster.start_all()?;
-        let mut fresh = eventually("registrations to be accepted again", PATIENCE, || {
+        let mut fresh = eventually("registrations to be accepted again", TIMEOUT, || {
             cluster[0].connect("new.example")
         })?;
         a.send_message("new.example", "welcome")?;
@@ -188,7 +188,7 @@ fn contract_r6_without_quorum_local_routing_goes_on_and_new_names_are_refused() 
 }
 
 #[test]
-fn contract_s12_r5_a_node_that_is_asked_to_end_says_so_and_leaves_at_once() -> Result<()> {
+fn contract_s12_r5_a_terminated_node_notifies_its_components_and_leaves_at_once() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let mut leaver = cluster[1].connect("leaver.example")?;
         let mut a = cluster[0].connect("a.example")?;

@@ -4,23 +4,23 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, PATIENCE, cli};
+use switchyard_tests::{Cluster, TIMEOUT, cli};
 
 #[test]
-fn contract_a4_the_service_manager_hears_of_start_reload_and_stop() -> Result<()> {
+fn contract_a4_the_service_manager_is_notified_of_start_reload_and_stop() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let path = cluster.dir().join("notify");
         let socket = UnixDatagram::bind(&path)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        let heard_until = |words: &str| {
-            let (mut heard, mut buffer) = (String::new(), [0; 1024]);
-            while !heard.contains(words) {
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        let receive_until = |words: &str| {
+            let (mut received, mut buffer) = (String::new(), [0; 1024]);
+            while !received.contains(words) {
                 let length = socket
                     .recv(&mut buffer)
-                    .with_context(|| format!("no {words} in {heard}"))?;
-                heard += str::from_utf8(&buffer[..length])?;
+                    .with_context(|| format!("no {words} in {received}"))?;
+                received += str::from_utf8(&buffer[..length])?;
             }
-            anyhow::Ok(heard)
+            anyhow::Ok(received)
         };
         let node = &mut cluster[0];
         node.run_by(vec![
@@ -28,17 +28,17 @@ fn contract_a4_the_service_manager_hears_of_start_reload_and_stop() -> Result<()
             format!("NOTIFY_SOCKET={}", path.display()),
         ]);
         node.start()?;
-        let start = heard_until("READY=1")?;
+        let start = receive_until("READY=1")?;
         ensure!(start.ends_with("STATUS=ready\nREADY=1\n"), "{start}");
         node.connect("a.example")?;
 
         node.reload(|file| file + "\nwrong")?;
-        heard_until("RELOADING=1\nMONOTONIC_USEC=")?;
-        let reload = heard_until("READY=1")?;
+        receive_until("RELOADING=1\nMONOTONIC_USEC=")?;
+        let reload = receive_until("READY=1")?;
         ensure!(reload.contains("the last reload failed"), "{reload}");
 
         ensure!(node.terminate()?.success());
-        heard_until("STOPPING=1").map(drop)
+        receive_until("STOPPING=1").map(drop)
     })
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use switchyard_registry::registry_api::change::Kind;
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{LookupRequest, WatchRequest};
-use switchyard_tests::{Cluster, Component, Node, PATIENCE, SECRET, SHORT_LEASE, eventually, http};
+use switchyard_tests::{Cluster, Component, Node, SECRET, SHORT_LEASE, TIMEOUT, eventually, http};
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
@@ -37,7 +37,7 @@ fn connect(node: &Node, domain: &str) -> Result<Component> {
 
 /// Waits until the connected and the awaited instances have these nodes, roles and resumptions. Returns the listing.
 fn wait_for(node: &Node, domain: &str, connected: &Value, awaited: &Value) -> Result<Value> {
-    eventually("the instances", PATIENCE, || {
+    eventually("the instances", TIMEOUT, || {
         let listed = node.query(&["components", "--domain", domain])?;
         for (list, expected) in [("components", connected), ("awaited", awaited)] {
             let rows = listed[list].as_array().context("no list")?.iter();
@@ -50,7 +50,7 @@ fn wait_for(node: &Node, domain: &str, connected: &Value, awaited: &Value) -> Re
 
 /// Waits until the command prints a line with all of `words`.
 fn shows(node: &Node, command: &str, words: &[&str]) -> Result<()> {
-    eventually(command, PATIENCE, || {
+    eventually(command, TIMEOUT, || {
         let text = node.switchyard(&[command])?.stdout;
         let has_all = |line: &str| {
             words
@@ -64,7 +64,7 @@ fn shows(node: &Node, command: &str, words: &[&str]) -> Result<()> {
 
 /// Waits until the page's table of components has a row for `instance` with `text` under `heading`.
 fn page_shows(node: &Node, instance: &str, heading: &str, text: &str) -> Result<()> {
-    eventually("the page", PATIENCE, || {
+    eventually("the page", TIMEOUT, || {
         let page: Value = serde_json::from_str(&http::get(node.config().http, "/page.json")?.1)?;
         let position = |table: &str, heading: &str| {
             let columns = page[table]["columns"].as_array()?;
@@ -151,7 +151,7 @@ fn contract_a1_awaited_and_resumed_instances_are_shown_and_can_be_ended() -> Res
         page_shows(three, id, "STATE", "awaited")?;
         let revision = before["revision"].as_u64().context("no revision")?;
         tokio::runtime::Runtime::new()?
-            .block_on(async { timeout(PATIENCE, check_api(three, revision, id)).await })??;
+            .block_on(async { timeout(TIMEOUT, check_api(three, revision, id)).await })??;
 
         let mut resumed = connect(three, RESUMED)?;
         let after = wait_for(

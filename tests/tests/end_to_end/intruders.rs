@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{
-    CALLS, Cluster, Impostor, Intruder, Node, PATIENCE, Speaks, eventually, skipped,
+    CALLS, Cluster, ForgedIdentity, Impostor, Intruder, Node, TIMEOUT, eventually, skipped,
 };
 
 use super::node_tls::{certificates_of, cluster_tls, make_certificates};
@@ -48,7 +48,7 @@ fn forged(body: &str) -> String {
 }
 
 /// Those of `calls` that any of `nodes` accepts when `intruder` claims `name` and `id`.
-fn heard(
+fn accepted(
     nodes: &[Node],
     intruder: &Intruder,
     (name, id): (&str, u64),
@@ -57,28 +57,28 @@ fn heard(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let mut heard = Vec::new();
+    let mut accepted = Vec::new();
     for node in nodes {
-        let speaks = Speaks::to(node, name, id)?;
+        let identity = ForgedIdentity::to(node, name, id)?;
         runtime.block_on(async {
-            let channel = intruder.connect(&speaks.to.0).await?;
+            let channel = intruder.connect(&identity.to.0).await?;
             for call in calls {
-                if Intruder::call(&channel, call, &speaks).await.is_ok() {
-                    heard.push(format!("{call} by {}", node.name()));
+                if Intruder::call(&channel, call, &identity).await.is_ok() {
+                    accepted.push(format!("{call} by {}", node.name()));
                 }
             }
             anyhow::Ok(())
         })?;
     }
-    Ok(heard)
+    Ok(accepted)
 }
 
 /// The message with which a call is refused.
-fn refusal(intruder: &Intruder, speaks: &Speaks, call: &str) -> Result<String> {
+fn refusal(intruder: &Intruder, identity: &ForgedIdentity, call: &str) -> Result<String> {
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(async {
-        let channel = intruder.connect(&speaks.to.0).await?;
-        let refused = Intruder::call(&channel, call, speaks).await.err();
+        let channel = intruder.connect(&identity.to.0).await?;
+        let refused = Intruder::call(&channel, call, identity).await.err();
         let refused = refused.with_context(|| format!("{call} was heard"))?;
         Ok(refused.message().to_owned())
     })
@@ -99,7 +99,7 @@ fn calls_of_peers() -> Vec<&'static str> {
 }
 
 #[test]
-fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
+fn contract_g1_nodes_accept_calls_only_from_current_members() -> Result<()> {
     let mut all = CALLS.to_vec();
     let mut known = calls_of_peers();
     all.sort_unstable();
@@ -120,15 +120,15 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
         // A learner is a member, and has no vote.
         let leading = ["AppendEntries", "Vote", "InstallSnapshot"];
         let learner = ("node4", former);
-        let led = heard(&cluster[..3], &certificate("node4")?, learner, &leading)?;
+        let led = accepted(&cluster[..3], &certificate("node4")?, learner, &leading)?;
         ensure!(led.is_empty(), "a learner led: {led:?}");
 
         // A link that it opened as a member stops working once it is removed.
         let runtime = tokio::runtime::Runtime::new()?;
-        let speaks = Speaks::to(&cluster[0], "node4", former)?;
+        let identity = ForgedIdentity::to(&cluster[0], "node4", former)?;
         let (_channel, mut link) = runtime.block_on(async {
-            let channel = certificate("node4")?.connect(&speaks.to.0).await?;
-            let mut link = Intruder::open_link(&channel, &speaks).await?;
+            let channel = certificate("node4")?.connect(&identity.to.0).await?;
+            let mut link = Intruder::open_link(&channel, &identity).await?;
             link.write("a.example", &forged("from a member")).await?;
             anyhow::Ok((channel, link))
         })?;
@@ -139,21 +139,21 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
         cluster[0].wait_for_log("Node was removed permanently")?;
         // The stream may have ended.
         let _ = runtime.block_on(link.write("a.example", "</message></oops>"));
-        const STRANGE: u64 = 77;
+        const UNKNOWN_ID: u64 = 77;
         let intruders: [(&str, (&str, u64), &[&str]); 7] = [
             ("node4", ("node4", former), &all),
-            ("node4", ("node4", STRANGE), &all),
+            ("node4", ("node4", UNKNOWN_ID), &all),
             // Another name in its certificate does not help.
-            ("node4", ("localhost", STRANGE), &all),
+            ("node4", ("localhost", UNKNOWN_ID), &all),
             ("node4", ("node2", other), &all),
-            ("node9", ("node9", STRANGE), &but_join),
+            ("node9", ("node9", UNKNOWN_ID), &but_join),
             ("node9", ("node2", other), &all),
             // A member's name with the wrong id.
-            ("node2", ("node2", STRANGE), &but_join),
+            ("node2", ("node2", UNKNOWN_ID), &but_join),
         ];
-        for (shown, speaks, calls) in intruders {
-            let heard = heard(&cluster[..3], &certificate(shown)?, speaks, calls)?;
-            ensure!(heard.is_empty(), "{shown} as {speaks:?}: {heard:?}");
+        for (shown, identity, calls) in intruders {
+            let accepted = accepted(&cluster[..3], &certificate(shown)?, identity, calls)?;
+            ensure!(accepted.is_empty(), "{shown} as {identity:?}: {accepted:?}");
         }
 
         // A removed node must not rejoin under another name. Calls with unlimited message sizes
@@ -167,8 +167,8 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
             ("node9", "node9", "InstallSnapshot", "belongs to no member"),
             ("node9", "node9", "Open", "belongs to no member"),
         ] {
-            let speaks = Speaks::to(&cluster[1], name, STRANGE)?;
-            let refusal = refusal(&certificate(shown)?, &speaks, call)?;
+            let identity = ForgedIdentity::to(&cluster[1], name, UNKNOWN_ID)?;
+            let refusal = refusal(&certificate(shown)?, &identity, call)?;
             ensure!(
                 refusal.contains(words),
                 "{shown} as {name}, {call}: {refusal}"
@@ -178,10 +178,10 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
         // Control: the same client is accepted with a member's identity.
         let member = ("node2", other);
         let harmless = ["Hello", "Progress", "ReadIndex"];
-        let heard = heard(&cluster[..3], &certificate("node2")?, member, &harmless)?;
+        let accepted = accepted(&cluster[..3], &certificate("node2")?, member, &harmless)?;
         ensure!(
-            heard.len() == 5,
-            "a member is heard, by its leader most: {heard:?}"
+            accepted.len() == 5,
+            "a member is heard, by its leader most: {accepted:?}"
         );
 
         // Nobody was drained or removed, and no stream was broken.
@@ -199,59 +199,62 @@ fn contract_g1_nobody_but_a_current_member_is_heard_by_nodes() -> Result<()> {
     })
 }
 
-/// Listens on the address of node `at` under the name `called`, and reports `speaks` as the only
-/// voter. Checks that none of the `asked` nodes accepts `speaks` as leader.
-fn talk_into_a_vote(
+/// Listens on the address of node `at` under the name `called`, and reports `identity` as the only
+/// voter. Checks that none of the `asked` nodes accepts `identity` as leader.
+fn try_forged_vote(
     cluster: &Cluster,
     asked: &[usize],
     at: usize,
-    speaks: (&str, u64),
+    identity: (&str, u64),
     called: &str,
 ) -> Result<()> {
     let dir = certificates_of(cluster);
     let address = cluster[at].config().peers;
-    let vote = Speaks::to(&cluster[asked[0]], speaks.0, speaks.1)?;
+    let vote = ForgedIdentity::to(&cluster[asked[0]], identity.0, identity.1)?;
     let runtime = tokio::runtime::Runtime::new()?;
-    let impostor = runtime.block_on(Impostor::start((&dir, speaks.0), address, called, vote))?;
-    let intruder = Intruder::with_certificate(&dir, speaks.0)?;
+    let impostor = runtime.block_on(Impostor::start((&dir, identity.0), address, called, vote))?;
+    let intruder = Intruder::with_certificate(&dir, identity.0)?;
     for &node in asked {
         let nodes = &cluster[node..=node];
-        let heard = heard(nodes, &intruder, speaks, &["Vote", "AppendEntries"])?;
-        ensure!(heard.is_empty(), "{speaks:?} as {called}: {heard:?}");
+        let accepted = accepted(nodes, &intruder, identity, &["Vote", "AppendEntries"])?;
+        ensure!(
+            accepted.is_empty(),
+            "{identity:?} as {called}: {accepted:?}"
+        );
     }
-    ensure!(impostor.asked() > 0, "nobody has asked {speaks:?}");
+    ensure!(impostor.asked() > 0, "nobody has asked {identity:?}");
     Ok(())
 }
 
 /// A node asks its peers about an unknown caller. It trusts no peer's statement about itself, or
 /// under another node's name.
 #[test]
-fn contract_g1_nobody_talks_himself_into_a_vote() -> Result<()> {
+fn contract_g1_a_forged_membership_grants_no_vote() -> Result<()> {
     start_with_certificates(3, &["node4"])?.run(|cluster| {
         let new = add_with_certificate(cluster)?;
         cluster.start_all()?;
         let learner = id_of(&cluster[0], "node4")?;
         cluster[new].kill();
         // A member without a vote.
-        talk_into_a_vote(cluster, &[0, 1, 2], new, ("node4", learner), "node4")?;
+        try_forged_vote(cluster, &[0, 1, 2], new, ("node4", learner), "node4")?;
 
         let gone = (cluster.leader()? + 1) % 3;
-        let founder = cluster[gone].name().to_owned();
+        let initial_member = cluster[gone].name().to_owned();
         let others: Vec<usize> = (0..3).filter(|index| *index != gone).collect();
-        let removed = cluster[others[0]].cluster(&["remove", &founder])?;
+        let removed = cluster[others[0]].cluster(&["remove", &initial_member])?;
         ensure!(removed.code == 0, "{removed:?}");
         cluster[gone].wait_exit()?;
         // In the name of a member.
         let member = cluster[others[1]].name().to_owned();
-        talk_into_a_vote(cluster, &others, gone, (&founder, 666), &member)?;
+        try_forged_vote(cluster, &others, gone, (&initial_member, 666), &member)?;
         cluster[others[0]].connect("a.example")?.close()
     })
 }
 
 /// Calls and claims that a node made as a member lose their effect once it is removed.
 #[test]
-fn contract_g1_a_removal_holds_for_what_came_before_it() -> Result<()> {
-    const STRANGE: u64 = 666;
+fn contract_g1_a_removal_also_ends_earlier_calls_and_claims() -> Result<()> {
+    const UNKNOWN_ID: u64 = 666;
     start_with_certificates(3, &[])?.run(|cluster| {
         let leader = cluster.leader()?;
         let (gone, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -262,29 +265,30 @@ fn contract_g1_a_removal_holds_for_what_came_before_it() -> Result<()> {
         let dir = certificates_of(cluster);
         let address = cluster[gone].config().peers;
         let runtime = tokio::runtime::Runtime::new()?;
-        let strange = Speaks::to(&cluster[other], &name, STRANGE)?;
-        let impostor = Impostor::start((&dir, &name), address, &name, strange);
+        let unknown = ForgedIdentity::to(&cluster[other], &name, UNKNOWN_ID)?;
+        let impostor = Impostor::start((&dir, &name), address, &name, unknown);
         runtime.block_on(impostor)?;
         let intruder = Intruder::with_certificate(&dir, &name)?;
         let vote = |node: usize| {
-            heard(
+            accepted(
                 &cluster[node..=node],
                 &intruder,
-                (&name, STRANGE),
+                (&name, UNKNOWN_ID),
                 &["Vote"],
             )
         };
         // A member's report of the voters is trusted.
         ensure!(!vote(other)?.is_empty(), "a member is not believed");
 
-        let speaks = Speaks::to(&cluster[leader], &name, id)?;
-        let channel = runtime.block_on(intruder.connect(&speaks.to.0))?;
+        let identity = ForgedIdentity::to(&cluster[leader], &name, id)?;
+        let channel = runtime.block_on(intruder.connect(&identity.to.0))?;
         // Keep one of these calls in flight at all times.
-        let again_and_again = |_| {
-            let (channel, speaks, name) = (channel.clone(), speaks.clone(), name.clone());
+        let add_repeatedly = |_| {
+            let (channel, identity, name) = (channel.clone(), identity.clone(), name.clone());
             runtime.spawn(async move {
                 loop {
-                    let added = Intruder::add(&channel, &speaks, &name, &address.to_string()).await;
+                    let added =
+                        Intruder::add(&channel, &identity, &name, &address.to_string()).await;
                     match added {
                         Err(refused) if !refused.message().contains("was removed") => {}
                         last => return last.is_ok(),
@@ -293,36 +297,36 @@ fn contract_g1_a_removal_holds_for_what_came_before_it() -> Result<()> {
                 }
             })
         };
-        let adding: Vec<_> = (0..4).map(again_and_again).collect();
-        let (go_on, may_go_on) = tokio::sync::oneshot::channel::<()>();
+        let adding: Vec<_> = (0..4).map(add_repeatedly).collect();
+        let (proceed, may_proceed) = tokio::sync::oneshot::channel::<()>();
         let (begun, has_begun) = tokio::sync::oneshot::channel::<()>();
         let installing = runtime.spawn({
-            let (channel, speaks) = (channel.clone(), speaks.clone());
+            let (channel, identity) = (channel.clone(), identity.clone());
             async move {
-                let go_on = async {
+                let proceed = async {
                     let _ = begun.send(());
-                    drop(may_go_on.await);
+                    drop(may_proceed.await);
                 };
-                Intruder::install(&channel, &speaks, go_on).await
+                Intruder::install(&channel, &identity, proceed).await
             }
         });
 
         runtime.block_on(has_begun)?;
         // The leader receives this after the start of the snapshot, on the same connection.
-        let _ = runtime.block_on(Intruder::call(&channel, "Hello", &speaks));
+        let _ = runtime.block_on(Intruder::call(&channel, "Hello", &identity));
 
         let removed = cluster[other].cluster(&["remove", &name])?;
         ensure!(removed.code == 0, "{removed:?}");
-        let _ = go_on.send(());
+        let _ = proceed.send(());
         for adding in adding {
-            let ended = runtime.block_on(async { tokio::time::timeout(PATIENCE, adding).await });
+            let ended = runtime.block_on(async { tokio::time::timeout(TIMEOUT, adding).await });
             ensure!(!ended??, "it has taken itself in again");
         }
         let refusal = runtime.block_on(installing)?;
         ensure!(refusal.message().contains("was removed"), "{refusal}");
         for node in [leader, other] {
-            let heard = vote(node)?;
-            ensure!(heard.is_empty(), "it has a vote: {heard:?}");
+            let accepted = vote(node)?;
+            ensure!(accepted.is_empty(), "it has a vote: {accepted:?}");
         }
         let status = cluster[other].query(&["cluster", "status"])?;
         let nodes = status["nodes"].as_array().context("no nodes")?;
@@ -395,7 +399,7 @@ fn revoke(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn contract_g1_a_revoked_certificate_goes_on_over_no_connection() -> Result<()> {
+fn contract_g1_a_revoked_certificate_ends_its_connections() -> Result<()> {
     let openssl = Command::new("openssl").arg("version").output();
     if let Err(error) = openssl {
         return skipped("revocation by OpenSSL", &error.into());
@@ -403,12 +407,12 @@ fn contract_g1_a_revoked_certificate_goes_on_over_no_connection() -> Result<()> 
     start_with_certificates(3, &[])?.run(|cluster| {
         let runtime = tokio::runtime::Runtime::new()?;
         let stolen = Intruder::with_certificate(&certificates_of(cluster), "node3")?;
-        let speaks = Speaks::to(&cluster[0], "node3", id_of(&cluster[0], "node3")?)?;
+        let identity = ForgedIdentity::to(&cluster[0], "node3", id_of(&cluster[0], "node3")?)?;
         let mut a = cluster[0].connect("a.example")?;
         let mut b = cluster[1].connect("b.example")?;
         let (channel, mut link) = runtime.block_on(async {
-            let channel = stolen.connect(&speaks.to.0).await?;
-            let mut link = Intruder::open_link(&channel, &speaks).await?;
+            let channel = stolen.connect(&identity.to.0).await?;
+            let mut link = Intruder::open_link(&channel, &identity).await?;
             link.write("a.example", &forged("forged")).await?;
             anyhow::Ok((channel, link))
         })?;
@@ -417,14 +421,14 @@ fn contract_g1_a_revoked_certificate_goes_on_over_no_connection() -> Result<()> 
 
         revoke(cluster)?;
         runtime.block_on(async {
-            tokio::time::timeout(PATIENCE, link.ended()).await?;
-            let again = Intruder::call(&channel, "Hello", &speaks).await;
+            tokio::time::timeout(TIMEOUT, link.ended()).await?;
+            let again = Intruder::call(&channel, "Hello", &identity).await;
             ensure!(again.is_err(), "it is heard again");
             anyhow::Ok(())
         })?;
         cluster[0].wait_for_log("certificate is no longer trusted")?;
         // The node is cut off as if it had died. The others continue.
-        eventually("node3 to be given up", PATIENCE, || {
+        eventually("node3 to be given up", TIMEOUT, || {
             let status = cluster[0].query(&["cluster", "status"])?;
             let nodes = status["nodes"].as_array().context("no nodes")?;
             let alive = nodes.iter().filter(|row| row["alive"] == true).count();
@@ -433,7 +437,7 @@ fn contract_g1_a_revoked_certificate_goes_on_over_no_connection() -> Result<()> 
         })?;
         a.send_message("b.example", "without it")?;
         b.receive_message("without it")?;
-        let mut new = eventually("registrations to go on", PATIENCE, || {
+        let mut new = eventually("registrations to go on", TIMEOUT, || {
             cluster[1].connect("new.example")
         })?;
         a.send_message("new.example", "new")?;

@@ -5,7 +5,7 @@ use serde_json::Value;
 use switchyard_tests::Cluster;
 
 #[test]
-fn every_line_is_json_from_the_version_to_the_last_words_and_none_is_a_librarys() -> Result<()> {
+fn every_line_is_json_from_start_to_exit_and_none_comes_from_a_library() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         cluster[0]
             .edit(|text| text.replace("\"info\"", "\"all\"") + "[log]\nformat = \"json\"\n")?;

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Component, Node, PATIENCE, SHORT_LEASE, Traffic, cli, eventually, http,
+    Cluster, Component, Node, SHORT_LEASE, TIMEOUT, Traffic, cli, eventually, http,
 };
 
 const REFUSED: i32 = 1;
@@ -47,7 +47,7 @@ fn row(via: &Node, node: &str) -> Result<Value> {
 }
 
 fn wait_for_role(via: &Node, node: &str, expected: &[&str]) -> Result<()> {
-    eventually(&format!("{node} to be {expected:?}"), PATIENCE, || {
+    eventually(&format!("{node} to be {expected:?}"), TIMEOUT, || {
         let row = row(via, node)?;
         let role = row["role"].as_str().context("no role")?;
         ensure!(expected.contains(&role), "{row}");
@@ -58,7 +58,7 @@ fn wait_for_role(via: &Node, node: &str, expected: &[&str]) -> Result<()> {
 /// Waits until every running node lists these domains, each with the node that holds it.
 fn wait_for_table(cluster: &[Node], expected: &[(&str, &str)]) -> Result<()> {
     for node in cluster.iter().filter(|node| node.is_running()) {
-        eventually(&format!("the table of {}", node.name()), PATIENCE, || {
+        eventually(&format!("the table of {}", node.name()), TIMEOUT, || {
             let listed = node.query(&["components"])?;
             let rows = listed["components"].as_array().context("no components")?;
             let rows = rows
@@ -125,7 +125,7 @@ fn learners_vote_by_themselves_while_voters_are_fewer_than_wanted() -> Result<()
                 |row: &Value| Some((row["node"].as_str()?.to_owned(), row["role"] != "learner"));
             Ok(nodes.iter().filter_map(role).collect())
         };
-        let learner = eventually("three voters", PATIENCE, || {
+        let learner = eventually("three voters", TIMEOUT, || {
             let roles = roles(cluster)?;
             ensure!(roles.len() == 4, "{roles:?}");
             let mut learners = roles.iter().filter(|(_, votes)| !votes);
@@ -240,7 +240,7 @@ fn drain_under_traffic(cluster: &[Node], new: usize) -> Result<()> {
         "a.example",
         "leaver.example",
         "remote-server-timeout",
-        PATIENCE,
+        TIMEOUT,
     )?;
     traffic.wait_for_deliveries("a.example", "b.example", 500)?;
     traffic.finish_with(&[], &[], &["leaver.example"])?;
@@ -282,7 +282,7 @@ fn ends_as_removed(cluster: &mut Cluster, index: usize) -> Result<()> {
 }
 
 #[test]
-fn nobody_is_removed_whom_the_quorum_needs_and_typos_are_told() -> Result<()> {
+fn a_node_that_the_quorum_needs_is_not_removed_and_typos_are_reported() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let leader = cluster.leader()?;
         let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -332,7 +332,7 @@ fn the_leader_is_removed_and_the_others_go_on() -> Result<()> {
         lost.receive_stream_error("system-shutdown")?;
         ends_as_removed(cluster, leader)?;
         exchange(&mut a, &mut b, "without it")?;
-        let mut new = eventually("registrations to go on", PATIENCE, || {
+        let mut new = eventually("registrations to go on", TIMEOUT, || {
             cluster[other].connect("new.example")
         })?;
         exchange(&mut a, &mut new, "new")?;
@@ -426,7 +426,7 @@ fn clusters_pointed_at_each_other_keep_apart() -> Result<()> {
         other[0].configure(|config| {
             config.peers = address;
             config.advertise = address;
-            config.founders[0].address = address;
+            config.initial_members[0].address = address;
         })?;
         other.start_all()?;
         let _b = other[0].connect("b.example")?;

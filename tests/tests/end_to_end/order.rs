@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use switchyard_tests::{
-    Cluster, Component, ComponentReceiver, Cut, Element, Fate, History, Node, PATIENCE,
-    SHORT_LEASE, eventually,
+    Cluster, Component, ComponentReceiver, Cut, Element, History, Node, ReceiverStatus,
+    SHORT_LEASE, TIMEOUT, eventually,
 };
 
 /// The maximum of outstanding stanzas. It exceeds a link's queue for one destination, so that some
@@ -21,28 +21,28 @@ const SOME: usize = 1000;
 const DOMAIN: &str = "bot.example";
 
 #[test]
-fn contract_d2_what_an_unreachable_instance_never_had_is_not_overtaken() -> Result<()> {
-    with_two_instances(|cluster, scene, mut preferred| {
-        scene.receive(&mut preferred)?;
+fn contract_d2_stanzas_for_an_unreachable_instance_are_not_overtaken() -> Result<()> {
+    with_two_instances(|cluster, scenario, mut preferred| {
+        scenario.receive(&mut preferred)?;
         // For less than its lease, so that it stays an instance.
-        cluster.links().isolate(scene.way.1, Cut::Broken);
+        cluster.links().isolate(scenario.nodes.1, Cut::Broken);
         // Keep reading. Otherwise the whole window could be in this socket, with nothing left to
         // move.
-        scene.await_other(|| scene.receive_what_is_there(&mut preferred))?;
+        scenario.await_other(|| scenario.receive_what_is_there(&mut preferred))?;
         cluster.links().heal_all();
-        scene.receive(&mut preferred)?;
+        scenario.receive(&mut preferred)?;
         Ok(preferred)
     })
 }
 
 #[test]
-fn contract_d2_what_an_instance_did_not_take_before_it_went_is_not_overtaken() -> Result<()> {
-    with_two_instances(|cluster, scene, mut preferred| {
+fn contract_d2_stanzas_left_by_a_closed_instance_are_not_overtaken() -> Result<()> {
+    with_two_instances(|cluster, scenario, mut preferred| {
         for _ in 0..4 {
-            scene.receive(&mut preferred)?;
-            scene.in_order(&preferred.close_and_receive_rest()?)?;
-            scene.await_other(|| Ok(()))?;
-            preferred = cluster[scene.way.1].connect(DOMAIN)?;
+            scenario.receive(&mut preferred)?;
+            scenario.in_order(&preferred.close_and_receive_rest()?)?;
+            scenario.await_other(|| Ok(()))?;
+            preferred = cluster[scenario.nodes.1].connect(DOMAIN)?;
         }
         Ok(preferred)
     })
@@ -50,7 +50,8 @@ fn contract_d2_what_an_instance_did_not_take_before_it_went_is_not_overtaken() -
 
 /// The previous node still has stanzas for the component, and its old registration.
 #[test]
-fn contract_d2_who_leaves_a_hanging_node_gets_nothing_old_behind_newer_stanzas() -> Result<()> {
+fn contract_d2_a_component_that_leaves_a_hanging_node_gets_no_old_stanza_after_newer_ones()
+-> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let home = cluster.leader()?;
         let hanging = &cluster[(home + 1) % 3];
@@ -94,7 +95,7 @@ fn contract_d2_who_leaves_a_hanging_node_gets_nothing_old_behind_newer_stanzas()
 /// Both instances are unreachable for a moment, and then only the preferred one is reachable. The
 /// other's node hangs until it is declared dead.
 #[test]
-fn contract_d2_what_waited_for_another_instance_is_not_overtaken() -> Result<()> {
+fn contract_d2_stanzas_queued_for_another_instance_are_not_overtaken() -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -121,8 +122,8 @@ fn contract_d2_what_waited_for_another_instance_is_not_overtaken() -> Result<()>
         cluster.links().heal(home, away);
         cluster.links().heal(away, home);
         let mut last = 0;
-        let given_up = Instant::now() + Duration::from_secs(5);
-        while Instant::now() < given_up {
+        let deadline = Instant::now() + Duration::from_secs(5);
+        while Instant::now() < deadline {
             send(&mut sender)?;
             while let Some(stanza) = preferred.receive_within(Duration::from_millis(2))? {
                 let number: u64 = stanza.attribute("id").parse()?;
@@ -137,7 +138,7 @@ fn contract_d2_what_waited_for_another_instance_is_not_overtaken() -> Result<()>
 
 /// Stanzas of many users are queued for an instance that does not read, when a second one connects.
 #[test]
-fn contract_r2_what_waited_together_is_shared_out_by_users() -> Result<()> {
+fn contract_r2_queued_stanzas_are_redistributed_by_user() -> Result<()> {
     const USERS: usize = 64;
     const STANZAS: usize = 10_000;
     Cluster::start(3)?.run(|cluster| {
@@ -156,7 +157,7 @@ fn contract_r2_what_waited_together_is_shared_out_by_users() -> Result<()> {
         let mut count = 0;
         // A user's stanzas at the second instance must be later than those at the first.
         let mut at_second = Vec::new();
-        eventually("all that was sent", PATIENCE, || {
+        eventually("all that was sent", TIMEOUT, || {
             while let Some(stanza) = second.receive_within(Duration::from_millis(1))? {
                 at_second.push(stanza.attribute("id").parse::<usize>()?);
                 count += 1;
@@ -181,12 +182,12 @@ fn contract_r2_what_waited_together_is_shared_out_by_users() -> Result<()> {
 }
 
 /// One user's stanzas to a domain with instances on two nodes.
-struct Scene {
+struct Scenario {
     history: Mutex<History>,
     /// The sender, chosen so that its stanzas go to the preferred instance.
     user: String,
     /// The sender's node, and the node of the preferred instance.
-    way: (usize, usize),
+    nodes: (usize, usize),
     /// How many have reached the other instance.
     at_other: Mutex<usize>,
     is_over: AtomicBool,
@@ -195,22 +196,22 @@ struct Scene {
 /// Sends to a domain with two instances while `act` disturbs the preferred one. `act` returns the
 /// preferred instance's current connection.
 fn with_two_instances(
-    act: impl FnOnce(&Cluster, &Scene, Component) -> Result<Component>,
+    act: impl FnOnce(&Cluster, &Scenario, Component) -> Result<Component>,
 ) -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, "")?;
     cluster.start_all()?;
     cluster.run(|cluster| {
         // Neither end of the cut link is the leader, so that the cut affects only stanzas.
         let leader = cluster.leader()?;
-        let way = ((leader + 1) % 3, (leader + 2) % 3);
-        let mut sender = cluster[way.0].connect("far.example")?;
-        let mut preferred = cluster[way.1].connect(DOMAIN)?;
+        let nodes = ((leader + 1) % 3, (leader + 2) % 3);
+        let mut sender = cluster[nodes.0].connect("far.example")?;
+        let mut preferred = cluster[nodes.1].connect(DOMAIN)?;
         let other = cluster[leader].connect(DOMAIN)?;
-        await_both(&cluster[way.0])?;
-        let scene = Scene {
+        await_both(&cluster[nodes.0])?;
+        let scenario = Scenario {
             history: Mutex::new(History::unordered()),
             user: preferred.user_of(&mut sender)?,
-            way,
+            nodes,
             at_other: Mutex::new(0),
             is_over: AtomicBool::new(false),
         };
@@ -219,15 +220,15 @@ fn with_two_instances(
         let stop = AtomicBool::new(false);
         thread::scope(|scope| {
             let sending = scope.spawn(|| {
-                let flow = (scene.user.as_str(), DOMAIN);
-                sender.keep_sending(flow, &scene.history, WINDOW, &stop)
+                let flow = (scenario.user.as_str(), DOMAIN);
+                sender.keep_sending(flow, &scenario.history, WINDOW, &stop)
             });
-            let bounced = scope.spawn(|| scene.follow_errors(&mut errors));
-            let followed = scope.spawn(|| scene.follow_other(&mut other));
-            let acted = act(cluster, &scene, preferred);
+            let bounced = scope.spawn(|| scenario.follow_errors(&mut errors));
+            let followed = scope.spawn(|| scenario.follow_other(&mut other));
+            let acted = act(cluster, &scenario, preferred);
             stop.store(true, Ordering::Relaxed);
-            let finished = acted.and_then(|mut preferred| scene.finish(&mut preferred));
-            scene.is_over.store(true, Ordering::Relaxed);
+            let finished = acted.and_then(|mut preferred| scenario.finish(&mut preferred));
+            scenario.is_over.store(true, Ordering::Relaxed);
             let joined = [sending, bounced, followed].map(|thread| thread.join());
             // Report an ordering error in preference to the timeout that it causes.
             for outcome in joined {
@@ -235,13 +236,16 @@ fn with_two_instances(
             }
             finished
         })?;
-        scene.history.into_inner().judge(Fate::Stayed)
+        scenario
+            .history
+            .into_inner()
+            .verify(ReceiverStatus::Connected)
     })
 }
 
 /// Waits until `node` knows both instances.
 fn await_both(node: &Node) -> Result<()> {
-    eventually("both instances in the sender's table", PATIENCE, || {
+    eventually("both instances in the sender's table", TIMEOUT, || {
         let listed = node.query(&["components", "--domain", DOMAIN])?;
         let rows = listed["components"].as_array().map_or(0, Vec::len);
         ensure!(rows == 2, "{listed}");
@@ -249,7 +253,7 @@ fn await_both(node: &Node) -> Result<()> {
     })
 }
 
-impl Scene {
+impl Scenario {
     /// Receives [`SOME`] stanzas at the preferred instance.
     fn receive(&self, preferred: &mut Component) -> Result<()> {
         let stanzas: Result<Vec<_>> = (0..SOME).map(|_| preferred.receive()).collect();
@@ -284,7 +288,7 @@ impl Scene {
     /// meanwhile.
     fn await_other(&self, mut work: impl FnMut() -> Result<()>) -> Result<()> {
         let before = *self.at_other.lock();
-        eventually("stanzas at the other instance", PATIENCE, || {
+        eventually("stanzas at the other instance", TIMEOUT, || {
             work()?;
             let arrived = *self.at_other.lock() - before;
             ensure!(arrived >= SOME, "only {arrived}");
@@ -321,7 +325,7 @@ impl Scene {
     /// Receives until every stanza has an outcome.
     fn finish(&self, preferred: &mut Component) -> Result<()> {
         let mut last = None;
-        eventually("an outcome for every stanza", PATIENCE, || {
+        eventually("an outcome for every stanza", TIMEOUT, || {
             while let Some(stanza) = preferred.receive_within(Duration::from_millis(50))? {
                 self.note(&stanza, &mut last)?;
             }

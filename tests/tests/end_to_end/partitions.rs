@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Component, Cut, Listener, Node, PATIENCE, SHORT_LEASE, eventually, http,
+    Cluster, Component, Cut, Listener, Node, SHORT_LEASE, TIMEOUT, eventually, http,
 };
 
 #[test]
@@ -26,7 +26,7 @@ fn contract_r5_a_node_that_was_cut_off_comes_back_with_its_components() -> Resul
             cluster.links().isolate(lost, cut);
             // The others elect a leader, which declares the node dead. The node still routes
             // locally.
-            eventually("the registrations to go", PATIENCE, || {
+            eventually("the registrations to go", TIMEOUT, || {
                 let listed = cluster[other].query(&["components", "--linearizable"])?;
                 ensure!(domains(&listed)? == ["b.example"], "{listed}");
                 Ok(())
@@ -38,7 +38,7 @@ fn contract_r5_a_node_that_was_cut_off_comes_back_with_its_components() -> Resul
 
             cluster.links().heal_all();
             for node in cluster.iter() {
-                eventually("everything to be registered again", PATIENCE, || {
+                eventually("everything to be registered again", TIMEOUT, || {
                     let listed = node.query(&["components"])?;
                     let expected = ["a.example", "b.example", "near.example"];
                     ensure!(domains(&listed)? == expected, "{}: {listed}", node.name());
@@ -72,7 +72,7 @@ fn contract_r6_everything_goes_on_when_quorum_was_lost_for_longer_than_a_lease()
         // The link between the two stays up, and neither can be declared dead without a quorum.
         cluster[2..].iter_mut().for_each(Node::kill);
         for node in &cluster[..2] {
-            eventually("the lease to run out", PATIENCE, || {
+            eventually("the lease to run out", TIMEOUT, || {
                 let (status, body) = http::get(node.config().http, "/readyz")?;
                 ensure!(status == 503 && body.contains(NOT_JOINED), "{body}");
                 Ok(())
@@ -89,7 +89,8 @@ fn contract_r6_everything_goes_on_when_quorum_was_lost_for_longer_than_a_lease()
 const EXCLUSIVE: Listener = Listener::Hidden;
 
 #[test]
-fn contract_r3_r6_of_those_who_were_accepted_locally_one_keeps_an_exclusive_name() -> Result<()> {
+fn contract_r3_r6_one_of_several_locally_accepted_components_keeps_an_exclusive_name() -> Result<()>
+{
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     for node in cluster.iter() {
         let option = "hidden_components = true\n";
@@ -103,7 +104,7 @@ fn contract_r3_r6_of_those_who_were_accepted_locally_one_keeps_an_exclusive_name
         let alone = cluster.leader()?;
         cluster.links().isolate(alone, Cut::Silent);
         let claim = |node: usize, name: &str| {
-            eventually(&format!("{name} on {node}"), PATIENCE, || {
+            eventually(&format!("{name} on {node}"), TIMEOUT, || {
                 Component::connect(cluster[node].listener(EXCLUSIVE), name)
             })
         };
@@ -142,7 +143,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// Checks that every node lists `name` once, and can deliver to it.
 fn has_one_owner(cluster: &Cluster, name: &str, owner: &mut Component) -> Result<()> {
     for (number, node) in cluster.iter().enumerate() {
-        eventually("one owner", PATIENCE, || {
+        eventually("one owner", TIMEOUT, || {
             let listed = node.query(&["components", "--domain", name])?;
             ensure!(domains(&listed)? == [name], "{}: {listed}", node.name());
             Ok(())
@@ -156,7 +157,7 @@ fn has_one_owner(cluster: &Cluster, name: &str, owner: &mut Component) -> Result
 /// Waits until a message from one arrives at the other.
 fn reaches(from: &mut Component, to: &mut Component) -> Result<()> {
     let domain = to.domain().to_owned();
-    eventually(&format!("a message to {domain}"), PATIENCE, || {
+    eventually(&format!("a message to {domain}"), TIMEOUT, || {
         from.send_message(&domain, "again")?;
         let received = to.receive_within(Duration::from_millis(500))?;
         let received = received.context("it was not delivered")?;

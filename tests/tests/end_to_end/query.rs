@@ -9,7 +9,7 @@ use serde_json::json;
 use switchyard_registry::registry_api::change::Kind;
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{ListRequest, LookupRequest, WatchRequest, WatchResponse};
-use switchyard_tests::{Cluster, Component, Listener, Node, PATIENCE, cli, eventually, http};
+use switchyard_tests::{Cluster, Component, Listener, Node, TIMEOUT, cli, eventually, http};
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -28,14 +28,14 @@ fn contract_a3_the_query_commands_print_the_documented_json_on_every_node() -> R
         let _chat =
             Component::connect_subdomain(cluster[2].listener(Listener::Disconnect), "chat")?;
         for node in &**cluster {
-            let rows = eventually("three registrations", PATIENCE, || {
-                let answer = node.query(&["components"])?;
-                ensure!(answer["revision"].as_u64() > Some(0), "{answer}");
-                let rows = answer["components"]
+            let rows = eventually("three registrations", TIMEOUT, || {
+                let response = node.query(&["components"])?;
+                ensure!(response["revision"].as_u64() > Some(0), "{response}");
+                let rows = response["components"]
                     .as_array()
                     .context("no components")?
                     .clone();
-                ensure!(rows.len() == 3, "{answer}");
+                ensure!(rows.len() == 3, "{response}");
                 Ok(rows)
             })?;
             let expected = [
@@ -62,7 +62,7 @@ fn contract_a3_the_query_commands_print_the_documented_json_on_every_node() -> R
 }
 
 fn check_status(cluster: &Cluster, node: &Node) -> Result<()> {
-    eventually("a complete cluster status", PATIENCE, || {
+    eventually("a complete cluster status", TIMEOUT, || {
         let status = node.query(&["cluster", "status"])?;
         ensure!(status["cluster"] == "test", "{status}");
         ensure!(status["problems"][0].is_null(), "{status}");
@@ -109,7 +109,7 @@ fn tables_for_people(node: &Node) -> Result<()> {
 }
 
 #[test]
-fn contract_a1_the_api_answers_lookups_lists_and_watches() -> Result<()> {
+fn contract_a1_the_api_serves_lookups_lists_and_watches() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let api = cluster[1].config().api;
         block_on(async {
@@ -176,7 +176,7 @@ fn contract_a1_a_watch_follows_a_list_of_several_pages_from_the_first_one() -> R
             for component in [first, second] {
                 let domain = component.domain().to_owned();
                 component.close()?;
-                node.wait_until_forgotten(&domain, PATIENCE)?;
+                node.wait_until_forgotten(&domain, TIMEOUT)?;
             }
             let _new = [node.connect("a.example")?, node.connect("d.example")?];
             request.page_token = one.next_page_token;
@@ -189,7 +189,7 @@ fn contract_a1_a_watch_follows_a_list_of_several_pages_from_the_first_one() -> R
             };
             let mut watch = client.watch(request).await?.into_inner();
             let heartbeat = loop {
-                let message = tokio::time::timeout(PATIENCE, watch.message()).await??;
+                let message = tokio::time::timeout(TIMEOUT, watch.message()).await??;
                 let message = message.context("the watch has ended")?;
                 for change in message.changes {
                     match (change.kind(), change.component.context("no row")?.domain) {
@@ -224,7 +224,7 @@ pub(crate) async fn next(watch: &mut Streaming<WatchResponse>) -> Result<WatchRe
             }
         }
     };
-    tokio::time::timeout(PATIENCE, next).await?
+    tokio::time::timeout(TIMEOUT, next).await?
 }
 
 /// Domain and node of the next change, which has to be of that kind, and its revision.
@@ -304,8 +304,8 @@ fn contract_a1_generic_tools_find_health_and_reflection() -> Result<()> {
                 .await?;
             let mut health = HealthClient::new(channel.clone());
             for service in HEALTH_SERVICES {
-                let answer = health.check(health_of(service)).await.context(service)?;
-                let status = answer.into_inner().status();
+                let response = health.check(health_of(service)).await.context(service)?;
+                let status = response.into_inner().status();
                 ensure!(status == ServingStatus::Serving, "{service:?}: {status:?}");
             }
             let services = list_services(channel).await?;
@@ -364,12 +364,12 @@ fn health_of(service: &str) -> HealthCheckRequest {
 
 /// Waits until every service of `node` has `status`.
 fn wait_for_health(node: &Node, status: ServingStatus) -> Result<()> {
-    eventually("the health of the node", PATIENCE, || {
+    eventually("the health of the node", TIMEOUT, || {
         block_on(async {
             let mut health = HealthClient::new(channel(node).await?);
             for service in HEALTH_SERVICES {
-                let answer = health.check(health_of(service)).await.context(service)?;
-                let found = answer.into_inner().status();
+                let response = health.check(health_of(service)).await.context(service)?;
+                let found = response.into_inner().status();
                 ensure!(found == status, "{} {service:?}: {found:?}", node.name());
             }
             Ok(())
@@ -378,8 +378,8 @@ fn wait_for_health(node: &Node, status: ServingStatus) -> Result<()> {
 }
 
 async fn next_health(watch: &mut Streaming<HealthCheckResponse>) -> Result<ServingStatus> {
-    let answer = watch.message().await?.context("the watch has ended")?;
-    Ok(answer.status())
+    let response = watch.message().await?.context("the watch has ended")?;
+    Ok(response.status())
 }
 
 async fn channel(node: &Node) -> Result<Channel> {
@@ -394,10 +394,10 @@ async fn list_services(channel: Channel) -> Result<Vec<String>> {
     };
     let mut client = ServerReflectionClient::new(channel);
     let requests = tokio_stream::once(request);
-    let mut answers = client.server_reflection_info(requests).await?.into_inner();
-    let answer = answers.message().await?.context("no answer")?;
-    let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else {
-        anyhow::bail!("{answer:?}");
+    let mut responses = client.server_reflection_info(requests).await?.into_inner();
+    let response = responses.message().await?.context("no answer")?;
+    let Some(MessageResponse::ListServicesResponse(list)) = response.message_response else {
+        anyhow::bail!("{response:?}");
     };
     Ok(list
         .service

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use switchyard_tests::{
-    Cluster, ComponentReceiver, Element, Fate, History, Node, PATIENCE, eventually,
+    Cluster, ComponentReceiver, Element, History, Node, ReceiverStatus, TIMEOUT, eventually,
 };
 
 const ROUNDS: usize = 30;
@@ -32,7 +32,7 @@ fn contract_d1_every_stanza_has_one_outcome_while_its_receiver_moves_between_nod
         })?;
         let history = history.into_inner();
         eprintln!("{history}");
-        history.judge(Fate::Stayed)
+        history.verify(ReceiverStatus::Connected)
     })
 }
 
@@ -43,17 +43,17 @@ fn collect_bounces(
     sent_all: &AtomicBool,
 ) -> Result<()> {
     while !sent_all.load(Ordering::Relaxed) || history.lock().outstanding() > 0 {
-        let patience = if sent_all.load(Ordering::Relaxed) {
-            PATIENCE
+        let timeout = if sent_all.load(Ordering::Relaxed) {
+            TIMEOUT
         } else {
             Duration::from_millis(20)
         };
-        match receiver.receive_within(patience)? {
+        match receiver.receive_within(timeout)? {
             Some(stanza) => {
                 let (condition, _) = stanza.stanza_error().context("no error")?;
                 history.lock().bounced(number(&stanza)?, condition);
             }
-            None => ensure!(patience < PATIENCE, "no outcome: {}", history.lock()),
+            None => ensure!(timeout < TIMEOUT, "no outcome: {}", history.lock()),
         }
     }
     Ok(())
@@ -64,7 +64,7 @@ fn collect_bounces(
 fn move_around(cluster: &[Node], history: &Mutex<History>) -> Result<()> {
     for round in 0..ROUNDS {
         let node = &cluster[round % cluster.len()];
-        let mut component = eventually("the name to be free", PATIENCE, || {
+        let mut component = eventually("the name to be free", TIMEOUT, || {
             node.connect("mover.example")
         })?;
         for _ in 0..300 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, Element, Host, PATIENCE, SECRET, eventually, http};
+use switchyard_tests::{Cluster, Component, Element, Host, SECRET, TIMEOUT, eventually, http};
 
 const ROOMS: &str = "muc.host.test";
 const MUC: &str = "http://jabber.org/protocol/muc";
@@ -77,7 +77,7 @@ fn join(host: &Host, service: &mut Component, user: &str, occupant: &str) -> Res
 /// Waits until every running node has `count` joins in its record.
 fn wait_for_record(cluster: &Cluster, count: usize) -> Result<()> {
     for node in cluster.iter().filter(|it| it.is_running()) {
-        eventually("the record", PATIENCE, || {
+        eventually("the record", TIMEOUT, || {
             let metrics = http::get(node.config().http, "/metrics")?.1;
             let value = metrics
                 .lines()
@@ -160,7 +160,7 @@ fn contract_j1_j2_a_new_copy_gets_the_joins_that_are_in_force_in_order() -> Resu
         let occupants = [&joins[0], &renaming, &joins[5]];
         old.send(&occupants.map(|it| absent(it, 332)).concat())?;
         old.close()?;
-        cluster[1].wait_until_forgotten(ROOMS, PATIENCE)?;
+        cluster[1].wait_until_forgotten(ROOMS, TIMEOUT)?;
         host.send(ROOMS, &presence("late", "room/late", "type='unavailable'/>"))?;
         // The refused join is still recorded, in case the room accepts it after all.
         wait_for_record(cluster, 4)?;
@@ -212,7 +212,7 @@ fn contract_j2_a_room_whose_share_moves_is_left_at_the_old_copy() -> Result<()> 
         }
         let (mut left, mut messages) = (Vec::new(), 0);
         let room = |it: &Element| it.attribute("to").split('/').next().map(str::to_owned);
-        eventually("the messages and the leaves", PATIENCE, || {
+        eventually("the messages and the leaves", TIMEOUT, || {
             let pause = std::time::Duration::from_millis(10);
             while let Some(stanza) = new.receive_within(pause)? {
                 match &*stanza.name {
@@ -250,7 +250,7 @@ fn contract_j2_a_users_messages_wait_until_the_room_has_accepted_the_replayed_jo
         // The uplink is on one node, so the messages come both locally and over a link.
         for node in [1, 2] {
             service.close()?;
-            cluster[0].wait_until_forgotten(ROOMS, PATIENCE)?;
+            cluster[0].wait_until_forgotten(ROOMS, TIMEOUT)?;
             for (user, body) in [("amy", "one"), ("bob", "other"), ("amy", "two")] {
                 host.send_message(
                     &format!("{user}@host.test/r"),
@@ -335,7 +335,7 @@ fn contract_j4_the_record_survives_a_rolling_restart_and_the_loss_of_a_node() ->
         ensure!(first.attribute("from") == "bob@host.test/r", "{first:?}");
         expect_replay(&host, &mut service, &joins[1..])?;
         cluster[0].kill();
-        let mut service = eventually("a quorum", PATIENCE, || connect(cluster, 1))?;
+        let mut service = eventually("a quorum", TIMEOUT, || connect(cluster, 1))?;
         let replayed = [service.receive()?, service.receive()?];
         let users = replayed.each_ref().map(|it| it.attribute("from"));
         ensure!(

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::{
-    Cluster, Component, Listener, Node, PATIENCE, SECRET, Traffic, eventually, http,
+    Cluster, Component, Listener, Node, SECRET, TIMEOUT, Traffic, eventually, http,
 };
 
 #[test]
@@ -127,13 +127,13 @@ fn change_the_rest(node: &Node) -> Result<()> {
     wait_for_reloads(node, "applied", 6)?;
     logged(node, "\"node.data_dir\" has changed, which needs a restart")?;
     authenticate(node.config().spare, "third hunter")?.close()?;
-    eventually("a line at the level debug", PATIENCE, || {
+    eventually("a line at the level debug", TIMEOUT, || {
         logged(node, "DEBUG")
     })?;
     // The second reload does not wait for the first.
     node.reload(|text| text)?;
     node.reload(|text| text.replacen("\"debug\"", "\"info\"", 1))?;
-    eventually("the last to count", PATIENCE, || {
+    eventually("the last to count", TIMEOUT, || {
         let changes = node.log().matches("general.loglevel").count();
         ensure!(changes == 2, "the level has changed {changes} times");
         Ok(())
@@ -151,7 +151,7 @@ fn remove_the_listener(node: &Node) -> Result<()> {
     })?;
     open.receive_stream_error("reset")?;
     let gone = || ensure_err(Component::open(address, "new.example", ""));
-    eventually("nobody to listen there", PATIENCE, gone)
+    eventually("nobody to listen there", TIMEOUT, gone)
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_reload_of_a_node_that_starts_or_stops_does_not_end_it() -> Result<()> {
     let mut cluster = Cluster::prepare(2)?;
     // Alone it has no quorum, so it stays in startup.
     cluster[0].start()?;
-    eventually("the node to be up", PATIENCE, || {
+    eventually("the node to be up", TIMEOUT, || {
         http::get(cluster[0].config().http, "/healthz")
     })?;
     cluster[0].reload(|text| text)?;
@@ -191,7 +191,7 @@ fn logged(node: &Node, part: &str) -> Result<()> {
 
 fn wait_for_reloads(node: &Node, outcome: &str, count: u64) -> Result<()> {
     let line = format!("switchyard_config_reloads_total{{outcome=\"{outcome}\"}} {count}");
-    eventually(&line, PATIENCE, || {
+    eventually(&line, TIMEOUT, || {
         let (_, metrics) = http::get(node.config().http, "/metrics")?;
         ensure!(metrics.lines().any(|found| found == line), "not yet");
         Ok(())

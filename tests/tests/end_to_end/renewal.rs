@@ -8,7 +8,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::tls::{TlsProxy, certificate, presents};
 use switchyard_tests::{
-    Authority, Cluster, Foreign, Host, Listener, Manner, Node, PATIENCE, SECRET, eventually, http,
+    Cluster, Host, Listener, Node, RemoteBehaviour, RemoteServer, SECRET, TIMEOUT, TestCa,
+    eventually, http,
 };
 
 use crate::node_tls::{cluster_tls, make_certificates};
@@ -22,7 +23,7 @@ fn swap(link: &Path, target: &str) -> Result<()> {
     Ok(fs::rename(new, link)?)
 }
 
-/// Splits a file from [`Authority`] into `fullchain.pem` and `privkey.pem` in `dir`.
+/// Splits a file from [`TestCa`] into `fullchain.pem` and `privkey.pem` in `dir`.
 fn split(file: &Path, dir: &Path) -> Result<()> {
     let text = fs::read_to_string(file)?;
     let (chain, key) = text.split_at(text.rfind("-----BEGIN").context("no key")?);
@@ -33,13 +34,13 @@ fn split(file: &Path, dir: &Path) -> Result<()> {
 
 fn will_present(address: SocketAddr, name: &str, file: &Path) -> Result<()> {
     let expected = certificate(file)?;
-    eventually("the renewed certificate", PATIENCE, || {
+    eventually("the renewed certificate", TIMEOUT, || {
         presents(address, name, &expected)
     })
 }
 
 fn will_reject(node: &Node, count: usize) -> Result<()> {
-    eventually("the count of rejected changes", PATIENCE, || {
+    eventually("the count of rejected changes", TIMEOUT, || {
         let (_, page) = http::get(node.config().http, "/metrics")?;
         ensure!(page.contains(&format!(
             "\nswitchyard_certificate_changes_rejected {count}\n"
@@ -95,7 +96,7 @@ fn contract_a4_every_port_renews_and_other_edits_wait_for_the_signal() -> Result
 fn contract_a4_a_half_written_pair_keeps_the_old_one_and_delays_no_other() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let dir = cluster.dir().to_owned();
-        let ca = Authority::new(&dir, "ca")?;
+        let ca = TestCa::new(&dir, "ca")?;
         let (old, new) = (ca.issue("old", &["a.test"])?, ca.issue("new", &["a.test"])?);
         split(&old, &dir.join("archive/1"))?;
         split(&new, &dir.join("archive/2"))?;
@@ -142,8 +143,8 @@ fn contract_a4_a_half_written_pair_keeps_the_old_one_and_delays_no_other() -> Re
 fn contract_a4_outgoing_connections_use_renewed_files_and_uplinks_stay_open() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
         let dir = cluster.dir().to_owned();
-        let (ca, other_ca) = (Authority::new(&dir, "ca")?, Authority::new(&dir, "other")?);
-        let (host, far) = (Host::start("")?, Foreign::start("far.test", Manner::Well)?);
+        let (ca, other_ca) = (TestCa::new(&dir, "ca")?, TestCa::new(&dir, "other")?);
+        let (host, far) = (Host::start("")?, RemoteServer::start("far.test", RemoteBehaviour::Normal)?);
         let uplink = host.uplink("up.own.test");
         let plain = uplink.split('"').nth(1).context("no server")?;
         let host_tls = TlsProxy::start(&ca.issue("host", &["127.0.0.1"])?, plain.parse()?)?;
@@ -164,7 +165,7 @@ fn contract_a4_outgoing_connections_use_renewed_files_and_uplinks_stay_open() ->
 
         let new = certificate(&ca.issue("own", &[OWN])?)?;
         fs::write(dir.join("ca.pem"), [fs::read(dir.join("ca.pem"))?, fs::read(dir.join("other.pem"))?].concat())?;
-        eventually("both sections to be reloaded", PATIENCE, || {
+        eventually("both sections to be reloaded", TIMEOUT, || {
             ensure!(node.log().matches("TLS files reloaded").count() >= 2 && test()?.code == 0);
             Ok(())
         })?;

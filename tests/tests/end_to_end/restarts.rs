@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use switchyard_tests::{
-    Cluster, Component, Cut, Fate, History, Links, Listener, PATIENCE, eventually, http,
+    Cluster, Component, Cut, History, Links, Listener, ReceiverStatus, TIMEOUT, eventually, http,
 };
 
 use super::node_tls::{certificates_of, cluster_tls, make_certificates};
@@ -20,7 +20,7 @@ const WINDOW: u64 = 2000;
 const LEASE_MS: u64 = 5000;
 
 /// Numbered stanzas to one gateway, across its reconnects.
-pub(crate) struct Scene {
+pub(crate) struct Scenario {
     pub(crate) history: Mutex<History>,
     /// The last number received on any connection.
     last: Mutex<u64>,
@@ -29,7 +29,7 @@ pub(crate) struct Scene {
     is_over: AtomicBool,
 }
 
-impl Scene {
+impl Scenario {
     pub(crate) fn new() -> Self {
         Self {
             history: Mutex::new(History::unordered()),
@@ -41,21 +41,21 @@ impl Scene {
     }
 
     /// Sends from node `home` to a gateway on node `first`, while `act` injects restarts.
-    pub(crate) fn play(
+    pub(crate) fn run(
         &self,
         cluster: &mut Cluster,
         (home, first): (usize, usize),
         act: impl FnOnce(&mut Cluster, &Self, Component) -> Result<()>,
     ) -> Result<()> {
         let gateway = cluster[first].connect(GATEWAY)?;
-        let (mut sender, mut answers) = cluster[home].connect(SENDER)?.split();
+        let (mut sender, mut bounces) = cluster[home].connect(SENDER)?.split();
         thread::scope(|scope| {
             let sending = scope.spawn(|| {
                 sender.keep_sending((SENDER, GATEWAY), &self.history, WINDOW, &self.stop)
             });
             scope.spawn(|| {
                 while !self.is_over.load(Ordering::Relaxed) {
-                    if let Ok(Some(error)) = answers.receive_within(Duration::from_millis(100)) {
+                    if let Ok(Some(error)) = bounces.receive_within(Duration::from_millis(100)) {
                         let shown = String::from_utf8_lossy(&error.raw).into_owned();
                         self.bounced.lock().push(shown);
                     }
@@ -64,7 +64,7 @@ impl Scene {
             let acted = act(cluster, self, gateway);
             self.stop.store(true, Ordering::Relaxed);
             let finished = acted.and_then(|()| {
-                eventually("everything to arrive", PATIENCE, || {
+                eventually("everything to arrive", TIMEOUT, || {
                     let outstanding = self.history.lock().outstanding();
                     ensure!(
                         outstanding == 0,
@@ -85,7 +85,7 @@ impl Scene {
             bounced.len(),
             bounced[0]
         );
-        self.history.lock().judge(Fate::Stayed)
+        self.history.lock().verify(ReceiverStatus::Connected)
     }
 
     /// Receives until the connection ends, or for `time` and then closes it. If the sender has
@@ -95,7 +95,7 @@ impl Scene {
         let mut gateway = gateway;
         let start = Instant::now();
         let is_awaited = || {
-            let is_last = self.stop.load(Ordering::Relaxed) && start.elapsed() < time + PATIENCE;
+            let is_last = self.stop.load(Ordering::Relaxed) && start.elapsed() < time + TIMEOUT;
             is_last && self.history.lock().outstanding() > 0
         };
         while start.elapsed() < time || is_awaited() {
@@ -153,33 +153,32 @@ impl Scene {
 #[test]
 fn contract_d2_p2_a_gateway_that_moves_from_node_to_node_gets_everything_in_order() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
-        let scene = Scene::new();
+        let scenario = Scenario::new();
         let home = cluster.leader()?;
-        scene.play(cluster, (home, 0), |cluster, scene, mut gateway| {
+        scenario.run(cluster, (home, 0), |cluster, scenario, mut gateway| {
             for turn in 1..=100 {
-                scene.receive(gateway, Duration::from_millis(50))?;
+                scenario.receive(gateway, Duration::from_millis(50))?;
                 gateway = cluster[turn % 3].connect(GATEWAY)?;
             }
             // The last one stays until everything is there.
-            scene.stop.store(true, Ordering::Relaxed);
-            scene.receive(gateway, Duration::from_secs(2))
+            scenario.stop.store(true, Ordering::Relaxed);
+            scenario.receive(gateway, Duration::from_secs(2))
         })
     })
 }
 
 #[test]
-fn contract_d2_what_is_sent_to_a_reconnecting_component_of_a_hanging_node_is_in_order() -> Result<()>
-{
+fn contract_d2_a_component_that_reconnects_to_a_hanging_node_gets_stanzas_in_order() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
-        let scene = Scene::new();
+        let scenario = Scenario::new();
         let home = cluster.leader()?;
         let away = (home + 1) % 3;
-        scene.play(cluster, (home, away), |cluster, scene, mut gateway| {
+        scenario.run(cluster, (home, away), |cluster, scenario, mut gateway| {
             for turn in 0..40 {
                 let node = &cluster[away];
                 thread::scope(|scope| {
                     let receiving =
-                        scope.spawn(|| scene.receive(gateway, Duration::from_millis(100)));
+                        scope.spawn(|| scenario.receive(gateway, Duration::from_millis(100)));
                     if turn % 4 == 0 {
                         node.pause()?;
                         thread::sleep(Duration::from_millis(300));
@@ -189,8 +188,8 @@ fn contract_d2_what_is_sent_to_a_reconnecting_component_of_a_hanging_node_is_in_
                 })?;
                 gateway = node.connect(GATEWAY)?;
             }
-            scene.stop.store(true, Ordering::Relaxed);
-            scene.receive(gateway, Duration::from_secs(2))
+            scenario.stop.store(true, Ordering::Relaxed);
+            scenario.receive(gateway, Duration::from_secs(2))
         })
     })
 }
@@ -203,19 +202,19 @@ fn contract_r5_a_leader_that_is_cut_off_again_and_again_disturbs_no_others() -> 
     let mut cluster = Cluster::prepare_linked(3, keys)?;
     cluster.start_all()?;
     cluster.run(|cluster| {
-        let scene = Scene::new();
+        let scenario = Scenario::new();
         let leader = cluster.leader()?;
         let healthy = ((leader + 1) % 3, (leader + 2) % 3);
-        scene.play(cluster, healthy, |cluster, scene, gateway| {
+        scenario.run(cluster, healthy, |cluster, scenario, gateway| {
             thread::scope(|scope| {
-                let receiving = scope.spawn(|| scene.receive(gateway, Duration::from_secs(14)));
-                for (cut, mended) in [(2100, 1400), (2200, 1400), (2100, 1000)] {
+                let receiving = scope.spawn(|| scenario.receive(gateway, Duration::from_secs(14)));
+                for (cut, healed) in [(2100, 1400), (2200, 1400), (2100, 1000)] {
                     cluster.links().isolate(leader, Cut::Silent);
                     thread::sleep(Duration::from_millis(cut));
                     cluster.links().heal_all();
-                    thread::sleep(Duration::from_millis(mended));
+                    thread::sleep(Duration::from_millis(healed));
                 }
-                scene.stop.store(true, Ordering::Relaxed);
+                scenario.stop.store(true, Ordering::Relaxed);
                 receiving.join().expect("no thread panics")
             })
         })
@@ -225,18 +224,18 @@ fn contract_r5_a_leader_that_is_cut_off_again_and_again_disturbs_no_others() -> 
 /// The link between the leader and one follower is cut. The third node reaches both, and takes over
 /// as leader.
 #[test]
-fn contract_r5_a_leader_that_does_not_hear_one_of_two_disturbs_neither() -> Result<()> {
+fn contract_r5_a_leader_that_one_follower_cannot_reach_disturbs_neither_follower() -> Result<()> {
     // The leader can still dial it.
-    cut_off_from_leader(|links, leader, unheard| links.cut(unheard, leader, Cut::Broken))?;
+    cut_off_from_leader(|links, leader, cut_off| links.cut(cut_off, leader, Cut::Broken))?;
     Ok(())
 }
 
 /// A node that cannot reach its leader does not start elections, which would depose the leader.
 #[test]
-fn contract_r5_a_node_that_does_not_hear_its_leader_disturbs_nobody() -> Result<()> {
-    let term = cut_off_from_leader(|links, leader, unheard| {
-        links.cut(unheard, leader, Cut::Broken);
-        links.cut(leader, unheard, Cut::Broken);
+fn contract_r5_a_node_cut_off_from_its_leader_disturbs_no_other() -> Result<()> {
+    let term = cut_off_from_leader(|links, leader, cut_off| {
+        links.cut(cut_off, leader, Cut::Broken);
+        links.cut(leader, cut_off, Cut::Broken);
     })?;
     ensure!(term <= 3, "term {term}");
     Ok(())
@@ -248,13 +247,13 @@ fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize) + Sync) -> Result<u64>
     cluster.start_all()?;
     let mut term = 0;
     cluster.run(|cluster| {
-        let scene = Scene::new();
+        let scenario = Scenario::new();
         let leader = cluster.leader()?;
-        let (unheard, third) = ((leader + 1) % 3, (leader + 2) % 3);
-        scene.play(cluster, (third, unheard), |cluster, scene, gateway| {
-            scene.receive_across(gateway, || {
-                cut(cluster.links(), leader, unheard);
-                eventually("the third node to lead", PATIENCE, || {
+        let (cut_off, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        scenario.run(cluster, (third, cut_off), |cluster, scenario, gateway| {
+            scenario.receive_across(gateway, || {
+                cut(cluster.links(), leader, cut_off);
+                eventually("the third node to lead", TIMEOUT, || {
                     let leads =
                         http::metric(cluster[third].config().http, "switchyard_raft_is_leader")?;
                     ensure!(leads == 1, "it does not");
@@ -271,28 +270,28 @@ fn cut_off_from_leader(cut: impl Fn(&Links, usize, usize) + Sync) -> Result<u64>
 
 /// Two nodes that cannot reach each other use a third as a relay.
 #[test]
-fn contract_d1_d2_stanzas_go_round_a_broken_link() -> Result<()> {
-    go_round(Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?)
+fn contract_d1_d2_stanzas_are_relayed_around_a_broken_link() -> Result<()> {
+    relay_around(Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?)
 }
 
 /// The relay cannot read what it forwards.
 #[test]
-fn contract_d1_d2_stanzas_go_round_a_broken_link_in_tls() -> Result<()> {
+fn contract_d1_d2_stanzas_are_relayed_around_a_broken_link_with_tls() -> Result<()> {
     let cluster = Cluster::prepare_linked(3, &format!("lease = {LEASE_MS}"))?;
     let certificates = certificates_of(&cluster);
     make_certificates(&certificates, &["node1", "node2", "node3"])?;
     for node in cluster.iter() {
         node.edit(|text| text + &cluster_tls(&certificates, node.name()))?;
     }
-    go_round(cluster)
+    relay_around(cluster)
 }
 
-fn go_round(mut cluster: Cluster) -> Result<()> {
+fn relay_around(mut cluster: Cluster) -> Result<()> {
     cluster.start_all()?;
     cluster.run(|cluster| {
-        let scene = Scene::new();
-        scene.play(cluster, (0, 1), |cluster, scene, gateway| {
-            scene.receive_across(gateway, || {
+        let scenario = Scenario::new();
+        scenario.run(cluster, (0, 1), |cluster, scenario, gateway| {
+            scenario.receive_across(gateway, || {
                 cluster.links().cut(0, 1, Cut::Broken);
                 cluster.links().cut(1, 0, Cut::Broken);
                 Ok(())
@@ -305,20 +304,20 @@ fn go_round(mut cluster: Cluster) -> Result<()> {
 fn contract_p2_a_rolling_restart_bounces_nothing() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         for victim in 0..3 {
-            let scene = Scene::new();
-            let (home, refuge) = ((victim + 1) % 3, (victim + 2) % 3);
-            scene.play(cluster, (home, victim), |cluster, scene, gateway| {
-                let address = cluster[refuge].listener(Listener::Disconnect);
+            let scenario = Scenario::new();
+            let (home, fallback) = ((victim + 1) % 3, (victim + 2) % 3);
+            scenario.run(cluster, (home, victim), |cluster, scenario, gateway| {
+                let address = cluster[fallback].listener(Listener::Disconnect);
                 thread::scope(|scope| {
                     let receiving = scope.spawn(|| {
-                        scene.receive(gateway, PATIENCE)?;
+                        scenario.receive(gateway, TIMEOUT)?;
                         let gateway = Component::connect(address, GATEWAY)?;
-                        scene.receive(gateway, Duration::from_secs(3))
+                        scenario.receive(gateway, Duration::from_secs(3))
                     });
                     thread::sleep(Duration::from_millis(300));
                     let status = cluster[victim].terminate()?;
                     ensure!(status.success(), "{status}");
-                    scene.stop.store(true, Ordering::Relaxed);
+                    scenario.stop.store(true, Ordering::Relaxed);
                     receiving.join().expect("no thread panics")
                 })
             })?;
@@ -331,7 +330,7 @@ fn contract_p2_a_rolling_restart_bounces_nothing() -> Result<()> {
 
 /// The stopping node has stanzas queued for a component that does not return.
 #[test]
-fn contract_d1_s12_a_node_that_stops_answers_for_what_waits_there() -> Result<()> {
+fn contract_d1_s12_a_stopping_node_bounces_its_queued_stanzas() -> Result<()> {
     const STANZAS: usize = 5000;
     let mut cluster = Cluster::prepare(2)?;
     for node in cluster.iter() {
@@ -344,54 +343,54 @@ fn contract_d1_s12_a_node_that_stops_answers_for_what_waits_there() -> Result<()
         for number in 0..STANZAS {
             sender.send_message(GATEWAY, &number.to_string())?;
         }
-        eventually("everything to wait", PATIENCE, || {
+        eventually("everything to wait", TIMEOUT, || {
             let listed = cluster[1].query(&["components"])?;
             let queue = &listed["waiting"][0];
             ensure!(queue["stanzas"] == STANZAS, "{listed}");
             Ok(())
         })?;
         let mut present = cluster[1].connect(SENDER)?;
-        let answered = thread::spawn(move || {
-            let mut is_answered = vec![false; STANZAS];
+        let bounced = thread::spawn(move || {
+            let mut has_bounced = vec![false; STANZAS];
             for count in 0..STANZAS {
-                let answer = present
+                let bounce = present
                     .receive()
                     .with_context(|| format!("{count} answers"))?;
-                let (condition, _) = answer.stanza_error().context("no error")?;
+                let (condition, _) = bounce.stanza_error().context("no error")?;
                 ensure!(condition == "remote-server-timeout", "{condition}");
-                let number: usize = answer.attribute("id").parse()?;
-                ensure!(!std::mem::replace(&mut is_answered[number], true), "twice");
+                let number: usize = bounce.attribute("id").parse()?;
+                ensure!(!std::mem::replace(&mut has_bounced[number], true), "twice");
             }
             Ok(())
         });
         cluster[0].terminate()?;
-        answered.join().expect("no thread panics")
+        bounced.join().expect("no thread panics")
     })
 }
 
 /// There is no other node on which its components could get their bounces.
 #[test]
-fn contract_d1_s12_the_last_node_answers_before_it_ends_a_stream() -> Result<()> {
+fn contract_d1_s12_the_last_node_sends_bounces_before_it_ends_a_stream() -> Result<()> {
     /// More than the sockets and outboxes can hold.
     const STANZAS: usize = 1000;
     Cluster::start(1)?.run(|cluster| {
         let mut hung = cluster[0].connect(GATEWAY)?;
-        let (mut sender, mut answers) = cluster[0].connect(SENDER)?.split();
+        let (mut sender, mut bounces) = cluster[0].connect(SENDER)?.split();
         let padding = "x".repeat(20_000);
         for number in 0..STANZAS {
             sender.send(&format!(
                 "<message from='{SENDER}' to='{GATEWAY}' id='{number}'><body>{padding}</body></message>"
             ))?;
         }
-        let answered = thread::spawn(move || {
-            let mut answered = Vec::new();
-            while let Ok(answer) = answers.receive() {
-                answered.push(answer);
+        let bounced = thread::spawn(move || {
+            let mut bounced = Vec::new();
+            while let Ok(bounce) = bounces.receive() {
+                bounced.push(bounce);
             }
-            answered
+            bounced
         });
         cluster[0].terminate()?;
-        let mut outcomes = answered.join().expect("no thread panics");
+        let mut outcomes = bounced.join().expect("no thread panics");
         let told = outcomes.pop().context("nothing was said")?;
         ensure!(told.child("system-shutdown").is_some(), "no {told:?}");
         while let Ok(stanza) = hung.receive() {
@@ -412,7 +411,7 @@ fn contract_d1_s12_the_last_node_answers_before_it_ends_a_stream() -> Result<()>
 /// A component that closes its stream and then reads slowly is not away yet: `hold` begins when its
 /// connection ends.
 #[test]
-fn contract_p2_who_takes_long_to_leave_is_waited_for_all_the_same() -> Result<()> {
+fn contract_p2_the_hold_begins_only_when_a_slow_close_has_finished() -> Result<()> {
     Cluster::start(2)?.run(|cluster| {
         thread::scope(|scope| {
             let cluster = &*cluster;
@@ -428,7 +427,7 @@ fn leave_slowly(cluster: &Cluster, node: usize) -> Result<()> {
     /// More than the sockets and outboxes can hold.
     const STANZAS: usize = 600;
     let (from, to) = (format!("from{node}.example"), format!("to{node}.example"));
-    let (mut sender, mut answers) = cluster[0].connect(&from)?.split();
+    let (mut sender, mut bounces) = cluster[0].connect(&from)?.split();
     let (mut gateway, mut rest) = cluster[node].connect(&to)?.split();
     let padding = "x".repeat(32 * 1024);
     for number in 0..STANZAS {
@@ -436,7 +435,7 @@ fn leave_slowly(cluster: &Cluster, node: usize) -> Result<()> {
             "<message from='{from}' to='{to}' id='{number}'><body>{padding}</body></message>"
         ))?;
     }
-    eventually("some to wait", PATIENCE, || {
+    eventually("some to wait", TIMEOUT, || {
         let listed = cluster[0].query(&["components", "--domain", &to])?;
         ensure!(listed["waiting"][0]["domain"] == to.as_str(), "{listed}");
         Ok(())
@@ -455,7 +454,7 @@ fn leave_slowly(cluster: &Cluster, node: usize) -> Result<()> {
         let stanza = gateway.receive()?;
         ensure!(stanza.attribute("id") == number.to_string(), "not {number}");
     }
-    let refused = answers.receive_within(Duration::from_millis(10))?;
+    let refused = bounces.receive_within(Duration::from_millis(10))?;
     ensure!(refused.is_none(), "refused: {refused:?}");
     Ok(())
 }
@@ -463,12 +462,13 @@ fn leave_slowly(cluster: &Cluster, node: usize) -> Result<()> {
 /// A component disconnects while its node hangs. Its stanzas must not be written to the dead
 /// connection.
 #[test]
-fn contract_d1_p2_who_leaves_a_hanging_node_gets_what_was_on_the_way() -> Result<()> {
+fn contract_d1_p2_a_component_that_leaves_a_hanging_node_gets_the_stanzas_in_flight() -> Result<()>
+{
     const STANZAS: usize = 100;
     Cluster::start(2)?.run(|cluster| {
         let mut sender = cluster[0].connect(SENDER)?;
         let connect = |node: usize| {
-            eventually("the name to be free", PATIENCE, || {
+            eventually("the name to be free", TIMEOUT, || {
                 cluster[node].connect(GATEWAY)
             })
         };
@@ -497,7 +497,7 @@ fn contract_d1_p2_who_leaves_a_hanging_node_gets_what_was_on_the_way() -> Result
 
 /// Every node shows the pending queues of the whole cluster.
 #[test]
-fn contract_a3_p1_p2_what_waits_for_a_component_is_seen_and_arrives() -> Result<()> {
+fn contract_a3_p1_p2_stanzas_queued_for_a_component_are_listed_and_arrive() -> Result<()> {
     Cluster::start(2)?.run(|cluster| {
         let mut sender = cluster[0].connect(SENDER)?;
         cluster[1].connect(GATEWAY)?.close()?;
@@ -529,7 +529,7 @@ fn contract_a3_p1_p2_what_waits_for_a_component_is_seen_and_arrives() -> Result<
 
 /// Contract P1: a name with its own secret counts as away even if it has never connected.
 #[test]
-fn contract_p1_who_has_a_secret_of_its_own_is_away_and_not_unknown() -> Result<()> {
+fn contract_p1_a_domain_with_its_own_secret_is_away_and_not_unknown() -> Result<()> {
     let mut cluster = Cluster::prepare(3)?;
     for node in &cluster[1..] {
         node.edit(|text| text + "\n[listen.component.passwords]\n\"sms.example\" = \"hush\"\n")?;
@@ -538,7 +538,7 @@ fn contract_p1_who_has_a_secret_of_its_own_is_away_and_not_unknown() -> Result<(
     cluster.run(|cluster| {
         let mut sender = cluster[0].connect(SENDER)?;
         let expected = "sms.example";
-        eventually("the other node to be heard", PATIENCE, || {
+        eventually("the other node to be heard", TIMEOUT, || {
             sender.send_message(expected, "1")?;
             sender.receive_error("1", "remote-server-timeout", "wait")
         })?;

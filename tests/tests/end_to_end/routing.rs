@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::{
-    Cluster, Component, ComponentReceiver, ComponentSender, Listener, PATIENCE, SECRET,
-    SERVED_HOST, eventually,
+    Cluster, Component, ComponentReceiver, ComponentSender, Listener, SECRET, SERVED_HOST, TIMEOUT,
+    eventually,
 };
 
 const NUMBERED: usize = 10_000;
@@ -150,7 +150,7 @@ fn prefixes_and_language_of_the_header(cluster: &Cluster, b: &mut Component) -> 
 }
 
 #[test]
-fn contract_d3_v5_what_cannot_be_delivered_is_answered_once_if_it_may_be() -> Result<()> {
+fn contract_d3_v5_undeliverable_stanzas_bounce_once_except_errors_and_results() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let mut a = cluster[0].connect("a.example")?;
         let mut b = cluster[1].connect("b.example")?;
@@ -217,7 +217,7 @@ fn contract_r2_of_several_instances_the_local_one_is_preferred_and_a_remote_choi
 }
 
 #[test]
-fn contract_r4_who_has_a_domain_by_name_and_who_by_prefix_are_its_instances() -> Result<()> {
+fn contract_r4_connections_by_name_and_by_prefix_are_instances_of_one_domain() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let domain = format!("bot.{SERVED_HOST}");
         let prefix = cluster[0].listener(Listener::Disconnect);
@@ -281,7 +281,7 @@ fn spread(
     }
     let mut counts = [(0, 0); SENDERS];
     let mut received = 0;
-    eventually("all of the users' messages", PATIENCE, || {
+    eventually("all of the users' messages", TIMEOUT, || {
         for is_first in [true, false] {
             let instance = if is_first { &mut *first } else { &mut *second };
             while let Some(stanza) = instance.receive_within(Duration::from_millis(10))? {

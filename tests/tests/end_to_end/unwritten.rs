@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use switchyard_tests::{
-    Cluster, Component, ComponentReceiver, ComponentSender, Element, Fate, History, PATIENCE,
-    SHORT_LEASE, eventually, http,
+    Cluster, Component, ComponentReceiver, ComponentSender, Element, History, ReceiverStatus,
+    SHORT_LEASE, TIMEOUT, eventually, http,
 };
 
 /// More than all buffers on the path can hold: sockets, the outbox, the link's window.
@@ -20,9 +20,9 @@ const BODY: usize = 16_000;
 const LEASE_AND_MORE: Duration = Duration::from_secs(60);
 
 #[test]
-fn contract_d1_what_a_killed_node_had_not_written_is_answered_once_by_the_senders_node()
--> Result<()> {
-    Cluster::start(3)?.run(|cluster| flood_and_kill(cluster)?.outcomes.judge())
+fn contract_d1_unwritten_stanzas_of_a_killed_node_bounce_once_from_the_senders_node() -> Result<()>
+{
+    Cluster::start(3)?.run(|cluster| flood_and_kill(cluster)?.outcomes.verify())
 }
 
 /// Floods a component that does not read, and kills its node once all buffers are full.
@@ -35,14 +35,14 @@ fn flood_and_kill(cluster: &mut Cluster) -> Result<Flood> {
         cluster[victim].kill();
         // Stanzas in the socket count as delivered.
         flood.outcomes.receive_rest(&mut flood.stuck);
-        flood.outcomes.await_answers(&mut flood.answers)?;
+        flood.outcomes.await_bounces(&mut flood.bounces)?;
         sending.join().expect("no thread panics")
     })?;
     Ok(flood)
 }
 
 #[test]
-fn contract_d1_what_a_hung_node_had_not_written_is_not_written_when_it_comes_back() -> Result<()> {
+fn contract_d1_a_hung_node_does_not_write_bounced_stanzas_when_it_comes_back() -> Result<()> {
     Cluster::start(3)?.run(|cluster| {
         let victim = (cluster.leader()? + 1) % 3;
         let mut flood = Flood::start(cluster, victim)?;
@@ -54,16 +54,16 @@ fn contract_d1_what_a_hung_node_had_not_written_is_not_written_when_it_comes_bac
             cluster[victim].resume()?;
             // It reads again, and may have lost its stream: a stanza was cut in half.
             scope.spawn(|| flood.outcomes.receive_rest(&mut flood.stuck));
-            flood.outcomes.await_answers(&mut flood.answers)?;
+            flood.outcomes.await_bounces(&mut flood.bounces)?;
             sending.join().expect("no thread panics")
         })?;
-        flood.outcomes.judge()
+        flood.outcomes.verify()
     })
 }
 
 /// The receiver's access rule denies every second stanza, so that batches are split.
 #[test]
-fn contract_d1_l2_what_a_killed_node_had_let_in_is_answered_as_well() -> Result<()> {
+fn contract_d1_l2_stanzas_that_passed_a_killed_nodes_access_rule_bounce_too() -> Result<()> {
     let mut cluster = Cluster::prepare(3)?;
     for node in cluster.iter() {
         let rules = "[acl]\nbob = [{user = \"bob\"}]\n\
@@ -79,14 +79,13 @@ fn contract_d1_l2_what_a_killed_node_had_let_in_is_answered_as_well() -> Result<
             let denied = history.bounces().get("not-allowed");
             ensure!(denied.is_some_and(|denied| *denied > 20), "{history}");
         }
-        flood.outcomes.judge()
+        flood.outcomes.verify()
     })
 }
 
 /// The sender's node hangs until it is declared dead, and the receiver disconnects meanwhile.
 #[test]
-fn contract_d1_what_a_node_that_was_given_up_had_sent_is_answered_when_it_comes_back() -> Result<()>
-{
+fn contract_d1_stanzas_from_a_node_declared_dead_bounce_when_it_comes_back() -> Result<()> {
     let mut cluster = Cluster::prepare_linked(3, SHORT_LEASE)?;
     cluster.start_all()?;
     cluster.run(|cluster| {
@@ -103,10 +102,10 @@ fn contract_d1_what_a_node_that_was_given_up_had_sent_is_answered_when_it_comes_
             cluster[victim].wait_for_log("Component disconnected")?;
             flood.outcomes.receive_rest(&mut flood.stuck);
             cluster[sender].resume()?;
-            flood.outcomes.await_answers(&mut flood.answers)?;
+            flood.outcomes.await_bounces(&mut flood.bounces)?;
             sending.join().expect("no thread panics")
         })?;
-        flood.outcomes.judge()
+        flood.outcomes.verify()
     })
 }
 
@@ -114,7 +113,7 @@ fn contract_d1_what_a_node_that_was_given_up_had_sent_is_answered_when_it_comes_
 struct Flood {
     sender: Sending,
     outcomes: Arc<Outcomes>,
-    answers: ComponentReceiver,
+    bounces: ComponentReceiver,
     stuck: ComponentReceiver,
     own: ComponentSender,
 }
@@ -133,7 +132,7 @@ impl Flood {
         let flood = cluster[(victim + 1) % 3].connect("flood.example")?;
         let stuck = cluster[victim].connect("stuck.example")?;
         let outcomes = Arc::<Outcomes>::default();
-        let (socket, answers) = Component::split(flood);
+        let (socket, bounces) = Component::split(flood);
         let (own, stuck) = stuck.split();
         let sender = Sending {
             socket,
@@ -142,7 +141,7 @@ impl Flood {
         Ok(Self {
             sender,
             outcomes,
-            answers,
+            bounces,
             stuck,
             own,
         })
@@ -167,7 +166,7 @@ impl Outcomes {
     fn wait_until_stuck(&self, cluster: &Cluster, victim: usize) -> Result<()> {
         let http = cluster[(victim + 1) % 3].config().http;
         let mut before = None;
-        eventually("the sender is held up", PATIENCE, || {
+        eventually("the sender is held up", TIMEOUT, || {
             thread::sleep(Duration::from_millis(500));
             let (_, page) = http::get(http, "/metrics")?;
             let held = page
@@ -194,14 +193,14 @@ impl Outcomes {
     }
 
     /// Reads bounces until every message has an outcome.
-    fn await_answers(&self, answers: &mut ComponentReceiver) -> Result<()> {
+    fn await_bounces(&self, bounces: &mut ComponentReceiver) -> Result<()> {
         let take = |stanza: Element| {
             let (condition, _) = stanza.stanza_error().context("not an error")?;
             let number = stanza.attribute("id").parse()?;
             self.0.lock().bounced(number, condition);
             Ok(())
         };
-        answers.receive_until(LEASE_AND_MORE, take, || {
+        bounces.receive_until(LEASE_AND_MORE, take, || {
             let history = self.0.lock();
             ensure!(
                 history.sent() == MESSAGES && history.outstanding() == 0,
@@ -213,11 +212,11 @@ impl Outcomes {
 
     /// The component did not read, so everything that had been written was confirmed: no outcome is
     /// undecidable.
-    fn judge(&self) -> Result<()> {
+    fn verify(&self) -> Result<()> {
         let history = self.0.lock();
         eprintln!("{history}");
         let lost = history.bounces().get("remote-server-timeout");
         ensure!(lost.is_some_and(|lost| *lost > 20), "{history}");
-        history.judge(Fate::Stayed)
+        history.verify(ReceiverStatus::Connected)
     }
 }

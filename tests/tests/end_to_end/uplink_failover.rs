@@ -3,8 +3,7 @@
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::{
-    Cluster, Component, Host, HostFailure, PATIENCE, SHORT_LEASE, SecondConnection, eventually,
-    http,
+    Cluster, Component, Host, HostFailure, SHORT_LEASE, SecondConnection, TIMEOUT, eventually, http,
 };
 
 use crate::uplinks::holder;
@@ -86,7 +85,11 @@ fn stop_during_traffic(host: &Host, uplink_keys: &str, gaps: u64) -> Result<()> 
         cluster[holder].wait_exit()?;
         host.wait_for(GATEWAY, 2)?;
         ensure!(host.gaps() == gaps);
-        ensure!(host.expelled().is_empty(), "{:?}", host.expelled());
+        ensure!(
+            host.stream_errors().is_empty(),
+            "{:?}",
+            host.stream_errors()
+        );
         round_trip(host, &mut gateway)
     })
 }
@@ -254,7 +257,7 @@ fn contract_u9_a_stale_connection_is_reported_and_its_end_restores_the_grants() 
         cluster[frozen].pause()?;
         host.wait_for(GATEWAY, 2)?;
         let lossy = "switchyard_domain_uplink_lossy";
-        eventually("a report of the loss", PATIENCE * 2, || {
+        eventually("a report of the loss", TIMEOUT * 2, || {
             ensure!(http::metric(cluster[other].config().http, lossy)? == 1);
             Ok(())
         })?;

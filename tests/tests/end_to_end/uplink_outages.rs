@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use switchyard_tests::{
-    Cluster, Component, Host, HostFailure, Listener, Node, PATIENCE, SECRET, SecondConnection, cli,
+    Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SecondConnection, TIMEOUT, cli,
     eventually, http,
 };
 
@@ -23,7 +23,7 @@ fn start(nodes: usize, uplinks: &str) -> Result<Cluster> {
 /// Waits until `health --domain` exits with `code` and prints `words`.
 fn wait_for_health(node: &Node, code: i32, words: &str) -> Result<()> {
     let address = node.config().http.to_string();
-    eventually(words, PATIENCE, || {
+    eventually(words, TIMEOUT, || {
         let health = cli::run(["health", "--http", &address, "--domain", GATEWAY])?;
         let printed = format!("{}{}", health.stdout, health.stderr);
         ensure!(health.code == code && printed.contains(words), "{health:?}");
@@ -54,14 +54,14 @@ fn contract_u7_a_server_that_reads_without_handling_is_redialled_and_the_stanzas
         instances[0].send_message(USER, "handled")?;
         ensure!(host.receive()?.body() == "handled");
         host.wait_for_probes()?;
-        host.fail(HostFailure::Deaf);
+        host.fail(HostFailure::Discarding);
         for instance in &mut instances {
             instance.send(&format!(
                 "<iq type='get' id='lost' from='{GATEWAY}' to='{USER}'><query xmlns='urn:x'/></iq>"
             ))?;
         }
         for instance in &mut instances {
-            let bounce = instance.receive_within(PATIENCE * 2)?;
+            let bounce = instance.receive_within(TIMEOUT * 2)?;
             let is_it = |it: &switchyard_tests::Element| {
                 it.attribute("id") == "lost"
                     && it.stanza_error() == Some(("remote-server-timeout", "wait"))
@@ -91,7 +91,7 @@ fn contract_u7_probes_that_return_on_another_domains_connection_count_and_reach_
         for _ in 0..10 {
             host.wait_for_probes()?;
         }
-        eventually("the message to be confirmed", PATIENCE, || {
+        eventually("the message to be confirmed", TIMEOUT, || {
             for node in cluster.iter() {
                 ensure!(http::metric(node.config().http, "switchyard_outbox_bytes")? == 0);
             }
@@ -138,7 +138,7 @@ fn contract_u8_a7_components_and_operators_learn_that_a_required_uplink_is_down(
         );
         for outage in 0..2 {
             wait_for_health(&cluster[1], 1, "is down")?;
-            eventually("a warning", PATIENCE, || {
+            eventually("a warning", TIMEOUT, || {
                 let status = cluster[0].cluster(&["status"])?;
                 ensure!(
                     status.code == 0 && status.stdout.contains("warning: the uplink of"),
@@ -157,7 +157,7 @@ fn contract_u8_a7_components_and_operators_learn_that_a_required_uplink_is_down(
             let mut gateway = cluster[outage].connect(GATEWAY)?;
             wait_for_health(&cluster[1], 0, "ready")?;
             ensure!((metric("instances")?, metric("uplink_open")?) == (1, 1));
-            eventually("the reconnects to be counted", PATIENCE, || {
+            eventually("the reconnects to be counted", TIMEOUT, || {
                 ensure!(
                     [
                         metric("reconnects_total")?,
@@ -184,7 +184,7 @@ fn contract_u8_without_required_stanzas_bounce_after_the_hold_and_the_component_
     start(1, &(host.uplink(GATEWAY) + "hold = 0\n"))?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
         gateway.send_message(USER, "early")?;
-        let bounce = gateway.receive_within(PATIENCE / 2)?;
+        let bounce = gateway.receive_within(TIMEOUT / 2)?;
         ensure!(
             bounce.is_some_and(|it| it.stanza_error().is_some()),
             "the default hold applies"

@@ -1,7 +1,7 @@
 //! A component behind an uplink has the same conversation as on a direct connection (contract U).
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Cluster, Component, Host, PATIENCE, SHORT_LEASE, eventually, http};
+use switchyard_tests::{Cluster, Component, Host, SHORT_LEASE, TIMEOUT, eventually, http};
 
 use crate::uplinks::holder;
 
@@ -136,8 +136,8 @@ fn contract_u3_only_a_trusted_uplink_carries_a_users_name() -> Result<()> {
         let mut trusted = cluster[0].connect(GATEWAY)?;
         trusted.send(&as_user)?;
         // This server does not allow it, which shows that the name arrived unchanged.
-        eventually("the stanza at the server", PATIENCE, || {
-            ensure!(host.expelled() == ["invalid-from"]);
+        eventually("the stanza at the server", TIMEOUT, || {
+            ensure!(host.stream_errors() == ["invalid-from"]);
             Ok(())
         })
     })
@@ -157,7 +157,7 @@ fn contract_r6_an_open_uplink_works_without_quorum() -> Result<()> {
             gateway.send_message("new.test", "new")?;
             gateway.receive_error("new", "remote-server-timeout", "wait")?;
         }
-        eventually("the node is not ready", PATIENCE, || {
+        eventually("the node is not ready", TIMEOUT, || {
             ensure!(http::get(cluster[survivor].config().http, "/readyz")?.0 == 503);
             Ok(())
         })?;

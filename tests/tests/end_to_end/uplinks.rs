@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Host, PATIENCE, SERVED_HOST, eventually};
+use switchyard_tests::{Cluster, Host, SERVED_HOST, TIMEOUT, eventually};
 
 /// The domain of the local component, which is also registered at the server.
 const GATEWAY: &str = "gateway.host.test";
@@ -22,7 +22,7 @@ fn start(count: usize, host: &Host) -> Result<Cluster> {
 
 /// The index of the node that holds the uplink.
 pub(crate) fn holder(cluster: &Cluster) -> Result<usize> {
-    eventually("a node with the uplink", PATIENCE, || {
+    eventually("a node with the uplink", TIMEOUT, || {
         let asked = (0..cluster.len()).find(|i| cluster[*i].pid().is_some());
         let status = cluster[asked.context("no node")?].query(&["s2s", "status"])?;
         let streams = status["streams"].as_array().context("no streams")?;
@@ -47,8 +47,8 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
                 gateway.send_message(USER, &number.to_string())?;
             }
             for number in 0..100 {
-                let answer = host.receive()?;
-                ensure!(answer.body() == number.to_string(), "{answer:?}");
+                let response = host.receive()?;
+                ensure!(response.body() == number.to_string(), "{response:?}");
             }
             gateway.close()?;
         }
@@ -76,15 +76,15 @@ fn contract_u1_u2_users_of_the_server_talk_with_a_component_on_any_node() -> Res
         // A remote user's domain may be a subdomain of the served host.
         let below = format!("juliet@chat.{SERVED_HOST}");
         instances[0].send_message(&below, "below")?;
-        let heard = host.receive()?;
-        ensure!(heard.attribute("to") == below, "{heard:?}");
+        let received = host.receive()?;
+        ensure!(received.attribute("to") == below, "{received:?}");
         let tested = cluster[0].switchyard(&["s2s", "test", "host.test", "--from", GATEWAY])?;
         ensure!(
             tested.stdout.starts_with("uplink          ok"),
             "{}",
             tested.stdout
         );
-        ensure!(host.expelled().is_empty(), "{:?}", host.expelled());
+        ensure!(host.stream_errors().is_empty(), "{:?}", host.stream_errors());
         Ok(())
     })
 }
@@ -96,8 +96,8 @@ fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
         let mut gateway = cluster[0].connect(GATEWAY)?;
         let capitals = format!("<message from='a@GateWay.Host.test/x' to='{USER}' id='1'/>");
         gateway.send(&capitals)?;
-        let heard = host.receive()?;
-        let from = heard.attribute("from");
+        let received = host.receive()?;
+        let from = received.attribute("from");
         ensure!(from == format!("a@{GATEWAY}/x"), "{from}");
         let long = "x".repeat(300_000);
         gateway.send(&format!(
@@ -115,13 +115,17 @@ fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
         )?;
         host.send_message(USER, GATEWAY, "behind it")?;
         gateway.receive_message("behind it")?;
-        let answer = host.receive()?;
+        let response = host.receive()?;
         ensure!(
-            answer.attribute("id") == "3" && answer.stanza_error().is_some(),
-            "{answer:?}"
+            response.attribute("id") == "3" && response.stanza_error().is_some(),
+            "{response:?}"
         );
         host.wait_for(GATEWAY, 1)?;
-        ensure!(host.expelled().is_empty(), "{:?}", host.expelled());
+        ensure!(
+            host.stream_errors().is_empty(),
+            "{:?}",
+            host.stream_errors()
+        );
         Ok(())
     })
 }
@@ -161,10 +165,10 @@ fn contract_u4_while_no_component_is_there_users_are_told_to_wait() -> Result<()
     let host = Host::start("")?;
     start(2, &host)?.run(|cluster| {
         let expect_error = |id: &str, condition: &str| {
-            let answer = host.receive()?;
-            let error = answer.stanza_error();
-            ensure!(answer.attribute("id") == id, "{answer:?}");
-            ensure!(error.is_some_and(|(it, _)| it == condition), "{answer:?}");
+            let response = host.receive()?;
+            let error = response.stanza_error();
+            ensure!(response.attribute("id") == id, "{response:?}");
+            ensure!(error.is_some_and(|(it, _)| it == condition), "{response:?}");
             anyhow::Ok(())
         };
         let mut other = cluster[0].connect("other.host.test")?;
@@ -179,7 +183,11 @@ fn contract_u4_while_no_component_is_there_users_are_told_to_wait() -> Result<()
         host.send_message(USER, GATEWAY, "still")?;
         expect_error("still", "remote-server-timeout")?;
         ensure!(other.receive_within(MOMENT)?.is_none());
-        ensure!(host.expelled().is_empty(), "{:?}", host.expelled());
+        ensure!(
+            host.stream_errors().is_empty(),
+            "{:?}",
+            host.stream_errors()
+        );
         Ok(())
     })
 }
@@ -194,8 +202,8 @@ fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()>
     start(2, &host)?.run(|cluster| {
         let expect_grant = |node: usize| {
             let mut instance = cluster[node].connect(GATEWAY)?;
-            let heard = instance.receive()?;
-            ensure!(heard.child("privilege").is_some(), "{heard:?}");
+            let received = instance.receive()?;
+            ensure!(received.child("privilege").is_some(), "{received:?}");
             ensure!(instance.receive_within(MOMENT)?.is_none(), "twice");
             anyhow::Ok(instance)
         };
@@ -209,14 +217,14 @@ fn contract_u5_every_instance_learns_what_the_server_has_granted() -> Result<()>
         let _second = expect_grant(1)?;
         // The server sends the grant again after a reconnect.
         host.hang_up()?;
-        let heard = first.receive()?;
-        ensure!(heard.child("privilege").is_some(), "{heard:?}");
+        let received = first.receive()?;
+        ensure!(received.child("privilege").is_some(), "{received:?}");
         Ok(())
     })
 }
 
 #[test]
-fn contract_u1_what_is_written_while_the_server_restarts_arrives() -> Result<()> {
+fn contract_u1_stanzas_sent_while_the_server_restarts_arrive() -> Result<()> {
     let host = Host::start("")?;
     start(2, &host)?.run(|cluster| {
         let mut gateway = cluster[0].connect(GATEWAY)?;
@@ -228,8 +236,8 @@ fn contract_u1_what_is_written_while_the_server_restarts_arrives() -> Result<()>
             gateway.send_message(USER, &number.to_string())?;
         }
         for number in 0..20 {
-            let heard = host.receive()?;
-            ensure!(heard.body() == number.to_string(), "{heard:?}");
+            let received = host.receive()?;
+            ensure!(received.body() == number.to_string(), "{received:?}");
         }
         Ok(())
     })

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Component, ComponentReceiver, Element, Fate, History, Node, PATIENCE, SHORT_LEASE,
-    eventually,
+    Cluster, Component, ComponentReceiver, Element, History, Node, ReceiverStatus, SHORT_LEASE,
+    TIMEOUT, eventually,
 };
 
 /// The maximum of outstanding stanzas.
@@ -20,15 +20,15 @@ const ROUTE: (&str, &str) = ("a.example", "mover.example");
 #[test]
 fn contract_r2_a_component_that_moved_is_on_both_nodes_once_the_zombie_is_back() -> Result<()> {
     start("node")?.run(|cluster| {
-        let (hung, refuge) = cast(cluster)?;
-        move_while_hung(cluster, hung, refuge, |old| {
+        let (hung, fallback) = pick_nodes(cluster)?;
+        move_while_hung(cluster, hung, fallback, |old| {
             // Its old connection was never closed, so the component is registered twice, as in
             // MongooseIM.
-            wait_for_holders(cluster, "mover.example", &[hung, refuge])?;
+            wait_for_holders(cluster, "mover.example", &[hung, fallback])?;
             // The old node prefers its local instance.
             let mut near = cluster[hung].connect("near.example")?;
             near.send_message("mover.example", "near")?;
-            eventually("the zombie's component to get it", PATIENCE, || {
+            eventually("the zombie's component to get it", TIMEOUT, || {
                 ensure!(old.got_near.load(Ordering::Relaxed), "it has not");
                 Ok(())
             })?;
@@ -43,13 +43,13 @@ fn contract_r2_a_component_that_moved_is_on_both_nodes_once_the_zombie_is_back()
 #[test]
 fn contract_r3_with_cluster_scope_the_zombie_gives_up_what_another_node_has_taken() -> Result<()> {
     start("cluster")?.run(|cluster| {
-        let (hung, refuge) = cast(cluster)?;
-        move_while_hung(cluster, hung, refuge, |old| {
-            let reason = eventually("the zombie's component to be ended", PATIENCE, || {
+        let (hung, fallback) = pick_nodes(cluster)?;
+        move_while_hung(cluster, hung, fallback, |old| {
+            let reason = eventually("the zombie's component to be ended", TIMEOUT, || {
                 old.ended.lock().clone().context("it goes on")
             })?;
             ensure!(reason.contains("conflict"), "{reason}");
-            wait_for_holders(cluster, "mover.example", &[refuge])
+            wait_for_holders(cluster, "mover.example", &[fallback])
         })
     })
 }
@@ -68,7 +68,7 @@ fn start(scope: &str) -> Result<Cluster> {
 
 /// Picks the node that hangs and the node to which its component moves. The sender is on the
 /// leader.
-fn cast(cluster: &Cluster) -> Result<(usize, usize)> {
+fn pick_nodes(cluster: &Cluster) -> Result<(usize, usize)> {
     let leader = cluster.leader()?;
     Ok(((leader + 1) % 3, (leader + 2) % 3))
 }
@@ -83,14 +83,14 @@ struct Old {
 }
 
 /// Sends numbered messages continuously to `mover.example`, which connects to node `hung` and,
-/// while that hangs, also to node `refuge`. Calls `check` once the zombie has a new incarnation.
+/// while that hangs, also to node `fallback`. Calls `check` once the zombie has a new incarnation.
 fn move_while_hung(
     cluster: &Cluster,
     hung: usize,
-    refuge: usize,
+    fallback: usize,
     check: impl FnOnce(&Old) -> Result<()>,
 ) -> Result<()> {
-    let home = &cluster[3 - hung - refuge];
+    let home = &cluster[3 - hung - fallback];
     let (mut sender, mut bounces) = home.connect("a.example")?.split();
     let (_old_sender, mut old) = cluster[hung].connect("mover.example")?.split();
     let mut talker = cluster[hung].connect("talker.example")?;
@@ -111,8 +111,8 @@ fn move_while_hung(
         let outcome = (|| {
             wait_for_deliveries(&history, 200)?;
             cluster[hung].pause()?;
-            home.wait_until_forgotten("mover.example", PATIENCE)?;
-            let (new_sender, mut new) = cluster[refuge].connect("mover.example")?.split();
+            home.wait_until_forgotten("mover.example", TIMEOUT)?;
+            let (new_sender, mut new) = cluster[fallback].connect("mover.example")?.split();
             let (history, over) = (&history, &over);
             scope.spawn(move || {
                 let _open = new_sender;
@@ -124,7 +124,7 @@ fn move_while_hung(
                 talker.send_message("witness.example", &format!("{i}"))?;
             }
             cluster[hung].resume()?;
-            eventually("a new life", PATIENCE, || {
+            eventually("a new life", TIMEOUT, || {
                 let after = incarnation(home, cluster[hung].name())?;
                 ensure!(after > before, "incarnation {after} after {before}");
                 Ok(())
@@ -134,7 +134,7 @@ fn move_while_hung(
             each_has_one_outcome(&mut talker, &mut witness)
         })();
         stop.store(true, Ordering::Relaxed);
-        let settled = eventually("an outcome for every message", PATIENCE, || {
+        let settled = eventually("an outcome for every message", TIMEOUT, || {
             ensure!(history.lock().outstanding() == 0, "{}", history.lock());
             Ok(())
         });
@@ -149,7 +149,7 @@ fn move_while_hung(
     })?;
     let history = history.into_inner();
     eprintln!("{history}");
-    history.judge(Fate::Hung)
+    history.verify(ReceiverStatus::Hung)
 }
 
 /// Records outcomes until `over` is set or the stream ends. Returns why the stream ended, if it
@@ -190,7 +190,7 @@ fn note(stanza: &Element, history: &mut History) -> Result<()> {
 
 fn wait_for_deliveries(history: &Mutex<History>, count: u64) -> Result<()> {
     let goal = history.lock().delivered_count() + count;
-    eventually(&format!("{count} deliveries"), PATIENCE, || {
+    eventually(&format!("{count} deliveries"), TIMEOUT, || {
         ensure!(
             history.lock().delivered_count() >= goal,
             "{}",
@@ -206,20 +206,16 @@ fn each_has_one_outcome(talker: &mut Component, witness: &mut Component) -> Resu
     for _ in 0..50 {
         history.send();
     }
-    eventually(
-        "an outcome of what the zombie was to send",
-        PATIENCE,
-        || {
-            for component in [&mut *talker, &mut *witness] {
-                while let Some(stanza) = component.receive_within(Duration::from_millis(20))? {
-                    note(&stanza, &mut history)?;
-                }
+    eventually("an outcome of what the zombie was to send", TIMEOUT, || {
+        for component in [&mut *talker, &mut *witness] {
+            while let Some(stanza) = component.receive_within(Duration::from_millis(20))? {
+                note(&stanza, &mut history)?;
             }
-            ensure!(history.outstanding() == 0, "{history}");
-            Ok(())
-        },
-    )?;
-    history.judge(Fate::Stayed)
+        }
+        ensure!(history.outstanding() == 0, "{history}");
+        Ok(())
+    })?;
+    history.verify(ReceiverStatus::Connected)
 }
 
 /// Waits until every node lists exactly these nodes for `domain`.
@@ -230,7 +226,7 @@ fn wait_for_holders(cluster: &[Node], domain: &str, holders: &[usize]) -> Result
         .collect();
     expected.sort_unstable();
     for node in cluster {
-        eventually(&format!("the table of {}", node.name()), PATIENCE, || {
+        eventually(&format!("the table of {}", node.name()), TIMEOUT, || {
             let listed = node.query(&["components", "--domain", domain])?;
             let rows = listed["components"].as_array().context("no components")?;
             let mut nodes: Vec<&str> = rows.iter().filter_map(|row| row["node"].as_str()).collect();

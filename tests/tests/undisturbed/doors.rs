@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use switchyard_tests::{Cluster, Node, PATIENCE, SHORT_LEASE, eventually, http};
+use switchyard_tests::{Cluster, Node, SHORT_LEASE, TIMEOUT, eventually, http};
 
 /// A node's open-file limit, which it divides among its ports.
 const OPEN_FILES: &str = "1024";
@@ -21,16 +21,16 @@ const HELD: usize = 800;
 const SOON: Duration = Duration::from_secs(3);
 
 /// Holds [`HELD`] connections to a port, and keeps replacing the oldest.
-struct Stranger {
+struct IdleClients {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Stranger {
+impl IdleClients {
     /// Returns once all connections are open. Each sends `words` and nothing more.
-    fn crowd(address: SocketAddr, words: &'static [u8]) -> Result<Self> {
+    fn open(address: SocketAddr, words: &'static [u8]) -> Result<Self> {
         let connect = move || -> Result<TcpStream> {
-            let mut socket = TcpStream::connect_timeout(&address, PATIENCE)?;
+            let mut socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
             // The node may have closed it already.
             let _ = socket.write_all(words);
             Ok(socket)
@@ -52,7 +52,7 @@ impl Stranger {
     }
 }
 
-impl Drop for Stranger {
+impl Drop for IdleClients {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -64,7 +64,7 @@ impl Drop for Stranger {
 /// The HTTP/2 preface and empty settings (RFC 9113 §3.4): a connection without a request.
 const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-fn crowds(node: &Node) -> Result<Vec<Stranger>> {
+fn idle_clients(node: &Node) -> Result<Vec<IdleClients>> {
     let config = node.config();
     [
         (config.http, &b"GET /healthz HTTP/1.1\r\n"[..]),
@@ -73,22 +73,22 @@ fn crowds(node: &Node) -> Result<Vec<Stranger>> {
         (config.components[0], b"<stream:stream "),
     ]
     .into_iter()
-    .map(|(address, words)| Stranger::crowd(address, words))
+    .map(|(address, words)| IdleClients::open(address, words))
     .collect()
 }
 
 /// Runs `request`, which must finish within [`SOON`].
-fn soon<T>(who: &str, visit: impl FnOnce() -> Result<T>) -> Result<T> {
+fn soon<T>(who: &str, request: impl FnOnce() -> Result<T>) -> Result<T> {
     let start = Instant::now();
-    let visited = visit().with_context(|| who.to_owned())?;
+    let outcome = request().with_context(|| who.to_owned())?;
     let taken = start.elapsed();
     println!("{who}: {taken:?}");
     ensure!(taken < SOON, "{who} had to wait for {taken:?}");
-    Ok(visited)
+    Ok(outcome)
 }
 
 #[test]
-fn contract_g4_silent_strangers_keep_nobody_out() -> Result<()> {
+fn contract_g4_idle_unauthenticated_clients_lock_nobody_out() -> Result<()> {
     let _turn = crate::undisturbed();
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(
@@ -108,9 +108,9 @@ fn contract_g4_silent_strangers_keep_nobody_out() -> Result<()> {
     cluster.run(|cluster| {
         let leader = cluster.leader()?;
         let others = [(leader + 1) % 3, (leader + 2) % 3];
-        let mut crowds_of_others = Vec::new();
+        let mut all_idle_clients = Vec::new();
         for other in others {
-            crowds_of_others.extend(crowds(&cluster[other])?);
+            all_idle_clients.extend(idle_clients(&cluster[other])?);
         }
         for round in 0..5 {
             for other in others {
@@ -125,7 +125,7 @@ fn contract_g4_silent_strangers_keep_nobody_out() -> Result<()> {
         // The remaining two must connect to each other to elect a leader.
         cluster[leader].kill();
         let start = Instant::now();
-        eventually("another leader", PATIENCE, || {
+        eventually("another leader", TIMEOUT, || {
             let status = cluster[others[0]].query(&["cluster", "status"])?;
             let found = status["leader"].as_str().context("nobody leads")?;
             ensure!(found != cluster[leader].name(), "the dead one leads");

@@ -10,31 +10,31 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use switchyard_registry::registry_api::WatchRequest;
 use switchyard_registry::registry_api::registry_client::RegistryClient;
-use switchyard_tests::{Cluster, Component, Node, PATIENCE, SERVED_HOST, eventually};
+use switchyard_tests::{Cluster, Component, Node, SERVED_HOST, TIMEOUT, eventually};
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::usage::{metric, resident};
 
 #[test]
-fn contract_g3_whoever_lists_thousands_of_components_waits_and_nobody_else() -> Result<()> {
+fn contract_g3_listing_thousands_of_components_slows_only_the_requester() -> Result<()> {
     let _turn = crate::undisturbed();
     const COMPONENTS: usize = 2000;
     const ASKERS: usize = 4;
     Cluster::start(1)?.run(|cluster| {
         let node = &cluster[0];
-        let _crowd = crowd(node, "listed", COMPONENTS)?;
+        let _components = connect_many(node, "listed", COMPONENTS)?;
         let mut a = node.connect("a.example")?;
         let mut b = node.connect("b.example")?;
         let before = median_of_pings(&mut a, &mut b)?;
-        let askers = crowd(node, "asker", ASKERS)?;
+        let askers = connect_many(node, "asker", ASKERS)?;
         let (stop, read) = (AtomicBool::new(false), AtomicUsize::new(0));
         let during = thread::scope(|scope| {
             for (number, asker) in askers.into_iter().enumerate() {
                 let (stop, read) = (&stop, &read);
-                scope.spawn(move || list_again_and_again(number, asker, stop, read));
+                scope.spawn(move || list_repeatedly(number, asker, stop, read));
             }
-            let during = eventually("lists", PATIENCE, || {
+            let during = eventually("lists", TIMEOUT, || {
                 ensure!(read.load(Ordering::Relaxed) > COMPONENTS * 20);
                 Ok(())
             })
@@ -55,7 +55,7 @@ fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
     Cluster::start(1)?.run(|cluster| {
         let node = &cluster[0];
         let before = resident(node)?;
-        let senders = crowd(node, "deaf", SENDERS)?;
+        let senders = connect_many(node, "deaf", SENDERS)?;
         // Without an address, each bounces at once, with ten times its size.
         const STANZA: &str = "<message/>";
         let stanzas = STANZA.repeat(10_000);
@@ -80,7 +80,7 @@ fn contract_g3_replies_that_nobody_reads_are_bounded_in_all() -> Result<()> {
         let mut b = node.connect("b.example")?;
         median_of_pings(&mut a, &mut b)?;
         drop(senders);
-        eventually("the memory to be free again", PATIENCE, || {
+        eventually("the memory to be free again", TIMEOUT, || {
             ensure!(metric(node, "switchyard_outbox_bytes")? == 0);
             Ok(())
         })
@@ -96,7 +96,7 @@ fn contract_g3_unread_watches_are_bounded_and_a_dashboard_is_served_beside_them(
     const DASHBOARD: usize = 30;
     Cluster::start(1)?.run(|cluster| {
         let node = &cluster[0];
-        let _crowd = crowd(node, "listed", COMPONENTS)?;
+        let _components = connect_many(node, "listed", COMPONENTS)?;
         let before = resident(node)?;
         let greedy: Vec<TcpStream> = (0..CONNECTIONS)
             .map(|_| watch_without_reading(node.config().api, WATCHES))
@@ -113,7 +113,7 @@ fn contract_g3_unread_watches_are_bounded_and_a_dashboard_is_served_beside_them(
 }
 
 /// Connects `count` components, named `name` plus a number.
-fn crowd(node: &Node, name: &str, count: usize) -> Result<Vec<TcpStream>> {
+fn connect_many(node: &Node, name: &str, count: usize) -> Result<Vec<TcpStream>> {
     const THREADS: usize = 16;
     let connect = |thread: usize| {
         let numbers = (thread..count).step_by(THREADS);
@@ -160,24 +160,24 @@ fn median_of_pings(a: &mut Component, b: &mut Component) -> Result<Duration> {
 }
 
 /// Sends pipelined disco#items requests until `stop` is set.
-fn list_again_and_again(
+fn list_repeatedly(
     number: usize,
     mut socket: TcpStream,
     stop: &AtomicBool,
     read: &AtomicUsize,
 ) -> Result<()> {
-    let question = format!(
+    let request = format!(
         "<iq type='get' id='i' from='asker{number}.example' to='{SERVED_HOST}'>\
          <query xmlns='http://jabber.org/protocol/disco#items'/></iq>"
     );
-    socket.write_all(question.repeat(20).as_bytes())?;
+    socket.write_all(request.repeat(20).as_bytes())?;
     let mut buffer = vec![0; 256 * 1024];
     while !stop.load(Ordering::Relaxed) {
         let length = socket.read(&mut buffer)?;
         read.fetch_add(length, Ordering::Relaxed);
         // Count responses by their end tag. One that is split across reads is missed.
-        let answers = buffer[..length].windows(5).filter(|at| at == b"</iq>");
-        socket.write_all(question.repeat(answers.count()).as_bytes())?;
+        let responses = buffer[..length].windows(5).filter(|at| at == b"</iq>");
+        socket.write_all(request.repeat(responses.count()).as_bytes())?;
     }
     Ok(())
 }
@@ -210,14 +210,14 @@ fn send_what_fits(mut socket: &TcpStream, text: &str) -> Result<usize> {
 
 /// Opens watches on one connection with maximal flow-control windows, and never reads.
 fn watch_without_reading(api: SocketAddr, watches: u32) -> Result<TcpStream> {
-    const MOST: u32 = 0x7fff_ffff;
+    const MAX_WINDOW: u32 = 0x7fff_ffff;
     const DEFAULT_WINDOW: u32 = 65_535;
     let (data, headers, settings, window_update) = (0, 1, 4, 8);
     let (end_stream, end_headers) = (1, 4);
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    let initial_window = [&[0, 4][..], &MOST.to_be_bytes()].concat();
+    let initial_window = [&[0, 4][..], &MAX_WINDOW.to_be_bytes()].concat();
     frame(&mut bytes, settings, 0, 0, &initial_window);
-    let more = (MOST - DEFAULT_WINDOW).to_be_bytes();
+    let more = (MAX_WINDOW - DEFAULT_WINDOW).to_be_bytes();
     frame(&mut bytes, window_update, 0, 0, &more);
     // RFC 7541: two indexed fields, then literals that are not indexed, by the index of their name.
     let mut fields = vec![0x83, 0x86];
@@ -264,7 +264,7 @@ async fn dashboard(api: SocketAddr, watches: usize, components: usize) -> Result
         let mut watch = client.watch(request).await?.into_inner();
         let mut seen = 0;
         loop {
-            let message = tokio::time::timeout(PATIENCE, watch.message()).await??;
+            let message = tokio::time::timeout(TIMEOUT, watch.message()).await??;
             let message = message.context("the watch has ended")?;
             seen += message.changes.len();
             if message.snapshot_end {

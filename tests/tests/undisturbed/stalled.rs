@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use socket2::SockRef;
-use switchyard_tests::{Cluster, Node, PATIENCE, eventually, http};
+use switchyard_tests::{Cluster, Node, TIMEOUT, eventually, http};
 
 use super::usage::{metric, resident};
 
@@ -78,7 +78,7 @@ fn flood(node: &Node, senders: &[TcpStream]) -> Result<()> {
         floods.push((socket, burst.into_bytes(), 0));
     }
     let mut read = 0;
-    eventually("all senders to be blocked", 4 * PATIENCE, || {
+    eventually("all senders to be blocked", 4 * TIMEOUT, || {
         for (socket, burst, sent) in &mut floods {
             while *sent < FLOOD {
                 match socket.write(&burst[*sent % burst.len()..]) {

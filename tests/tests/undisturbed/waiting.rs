@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::thread;
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Cluster, Component, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Component, TIMEOUT, eventually};
 
 use super::usage::{metric, resident};
 
@@ -19,7 +19,7 @@ const LENGTH: usize = 200;
 const TURNS: usize = 2;
 
 #[test]
-fn contract_d4_what_waits_takes_twice_its_bytes_at_most() -> Result<()> {
+fn contract_d4_queued_stanzas_take_at_most_twice_their_bytes() -> Result<()> {
     let _turn = crate::undisturbed();
     let mut cluster = Cluster::prepare(1)?;
     cluster[0].edit(|text| text.replace("\nhold = 2000\n", "\nhold = 60000\n"))?;
@@ -43,7 +43,7 @@ fn contract_d4_what_waits_takes_twice_its_bytes_at_most() -> Result<()> {
                 .into_iter()
                 .map(|thread| thread.join().expect("no thread panics"));
             let _sockets = sockets.collect::<Result<Vec<_>>>()?;
-            eventually("everything to wait", PATIENCE, || {
+            eventually("everything to wait", TIMEOUT, || {
                 let waiting = metric(node, "switchyard_waiting_stanzas")?;
                 ensure!(waiting == STANZAS as u64, "{waiting}");
                 Ok(())

@@ -8,7 +8,7 @@ use switchyard_tests::{Cluster, Listener};
 use tokio::runtime::Runtime;
 
 use super::args::Load;
-use super::crowd::{self, Doors};
+use super::crowd::{self, Listeners};
 use super::{pids, pinning, tls, usage};
 
 /// Ample time for the nodes to finish background work.
@@ -21,8 +21,8 @@ pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()
         let servers = pids(cluster);
         let addresses = cluster.iter().map(|node| node.listener(Listener::Disconnect));
         let tls = load.tls.then(|| tls::client(cluster)).transpose()?;
-        let doors = Doors::new(addresses, tls);
-        let connect = |numbers| runtime.block_on(doors.connect_all(numbers, load.parallel));
+        let listeners = Listeners::new(addresses, tls);
+        let connect = |numbers| runtime.block_on(listeners.connect_all(numbers, load.parallel));
         // Warm up, so that one-time costs are not counted.
         let warm = connect(0..load.parallel.min(count))?;
         thread::sleep(SETTLED);

@@ -14,12 +14,12 @@ use super::quantiles::Quantiles;
 
 /// The listeners to connect to. Components are assigned round-robin by number.
 #[derive(Debug, Clone)]
-pub(crate) struct Doors {
+pub(crate) struct Listeners {
     addresses: Arc<[SocketAddr]>,
     tls: Option<Arc<ClientConfig>>,
 }
 
-impl Doors {
+impl Listeners {
     pub(crate) fn new(
         addresses: impl IntoIterator<Item = SocketAddr>,
         tls: Option<Arc<ClientConfig>>,

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::args::Load;
 use super::client::Client;
-use super::crowd::Doors;
+use super::crowd::Listeners;
 use super::quantiles::Quantiles;
 use super::{pids, usage};
 
@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_millis(100);
 const BEFORE: usize = 64;
 
 /// A component that has reconnected.
-struct Back {
+struct Reconnected {
     client: Client,
     /// The time since its node was killed.
     after: Duration,
@@ -39,37 +39,37 @@ pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()
         } else {
             (leader + 1) % cluster.len()
         };
-        let door = |index: usize| cluster[index].listener(Listener::Disconnect);
-        let doors = Doors::new([door(victim)], None);
-        let before = runtime.block_on(doors.connect_all(0..count, BEFORE))?;
+        let listener_address = |index: usize| cluster[index].listener(Listener::Disconnect);
+        let listeners = Listeners::new([listener_address(victim)], None);
+        let before = runtime.block_on(listeners.connect_all(0..count, BEFORE))?;
         let others: Vec<SocketAddr> = (0..cluster.len())
             .filter(|index| *index != victim)
-            .map(door)
+            .map(listener_address)
             .collect();
         thread::sleep(Duration::from_secs(1));
         cluster[victim].kill();
         drop(before);
         let servers = pids(cluster);
         let cpu = usage::cpu_time(&servers)?;
-        let back = runtime.block_on(come_back(count, others))?;
+        let reconnected = runtime.block_on(reconnect_all(count, others))?;
         let cpu = usage::cpu_time(&servers)? - cpu;
-        report(load, cluster.len(), cpu, &back);
+        report(load, cluster.len(), cpu, &reconnected);
         Ok(())
     })
 }
 
-async fn come_back(count: usize, others: Vec<SocketAddr>) -> Result<Vec<Back>> {
-    let doors = Doors::new(others, None);
+async fn reconnect_all(count: usize, others: Vec<SocketAddr>) -> Result<Vec<Reconnected>> {
+    let listeners = Listeners::new(others, None);
     let start = Instant::now();
     let mut tasks = JoinSet::new();
     for number in 0..count {
-        let doors = doors.clone();
+        let listeners = listeners.clone();
         tasks.spawn(async move {
             let mut refused = 0;
             loop {
-                match doors.connect(number).await {
+                match listeners.connect(number).await {
                     Ok(client) => {
-                        return Back {
+                        return Reconnected {
                             client,
                             after: start.elapsed(),
                             refused,
@@ -81,19 +81,30 @@ async fn come_back(count: usize, others: Vec<SocketAddr>) -> Result<Vec<Back>> {
             }
         });
     }
-    let mut back = Vec::with_capacity(count);
+    let mut reconnected = Vec::with_capacity(count);
     while let Some(one) = tasks.join_next().await {
-        back.push(one.context("a component's task failed")?);
+        reconnected.push(one.context("a component's task failed")?);
     }
-    Ok(back)
+    Ok(reconnected)
 }
 
-fn report(load: &Load, nodes: usize, cpu: Duration, back: &[Back]) {
-    let count = back.len();
-    let after = Quantiles::new(back.iter().map(|back| back.after).collect());
+fn report(load: &Load, nodes: usize, cpu: Duration, reconnected: &[Reconnected]) {
+    let count = reconnected.len();
+    let after = Quantiles::new(
+        reconnected
+            .iter()
+            .map(|reconnected| reconnected.after)
+            .collect(),
+    );
     let last = after.at(100);
-    let handshakes = back.iter().map(|back| back.client.registered_in).collect();
-    let refused: usize = back.iter().map(|back| back.refused).sum();
+    let handshakes = reconnected
+        .iter()
+        .map(|reconnected| reconnected.client.registered_in)
+        .collect();
+    let refused: usize = reconnected
+        .iter()
+        .map(|reconnected| reconnected.refused)
+        .sum();
     println!(
         "{nodes} nodes, {} killed, {count} components back at once: {:.0} registered/s, the last \
          after {:.2} s, {:.0} CPU µs each, {refused} refusals; back after its node's death: {after}; \

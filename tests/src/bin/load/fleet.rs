@@ -13,7 +13,7 @@ pub(crate) const VOTERS: usize = 3;
 /// [`VOTERS`] join as learners.
 pub(crate) fn prepare(count: usize) -> Result<Cluster> {
     let cluster = Cluster::prepare(count)?;
-    let founders: Vec<String> = (0..count.min(VOTERS))
+    let initial_members: Vec<String> = (0..count.min(VOTERS))
         .map(|index| {
             let config = cluster[index].config();
             format!("\"{}={}\"", config.name, config.peers)
@@ -25,7 +25,7 @@ pub(crate) fn prepare(count: usize) -> Result<Cluster> {
     let seeds: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
     for (index, node) in cluster.iter().enumerate() {
         let line = if index < VOTERS {
-            format!("members = [{}]", founders.join(", "))
+            format!("members = [{}]", initial_members.join(", "))
         } else {
             format!("seeds = [{}]", seeds.join(", "))
         };

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::runtime::Runtime;
 
 use super::args::Held;
-use super::crowd::Doors;
+use super::crowd::Listeners;
 
 /// A child process that keeps components connected.
 #[derive(Debug)]
@@ -52,9 +52,9 @@ impl Drop for Holder {
 
 /// The body of the child process: connects, prints a line, and waits for standard input to close.
 pub(crate) fn hold(held: Held, parallel: usize, runtime: &Runtime) -> Result<()> {
-    let doors = Doors::new([held.address], None);
+    let listeners = Listeners::new([held.address], None);
     let numbers = held.first..held.first + held.count;
-    let clients = runtime.block_on(doors.connect_all(numbers, parallel))?;
+    let clients = runtime.block_on(listeners.connect_all(numbers, parallel))?;
     println!("{}", clients.len());
     // Only the end of input matters.
     let _ = io::stdin().read_to_end(&mut Vec::new());

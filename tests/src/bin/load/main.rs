@@ -72,7 +72,7 @@ fn main() -> Result<()> {
     let inherited =
         std::env::var_os("SWITCHYARD_BIN").and_then(|it| std::fs::canonicalize(it).ok());
     if inherited != Some(load.binary.canonicalize()?) {
-        return again_with_binary(&load);
+        return reexec_with_binary(&load);
     }
     measure(&load, &runtime)
 }
@@ -98,7 +98,7 @@ fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
 
 /// Re-executes with `SWITCHYARD_BIN` set. The fixture reads that variable, and a process cannot
 /// safely set its own environment.
-fn again_with_binary(load: &Load) -> Result<()> {
+fn reexec_with_binary(load: &Load) -> Result<()> {
     let status = Command::new(std::env::current_exe()?)
         .args(std::env::args_os().skip(1))
         .env("SWITCHYARD_BIN", load.binary.canonicalize()?)

@@ -4,18 +4,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Listener, Node, PATIENCE, eventually};
+use switchyard_tests::{Listener, Node, TIMEOUT, eventually};
 use tokio::runtime::Runtime;
 
 use super::api::Api;
 use super::args::Load;
-use super::crowd::Doors;
+use super::crowd::Listeners;
 use super::{fleet, pids, usage};
 
 /// Components on each node.
 const COMPONENTS: usize = 10;
 /// How long all nodes together may take to become ready.
-const FORMING: Duration = Duration::from_secs(300);
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Forms a cluster of `count` nodes, connects components to each, and reports the time to form and
 /// the idle cost.
@@ -24,16 +24,16 @@ pub(crate) fn measure(load: &Load, count: usize, runtime: &Runtime) -> Result<()
         let start = Instant::now();
         cluster.iter_mut().try_for_each(Node::start)?;
         while let Err(error) = cluster.iter_mut().try_for_each(Node::wait_ready) {
-            ensure!(start.elapsed() < FORMING, "{error:#}");
+            ensure!(start.elapsed() < FORMATION_TIMEOUT, "{error:#}");
         }
         let formed = start.elapsed();
         let addresses = cluster.iter().map(|node| node.listener(Listener::Disconnect));
-        let doors = Doors::new(addresses, None);
-        let _clients = runtime.block_on(doors.connect_all(0..count * COMPONENTS, load.parallel))?;
+        let listeners = Listeners::new(addresses, None);
+        let _clients = runtime.block_on(listeners.connect_all(0..count * COMPONENTS, load.parallel))?;
         let expected = runtime.block_on(Api::list_of(&cluster[0]))?;
         ensure!(expected.len() == count * COMPONENTS, "{} rows", expected.len());
         for node in cluster.iter() {
-            eventually("the same list everywhere", PATIENCE, || {
+            eventually("the same list everywhere", TIMEOUT, || {
                 let rows = runtime.block_on(Api::list_of(node))?;
                 ensure!(rows == expected, "{} has {} rows", node.name(), rows.len());
                 Ok(())

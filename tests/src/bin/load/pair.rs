@@ -86,10 +86,16 @@ impl Pair {
     /// returned handle.
     pub(crate) fn start(self, progress: &Arc<Progress>) -> Arrivals {
         let arrived = Arc::new(AtomicU64::new(0));
-        let (going, heard) = (Arc::clone(progress), Arc::clone(&arrived));
+        let (going, delivered_count) = (Arc::clone(progress), Arc::clone(&arrived));
         let sending = thread::spawn(move || match self.rate {
             Some(rate) => open_loop(self.sender, &self.stanza, rate, &going),
-            None => closed_loop(self.sender, &self.stanza, self.window, &heard, &going),
+            None => closed_loop(
+                self.sender,
+                &self.stanza,
+                self.window,
+                &delivered_count,
+                &going,
+            ),
         });
         Arrivals {
             arrived,

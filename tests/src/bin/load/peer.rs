@@ -103,8 +103,8 @@ async fn serve(
     let asked = read_tag(&mut stream, &mut buffer, b"<db:result").await?;
     let [from, to] = ["from", "to"].map(|name| attribute(&asked, name));
     let (from, to) = (from.context("no from")?, to.context("no to")?);
-    let believed = format!("<db:result from='{to}' to='{from}' type='valid'/>");
-    stream.write_all(believed.as_bytes()).await?;
+    let accepted = format!("<db:result from='{to}' to='{from}' type='valid'/>");
+    stream.write_all(accepted.as_bytes()).await?;
     stream.flush().await?;
     opened.fetch_add(1, Ordering::Relaxed);
     let arrivals = waiting.lock().get(&to).cloned();

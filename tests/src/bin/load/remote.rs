@@ -20,7 +20,7 @@ use super::peer::Peer;
 use super::{pids, pinning, stanzas, usage};
 
 /// The timeout for one more stream to open.
-const OPENING: Duration = Duration::from_secs(40);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(40);
 /// Ample time for the nodes to finish background work.
 const SETTLED: Duration = Duration::from_secs(2);
 
@@ -82,7 +82,7 @@ pub(crate) fn measure_streams(load: &Load, count: usize, runtime: &Runtime) -> R
             let start = Instant::now();
             while peer.opened.load(Ordering::Relaxed) < wanted {
                 let opened = peer.opened.load(Ordering::Relaxed);
-                ensure!(start.elapsed() < OPENING, "{opened} streams are open");
+                ensure!(start.elapsed() < OPEN_TIMEOUT, "{opened} streams are open");
                 thread::sleep(Duration::from_millis(1));
             }
             anyhow::Ok(())

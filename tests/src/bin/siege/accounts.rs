@@ -12,11 +12,11 @@ use super::NODES;
 use super::bounces::{Circumstances, Class};
 
 /// A node reports its writes to its peers within this many milliseconds.
-const HEARD: Moment = 1000;
+const REPORT_DELAY: Moment = 1000;
 
 /// For this many milliseconds after a failure, stanzas between components behind connectors may
 /// still bounce.
-const AFTERMATH: Moment = 8000;
+const RECOVERY: Moment = 8000;
 /// The node of a connection that a connector moves.
 pub(crate) const ANY_NODE: usize = usize::MAX;
 
@@ -27,11 +27,11 @@ pub(crate) struct Accounts {
     pub(crate) round: u64,
     /// Its moments count from the start of the round.
     pub(crate) log: FaultLog,
-    book: Mutex<Book>,
+    records: Mutex<Records>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct Records {
     flows: Vec<Flow>,
     /// By domain, when a connection last ended abruptly. Stanzas written to it count as delivered
     /// although they were never read.
@@ -81,7 +81,7 @@ pub(crate) struct Receiver {
 
 /// One connection of a receiving component.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct Inbox {
     /// The domain, node and connect time, for messages.
     pub(crate) name: String,
     pub(crate) receiver: Receiver,
@@ -91,7 +91,7 @@ pub(crate) struct Seat {
     last: HashMap<usize, usize>,
 }
 
-impl Seat {
+impl Inbox {
     pub(crate) fn new(name: String, node: usize) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let connection = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -109,7 +109,7 @@ impl Accounts {
         Self {
             round,
             log: FaultLog::default(),
-            book: Mutex::default(),
+            records: Mutex::default(),
         }
     }
 
@@ -119,29 +119,29 @@ impl Accounts {
 
     /// Starts a flow from a connection to a domain. Returns its number.
     pub(crate) fn begin(&self, from: &str, to: &str) -> usize {
-        let mut book = self.book.lock();
-        book.flows.push(Flow {
+        let mut records = self.records.lock();
+        records.flows.push(Flow {
             from: from.to_owned(),
             to: to.to_owned(),
             stanzas: Vec::new(),
             is_over: false,
             is_resumable: false,
         });
-        book.flows.len() - 1
+        records.flows.len() - 1
     }
 
     /// Like [`Self::begin`], between two components behind connectors.
     pub(crate) fn begin_resumable(&self, from: &str, to: &str) -> usize {
         let flow = self.begin(from, to);
-        self.book.lock().flows[flow].is_resumable = true;
+        self.records.lock().flows[flow].is_resumable = true;
         flow
     }
 
     /// Records the next stanza of a flow, which is about to be sent. Returns its number.
     pub(crate) fn send(&self, flow: usize, is_spam: bool) -> usize {
         let sent = self.now();
-        let mut book = self.book.lock();
-        let stanzas = &mut book.flows[flow].stanzas;
+        let mut records = self.records.lock();
+        let stanzas = &mut records.flows[flow].stanzas;
         stanzas.push(Stanza {
             sent,
             is_spam,
@@ -153,69 +153,69 @@ impl Accounts {
 
     /// The connection that sent these flows has ended.
     pub(crate) fn end(&self, flows: impl IntoIterator<Item = usize>) {
-        let mut book = self.book.lock();
+        let mut records = self.records.lock();
         for flow in flows {
-            book.flows[flow].is_over = true;
+            records.flows[flow].is_over = true;
         }
     }
 
     /// Records a delivery.
-    pub(crate) fn deliver(&self, seat: &mut Seat, flow: usize, number: usize) {
+    pub(crate) fn deliver(&self, inbox: &mut Inbox, flow: usize, number: usize) {
         let now = self.now();
-        let mut book = self.book.lock();
-        book.delivered += 1;
-        let Some(stanza) = book.stanza(flow, number) else {
+        let mut records = self.records.lock();
+        records.delivered += 1;
+        let Some(stanza) = records.stanza(flow, number) else {
             return;
         };
-        let before = stanza.delivered.replace((now, seat.receiver));
+        let before = stanza.delivered.replace((now, inbox.receiver));
         let Stanza {
             answered, is_spam, ..
         } = *stanza;
         if is_spam {
-            let what = format!("is denied, and came at {now} to {}", seat.name);
-            book.note(flow, number, &what);
+            let what = format!("is denied, and came at {now} to {}", inbox.name);
+            records.note(flow, number, &what);
         }
         if let Some((before, _)) = before {
-            let what = format!("came twice, at {before} and at {now} to {}", seat.name);
-            book.note(flow, number, &what);
+            let what = format!("came twice, at {before} and at {now} to {}", inbox.name);
+            records.note(flow, number, &what);
         }
         // A connector may still hold a stanza that its previous node has bounced as uncertain.
-        let is_uncertain = |at| seat.receiver.node == ANY_NODE && self.has_failed(at..=at);
+        let is_uncertain = |at| inbox.receiver.node == ANY_NODE && self.has_failed(at..=at);
         let is_uncertain = answered.is_some_and(is_uncertain);
         if let Some(answered) = answered.filter(|_| !is_uncertain) {
-            let seat = &seat.name;
-            let what = format!("came at {now} to {seat} and was answered at {answered}");
-            book.note(flow, number, &what);
+            let inbox = &inbox.name;
+            let what = format!("came at {now} to {inbox} and was answered at {answered}");
+            records.note(flow, number, &what);
         }
-        let last = seat.last.entry(flow).or_insert(number);
+        let last = inbox.last.entry(flow).or_insert(number);
         // Contract C5: a node that was frozen or partitioned can deliver such a stanza late.
         if number < *last && !is_uncertain {
-            let newer = book.flows[flow].stanzas[*last];
-            let what = format!("came at {now} behind {last} {newer:?} to {}", seat.name);
-            book.note(flow, number, &what);
+            let newer = records.flows[flow].stanzas[*last];
+            let what = format!("came at {now} behind {last} {newer:?} to {}", inbox.name);
+            records.note(flow, number, &what);
         }
         *last = number.max(*last);
     }
 
     /// Records a bounce.
-    pub(crate) fn answer(&self, flow: usize, number: usize, class: Class) {
+    pub(crate) fn bounce(&self, flow: usize, number: usize, class: Class) {
         let now = self.now();
-        let mut book = self.book.lock();
-        let Some(stanza) = book.stanza(flow, number) else {
+        let mut records = self.records.lock();
+        let Some(stanza) = records.stanza(flow, number) else {
             return;
         };
         let before = stanza.answered.replace(now);
         let (sent, delivered) = (stanza.sent, stanza.delivered);
-        book.bounces.push((flow, number, now, class));
-        if book.flows[flow].is_resumable && !self.has_failed(sent..=now) {
-            book.note(
+        records.bounces.push((flow, number, now, class));
+        if records.flows[flow].is_resumable && !self.has_failed(sent..=now) {
+            records.note(
                 flow,
                 number,
                 &format!("bounced at {now} although nothing failed"),
             );
         }
         // Contract C5: each node failure can add one uncertain bounce, in any order.
-        let bounces = book.bounces.iter();
+        let bounces = records.bounces.iter();
         let own = bounces.filter(|it| (it.0, it.1) == (flow, number));
         if let Some(before) = before
             && let (uncertain, others) =
@@ -223,50 +223,52 @@ impl Accounts {
             && (others.len() > 1 || uncertain.len() > self.failures(sent..=now))
         {
             let what = format!("was answered twice, at {before} and at {now}");
-            book.note(flow, number, &what);
+            records.note(flow, number, &what);
         }
-        let broken = book.broken.get(&book.flows[flow].to).copied();
+        let broken = records.broken.get(&records.flows[flow].to).copied();
         if let Some((at, Receiver { node, .. })) = delivered
             && broken.is_none_or(|broken| broken < at)
             && !match node {
                 ANY_NODE => self.has_failed(at..=now),
-                node => self.is_troubled(node, at),
+                node => self.may_have_lost_report(node, at),
             }
         {
-            let way = match node {
+            let via = match node {
                 ANY_NODE => "a connector".to_owned(),
                 node => format!("node{}", node + 1),
             };
-            let what = format!("was answered at {now} and came at {at} by {way}");
-            book.note(flow, number, &what);
+            let what = format!("was answered at {now} and came at {at} by {via}");
+            records.note(flow, number, &what);
         }
     }
 
     /// The connection that received the first stanza of a flow.
     pub(crate) fn receiver(&self, flow: usize) -> Option<Receiver> {
-        Some(self.book.lock().stanza(flow, 0)?.delivered?.1)
+        Some(self.records.lock().stanza(flow, 0)?.delivered?.1)
     }
 
     /// An instance got the result of the request that it sent at `sent`.
-    pub(crate) fn note_result(&self, domain: &str, seat: &Seat, sent: Moment) {
-        let mut book = self.book.lock();
-        book.results += 1;
-        book.last_results
+    pub(crate) fn note_result(&self, domain: &str, inbox: &Inbox, sent: Moment) {
+        let mut records = self.records.lock();
+        records.results += 1;
+        records
+            .last_results
             .entry(domain.to_owned())
             .or_default()
-            .insert(seat.receiver.connection, sent);
+            .insert(inbox.receiver.connection, sent);
     }
 
     /// How many instances got the result of a request that they sent after `since`.
     pub(crate) fn instances_with_result(&self, domain: &str, since: Moment) -> usize {
-        let book = self.book.lock();
-        book.last_results
+        let records = self.records.lock();
+        records
+            .last_results
             .get(domain)
             .map_or(0, |it| it.values().filter(|sent| **sent > since).count())
     }
 
     pub(crate) fn note_fault(&self, fault: String) {
-        self.book.lock().faults.push(fault);
+        self.records.lock().faults.push(fault);
     }
 
     /// Whether a node or link has failed in this round.
@@ -275,16 +277,20 @@ impl Accounts {
     }
 
     /// Whether a fault may have kept `node` from reporting what it wrote at that moment.
-    fn is_troubled(&self, node: usize, at: Moment) -> bool {
-        let faults = self.log.during(at.saturating_sub(HEARD)..=at + HEARD);
-        faults.iter().any(|it| it.strikes(node))
+    fn may_have_lost_report(&self, node: usize, at: Moment) -> bool {
+        let faults = self
+            .log
+            .during(at.saturating_sub(REPORT_DELAY)..=at + REPORT_DELAY);
+        faults.iter().any(|it| it.affects(node))
     }
 
     /// Whether `node` was paused or partitioned at that moment, or had not yet joined again afterwards.
     pub(crate) fn was_cut_off(&self, node: usize, at: Moment) -> bool {
-        let faults = self.log.during(at.saturating_sub(AFTERMATH)..=at + HEARD);
+        let faults = self
+            .log
+            .during(at.saturating_sub(RECOVERY)..=at + REPORT_DELAY);
         faults.iter().any(|it| {
-            it.strikes(node)
+            it.affects(node)
                 && matches!(
                     it,
                     NodeFault::Pause(_) | NodeFault::Isolate(..) | NodeFault::Cut(..)
@@ -301,8 +307,8 @@ impl Accounts {
     fn failures(&self, period: RangeInclusive<Moment>) -> usize {
         let faults = self
             .log
-            .during(period.start().saturating_sub(AFTERMATH)..=*period.end());
-        let nodes = |it: &NodeFault| (0..NODES).filter(|node| it.strikes(*node)).count();
+            .during(period.start().saturating_sub(RECOVERY)..=*period.end());
+        let nodes = |it: &NodeFault| (0..NODES).filter(|node| it.affects(*node)).count();
         faults.iter().filter(|it| it.is_failure()).map(nodes).sum()
     }
 
@@ -314,40 +320,40 @@ impl Accounts {
 
     /// Whether a stanza between components behind connectors, sent up to `moment`, has no outcome yet.
     pub(crate) fn has_open_resumable(&self, moment: Moment) -> bool {
-        let book = self.book.lock();
-        book.open().any(|(flow, number)| {
-            let flow = &book.flows[flow];
+        let records = self.records.lock();
+        records.open().any(|(flow, number)| {
+            let flow = &records.flows[flow];
             flow.is_resumable && flow.stanzas[number].sent <= moment
         })
     }
 
     /// A component has connected through a connector.
     pub(crate) fn note_resumable(&self) {
-        self.book.lock().resumable += 1;
+        self.records.lock().resumable += 1;
     }
 
     pub(crate) fn resumable(&self) -> usize {
-        self.book.lock().resumable
+        self.records.lock().resumable
     }
 
     /// Records that a connection of `domain` ended without closing its stream.
     pub(crate) fn note_broken(&self, domain: &str) {
         let now = self.now();
-        self.book.lock().broken.insert(domain.to_owned(), now);
+        self.records.lock().broken.insert(domain.to_owned(), now);
     }
 
     /// Records that `domain` has connected, replacing a connection that was down since `left`.
     pub(crate) fn note_connected(&self, domain: &str, left: Option<Moment>) {
-        let (now, mut book) = (self.now(), self.book.lock());
-        let presence = book.presence.entry(domain.to_owned());
+        let (now, mut records) = (self.now(), self.records.lock());
+        let presence = records.presence.entry(domain.to_owned());
         let (_, absences) = presence.or_insert((now, Vec::new()));
         absences.extend(left.map(|left| left..=now));
     }
 
     /// Counts the bounces by class and cause. One without a cause is a fault. Call this once, after the round.
     pub(crate) fn explain_bounces(&self) -> BTreeMap<(Class, Option<&'static str>), usize> {
-        let mut book = self.book.lock();
-        let stanzas = book.flows.iter().flat_map(|flow| &flow.stanzas);
+        let mut records = self.records.lock();
+        let stanzas = records.flows.iter().flat_map(|flow| &flow.stanzas);
         let (mut starts, mut ends): (Vec<_>, Vec<_>) = stanzas
             .filter_map(|it| Some((it.sent, it.delivered.map(|it| it.0).or(it.answered)?)))
             .unzip();
@@ -356,14 +362,16 @@ impl Accounts {
         let backlog =
             |at| starts.partition_point(|it| *it <= at) - ends.partition_point(|it| *it <= at);
         let mut counts = BTreeMap::new();
-        for (flow, number, at, class) in book.bounces.clone() {
-            let Stanza { sent, is_spam, .. } = book.flows[flow].stanzas[number];
+        for (flow, number, at, class) in records.bounces.clone() {
+            let Stanza { sent, is_spam, .. } = records.flows[flow].stanzas[number];
             let overlaps = |it: &RangeInclusive<Moment>| {
-                *it.start() <= at + HEARD && sent <= it.end().saturating_add(HEARD)
+                *it.start() <= at + REPORT_DELAY && sent <= it.end().saturating_add(REPORT_DELAY)
             };
-            let presence = book.presence.get(&book.flows[flow].to);
+            let presence = records.presence.get(&records.flows[flow].to);
             let absences = presence.into_iter().flat_map(|it| &it.1);
-            let faults = self.log.during(sent.saturating_sub(HEARD)..=at + HEARD);
+            let faults = self
+                .log
+                .during(sent.saturating_sub(REPORT_DELAY)..=at + REPORT_DELAY);
             let cause = class.cause(&Circumstances {
                 is_spam,
                 is_early: presence.is_none_or(|(first, _)| sent <= *first),
@@ -374,7 +382,7 @@ impl Accounts {
             });
             if cause.is_none() {
                 let what = format!("bounced at {at} as {class:?}, which nothing explains");
-                book.note(flow, number, &what);
+                records.note(flow, number, &what);
             }
             *counts.entry((class, cause)).or_default() += 1;
         }
@@ -383,35 +391,35 @@ impl Accounts {
 
     /// How many stanzas still need an outcome.
     pub(crate) fn open(&self) -> usize {
-        self.book.lock().open().count()
+        self.records.lock().open().count()
     }
 
     /// All violations, including stanzas without an outcome.
     pub(crate) fn faults(&self) -> Vec<String> {
-        let book = self.book.lock();
-        let open = book
+        let records = self.records.lock();
+        let open = records
             .open()
-            .map(|(flow, number)| book.describe(flow, number, "has no outcome"));
-        book.faults.iter().cloned().chain(open).collect()
+            .map(|(flow, number)| records.describe(flow, number, "has no outcome"));
+        records.faults.iter().cloned().chain(open).collect()
     }
 
     pub(crate) fn summary(&self) -> String {
-        let book = self.book.lock();
-        let sent: usize = book.flows.iter().map(|flow| flow.stanzas.len()).sum();
-        let flows = book.flows.iter().filter(|flow| flow.is_resumable);
+        let records = self.records.lock();
+        let sent: usize = records.flows.iter().map(|flow| flow.stanzas.len()).sum();
+        let flows = records.flows.iter().filter(|flow| flow.is_resumable);
         let resumable = flows.flat_map(|flow| &flow.stanzas);
         let bounced = resumable.clone().filter(|it| it.answered.is_some()).count();
         let resumable = resumable.count();
         format!(
             "{sent} sent, {} delivered, {} answered, {} iq results; between connectors {resumable} sent, {bounced} bounced",
-            book.delivered,
-            book.bounces.len(),
-            book.results
+            records.delivered,
+            records.bounces.len(),
+            records.results
         )
     }
 }
 
-impl Book {
+impl Records {
     fn stanza(&mut self, flow: usize, number: usize) -> Option<&mut Stanza> {
         let flows = self.flows.get_mut(flow);
         let stanza = flows.and_then(|flow| flow.stanzas.get_mut(number));
@@ -461,62 +469,62 @@ mod tests {
     use super::*;
 
     /// Two stanzas of one flow, and a component that gets them.
-    fn begun() -> (Accounts, Seat, usize) {
+    fn begun() -> (Accounts, Inbox, usize) {
         let accounts = Accounts::new(1);
         let flow = accounts.begin("writer", "reader");
         assert_eq!([0, 1].map(|_| accounts.send(flow, false)), [0, 1]);
-        (accounts, Seat::new("reader".to_owned(), 0), flow)
+        (accounts, Inbox::new("reader".to_owned(), 0), flow)
     }
 
-    fn faults(happen: impl Fn(&Accounts, &mut Seat, usize)) -> Vec<String> {
-        let (accounts, mut seat, flow) = begun();
-        happen(&accounts, &mut seat, flow);
+    fn faults(happen: impl Fn(&Accounts, &mut Inbox, usize)) -> Vec<String> {
+        let (accounts, mut inbox, flow) = begun();
+        happen(&accounts, &mut inbox, flow);
         accounts.faults()
     }
 
     #[test]
     fn one_outcome_each_and_in_order_is_right() {
-        let right = faults(|accounts, seat, flow| {
-            accounts.deliver(seat, flow, 0);
-            accounts.answer(flow, 1, Class::Away);
+        let right = faults(|accounts, inbox, flow| {
+            accounts.deliver(inbox, flow, 0);
+            accounts.bounce(flow, 1, Class::Away);
         });
         assert!(right.is_empty(), "{right:?}");
     }
 
     #[test]
     fn everything_else_is_a_fault() {
-        let wrong = |fault: &str, happen: fn(&Accounts, &mut Seat, usize)| {
+        let wrong = |fault: &str, happen: fn(&Accounts, &mut Inbox, usize)| {
             let faults = faults(happen);
             assert!(faults[0].contains(fault), "{faults:?}");
         };
-        wrong("no outcome", |accounts, seat, flow| {
-            accounts.deliver(seat, flow, 0)
+        wrong("no outcome", |accounts, inbox, flow| {
+            accounts.deliver(inbox, flow, 0)
         });
-        wrong("came twice", |accounts, seat, flow| {
+        wrong("came twice", |accounts, inbox, flow| {
             [0, 0]
                 .into_iter()
-                .for_each(|number| accounts.deliver(seat, flow, number));
+                .for_each(|number| accounts.deliver(inbox, flow, number));
         });
-        wrong("behind 1", |accounts, seat, flow| {
+        wrong("behind 1", |accounts, inbox, flow| {
             [1, 0]
                 .into_iter()
-                .for_each(|number| accounts.deliver(seat, flow, number));
+                .for_each(|number| accounts.deliver(inbox, flow, number));
         });
         wrong("answered twice", |accounts, _, flow| {
             [0, 0]
                 .into_iter()
-                .for_each(|number| accounts.answer(flow, number, Class::Away));
+                .for_each(|number| accounts.bounce(flow, number, Class::Away));
         });
-        wrong("was answered", |accounts, seat, flow| {
-            accounts.deliver(seat, flow, 0);
-            accounts.answer(flow, 0, Class::Away);
+        wrong("was answered", |accounts, inbox, flow| {
+            accounts.deliver(inbox, flow, 0);
+            accounts.bounce(flow, 0, Class::Away);
         });
-        wrong("is denied", |accounts, seat, flow| {
+        wrong("is denied", |accounts, inbox, flow| {
             let spam = accounts.send(flow, true);
-            accounts.deliver(seat, flow, spam);
+            accounts.deliver(inbox, flow, spam);
         });
-        wrong("never sent", |accounts, seat, flow| {
-            accounts.deliver(seat, flow, 2)
+        wrong("never sent", |accounts, inbox, flow| {
+            accounts.deliver(inbox, flow, 2)
         });
     }
 
@@ -526,7 +534,7 @@ mod tests {
             let accounts = Accounts::new(1);
             let flow = accounts.begin_resumable("writer", "reader");
             accounts.log.record(fault);
-            accounts.answer(flow, accounts.send(flow, false), Class::Away);
+            accounts.bounce(flow, accounts.send(flow, false), Class::Away);
             accounts.faults()
         };
         assert!(bounce_after(NodeFault::Terminate(0))[0].contains("nothing failed"));
@@ -536,12 +544,12 @@ mod tests {
     #[test]
     fn contract_c5_only_an_uncertain_stanza_may_bounce_again_or_arrive_late() {
         let late = |bounces: &[Class]| {
-            faults(|accounts, seat, flow| {
-                seat.receiver.node = ANY_NODE;
+            faults(|accounts, inbox, flow| {
+                inbox.receiver.node = ANY_NODE;
                 accounts.log.record(NodeFault::Kill(0));
-                bounces.iter().for_each(|it| accounts.answer(flow, 0, *it));
-                accounts.deliver(seat, flow, 1);
-                accounts.deliver(seat, flow, 0);
+                bounces.iter().for_each(|it| accounts.bounce(flow, 0, *it));
+                accounts.deliver(inbox, flow, 1);
+                accounts.deliver(inbox, flow, 0);
             })
         };
         assert!(late(&[Class::NoQuorum, Class::Uncertain]).is_empty());
@@ -554,10 +562,10 @@ mod tests {
     #[test]
     fn a_bounce_that_nothing_explains_is_a_fault() {
         let bounce = |class| {
-            faults(|accounts, seat, flow| {
+            faults(|accounts, inbox, flow| {
                 accounts.note_connected("reader", Some(0));
-                accounts.deliver(seat, flow, 0);
-                accounts.answer(flow, 1, class);
+                accounts.deliver(inbox, flow, 0);
+                accounts.bounce(flow, 1, class);
                 accounts.explain_bounces();
             })
         };
@@ -566,14 +574,14 @@ mod tests {
     }
 
     #[test]
-    fn who_ended_without_a_word_may_not_have_heard() {
+    fn an_abrupt_disconnect_or_node_failure_excuses_unread_stanzas() {
         let excused = faults(|accounts, _, _| accounts.note_broken("reader"));
         assert!(excused.is_empty(), "{excused:?}");
-        let troubled = faults(|accounts, seat, flow| {
+        let troubled = faults(|accounts, inbox, flow| {
             accounts.log.record(NodeFault::Kill(0));
             for number in 0..2 {
-                accounts.deliver(seat, flow, number);
-                accounts.answer(flow, number, Class::Away);
+                accounts.deliver(inbox, flow, number);
+                accounts.bounce(flow, number, Class::Away);
             }
         });
         assert!(troubled.is_empty(), "{troubled:?}");

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use super::people::Doors;
+use super::people::Listeners;
 use super::policy::Policy;
 use super::wire::drop_packets;
 
@@ -33,22 +33,26 @@ pub(crate) struct Connector {
 }
 
 impl Connectors {
-    pub(crate) fn start(dir: &Path, shared: &[(Policy, Doors)], runtime: &Runtime) -> Result<Self> {
+    pub(crate) fn start(
+        dir: &Path,
+        shared: &[(Policy, Listeners)],
+        runtime: &Runtime,
+    ) -> Result<Self> {
         let severed = watch::Sender::new(None);
         let secret = dir.join("components.secret");
         fs::write(&secret, SECRET)?;
         let mut all = Vec::new();
-        for (number, (policy, doors)) in shared.iter().enumerate() {
+        for (number, (policy, listeners)) in shared.iter().enumerate() {
             let ports = PortBlock::reserve()?;
             let address = ports.address(0);
             let log = dir.join(format!("connector{number}-{}.log", policy.name()));
             let mut command = Command::new(switchyard()?);
             command.args(["connect", "--listen", &address.to_string()]);
             command.arg("--password-file").arg(&secret);
-            for node in (0..doors.len()).map(|it| (number + it) % doors.len()) {
+            for node in (0..listeners.len()).map(|it| (number + it) % listeners.len()) {
                 let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
                 command.args(["--node", &listener.local_addr()?.to_string()]);
-                runtime.spawn(accept(listener, node, doors[node], severed.subscribe()));
+                runtime.spawn(accept(listener, node, listeners[node], severed.subscribe()));
             }
             let file = File::create(&log)?;
             let process = command.stdout(file.try_clone()?).stderr(file).spawn()?;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Cut, NodeFault, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Cut, NodeFault, TIMEOUT, eventually};
 
 use super::accounts::Accounts;
 use super::connectors::Connectors;
-use super::people::{Crowd, INSTANCES};
+use super::people::{INSTANCES, Population};
 
 /// A fault to inject. Each ends before the next begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -41,18 +41,18 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// Injects the fault into a random node or instance. Returns a description.
-    pub(crate) fn strike(
+    pub(crate) fn inject(
         self,
         cluster: &mut Cluster,
-        crowd: &Crowd,
+        population: &Population,
         connectors: &Connectors,
         accounts: &Accounts,
-        chance: &mut Rng,
+        rng: &mut Rng,
     ) -> Result<String> {
-        let node = chance.usize(..cluster.len());
-        let other = (node + chance.usize(1..cluster.len())) % cluster.len();
-        let instance = chance.usize(..INSTANCES);
-        let mut moment = |range| Duration::from_millis(chance.u64(range));
+        let node = rng.usize(..cluster.len());
+        let other = (node + rng.usize(1..cluster.len())) % cluster.len();
+        let instance = rng.usize(..INSTANCES);
+        let mut moment = |range| Duration::from_millis(rng.u64(range));
         // No earlier failure may excuse what a graceful restart bounces.
         while self == Self::Term && accounts.is_recovering() {
             thread::sleep(Duration::from_millis(100));
@@ -74,17 +74,17 @@ impl Fault {
             }
             Self::Sever => (vec![NodeFault::Other(node)], 1000..8000),
             Self::Crash => {
-                crowd.crash(instance);
+                population.crash(instance);
                 return Ok(format!("{self:?} of instance {instance}"));
             }
             Self::Blackout => {
-                crowd.black_out(Some(instance));
+                population.black_out(Some(instance));
                 thread::sleep(moment(1000..8000));
-                crowd.black_out(None);
+                population.black_out(None);
                 return Ok(format!("{self:?} of instance {instance} since {at}"));
             }
             Self::Stampede => {
-                crowd.stampede();
+                population.stampede();
                 return Ok(format!("{self:?}"));
             }
         };
@@ -102,7 +102,7 @@ impl Fault {
         if self == Self::Term {
             // No later failure may excuse a bounce either. The end of the round reports what stays open.
             let end = accounts.now();
-            let _ = eventually("outcomes", PATIENCE, || {
+            let _ = eventually("outcomes", TIMEOUT, || {
                 ensure!(!accounts.has_open_resumable(end));
                 Ok(())
             });

@@ -35,13 +35,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Parser;
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Listener, Node, PATIENCE, PortBlock, SECRET, eventually};
+use switchyard_tests::{Cluster, Listener, Node, PortBlock, SECRET, TIMEOUT, eventually};
 use tokio::runtime::Runtime;
 
 use self::accounts::Accounts;
 use self::args::Siege;
 use self::connectors::Connectors;
-use self::people::{Crowd, Doors, SPAMMER};
+use self::people::{Listeners, Population, SPAMMER};
 use self::policy::Policy;
 
 const NODES: usize = 3;
@@ -70,16 +70,16 @@ fn main() -> Result<()> {
     }
     cluster.start_all()?;
     let connectors = Connectors::start(cluster.dir(), &shared, &runtime)?;
-    let mut chance = Rng::with_seed(siege.seed);
+    let mut rng = Rng::with_seed(siege.seed);
     for round in 1..=siege.rounds {
-        let outcome = play(
+        let outcome = run_round(
             &siege,
             round,
             &mut cluster,
             &shared,
             &connectors,
             &runtime,
-            &mut chance,
+            &mut rng,
         );
         if outcome.is_err() {
             keep_logs(&cluster, &connectors)?;
@@ -90,7 +90,7 @@ fn main() -> Result<()> {
 }
 
 /// Gives every node a shared listener with this policy.
-fn add_listeners(cluster: &Cluster, policy: Policy, ports: &PortBlock) -> Result<Doors> {
+fn add_listeners(cluster: &Cluster, policy: Policy, ports: &PortBlock) -> Result<Listeners> {
     let add = |(node, index): (&Node, u16)| {
         let address = ports.address(index);
         let listener = format!(
@@ -117,23 +117,24 @@ fn deny_spam(node: &Node) -> Result<()> {
 
 /// Runs one round: injects faults under load, then stops the load and waits until every stanza has
 /// an outcome.
-fn play(
+fn run_round(
     siege: &Siege,
     round: u64,
     cluster: &mut Cluster,
-    shared: &[(Policy, Doors)],
+    shared: &[(Policy, Listeners)],
     connectors: &Connectors,
     runtime: &Runtime,
-    chance: &mut Rng,
+    rng: &mut Rng,
 ) -> Result<String> {
     let accounts = Arc::new(Accounts::new(round));
-    let doors: Doors = cluster
+    let listeners: Listeners = cluster
         .iter()
         .map(|node| node.listener(Listener::Disconnect))
         .collect();
-    let crowd = runtime
-        .block_on(async { Crowd::gather(siege, &doors, shared, connectors, &accounts, chance) });
-    eventually("the components behind connectors", PATIENCE, || {
+    let population = runtime.block_on(async {
+        Population::start(siege, &listeners, shared, connectors, &accounts, rng)
+    });
+    eventually("the components behind connectors", TIMEOUT, || {
         ensure!(
             accounts.resumable() == siege.resumable,
             "only {} are connected",
@@ -143,21 +144,21 @@ fn play(
     })?;
     thread::sleep(Duration::from_secs(2));
     for fault in siege.faults.iter().copied() {
-        let what = fault.strike(cluster, &crowd, connectors, &accounts, chance)?;
+        let what = fault.inject(cluster, &population, connectors, &accounts, rng)?;
         println!("{:>7} {what}", accounts.now());
         // Sometimes continue at once, so that the next fault overlaps the recovery.
-        let most = if chance.bool() { 50 } else { 2000 };
-        thread::sleep(Duration::from_millis(chance.u64(..most)));
+        let max_delay = if rng.bool() { 50 } else { 2000 };
+        thread::sleep(Duration::from_millis(rng.u64(..max_delay)));
     }
     cluster.start_all()?;
     thread::sleep(Duration::from_secs(2));
-    crowd.be_silent();
+    population.stop_sending();
     let deadline = Instant::now() + SETTLING;
     while accounts.open() > 0 && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(100));
     }
-    let probed = probes::check(cluster, &accounts, &crowd.replicated);
-    crowd.disperse();
+    let probed = probes::check(cluster, &accounts, &population.replicated);
+    population.stop();
     for ((class, cause), count) in accounts.explain_bounces() {
         println!(
             "{count:>7} bounced: {class:?}, {}",

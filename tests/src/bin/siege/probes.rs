@@ -1,7 +1,7 @@
 //! After the faults of a round, checks that all nodes apply each domain's policy and that all instances get iq results.
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, PATIENCE, eventually};
+use switchyard_tests::{Cluster, TIMEOUT, eventually};
 
 use super::accounts::Accounts;
 use super::people::INSTANCES;
@@ -20,7 +20,7 @@ pub(crate) fn check(
     for (domain, policy) in domains {
         eventually(
             &format!("iq results at {domain} ({policy:?})"),
-            PATIENCE,
+            TIMEOUT,
             || {
                 let served = accounts.instances_with_result(domain, since);
                 ensure!(served >= INSTANCES, "only {served} instances got one");
@@ -30,13 +30,13 @@ pub(crate) fn check(
     }
     let probers = cluster
         .iter()
-        .map(|node| eventually("the prober to connect", PATIENCE, || node.connect(PROBER)));
+        .map(|node| eventually("the prober to connect", TIMEOUT, || node.connect(PROBER)));
     let mut probers = probers.collect::<Result<Vec<_>>>()?;
     for (domain, policy) in domains {
         // Links may still be reconnecting after the last fault.
         eventually(
             &format!("{domain} to follow {policy:?}"),
-            2 * PATIENCE,
+            2 * TIMEOUT,
             || {
                 let active = active_nodes(cluster, domain)?;
                 let mut sent = Vec::new();
@@ -52,7 +52,7 @@ pub(crate) fn check(
                         sent.push((Probe { node, from, to }, flow));
                     }
                 }
-                let outcomes: Vec<_> = eventually("the probes to arrive", PATIENCE / 6, || {
+                let outcomes: Vec<_> = eventually("the probes to arrive", TIMEOUT / 6, || {
                     let outcomes = sent
                         .iter()
                         .map(|(probe, flow)| Some((*probe, accounts.receiver(*flow)?)));

@@ -10,8 +10,8 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::Barrier;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::accounts::{ANY_NODE, Accounts, Seat};
-use super::wire::{self, Ear};
+use super::accounts::{ANY_NODE, Accounts, Inbox};
+use super::wire::{self, StanzaReader};
 
 const BURST: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ impl Resumables {
         is_silent: impl Fn() -> bool,
     ) {
         let domain = &self.domains[number];
-        let (ear, mouth) = loop {
+        let (reader, writer) = loop {
             match wire::connect(connector, domain).await {
                 Ok(connection) => break connection,
                 Err(_) => sleep(RETRY).await,
@@ -55,8 +55,8 @@ impl Resumables {
         self.accounts.note_resumable();
         self.all_connected.wait().await;
         let ended = tokio::select! {
-            ended = self.read(domain, ear) => ended,
-            ended = self.write(domain, mouth, is_silent) => ended,
+            ended = self.read(domain, reader) => ended,
+            ended = self.write(domain, writer, is_silent) => ended,
         };
         if let Err(error) = ended {
             let now = self.accounts.now();
@@ -65,23 +65,23 @@ impl Resumables {
         }
     }
 
-    async fn read(&self, domain: &str, mut ear: Ear) -> Result<()> {
-        let mut seat = Seat::new(format!("{domain} behind a connector"), ANY_NODE);
-        while let Some(heard) = ear.hear().await? {
-            for it in heard.messages {
+    async fn read(&self, domain: &str, mut reader: StanzaReader) -> Result<()> {
+        let mut inbox = Inbox::new(format!("{domain} behind a connector"), ANY_NODE);
+        while let Some(batch) = reader.read_batch().await? {
+            for it in batch.messages {
                 match it.error {
-                    Some(class) => self.accounts.answer(it.flow, it.number, class),
-                    None => self.accounts.deliver(&mut seat, it.flow, it.number),
+                    Some(class) => self.accounts.bounce(it.flow, it.number, class),
+                    None => self.accounts.deliver(&mut inbox, it.flow, it.number),
                 }
             }
         }
-        bail!("the stream ended with {}", ear.rest())
+        bail!("the stream ended with {}", reader.rest())
     }
 
     async fn write(
         &self,
         domain: &str,
-        mut mouth: OwnedWriteHalf,
+        mut writer: OwnedWriteHalf,
         is_silent: impl Fn() -> bool,
     ) -> Result<()> {
         let others = self.domains.iter().filter(|it| *it != domain);
@@ -103,7 +103,7 @@ impl Resumables {
                     "<message from='user@{domain}' to='u{flow}@{to}' id='{round}.{flow}.{number}'><body>tick</body></message>"
                 );
             }
-            mouth.write_all(burst.as_bytes()).await?;
+            writer.write_all(burst.as_bytes()).await?;
         }
     }
 }

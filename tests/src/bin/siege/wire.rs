@@ -17,23 +17,23 @@ const CHUNK: usize = 64 * 1024;
 
 /// The read half of a component. Parses as little XML as possible, to leave the CPU to the nodes.
 #[derive(Debug)]
-pub(crate) struct Ear {
+pub(crate) struct StanzaReader {
     reader: OwnedReadHalf,
     bytes: Vec<u8>,
     /// How many of `bytes` have been returned.
-    heard: usize,
+    consumed: usize,
 }
 
 /// The complete stanzas of one read.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    pub(crate) messages: Vec<Heard>,
+    pub(crate) messages: Vec<Message>,
     pub(crate) iqs: Vec<String>,
 }
 
 /// A numbered message, or its bounce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Heard {
+pub(crate) struct Message {
     pub(crate) round: u64,
     pub(crate) flow: usize,
     pub(crate) number: usize,
@@ -41,17 +41,20 @@ pub(crate) struct Heard {
 }
 
 /// Connects, and returns once the component is registered.
-pub(crate) async fn connect(address: SocketAddr, domain: &str) -> Result<(Ear, OwnedWriteHalf)> {
+pub(crate) async fn connect(
+    address: SocketAddr,
+    domain: &str,
+) -> Result<(StanzaReader, OwnedWriteHalf)> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let bytes = authenticate(&mut stream, domain).await?.rest;
     let (reader, writer) = stream.into_split();
-    let ear = Ear {
+    let reader = StanzaReader {
         reader,
         bytes,
-        heard: 0,
+        consumed: 0,
     };
-    Ok((ear, writer))
+    Ok((reader, writer))
 }
 
 /// Makes the socket drop all incoming packets, and reset the connection when it is closed.
@@ -62,15 +65,15 @@ pub(crate) fn drop_packets(socket: &TcpStream) -> Result<()> {
     Ok(socket.attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)])?)
 }
 
-impl Ear {
+impl StanzaReader {
     /// The next stanzas, or `None` if the stream has closed cleanly.
-    pub(crate) async fn hear(&mut self) -> Result<Option<Batch>> {
+    pub(crate) async fn read_batch(&mut self) -> Result<Option<Batch>> {
         loop {
-            let heard = self.whole_stanzas()?;
-            if !heard.messages.is_empty() || !heard.iqs.is_empty() {
-                return Ok(Some(heard));
+            let batch = self.whole_stanzas()?;
+            if !batch.messages.is_empty() || !batch.iqs.is_empty() {
+                return Ok(Some(batch));
             }
-            if memmem::find(&self.bytes[self.heard..], b"</stream:stream>").is_some() {
+            if memmem::find(&self.bytes[self.consumed..], b"</stream:stream>").is_some() {
                 return Ok(None);
             }
             self.read().await?;
@@ -79,32 +82,32 @@ impl Ear {
 
     /// What follows the last stanza, such as a stream error.
     pub(crate) fn rest(&self) -> String {
-        String::from_utf8_lossy(&self.bytes[self.heard..]).into_owned()
+        String::from_utf8_lossy(&self.bytes[self.consumed..]).into_owned()
     }
 
     fn whole_stanzas(&mut self) -> Result<Batch> {
         let mut batch = Batch::default();
         loop {
-            let rest = &self.bytes[self.heard..];
+            let rest = &self.bytes[self.consumed..];
             let is_iq = rest.trim_ascii_start().starts_with(b"<iq");
             let end = if is_iq { "</iq>" } else { "</message>" };
             let Some(length) = memmem::find(rest, end.as_bytes()) else {
                 return Ok(batch);
             };
             let stanza = std::str::from_utf8(&rest[..length])?;
-            self.heard += length + end.len();
+            self.consumed += length + end.len();
             if is_iq {
                 batch.iqs.push(stanza.to_owned());
             } else {
                 batch
                     .messages
-                    .push(Heard::read(stanza).with_context(|| format!("what is {stanza}"))?);
+                    .push(Message::read(stanza).with_context(|| format!("what is {stanza}"))?);
             }
         }
     }
 
     async fn read(&mut self) -> Result<()> {
-        self.bytes.drain(..std::mem::take(&mut self.heard));
+        self.bytes.drain(..std::mem::take(&mut self.consumed));
         self.bytes.reserve(CHUNK);
         if self.reader.read_buf(&mut self.bytes).await? == 0 {
             bail!("the connection ended before the stream did");
@@ -113,7 +116,7 @@ impl Ear {
     }
 }
 
-impl Heard {
+impl Message {
     fn read(message: &str) -> Option<Self> {
         let (tag, _) = message.split_once('>')?;
         let mut numbers = attribute(tag, "id")?.split('.');

@@ -13,22 +13,22 @@ use super::ledger::Ledger;
 /// The faults of one round. They are injected in sequence and may overlap.
 #[derive(Debug)]
 pub(crate) struct Faults {
-    chance: Rng,
+    rng: Rng,
     paused: Vec<usize>,
 }
 
 const STEPS: usize = 5;
 
 impl Faults {
-    pub(crate) fn new(chance: Rng) -> Self {
+    pub(crate) fn new(rng: Rng) -> Self {
         Self {
-            chance,
+            rng,
             paused: Vec::new(),
         }
     }
 
     /// Injects the faults, and leaves nodes killed, stopped and cut off.
-    pub(crate) fn play(&mut self, cluster: &mut Cluster, ledger: &Ledger) -> Result<()> {
+    pub(crate) fn run_round(&mut self, cluster: &mut Cluster, ledger: &Ledger) -> Result<()> {
         for _ in 0..STEPS {
             let does = self.step(cluster, ledger)?;
             let pause = self.pause();
@@ -41,17 +41,17 @@ impl Faults {
     /// The delay before the next step: usually short, sometimes long enough for a node to be
     /// declared dead.
     fn pause(&mut self) -> Duration {
-        if self.chance.u8(..4) == 0 {
-            return LEASE * 3 / 2 + Duration::from_millis(self.chance.u64(..2000));
+        if self.rng.u8(..4) == 0 {
+            return LEASE * 3 / 2 + Duration::from_millis(self.rng.u64(..2000));
         }
-        Duration::from_millis(self.chance.u64(20..1500))
+        Duration::from_millis(self.rng.u64(20..1500))
     }
 
     fn step(&mut self, cluster: &mut Cluster, ledger: &Ledger) -> Result<String> {
-        let node = self.chance.usize(..cluster.len());
-        let other = (node + self.chance.usize(1..cluster.len())) % cluster.len();
+        let node = self.rng.usize(..cluster.len());
+        let other = (node + self.rng.usize(1..cluster.len())) % cluster.len();
         let name = cluster[node].name().to_owned();
-        let kind = match self.chance.bool() {
+        let kind = match self.rng.bool() {
             true => Cut::Silent,
             false => Cut::Broken,
         };
@@ -64,7 +64,7 @@ impl Faults {
             cluster[node].resume()?;
             return Ok(format!("resume {name}"));
         }
-        let faults = match self.chance.u8(..10) {
+        let faults = match self.rng.u8(..10) {
             0..3 => vec![NodeFault::Kill(node)],
             3..5 => {
                 self.paused.push(node);
@@ -86,7 +86,7 @@ impl Faults {
 
     /// Partitions the nodes into two random sides.
     fn split(&mut self, nodes: usize, kind: Cut) -> Vec<NodeFault> {
-        let sides: Vec<bool> = (0..nodes).map(|_| self.chance.bool()).collect();
+        let sides: Vec<bool> = (0..nodes).map(|_| self.rng.bool()).collect();
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         pairs
             .filter(|(from, to)| sides[*from] != sides[*to])

@@ -62,7 +62,7 @@ impl Ledger {
 
     /// Whether the node was killed, stopped, or cut off from any peer in this round.
     pub(crate) fn is_disturbed(&self, node: usize) -> bool {
-        self.faults.current().iter().any(|it| it.strikes(node))
+        self.faults.current().iter().any(|it| it.affects(node))
     }
 
     /// Whether the node was killed in this round.
@@ -140,9 +140,9 @@ fn read_row(row: &Value) -> Option<Row> {
 pub(crate) fn incarnations(node: &Node) -> Result<Incarnations> {
     let status = node.query(&["cluster", "status"])?;
     let nodes = status["nodes"].as_array().context("no nodes")?;
-    let life = |row: &Value| {
+    let entry = |row: &Value| {
         let incarnation = row["incarnation"].as_u64().filter(|number| *number > 0)?;
         Some((row["node"].as_str()?.to_owned(), incarnation))
     };
-    Ok(nodes.iter().filter_map(life).collect())
+    Ok(nodes.iter().filter_map(entry).collect())
 }

@@ -19,12 +19,12 @@ use switchyard_tests::{Cluster, Traffic, eventually};
 
 use self::faults::Faults;
 use self::ledger::{Incarnations, Ledger, Row, incarnations, rows};
-use self::visitors::Visitor;
+use self::visitors::Churner;
 
 /// A short lease, so that a node is declared dead within seconds.
 const KEYS: &str = "lease = 5000";
 const LEASE: Duration = Duration::from_secs(5);
-const VISITORS: usize = 3;
+const CHURNERS: usize = 3;
 /// The timeout for the cluster to converge after a round. The faults may leave much to catch up on.
 const RECOVERY: Duration = Duration::from_secs(60);
 
@@ -55,14 +55,14 @@ fn run(nodes: usize, seed: u64, rounds: u64) -> Result<()> {
     }
     cluster.run(|cluster| {
         cluster.start_all()?;
-        let mut chance = Rng::with_seed(seed);
+        let mut rng = Rng::with_seed(seed);
         let ledger = Ledger::default();
-        let mut visitors: Vec<Visitor> = (0..VISITORS)
-            .map(|number| Visitor::new(number, chance.fork(), cluster))
+        let mut churners: Vec<Churner> = (0..CHURNERS)
+            .map(|number| Churner::new(number, rng.fork(), cluster))
             .collect();
         for round in 0..rounds {
             eprintln!("--- round {round}");
-            play(cluster, &ledger, &mut visitors, round, &mut chance)
+            run_round(cluster, &ledger, &mut churners, round, &mut rng)
                 .with_context(|| format!("round {round} of CHAOS_SEED={seed}, {nodes} nodes"))?;
         }
         Ok(())
@@ -75,12 +75,12 @@ fn number(variable: &str) -> Option<u64> {
 
 /// Runs one round: injects faults while components connect, send and disconnect, then heals the
 /// cluster and checks that it converges.
-fn play(
+fn run_round(
     cluster: &mut Cluster,
     ledger: &Ledger,
-    visitors: &mut [Visitor],
+    churners: &mut [Churner],
     round: u64,
-    chance: &mut Rng,
+    rng: &mut Rng,
 ) -> Result<()> {
     let before = incarnations(&cluster[0])?;
     ledger.begin_round(before.clone());
@@ -94,21 +94,21 @@ fn play(
     let traffic = Traffic::between(senders.collect::<Result<_>>()?);
 
     let is_over = AtomicBool::new(false);
-    let mut faults = Faults::new(chance.fork());
+    let mut faults = Faults::new(rng.fork());
     let apis: Vec<_> = cluster.iter().map(|node| node.config().api).collect();
     thread::scope(|scope| {
-        let visiting: Vec<_> = visitors
+        let churning: Vec<_> = churners
             .iter_mut()
-            .map(|visitor| scope.spawn(|| visitor.visit(ledger, &is_over)))
+            .map(|churner| scope.spawn(|| churner.churn(ledger, &is_over)))
             .collect();
         let observing: Vec<_> = apis
             .iter()
             .map(|api| scope.spawn(|| observer::observe(*api, ledger, &is_over)))
             .collect();
-        let played = faults.play(cluster, ledger);
+        let played = faults.run_round(cluster, ledger);
         let healed = cluster.heal().and_then(|()| cluster.start_all());
         is_over.store(true, Ordering::Relaxed);
-        for thread in visiting.into_iter().chain(observing) {
+        for thread in churning.into_iter().chain(observing) {
             thread.join().expect("no thread panics")?;
         }
         played?;
@@ -116,14 +116,14 @@ fn play(
     })?;
 
     let killed: Vec<&str> = with(&domains, |node| ledger.was_killed(node));
-    let after = converge(cluster, ledger, visitors, &killed, &domains)?;
+    let after = converge(cluster, ledger, churners, &killed, &domains)?;
     let hung: Vec<&str> = with(&domains, |node| {
         let name = cluster[node].name();
         !ledger.was_killed(node) && before.get(name) != after.get(name)
     });
     eprintln!("killed: {killed:?}, given up meanwhile: {hung:?}");
-    for visitor in visitors {
-        visitor
+    for churner in churners {
+        churner
             .greet(ledger)
             .context("contract R7, after the faults")?;
     }
@@ -140,7 +140,7 @@ fn with(domains: &[String], holds: impl Fn(usize) -> bool) -> Vec<&str> {
 fn converge(
     cluster: &Cluster,
     ledger: &Ledger,
-    visitors: &mut [Visitor],
+    churners: &mut [Churner],
     killed: &[&str],
     traffic: &[String],
 ) -> Result<Incarnations> {
@@ -151,8 +151,8 @@ fn converge(
                 expected.insert((domain.clone(), cluster[node].name().to_owned()));
             }
         }
-        for visitor in visitors.iter_mut() {
-            let connected = visitor.connected(ledger)?;
+        for churner in churners.iter_mut() {
+            let connected = churner.connected(ledger)?;
             let named = connected.into_iter();
             expected.extend(named.map(|(domain, node)| (domain, cluster[node].name().to_owned())));
         }
@@ -162,17 +162,17 @@ fn converge(
         }
         Ok(())
     })?;
-    let lives = incarnations(&cluster[0])?;
+    let current = incarnations(&cluster[0])?;
     for node in cluster.iter() {
-        let life = |row: &Row| lives.get(&row.node) == Some(&row.incarnation);
+        let is_current = |row: &Row| current.get(&row.node) == Some(&row.incarnation);
         let rows = rows(node.config().api, false)?;
-        let stale: Vec<_> = rows.iter().filter(|row| !life(row)).collect();
+        let stale: Vec<_> = rows.iter().filter(|row| !is_current(row)).collect();
         ensure!(
             stale.is_empty(),
-            "rows of former lives: {stale:?} {lives:?}"
+            "rows of former lives: {stale:?} {current:?}"
         );
     }
-    Ok(lives)
+    Ok(current)
 }
 
 fn compare(expected: &BTreeSet<(String, String)>, listed: &[Row]) -> Result<()> {

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use switchyard_tests::{PATIENCE, cli};
+use switchyard_tests::{TIMEOUT, cli};
 
 use super::ledger::{Connection, Ledger, Row, rows};
 use super::visitors::is_exclusive;
@@ -23,7 +23,7 @@ pub(crate) fn observe(api: SocketAddr, ledger: &Ledger, is_over: &AtomicBool) ->
             check_owners(&listed)?;
             for connection in ledger.lasting(asked) {
                 if !has(&listed, &connection) {
-                    check_given_up(api, ledger, &connection)?;
+                    check_declared_dead(api, ledger, &connection)?;
                 }
             }
         }
@@ -61,10 +61,10 @@ fn name(node: usize) -> String {
 
 /// Excuses a missing row if its node has a new incarnation: on a busy machine, a lease can expire
 /// without any fault.
-fn check_given_up(api: SocketAddr, ledger: &Ledger, connection: &Connection) -> Result<()> {
+fn check_declared_dead(api: SocketAddr, ledger: &Ledger, connection: &Connection) -> Result<()> {
     let node = name(connection.node);
     let before = ledger.incarnation(&node);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         if ledger.is_disturbed(connection.node) {
             // The fault may explain the response. The next poll checks again.
@@ -73,9 +73,9 @@ fn check_given_up(api: SocketAddr, ledger: &Ledger, connection: &Connection) -> 
         let status = cli::json(["cluster", "status", "--json", "--api", &api.to_string()]);
         let status = status.unwrap_or_default();
         let rows = status["nodes"].as_array().into_iter().flatten();
-        let mut lives = rows.filter(|row| row["node"] == node.as_str());
-        let life = lives.find_map(|row| row["incarnation"].as_u64());
-        if life.is_some_and(|life| Some(life) != before) {
+        let mut own_rows = rows.filter(|row| row["node"] == node.as_str());
+        let incarnation = own_rows.find_map(|row| row["incarnation"].as_u64());
+        if incarnation.is_some_and(|incarnation| Some(incarnation) != before) {
             eprintln!("{node} was given up though nothing has happened to it");
             return Ok(());
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, ensure};
 use fastrand::Rng;
-use switchyard_tests::{Cluster, Component, Listener, PATIENCE};
+use switchyard_tests::{Cluster, Component, Listener, TIMEOUT};
 
 use super::ledger::Ledger;
 
@@ -16,9 +16,9 @@ use super::ledger::Ledger;
 /// exclusive domain (R3), and new domains that get a message from another node right after their
 /// handshake (R7).
 #[derive(Debug)]
-pub(crate) struct Visitor {
+pub(crate) struct Churner {
     number: usize,
-    chance: Rng,
+    rng: Rng,
     nodes: Vec<Addresses>,
     components: BTreeMap<(String, usize), Connected>,
     count: u64,
@@ -59,15 +59,15 @@ const MOMENT: Duration = Duration::from_millis(20);
 const GREETING: Duration = Duration::from_secs(3);
 const SHARED: usize = 3;
 /// The maximum number of its simultaneous components.
-const MOST: usize = 12;
+const MAX_COMPONENTS: usize = 12;
 
 /// Whether the name may have only one owner in the cluster.
 pub(crate) fn is_exclusive(domain: &str) -> bool {
     domain.starts_with("exclusive")
 }
 
-impl Visitor {
-    pub(crate) fn new(number: usize, chance: Rng, cluster: &Cluster) -> Self {
+impl Churner {
+    pub(crate) fn new(number: usize, rng: Rng, cluster: &Cluster) -> Self {
         let addresses = |node: &switchyard_tests::Node| Addresses {
             shared: node.listener(Listener::Disconnect),
             exclusive: node.listener(Listener::Hidden),
@@ -75,7 +75,7 @@ impl Visitor {
         };
         Self {
             number,
-            chance,
+            rng,
             nodes: cluster.iter().map(addresses).collect(),
             components: BTreeMap::new(),
             count: 0,
@@ -87,12 +87,12 @@ impl Visitor {
     /// # Errors
     ///
     /// On a violation that no fault excuses.
-    pub(crate) fn visit(&mut self, ledger: &Ledger, is_over: &AtomicBool) -> Result<()> {
+    pub(crate) fn churn(&mut self, ledger: &Ledger, is_over: &AtomicBool) -> Result<()> {
         while !is_over.load(Ordering::Relaxed) {
-            let node = self.chance.usize(..self.nodes.len());
-            match self.chance.u8(..8) {
+            let node = self.rng.usize(..self.nodes.len());
+            match self.rng.u8(..8) {
                 0..4 => {
-                    let which = self.chance.usize(..SHARED);
+                    let which = self.rng.usize(..SHARED);
                     let domain = format!("shared{}.{which}.example", self.number);
                     self.toggle(&domain, node, ledger)?;
                 }
@@ -103,7 +103,7 @@ impl Visitor {
                 6 => self.introduce(node, ledger)?,
                 _ => self.leave_one(ledger),
             }
-            thread::sleep(Duration::from_millis(self.chance.u64(..60)));
+            thread::sleep(Duration::from_millis(self.rng.u64(..60)));
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ impl Visitor {
     fn introduce(&mut self, node: usize, ledger: &Ledger) -> Result<()> {
         self.count += 1;
         let domain = format!("new{}.{}.example", self.number, self.count);
-        let other = (node + self.chance.usize(1..self.nodes.len())) % self.nodes.len();
+        let other = (node + self.rng.usize(1..self.nodes.len())) % self.nodes.len();
         let greeter = format!("greeter{}.example", self.number);
         let key = (greeter.clone(), other);
         if !self.components.contains_key(&key) && !self.connect(&greeter, other, ledger)? {
@@ -145,12 +145,12 @@ impl Visitor {
 
     /// Returns false if the node refuses or does not respond.
     fn connect(&mut self, domain: &str, node: usize, ledger: &Ledger) -> Result<bool> {
-        if self.components.len() >= MOST {
+        if self.components.len() >= MAX_COMPONENTS {
             self.leave_one(ledger);
         }
         let kills = ledger.kills(node);
         let addresses = self.nodes[node];
-        let address = match (is_exclusive(domain), self.chance.bool()) {
+        let address = match (is_exclusive(domain), self.rng.bool()) {
             (false, _) => addresses.shared,
             (true, false) => addresses.exclusive,
             (true, true) => addresses.takeover,
@@ -171,7 +171,7 @@ impl Visitor {
 
     fn leave_one(&mut self, ledger: &Ledger) {
         let keys: Vec<_> = self.components.keys().cloned().collect();
-        if let Some(key) = self.chance.choice(&keys) {
+        if let Some(key) = self.rng.choice(&keys) {
             self.leave(key, ledger);
         }
     }
@@ -181,7 +181,7 @@ impl Visitor {
             return;
         };
         ledger.ends(connected.number);
-        if self.chance.bool() {
+        if self.rng.bool() {
             // Its node may be stopped, so do not wait for a response.
             let _ = connected.component.send("</stream:stream>");
         }
@@ -193,12 +193,12 @@ impl Visitor {
         &mut self,
         from: &(String, usize),
         to: &(String, usize),
-        patience: Duration,
+        timeout: Duration,
         ledger: &Ledger,
     ) -> Result<Outcome> {
         self.count += 1;
         let id = format!("{}.{}", self.number, self.count);
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let Some(sender) = self.components.get_mut(from) else {
             return Ok(Outcome::Open);
         };
@@ -254,7 +254,7 @@ impl Visitor {
                 continue;
             }
             // The one on the same node is preferred (contract R2).
-            let outcome = self.send(&key, &key, PATIENCE, ledger)?;
+            let outcome = self.send(&key, &key, TIMEOUT, ledger)?;
             let is_gone = !self.components.contains_key(&key);
             ensure!(
                 outcome == Outcome::Delivered || is_gone,
@@ -305,9 +305,9 @@ impl Visitor {
         ledger: &Ledger,
     ) -> Result<()> {
         let unreachable = Outcome::Bounced("remote-server-timeout".to_owned());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let outcome = self.send(from, to, PATIENCE, ledger)?;
+            let outcome = self.send(from, to, TIMEOUT, ledger)?;
             if outcome == Outcome::Delivered || !self.components.contains_key(to) {
                 return Ok(());
             }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use regex::Regex;
-use switchyard_tests::{Component, Listener, PATIENCE};
+use switchyard_tests::{Component, Listener, TIMEOUT};
 
 use super::fixture::{Connector, recommended, start};
 
@@ -32,7 +32,7 @@ fn cases(kind: &str) -> Result<Vec<(PathBuf, String)>> {
 
 /// Writes `input`, half-closes, and returns everything that the server writes.
 fn exchange(mut socket: TcpStream, input: &[u8]) -> Result<String> {
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.write_all(input)?;
     socket.shutdown(Shutdown::Write)?;
     let mut output = String::new();
@@ -55,7 +55,7 @@ fn noise() -> Result<Regex> {
 /// Sends each case from `a.example` to `b.example`. Returns what the two have received.
 fn outcomes(address: SocketAddr, cases: &[(PathBuf, String)]) -> Result<Vec<[String; 2]>> {
     let mut receiver = Component::connect(address, "b.example")?.into_socket();
-    receiver.set_read_timeout(Some(PATIENCE))?;
+    receiver.set_read_timeout(Some(TIMEOUT))?;
     let (mut marker, noise) = (Component::connect(address, "marker.example")?, noise()?);
     let mut outcomes = Vec::new();
     for (file, _) in cases {

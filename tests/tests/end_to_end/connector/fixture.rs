@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Component, Node, PATIENCE, PortBlock, SECRET, eventually, switchyard,
+    Cluster, Component, Node, PortBlock, SECRET, TIMEOUT, eventually, switchyard,
 };
 use tempfile::TempDir;
 
@@ -88,7 +88,7 @@ impl Connector {
     /// Connects until the component is on the first node. On a busy machine the second can respond sooner.
     pub(super) fn connect_to_first(&self, domain: &str) -> Result<Component> {
         let line = format!("connected domain={domain} node={}", self.nodes[0]);
-        eventually("a connection to the first node", PATIENCE, || {
+        eventually("a connection to the first node", TIMEOUT, || {
             let component = self.connect(domain)?;
             if self.log().contains(&line) {
                 return Ok(component);
@@ -109,7 +109,7 @@ impl Connector {
     }
 
     pub(super) fn wait_exit(&mut self) -> Result<ExitStatus> {
-        eventually("the connector to exit", PATIENCE, || {
+        eventually("the connector to exit", TIMEOUT, || {
             self.process.try_wait()?.context("it runs")
         })
     }
@@ -119,7 +119,7 @@ impl Connector {
     }
 
     pub(super) fn wait_for_log(&self, words: &str) -> Result<()> {
-        eventually(&format!("the connector to log {words:?}"), PATIENCE, || {
+        eventually(&format!("the connector to log {words:?}"), TIMEOUT, || {
             ensure!(self.log().contains(words), "it has not");
             Ok(())
         })
@@ -174,7 +174,7 @@ pub(super) fn wait_for(
     field: &str,
     values: &[&str],
 ) -> Result<Vec<Value>> {
-    eventually(&format!("{field} of {domain}"), PATIENCE, || {
+    eventually(&format!("{field} of {domain}"), TIMEOUT, || {
         let listed = node.query(&["components", "--domain", domain])?;
         let rows = listed["components"].as_array().context("no rows")?;
         ensure!(rows.iter().map(|it| &it[field]).eq(values), "{rows:?}");

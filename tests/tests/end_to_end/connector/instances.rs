@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Component, Host, PATIENCE, eventually};
+use switchyard_tests::{Component, Host, TIMEOUT, eventually};
 
 use super::fixture::{Connector, replicas, start, talk, wait_for};
 use crate::uplinks::holder;
@@ -22,7 +22,7 @@ fn share_of_first(
         sender.send(&format!("<message from='{user}@user.test' to='{BOT}'/>"))?;
     }
     let mut shares = [BTreeSet::new(), BTreeSet::new()];
-    eventually("all messages", PATIENCE, || {
+    eventually("all messages", TIMEOUT, || {
         for (instance, share) in instances.iter_mut().zip(&mut shares) {
             while let Some(stanza) = instance.receive_within(Duration::from_millis(1))? {
                 share.insert(stanza.attribute("from").to_owned());
@@ -86,7 +86,7 @@ fn a_component_whose_role_has_gone_is_disconnected() -> Result<()> {
         let mut user = cluster[2].connect("user.test")?;
         connector.signal(Signal::STOP)?;
         ensure!(cluster[0].terminate()?.success());
-        eventually("the standby to take over", PATIENCE, || {
+        eventually("the standby to take over", TIMEOUT, || {
             user.send_message(BOT, "anyone")?;
             ensure!(
                 standby

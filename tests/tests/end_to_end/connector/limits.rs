@@ -4,7 +4,7 @@ use std::io::Read;
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Component, PATIENCE};
+use switchyard_tests::{Component, TIMEOUT};
 
 use super::fixture::{Connector, recommended, start, talk, wait_for};
 
@@ -20,7 +20,7 @@ fn contract_g4_idle_connections_make_room_for_a_component() -> Result<()> {
         let idle = idle.collect::<Result<Vec<_>, _>>()?;
         let _component = connector.connect("a.test")?;
         // At its timeout it would have got a stream error.
-        idle[0].set_read_timeout(Some(PATIENCE))?;
+        idle[0].set_read_timeout(Some(TIMEOUT))?;
         ensure!((&idle[0]).read(&mut [0])? == 0);
         ensure!(!connector.log().contains("Cannot accept"));
         Ok(())

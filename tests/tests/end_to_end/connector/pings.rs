@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Cluster, Component, Element, PATIENCE, SERVED_HOST};
+use switchyard_tests::{Cluster, Component, Element, SERVED_HOST, TIMEOUT};
 
 use super::fixture::{Connector, recommended, replicas, start, wait_for};
 
 const GATEWAY: &str = "gw.test";
-const TIMEOUT: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn keys(more: &str) -> String {
-    let (replicas, timeout) = (replicas("standby"), TIMEOUT.as_millis());
+    let (replicas, timeout) = (replicas("standby"), PING_TIMEOUT.as_millis());
     format!("{replicas}\nping_timeout = {timeout}\n{more}")
 }
 
@@ -74,7 +74,7 @@ impl Gateway {
     }
 
     fn expect(&mut self, id: &str) -> Result<()> {
-        let stanza = self.next_within(PATIENCE)?.context("nothing arrived")?;
+        let stanza = self.next_within(TIMEOUT)?.context("nothing arrived")?;
         ensure!(stanza.attribute("id") == id, "not {id} but {stanza:?}");
         Ok(())
     }
@@ -167,7 +167,7 @@ fn contract_b6_an_instance_that_works_through_a_backlog_stays() -> Result<()> {
             send_burst(&mut users, 300)?;
             for id in 0..300 {
                 gateway.expect(&id.to_string())?;
-                thread::sleep(TIMEOUT * 2 / 300);
+                thread::sleep(PING_TIMEOUT * 2 / 300);
             }
             gateway.confirm(&mut users)?;
             gateway.component.close_and_receive_rest()?;
@@ -184,7 +184,7 @@ fn contract_b6_an_instance_that_has_never_replied_stays() -> Result<()> {
         let mut gateway = Gateway::connect(cluster, 0, true)?;
         ensure!(gateway.component.receive()?.child("ping").is_some());
         users.send_message(GATEWAY, "early")?;
-        ensure!(users.receive_within(TIMEOUT * 2)?.is_none());
+        ensure!(users.receive_within(PING_TIMEOUT * 2)?.is_none());
         users.send_message(GATEWAY, "late")?;
         while gateway.component.receive()?.body() != "late" {}
         gateway.component.close_and_receive_rest()?;
@@ -250,10 +250,10 @@ fn contract_a4_b6_a_reload_turns_pings_off_and_on() -> Result<()> {
     start(1, &keys(""))?.run(|cluster| {
         let mut users = cluster[0].connect("users.test")?;
         let mut gateway = Gateway::connect(cluster, 0, false)?;
-        let on = format!("ping_timeout = {}", TIMEOUT.as_millis());
+        let on = format!("ping_timeout = {}", PING_TIMEOUT.as_millis());
         cluster[0].reload(|text| text.replace(&on, "# no pings"))?;
         gateway.confirm(&mut users)?;
-        thread::sleep(TIMEOUT * 2);
+        thread::sleep(PING_TIMEOUT * 2);
         users.send_message(GATEWAY, "kept")?;
         gateway.expect("kept")?;
         cluster[0].reload(|text| text.replace("# no pings", &on))?;
@@ -298,7 +298,7 @@ fn contract_b6_a_users_iq_cannot_arm_the_timeout() -> Result<()> {
         ))?;
         ensure!(users.receive()?.attribute("id") == id);
         ensure!(cluster[1].cluster(&["drain", "node1"])?.code == 0);
-        thread::sleep(TIMEOUT * 2);
+        thread::sleep(PING_TIMEOUT * 2);
         users.send_message(GATEWAY, "kept")?;
         while gateway.receive()?.body() != "kept" {}
         Ok(())

@@ -3,15 +3,15 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Authority, Component, Listener, SECRET, cli};
+use switchyard_tests::{Component, Listener, SECRET, TestCa, cli};
 
 use super::fixture::{Connector, start, talk};
 
 #[test]
 fn every_tls_mode_works_and_a_node_must_prove_its_name() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let certfile = Authority::new(dir.path(), "ca")?.issue("node", &["localhost"])?;
-    Authority::new(dir.path(), "other")?;
+    let certfile = TestCa::new(dir.path(), "ca")?.issue("node", &["localhost"])?;
+    TestCa::new(dir.path(), "other")?;
     let [ca, other] = ["ca.pem", "other.pem"].map(|it| dir.path().join(it));
     let [ca, other] = [&ca, &other].map(|it| it.to_str().context("not UTF-8"));
     let (ca, other) = (ca?, other?);

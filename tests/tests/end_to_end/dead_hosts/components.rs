@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_listener::tls::provider;
 use switchyard_tests::{
-    Authority, Cluster, Component, Listener, Node, PATIENCE, SECRET, authenticate, tls,
+    Cluster, Component, Listener, Node, SECRET, TIMEOUT, TestCa, authenticate, tls,
 };
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, StreamOwned};
@@ -182,7 +182,7 @@ fn contract_d1_each_stanza_for_a_full_socket_arrives_or_bounces() -> Result<()> 
 #[test]
 fn contract_d1_each_stanza_for_a_full_tls_socket_arrives_or_bounces() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
-        let file = Authority::new(cluster.dir(), "ca")?.issue("own", &["router.example"])?;
+        let file = TestCa::new(cluster.dir(), "ca")?.issue("own", &["router.example"])?;
         let address = cluster[0].config().spare;
         let listener = format!(
             "[[listen.component]]\nport = {}\nip_address = \"127.0.0.1\"\npassword = \"{SECRET}\"\nhold = 100\n\
@@ -206,7 +206,7 @@ fn contract_d1_each_stanza_for_a_full_tls_socket_arrives_or_bounces() -> Result<
             anyhow::Ok((socket.into_std()?, session))
         })?;
         socket.set_nonblocking(false)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         check_split(&cluster[0], StreamOwned::new(session, socket))
     })
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use socket2::{SockFilter, SockRef};
-use switchyard_tests::PATIENCE;
+use switchyard_tests::TIMEOUT;
 
 /// Relays one connection.
 pub(super) struct Relay {
@@ -38,7 +38,7 @@ impl Relay {
 
     /// Acknowledges what has arrived, and nothing after that.
     pub(super) fn power_off(self) -> Result<DeadHost> {
-        let sockets = self.sockets.recv_timeout(PATIENCE)?;
+        let sockets = self.sockets.recv_timeout(TIMEOUT)?;
         sockets.iter().try_for_each(|it| drop_packets(it))?;
         Ok(DeadHost(sockets))
     }

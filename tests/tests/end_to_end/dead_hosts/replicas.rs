@@ -3,7 +3,7 @@
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, Node, PATIENCE, SECRET, eventually};
+use switchyard_tests::{Cluster, Component, Node, SECRET, TIMEOUT, eventually};
 
 use super::relay::{DeadHost, Relay};
 use super::{SENDER, SILENCE};
@@ -38,7 +38,7 @@ fn dead_instance(node: &Node, domain: &str) -> Result<(Component, DeadHost)> {
 
 /// Waits until `node` lists instances with these roles. Returns the id of the last.
 fn wait_for_roles(node: &Node, domain: &str, roles: &[&str]) -> Result<String> {
-    eventually("the roles", PATIENCE, || {
+    eventually("the roles", TIMEOUT, || {
         let listed = node.query(&["components", "--domain", domain])?;
         let rows = listed["components"].as_array().context("no rows")?;
         ensure!(rows.iter().map(|it| &it["role"]).eq(roles), "{rows:?}");

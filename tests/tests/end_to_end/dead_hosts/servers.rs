@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 use switchyard_tests::tls::TlsProxy;
-use switchyard_tests::{Authority, Cluster, Element, Foreign, Host, Manner};
+use switchyard_tests::{Cluster, Element, Host, RemoteBehaviour, RemoteServer, TestCa};
 
 use super::relay::{Relay, drop_packets};
 use super::{
@@ -30,7 +30,7 @@ fn check_dead_server(
     receive: impl Fn() -> Result<Element>,
 ) -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
-        let file = Authority::new(cluster.dir(), "ca")?.issue("far", &["127.0.0.1", "far.test"])?;
+        let file = TestCa::new(cluster.dir(), "ca")?.issue("far", &["127.0.0.1", "far.test"])?;
         let proxy = TlsProxy::start(&file, server)?;
         let relay = Relay::to(if is_tls { proxy.address } else { server })?;
         cluster[0].edit(|text| text + &sections(relay.address))?;
@@ -53,7 +53,7 @@ fn check_dead_server(
 #[test]
 fn contract_f8_a_dead_server_without_stream_management_causes_bounces() -> Result<()> {
     [false, true].into_iter().try_for_each(|is_tls| {
-        let far = Foreign::start("far.test", Manner::Well)?;
+        let far = RemoteServer::start("far.test", RemoteBehaviour::Normal)?;
         check_dead_server(
             "s2s-out",
             far.address(),
@@ -84,7 +84,10 @@ fn contract_d1_a_dead_uplink_server_causes_bounces() -> Result<()> {
 #[test]
 fn contract_d1_users_behind_an_uplink_and_s2s_get_the_bounce() -> Result<()> {
     const FEDERATED: &str = "federated.example";
-    let (host, far) = (Host::start("")?, Foreign::start("far.test", Manner::Well)?);
+    let (host, far) = (
+        Host::start("")?,
+        RemoteServer::start("far.test", RemoteBehaviour::Normal)?,
+    );
     Cluster::prepare(2)?.run(|cluster| {
         for node in cluster.iter() {
             let sections = format!(
@@ -96,7 +99,7 @@ fn contract_d1_users_behind_an_uplink_and_s2s_get_the_bounce() -> Result<()> {
             );
             node.edit(|text| text.replace("hold = ", "write_timeout = 2000\nhold = ") + &sections)?;
         }
-        Authority::new(cluster.dir(), "ca")?.issue("own", &[FEDERATED])?;
+        TestCa::new(cluster.dir(), "ca")?.issue("own", &[FEDERATED])?;
         cluster.start_all()?;
         crate::uplinks::holder(cluster)?;
         // One of the nodes is where the stanza enters the cluster.

@@ -4,7 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Component, Fate, Foreign, History, Manner, Node, PATIENCE, eventually};
+use switchyard_tests::{
+    Component, History, Node, ReceiverStatus, RemoteBehaviour, RemoteServer, TIMEOUT, eventually,
+};
 
 use super::fixture::{OWN, PLAIN, start};
 use super::two_clusters::{BY_CERTIFICATE, two};
@@ -25,14 +27,14 @@ fn count(history: &mut History, component: &mut Component) {
 }
 
 /// One component sends continuously to another, whose cluster is restarted.
-fn restarted(restart: impl FnOnce(&mut Node) -> Result<()>, fate: Fate) -> Result<()> {
+fn restarted(restart: impl FnOnce(&mut Node) -> Result<()>, status: ReceiverStatus) -> Result<()> {
     const MESSAGES: u64 = 2000;
     let [first, second] = two([BY_CERTIFICATE; 2])?;
     first.run(|first| {
         second.run(|second| {
             let near = first[0].connect("x.a.test")?;
             let mut far = second[0].connect(FAR)?;
-            let (mut sender, mut answers) = near.split();
+            let (mut sender, mut bounces) = near.split();
             let mut history = History::default();
             for _ in 0..MESSAGES {
                 history.send();
@@ -51,23 +53,23 @@ fn restarted(restart: impl FnOnce(&mut Node) -> Result<()>, fate: Fate) -> Resul
             count(&mut history, &mut far);
             second[0].start()?;
             second[0].wait_ready()?;
-            let mut far = eventually("the component is back", PATIENCE, || second[0].connect(FAR))?;
+            let mut far = eventually("the component is back", TIMEOUT, || second[0].connect(FAR))?;
             count(&mut history, &mut far);
             sending.join().ok().context("the sender panicked")??;
             count(&mut history, &mut far);
-            while let Some(answer) = answers.receive_within(QUIET)? {
-                let (condition, _) = answer.stanza_error().context("not an error")?;
-                history.bounced(answer.attribute("id").parse()?, condition);
+            while let Some(bounce) = bounces.receive_within(QUIET)? {
+                let (condition, _) = bounce.stanza_error().context("not an error")?;
+                history.bounced(bounce.attribute("id").parse()?, condition);
             }
             ensure!(history.delivered_count() > 100, "{history}");
-            history.judge(fate).with_context(|| history.to_string())
+            history.verify(status).with_context(|| history.to_string())
         })
     })
 }
 
 #[test]
 fn contract_d1_f8_a_server_that_is_restarted_loses_and_doubles_nothing() -> Result<()> {
-    restarted(|node| node.terminate().map(drop), Fate::Stayed)
+    restarted(|node| node.terminate().map(drop), ReceiverStatus::Connected)
 }
 
 #[test]
@@ -77,7 +79,7 @@ fn contract_d1_f8_a_server_that_dies_leaves_nothing_without_an_outcome() -> Resu
             node.kill();
             Ok(())
         },
-        Fate::Killed,
+        ReceiverStatus::Killed,
     )
 }
 
@@ -86,8 +88,8 @@ fn contract_d1_f8_a_server_that_dies_leaves_nothing_without_an_outcome() -> Resu
 #[test]
 fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
     const SILENT: usize = 1000;
-    let friend = Foreign::start("friend.test", Manner::Well)?;
-    let deaf = Foreign::start("deaf.test", Manner::Deaf)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
+    let deaf = RemoteServer::start("deaf.test", RemoteBehaviour::NeverReads)?;
     let line = |n: usize| deaf.line().replace("deaf.test", &format!("deaf{n}.test"));
     let lines: Vec<String> = (0..SILENT).map(line).collect();
     start(&[&friend], PLAIN)?.run(|cluster| {
@@ -108,9 +110,9 @@ fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
         while history.outstanding() > 0 {
             own.send_message("a@friend.test", "still there?")?;
             ensure!(friend.receive()?.body() == "still there?");
-            while let Some(answer) = own.receive_within(Duration::from_millis(500))? {
-                let (condition, _) = answer.stanza_error().context("not an error")?;
-                history.bounced(answer.attribute("id").parse()?, condition);
+            while let Some(bounce) = own.receive_within(Duration::from_millis(500))? {
+                let (condition, _) = bounce.stanza_error().context("not an error")?;
+                history.bounced(bounce.attribute("id").parse()?, condition);
             }
             let elapsed = sent.elapsed();
             ensure!(
@@ -120,6 +122,6 @@ fn contract_f8_f9_a_thousand_silent_servers_delay_nobody() -> Result<()> {
             reached += usize::from(history.outstanding() > 0);
         }
         ensure!(reached > 0, "a good one waited for the silent ones");
-        history.judge(Fate::Stayed)
+        history.verify(ReceiverStatus::Connected)
     })
 }

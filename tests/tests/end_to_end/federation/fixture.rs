@@ -3,25 +3,25 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use switchyard_tests::{Authority, Cluster, Component, Foreign};
+use switchyard_tests::{Cluster, Component, RemoteServer, TestCa};
 
 /// A local component.
 pub(super) const OWN: &str = "gw.own.test";
 
 /// Starts a node that allows plain text and dialback, with static routes to `others`.
-pub(super) fn start(others: &[&Foreign], listener_tls: &str) -> Result<Cluster> {
+pub(super) fn start(others: &[&RemoteServer], listener_tls: &str) -> Result<Cluster> {
     start_nodes(1, others, listener_tls)
 }
 
 /// Like [`start`], with `count` nodes.
 pub(super) fn start_nodes(
     count: usize,
-    others: &[&Foreign],
+    others: &[&RemoteServer],
     listener_tls: &str,
 ) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(count)?;
-    let authority = Authority::new(cluster.dir(), "authority")?;
-    let certificate = authority.issue("own", &["*.own.test"])?;
+    let issuer = TestCa::new(cluster.dir(), "authority")?;
+    let certificate = issuer.issue("own", &["*.own.test"])?;
     let lines: Vec<String> = others.iter().map(|other| other.line()).collect();
     let (lines, ca) = (lines.join(", "), cluster.dir().join("authority.pem"));
     let sections = format!(
@@ -48,7 +48,7 @@ pub(super) fn port(cluster: &Cluster) -> SocketAddr {
 }
 
 pub(super) fn with(
-    others: &[&Foreign],
+    others: &[&RemoteServer],
     body: impl FnOnce(&mut Cluster, &mut Component) -> Result<()>,
 ) -> Result<()> {
     start(others, PLAIN)?.run(|cluster| {

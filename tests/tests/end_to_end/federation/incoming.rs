@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use switchyard_tests::foreign::{self};
 use switchyard_tests::{
-    Component, Foreign, ForeignStream, Listener, Manner, Node, PATIENCE, eventually,
+    Component, Listener, Node, RemoteBehaviour, RemoteServer, RemoteStream, TIMEOUT, eventually,
 };
 
 use super::fixture::{OWN, PLAIN, port, start, start_nodes, with};
 
 #[test]
-fn contract_f3_who_has_proven_a_domain_speaks_for_it_alone() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+fn contract_f3_a_server_may_send_only_from_its_authenticated_domain() -> Result<()> {
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.prove()?;
@@ -35,8 +35,8 @@ fn contract_f3_who_has_proven_a_domain_speaks_for_it_alone() -> Result<()> {
 
 /// A domain that a remote server has authenticated can later be registered locally.
 #[test]
-fn contract_f3_nobody_outside_speaks_for_what_has_become_ours() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+fn contract_f3_a_remote_stream_ends_when_its_domain_is_registered_locally() -> Result<()> {
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, _| {
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.prove()?;
@@ -48,7 +48,7 @@ fn contract_f3_nobody_outside_speaks_for_what_has_become_ours() -> Result<()> {
 /// Unsolicited dialback results authenticate nothing (CVE-2012-3525 and others).
 #[test]
 fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let message = format!("<message from='a@friend.test' to='u@{OWN}'/>");
         for (said, condition) in [
@@ -86,7 +86,7 @@ fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {
         // A wrong dialback key.
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.claim("friend.test", OWN, "guessed")?;
-        ensure!(stream.answer_to_claim()?.attribute("type") == "invalid");
+        ensure!(stream.claim_response()?.attribute("type") == "invalid");
         stream.send(&message)?;
         stream.receive_stream_error("not-authorized")?;
         ensure!(
@@ -99,14 +99,15 @@ fn contract_f3_nothing_is_taken_from_strangers() -> Result<()> {
 
 #[test]
 fn contract_f3_several_domains_share_a_stream_and_each_is_proven() -> Result<()> {
-    let [first, second] = ["one.test", "two.test"].map(|name| Foreign::start(name, Manner::Well));
+    let [first, second] =
+        ["one.test", "two.test"].map(|name| RemoteServer::start(name, RemoteBehaviour::Normal));
     let (first, second) = (first?, second?);
     with(&[&first, &second], |cluster, own| {
         let mut stream = first.connect(port(cluster), OWN)?;
         stream.prove()?;
         let id = stream.id.clone();
         stream.claim("two.test", OWN, &foreign::key("two.test", &id))?;
-        ensure!(stream.answer_to_claim()?.attribute("type") == "valid");
+        ensure!(stream.claim_response()?.attribute("type") == "valid");
         // A failed claim does not affect the other domains (XEP-0220 §2.5).
         for (from, to, kind) in [
             ("two.test", "nobody.own.test", "error"),
@@ -114,8 +115,8 @@ fn contract_f3_several_domains_share_a_stream_and_each_is_proven() -> Result<()>
             (OWN, OWN, "error"),
         ] {
             stream.claim(from, to, "key")?;
-            let answer = stream.answer_to_claim()?;
-            ensure!(answer.attribute("type") == kind, "{answer:?}");
+            let response = stream.claim_response()?;
+            ensure!(response.attribute("type") == kind, "{response:?}");
         }
         for (number, from) in ["one.test", "TWO.test", "one.test"].iter().enumerate() {
             stream.send(&format!(
@@ -130,7 +131,7 @@ fn contract_f3_several_domains_share_a_stream_and_each_is_proven() -> Result<()>
 /// Where TLS is required, nothing else is accepted before it (CVE-2014-8760 and others).
 #[test]
 fn contract_f5_tls_cannot_be_left_out() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     let tls = "mode = \"starttls_required\"\nverify_mode = \"none\"";
     start(&[&friend], tls)?.run(|cluster| {
         let _own = cluster[0].connect(OWN)?;
@@ -154,7 +155,7 @@ fn contract_f5_tls_cannot_be_left_out() -> Result<()> {
 
 #[test]
 fn contract_f9_one_user_does_not_end_the_stream_of_a_server() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.prove()?;
@@ -182,9 +183,9 @@ fn contract_f9_one_user_does_not_end_the_stream_of_a_server() -> Result<()> {
                 "<message from='b@friend.test' to='u@{OWN}'><body>{id}</body></message>"
             ))?;
             own.receive_message(id)?;
-            let answer = friend.receive()?;
-            ensure!(answer.attribute("id") == id, "{answer:?}");
-            let error = answer.stanza_error();
+            let response = friend.receive()?;
+            ensure!(response.attribute("id") == id, "{response:?}");
+            let error = response.stanza_error();
             ensure!(
                 error.is_some_and(|(found, _)| found == condition),
                 "{id}: {error:?}"
@@ -197,7 +198,7 @@ fn contract_f9_one_user_does_not_end_the_stream_of_a_server() -> Result<()> {
 
 #[test]
 fn contract_f2_a_component_that_is_internal_neither_reaches_out_nor_is_reached() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     start(&[&friend], PLAIN)?.run(|cluster| {
         let address = cluster[0].listener(Listener::Hidden);
         let mut early = Component::connect(address, "early.internal.test")?;
@@ -208,7 +209,7 @@ fn contract_f2_a_component_that_is_internal_neither_reaches_out_nor_is_reached()
                 &format!("{port_line}s2s = false\ndomains = [\"*.internal.test\"]\n"),
             )
         })?;
-        let mut internal = eventually("the reload", PATIENCE, || {
+        let mut internal = eventually("the reload", TIMEOUT, || {
             ensure!(
                 Component::connect(address, "bank.test").is_err(),
                 "any name registers"
@@ -223,9 +224,9 @@ fn contract_f2_a_component_that_is_internal_neither_reaches_out_nor_is_reached()
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.prove()?;
         stream.send("<message from='a@friend.test' to='u@a.internal.test' id='2'/>")?;
-        let answer = ForeignStream::open(port(cluster), "friend.test", "a.internal.test")?;
-        let mut answer = answer;
-        answer.receive_stream_error("host-unknown")?;
+        let response = RemoteStream::open(port(cluster), "friend.test", "a.internal.test")?;
+        let mut response = response;
+        response.receive_stream_error("host-unknown")?;
         ensure!(
             internal
                 .receive_within(Duration::from_millis(200))?
@@ -237,8 +238,8 @@ fn contract_f2_a_component_that_is_internal_neither_reaches_out_nor_is_reached()
 }
 
 #[test]
-fn contract_f1_a_domain_that_is_denied_is_heard_no_longer() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+fn contract_f1_a_newly_denied_domain_is_disconnected_and_refused() -> Result<()> {
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.prove()?;
@@ -250,7 +251,7 @@ fn contract_f1_a_domain_that_is_denied_is_heard_no_longer() -> Result<()> {
         stream.receive_stream_error("policy-violation")?;
         own.send_message("a@friend.test", "2")?;
         own.receive_error("2", "not-allowed", "cancel")?;
-        ForeignStream::open(port(cluster), "friend.test", OWN)?
+        RemoteStream::open(port(cluster), "friend.test", OWN)?
             .receive_stream_error("policy-violation")
     })
 }
@@ -258,7 +259,7 @@ fn contract_f1_a_domain_that_is_denied_is_heard_no_longer() -> Result<()> {
 #[test]
 fn contract_f1_a_host_with_its_own_policy_is_denied_in_both_directions() -> Result<()> {
     const INNER: &str = "gw.inner.test";
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut inner = cluster[0].connect(INNER)?;
         let mut stream = friend.connect(port(cluster), OWN)?;
@@ -278,7 +279,7 @@ fn contract_f1_a_host_with_its_own_policy_is_denied_in_both_directions() -> Resu
         inner.receive_error("2", "not-allowed", "cancel")?;
         own.send_message("a@friend.test", "3")?;
         ensure!(friend.receive()?.body() == "3");
-        ForeignStream::open(port(cluster), "friend.test", INNER)?
+        RemoteStream::open(port(cluster), "friend.test", INNER)?
             .receive_stream_error("policy-violation")
     })
 }
@@ -286,7 +287,7 @@ fn contract_f1_a_host_with_its_own_policy_is_denied_in_both_directions() -> Resu
 /// Any node can verify the dialback keys of any other, even of one that has died.
 #[test]
 fn contract_f6_the_cluster_has_one_secret() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Curious)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::ReportsKeys)?;
     start_nodes(3, &[&friend], PLAIN)?.run(|cluster| {
         let mut own = cluster[0].connect(OWN)?;
         own.send_message("a@friend.test", "1")?;
@@ -297,7 +298,7 @@ fn contract_f6_the_cluster_has_one_secret() -> Result<()> {
             stream.send(&format!(
                 "<db:verify from='friend.test' to='{OWN}' id='foreign'>{key}</db:verify>"
             ))?;
-            Ok(stream.answer("verify")?.attribute("type").to_owned())
+            Ok(stream.receive_named("verify")?.attribute("type").to_owned())
         };
         for node in &cluster[..] {
             ensure!(ask(node, &key)? == "valid");

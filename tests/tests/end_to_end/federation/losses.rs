@@ -1,7 +1,7 @@
 //! Cases in which s2s must neither lose stanzas nor stay silent (contract F8, R6).
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Foreign, Manner};
+use switchyard_tests::{RemoteBehaviour, RemoteServer};
 
 use super::fixture::{OWN, PLAIN, port, start_nodes, with};
 
@@ -9,11 +9,11 @@ use super::fixture::{OWN, PLAIN, port, start_nodes, with};
 fn contract_f8_a_server_that_announces_no_limit_gets_the_default_or_the_configured_one()
 -> Result<()> {
     let servers = [
-        Foreign::start("one.test", Manner::Well)?,
-        Foreign::start("two.test", Manner::Well)?,
+        RemoteServer::start("one.test", RemoteBehaviour::Normal)?,
+        RemoteServer::start("two.test", RemoteBehaviour::Normal)?,
     ];
     with(&[&servers[0], &servers[1]], |cluster, own| {
-        let mut check = |server: &Foreign, to: &str, limit: usize| {
+        let mut check = |server: &RemoteServer, to: &str, limit: usize| {
             for (id, size) in [("long", limit), ("short", limit - 200)] {
                 own.send(&format!(
                     "<message from='{OWN}' to='{to}' id='{id}'><body>{}</body></message>",
@@ -38,7 +38,7 @@ fn contract_f8_a_server_that_announces_no_limit_gets_the_default_or_the_configur
 
 #[test]
 fn contract_f3_a_stanza_for_a_domain_that_we_never_had_is_bounced() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     with(&[&friend], |cluster, own| {
         let mut stream = friend.connect(port(cluster), OWN)?;
         stream.prove()?;
@@ -60,7 +60,7 @@ fn contract_f3_a_stanza_for_a_domain_that_we_never_had_is_bounced() -> Result<()
 
 #[test]
 fn contract_r6_open_streams_work_without_quorum() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
     start_nodes(3, &[&friend], PLAIN)?.run(|cluster| {
         let mut own = cluster[0].connect(OWN)?;
         let mut stream = friend.connect(port(cluster), OWN)?;

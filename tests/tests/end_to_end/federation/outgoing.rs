@@ -4,15 +4,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::foreign::KNOWN;
-use switchyard_tests::{Foreign, Manner, PATIENCE, PortBlock, eventually};
+use switchyard_tests::foreign::ACKNOWLEDGED;
+use switchyard_tests::{PortBlock, RemoteBehaviour, RemoteServer, TIMEOUT, eventually};
 
 use super::fixture::{OWN, PLAIN, start, start_nodes, with};
 
 #[test]
-fn contract_f8_each_stanza_for_elsewhere_has_its_outcome() -> Result<()> {
-    let distrustful = Foreign::start("distrustful.test", Manner::Distrustful)?;
-    let curt = Foreign::start("curt.test", Manner::Curt)?;
+fn contract_f8_each_stanza_for_a_remote_domain_has_an_outcome() -> Result<()> {
+    let distrustful = RemoteServer::start("distrustful.test", RemoteBehaviour::RejectsKeys)?;
+    let curt = RemoteServer::start("curt.test", RemoteBehaviour::ClosesAtOnce)?;
     with(&[&distrustful, &curt], |_, own| {
         for (to, condition, kind) in [
             ("a@distrustful.test", "remote-server-timeout", "wait"),
@@ -38,16 +38,16 @@ fn contract_f8_each_stanza_for_elsewhere_has_its_outcome() -> Result<()> {
 /// Acknowledged stanzas count as delivered. The rest are uncertain: they bounce, and are not
 /// resent.
 #[test]
-fn contract_f8_what_is_not_acknowledged_is_answered_once() -> Result<()> {
-    let forgetful = Foreign::start("forgetful.test", Manner::Forgetful)?;
+fn contract_f8_unacknowledged_stanzas_bounce_once() -> Result<()> {
+    let forgetful = RemoteServer::start("forgetful.test", RemoteBehaviour::PartialAcks)?;
     with(&[&forgetful], |_, own| {
-        for id in 0..2 * KNOWN {
+        for id in 0..2 * ACKNOWLEDGED {
             own.send_message("a@forgetful.test", &id.to_string())?;
         }
-        for id in 0..2 * KNOWN {
+        for id in 0..2 * ACKNOWLEDGED {
             ensure!(forgetful.receive()?.body() == id.to_string());
         }
-        for id in KNOWN..2 * KNOWN {
+        for id in ACKNOWLEDGED..2 * ACKNOWLEDGED {
             own.receive_error(&id.to_string(), "remote-server-timeout", "wait")?;
         }
         // This uses a new stream, on which nothing is resent.
@@ -63,17 +63,17 @@ fn contract_f8_what_is_not_acknowledged_is_answered_once() -> Result<()> {
 
 /// The server hangs, and there is no other node on which the component could get the bounces.
 #[test]
-fn contract_f8_s12_a_node_that_stops_answers_what_is_not_acknowledged() -> Result<()> {
-    let hanging = Foreign::start("hanging.test", Manner::Forgetful)?;
+fn contract_f8_s12_a_stopping_node_bounces_unacknowledged_stanzas() -> Result<()> {
+    let hanging = RemoteServer::start("hanging.test", RemoteBehaviour::PartialAcks)?;
     with(&[&hanging], |cluster, own| {
-        for id in 0..2 * KNOWN - 1 {
+        for id in 0..2 * ACKNOWLEDGED - 1 {
             own.send_message("a@hanging.test", &id.to_string())?;
         }
-        for id in 0..2 * KNOWN - 1 {
+        for id in 0..2 * ACKNOWLEDGED - 1 {
             ensure!(hanging.receive()?.body() == id.to_string());
         }
         cluster[0].signal(Signal::TERM)?;
-        for id in KNOWN..2 * KNOWN - 1 {
+        for id in ACKNOWLEDGED..2 * ACKNOWLEDGED - 1 {
             own.receive_error(&id.to_string(), "remote-server-timeout", "wait")?;
         }
         own.receive_stream_error("system-shutdown")?;
@@ -85,7 +85,7 @@ fn contract_f8_s12_a_node_that_stops_answers_what_is_not_acknowledged() -> Resul
 /// acknowledgements, stanzas written at that moment are lost, but none bounces.
 #[test]
 fn contract_f4_a_stream_that_ends_costs_nothing() -> Result<()> {
-    let leaving = Foreign::start("leaving.test", Manner::Leaving)?;
+    let leaving = RemoteServer::start("leaving.test", RemoteBehaviour::ClosesAfterStanza)?;
     with(&[&leaving], |_, own| {
         let (mut sent, mut streams, mut last) = (0, 0, None);
         while streams < 5 {
@@ -109,7 +109,7 @@ fn contract_f4_a_stream_that_ends_costs_nothing() -> Result<()> {
 /// An attacker on the path can strip `<starttls/>`, which would skip the certificate check.
 #[test]
 fn contract_f5_a_certificate_that_is_wanted_cannot_be_left_out() -> Result<()> {
-    let plain = Foreign::start("plain.test", Manner::Well)?;
+    let plain = RemoteServer::start("plain.test", RemoteBehaviour::Normal)?;
     start(&[&plain], PLAIN)?.run(|cluster| {
         let wanted = "[s2s.outgoing.tls]\nmode = \"starttls\"\nverify_mode = \"peer\"";
         cluster[0].reload(|text| {
@@ -133,7 +133,7 @@ fn contract_f5_a_certificate_that_is_wanted_cannot_be_left_out() -> Result<()> {
 
 #[test]
 fn contract_f4_a_server_that_is_back_is_reached_soon() -> Result<()> {
-    let absent = Foreign::start("absent.test", Manner::Curt)?;
+    let absent = RemoteServer::start("absent.test", RemoteBehaviour::ClosesAtOnce)?;
     let ports = PortBlock::reserve()?;
     let address = ports.address(0);
     let line = absent.line().replace(
@@ -148,13 +148,13 @@ fn contract_f4_a_server_that_is_back_is_reached_soon() -> Result<()> {
             own.receive_error(id, "remote-server-timeout", "wait")
                 .map(drop)
         };
-        eventually("the reload", PATIENCE, || {
+        eventually("the reload", TIMEOUT, || {
             send("early")?;
             let status = cluster[0].switchyard(&["s2s", "status"])?.stdout;
             ensure!(status.contains("refused"), "{status}");
             Ok(())
         })?;
-        let back = Foreign::listen("absent.test", Manner::Well, address)?;
+        let back = RemoteServer::listen("absent.test", RemoteBehaviour::Normal, address)?;
         let start = Instant::now();
         loop {
             own.send_message("a@absent.test", "late")?;
@@ -170,8 +170,8 @@ fn contract_f4_a_server_that_is_back_is_reached_soon() -> Result<()> {
 
 #[test]
 fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Result<()> {
-    let friend = Foreign::start("friend.test", Manner::Well)?;
-    let distrustful = Foreign::start("distrustful.test", Manner::Distrustful)?;
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
+    let distrustful = RemoteServer::start("distrustful.test", RemoteBehaviour::RejectsKeys)?;
     start_nodes(2, &[&friend, &distrustful], PLAIN)?.run(|cluster| {
         let mut own = cluster[0].connect(OWN)?;
         own.send_message("a@friend.test", "1")?;
@@ -232,10 +232,10 @@ fn contract_a3_an_operator_sees_streams_and_what_is_wrong_with_a_server() -> Res
 #[test]
 fn contract_f9_servers_that_hang_delay_nobody() -> Result<()> {
     const HUNG: usize = 100;
-    let friend = Foreign::start("friend.test", Manner::Well)?;
-    let hung = Foreign::start("hung.test", Manner::Hung)?;
-    let deaf = Foreign::start("deaf.test", Manner::Deaf)?;
-    let at = |server: &Foreign, name: String| {
+    let friend = RemoteServer::start("friend.test", RemoteBehaviour::Normal)?;
+    let hung = RemoteServer::start("hung.test", RemoteBehaviour::Hung)?;
+    let deaf = RemoteServer::start("deaf.test", RemoteBehaviour::NeverReads)?;
+    let at = |server: &RemoteServer, name: String| {
         server.line().replace(".test\"", &format!("{name}.test\""))
     };
     let mut lines: Vec<String> = (0..HUNG).map(|n| at(&hung, n.to_string())).collect();
@@ -255,7 +255,7 @@ fn contract_f9_servers_that_hang_delay_nobody() -> Result<()> {
             own.send_message("a@friend.test", &round.to_string())?;
             ensure!(friend.receive()?.body() == round.to_string());
         }
-        ensure!(start.elapsed() < PATIENCE, "{:?}", start.elapsed());
+        ensure!(start.elapsed() < TIMEOUT, "{:?}", start.elapsed());
         Ok(())
     })
 }

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use switchyard_tests::{Authority, Cluster, Component, Node};
+use switchyard_tests::{Cluster, Component, Node, TestCa};
 
 use crate::diagnosis::connection;
 
 /// The TLS configuration of one side.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Manner {
+pub(super) struct TlsSetup {
     /// Lines of `[listen.s2s.tls]`.
     incoming: &'static str,
     /// Lines of `[s2s.outgoing.tls]`.
@@ -19,62 +19,67 @@ pub(super) struct Manner {
     is_self_signed: bool,
 }
 
-pub(super) const BY_CERTIFICATE: Manner = Manner {
+pub(super) const BY_CERTIFICATE: TlsSetup = TlsSetup {
     incoming: "mode = \"starttls_required\"\nverify_mode = \"peer\"",
     outgoing: "mode = \"starttls_required\"\nverify_mode = \"peer\"",
     is_self_signed: false,
 };
-const BY_DIALBACK: Manner = Manner {
+const BY_DIALBACK: TlsSetup = TlsSetup {
     incoming: "mode = \"starttls_required\"\nverify_mode = \"none\"",
     outgoing: "mode = \"starttls_required\"\nverify_mode = \"none\"",
     is_self_signed: true,
 };
-const DIRECT: Manner = Manner {
+const DIRECT: TlsSetup = TlsSetup {
     incoming: "mode = \"tls\"\nverify_mode = \"peer\"",
     ..BY_CERTIFICATE
 };
-const PLAIN: Manner = Manner {
+const PLAIN: TlsSetup = TlsSetup {
     incoming: "mode = \"starttls\"\nverify_mode = \"none\"",
     outgoing: "mode = \"starttls\"\nverify_mode = \"none\"",
     is_self_signed: true,
 };
 
 /// Configures `node` with the domains `*.NAME.test` and a static route to `other`.
-fn configure(node: &mut Node, name: &str, other: (&str, SocketAddr), manner: Manner) -> Result<()> {
+fn configure(
+    node: &mut Node,
+    name: &str,
+    other: (&str, SocketAddr),
+    setup: TlsSetup,
+) -> Result<()> {
     let dir = node
         .config()
         .data_dir
         .parent()
         .expect("a directory")
         .to_owned();
-    let authority_file = dir.join("authority.pem");
+    let ca_file = dir.join("authority.pem");
     let wildcard = format!("*.{name}.test");
-    let authority = Authority::new(&dir, &format!("{name}-authority"))?;
-    let certificate = match manner.is_self_signed {
-        true => authority.self_signed(name, &[&wildcard])?,
+    let issuer = TestCa::new(&dir, &format!("{name}-authority"))?;
+    let certificate = match setup.is_self_signed {
+        true => issuer.self_signed(name, &[&wildcard])?,
         false => dir.join(format!("{name}.pem")),
     };
     let (other, address) = other;
-    let is_direct = manner.incoming.contains("\"tls\"");
+    let is_direct = setup.incoming.contains("\"tls\"");
     node.configure(|config| {
         let port = config.spare.port();
         config.more = format!(
             "\n[s2s]\ncertfiles = [{certificate:?}]\n\
              [s2s.outgoing]\naddress = [\
              {{host = \"x.{other}.test\", ip_address = \"127.0.0.1\", port = {at}, tls = {is_direct}}}]\n\
-             [s2s.outgoing.tls]\n{}\ncacertfile = {authority_file:?}\n\
+             [s2s.outgoing.tls]\n{}\ncacertfile = {ca_file:?}\n\
              [[listen.s2s]]\nport = {port}\nip_address = \"127.0.0.1\"\n\
-             [listen.s2s.tls]\n{}\ncacertfile = {authority_file:?}\n",
-            manner.outgoing, manner.incoming,
+             [listen.s2s.tls]\n{}\ncacertfile = {ca_file:?}\n",
+            setup.outgoing, setup.incoming,
             at = address.port(),
         );
     })
 }
 
 /// Two clusters of one node each, with the components `x.a.test` and `x.b.test`.
-pub(super) fn two(manners: [Manner; 2]) -> Result<[Cluster; 2]> {
+pub(super) fn two(setups: [TlsSetup; 2]) -> Result<[Cluster; 2]> {
     let mut clusters = [Cluster::prepare(1)?, Cluster::prepare(1)?];
-    let shared = Authority::new(clusters[0].dir(), "authority")?;
+    let shared = TestCa::new(clusters[0].dir(), "authority")?;
     let ca = clusters[0].dir().join("authority.pem");
     std::fs::copy(&ca, clusters[1].dir().join("authority.pem"))?;
     for (cluster, name) in clusters.iter().zip(["a", "b"]) {
@@ -82,8 +87,8 @@ pub(super) fn two(manners: [Manner; 2]) -> Result<[Cluster; 2]> {
         std::fs::copy(issued, cluster.dir().join(format!("{name}.pem")))?;
     }
     let addresses = [0, 1].map(|at| clusters[at].first().expect("a node").config().spare);
-    configure(&mut clusters[0][0], "a", ("b", addresses[1]), manners[0])?;
-    configure(&mut clusters[1][0], "b", ("a", addresses[0]), manners[1])?;
+    configure(&mut clusters[0][0], "a", ("b", addresses[1]), setups[0])?;
+    configure(&mut clusters[1][0], "b", ("a", addresses[0]), setups[1])?;
     for cluster in &mut clusters {
         cluster.start_all()?;
     }
@@ -105,8 +110,8 @@ fn exchange(a: &mut Component, b: &mut Component) -> Result<()> {
     Ok(())
 }
 
-fn contract_f3_f4_f5(manners: [Manner; 2]) -> Result<()> {
-    let [first, second] = two(manners)?;
+fn contract_f3_f4_f5(setups: [TlsSetup; 2]) -> Result<()> {
+    let [first, second] = two(setups)?;
     first.run(|first| {
         second.run(|second| {
             let (mut a, mut b) = (

@@ -7,7 +7,7 @@ use std::thread;
 
 use anyhow::{Result, ensure};
 use switchyard_tests::tls::TlsProxy;
-use switchyard_tests::{Authority, Cluster, Foreign, Manner, Node};
+use switchyard_tests::{Cluster, Node, RemoteBehaviour, RemoteServer, TestCa};
 
 use super::fixture::{OWN, with};
 
@@ -38,7 +38,7 @@ fn s2s_test(node: &Node, code: i32, words: &str) -> Result<String> {
 
 #[test]
 fn contract_f8_the_dialback_verdict_may_take_longer_than_other_replies() -> Result<()> {
-    let slow = Foreign::start("far.test", Manner::SlowToVerify)?;
+    let slow = RemoteServer::start("far.test", RemoteBehaviour::SlowToVerify)?;
     with(&[&slow], |cluster, own| {
         own.send_message("a@far.test", "hello")?;
         s2s_test(&cluster[0], 0, "dialback")?;
@@ -50,11 +50,11 @@ fn contract_f8_the_dialback_verdict_may_take_longer_than_other_replies() -> Resu
 #[test]
 fn a_version_1_certificate_is_named_when_verified_and_accepted_otherwise() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
-        let far = Foreign::start("far.test", Manner::Well)?;
+        let far = RemoteServer::start("far.test", RemoteBehaviour::Normal)?;
         let file = cluster.dir().join("far.pem");
         fs::write(&file, VERSION_1)?;
         let proxy = TlsProxy::start(&file, far.address())?;
-        Authority::new(cluster.dir(), "ca")?;
+        TestCa::new(cluster.dir(), "ca")?;
         start(cluster, proxy.address, "cacertfile = \"ca.pem\"")?;
         let mut own = cluster[0].connect(OWN)?;
         s2s_test(&cluster[0], 1, "X.509 version 1")?;
@@ -87,8 +87,8 @@ fn a_handshake_failure_names_p521_as_a_cause() -> Result<()> {
 #[test]
 fn an_empty_trust_store_is_reported_as_a_local_problem() -> Result<()> {
     Cluster::prepare(1)?.run(|cluster| {
-        let far = Foreign::start("far.test", Manner::Well)?;
-        let certificate = Authority::new(cluster.dir(), "ca")?.issue("far", &["far.test"])?;
+        let far = RemoteServer::start("far.test", RemoteBehaviour::Normal)?;
+        let certificate = TestCa::new(cluster.dir(), "ca")?.issue("far", &["far.test"])?;
         let proxy = TlsProxy::start(&certificate, far.address())?;
         let store = cluster.dir().join("store.pem");
         fs::write(&store, "")?;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{PATIENCE, eventually, skipped};
+use switchyard_tests::{TIMEOUT, eventually, skipped};
 
 use super::machine::Machine;
 
@@ -72,7 +72,7 @@ fn inline<'a>(page: &'a str, start: &str) -> Result<&'a str> {
 }
 
 fn succeed(machine: &mut Machine, script: &str) -> Result<String> {
-    eventually("a command to succeed", 2 * PATIENCE, || {
+    eventually("a command to succeed", 2 * TIMEOUT, || {
         machine.run(&format!("sleep 0.1\n{script}"))
     })
 }
@@ -107,7 +107,7 @@ fn check_status(node: &mut Machine) -> Result<()> {
         let words = text.split_whitespace().filter(|it| !it.starts_with('('));
         words.map(str::to_owned).collect()
     };
-    eventually("the status in the guide", 2 * PATIENCE, || {
+    eventually("the status in the guide", 2 * TIMEOUT, || {
         let output = succeed(node, command)?;
         ensure!(words(&output) == words(expected), "{output}");
         Ok(())

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Node, PATIENCE, Traffic, cli, eventually, http};
+use switchyard_tests::{Cluster, Node, TIMEOUT, Traffic, cli, eventually, http};
 
 use super::{certificates_of, cluster_tls, make_certificates};
 
@@ -28,7 +28,7 @@ fn reload(node: &Node, from: &str, to: &str) -> Result<()> {
     let reloads = || node.log().matches("Configuration reloaded").count();
     let before = reloads();
     node.reload(|text| text.replace(from, to))?;
-    eventually("the reload", PATIENCE, || {
+    eventually("the reload", TIMEOUT, || {
         ensure!(reloads() > before, "{}", node.log_tail());
         Ok(())
     })
@@ -36,7 +36,7 @@ fn reload(node: &Node, from: &str, to: &str) -> Result<()> {
 
 /// Waits until `cluster status` on `node` exits with `code` and has `words` in `count` findings.
 fn wait_for_status(node: &Node, code: i32, words: &str, count: usize) -> Result<()> {
-    eventually("the expected status", PATIENCE, || {
+    eventually("the expected status", TIMEOUT, || {
         let output = node.cluster(&["status", "--json"])?;
         let found = output.stdout.matches(words).count();
         ensure!((output.code, found) == (code, count), "{output:?}");
@@ -168,7 +168,7 @@ fn commands_read_the_secret_from_the_configuration() -> Result<()> {
         let config = path("node1.toml");
         let run = |line: &str| cli::run(line.split(' ').chain(["--config", &config]));
         for line in ["health", "cluster status", "cluster drain node1"] {
-            eventually(line, PATIENCE, || {
+            eventually(line, TIMEOUT, || {
                 let output = run(line)?;
                 ensure!(output.code == 0, "{output:?}");
                 Ok(())

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Cluster, Node, PATIENCE, cli, eventually, http};
+use switchyard_tests::{Cluster, Node, TIMEOUT, cli, eventually, http};
 
 /// Runs `switchyard cluster certs` for these nodes in `dir`.
 pub(crate) fn make_certificates(dir: &Path, nodes: &[&str]) -> Result<String> {
@@ -72,7 +72,7 @@ fn contract_a2_nodes_with_certificates_form_a_cluster_and_renew_them() -> Result
                     1 => text,
                     _ => text.replace(dir.to_str().unwrap_or_default(), "renewed"),
                 })?;
-                eventually("the reload", PATIENCE, || {
+                eventually("the reload", TIMEOUT, || {
                     let done = node.log().matches("changed=\"cluster.tls\"").count();
                     let done = done.max(node.log().matches("changed=cluster.tls").count());
                     ensure!(done == count, "{done}: {}", node.log_tail());

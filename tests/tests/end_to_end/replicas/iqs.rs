@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Component, Host, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Component, Host, TIMEOUT, eventually};
 
 use super::{
     BOT, USERS, connect, expect_response, request, response, spread, start, wait_for_roles,
@@ -151,7 +151,7 @@ fn contract_b1_a_delegated_iq_goes_to_the_instance_of_its_user() -> Result<()> {
             ))?;
         }
         let mut delegated = vec![None; USERS];
-        eventually("all iqs", PATIENCE, || {
+        eventually("all iqs", TIMEOUT, || {
             for (index, instance) in instances.iter_mut().enumerate() {
                 while let Some(iq) = instance.receive_within(Duration::from_millis(1))? {
                     delegated[iq.attribute("id").parse::<usize>()?] = Some(index);

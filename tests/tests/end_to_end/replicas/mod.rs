@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{ListRequest, LookupInstanceRequest};
 use switchyard_tests::{
-    Cluster, Component, Cut, Element, Host, Listener, PATIENCE, SECRET, SERVED_HOST, eventually,
+    Cluster, Component, Cut, Element, Host, Listener, SECRET, SERVED_HOST, TIMEOUT, eventually,
 };
 
 pub(crate) const BOT: &str = "bot.host.test";
@@ -45,7 +45,7 @@ pub(crate) fn wait_for_roles(
 ) -> Result<Vec<String>> {
     let mut ids = Vec::new();
     for node in nodes {
-        ids = eventually("the roles", PATIENCE, || {
+        ids = eventually("the roles", TIMEOUT, || {
             let listed = cluster[*node].query(&["components", "--domain", BOT])?;
             let rows = listed["components"].as_array().context("no rows")?;
             ensure!(rows.iter().map(|it| &it["role"]).eq(roles), "{rows:?}");
@@ -76,7 +76,7 @@ pub(crate) fn spread(
         ))?;
     }
     let mut chosen = BTreeMap::new();
-    eventually("all messages", PATIENCE, || {
+    eventually("all messages", TIMEOUT, || {
         for (index, instance) in instances.iter_mut().enumerate() {
             while let Some(stanza) = instance.receive_within(Duration::from_millis(1))? {
                 chosen.insert(stanza.attribute("id").parse::<usize>()?, index);
@@ -227,7 +227,7 @@ fn contract_b1_a_standby_takes_over_and_keeps_the_traffic() -> Result<()> {
 
         cluster.links().heal_all();
         wait_for_roles(cluster, &[0], &["standby", "standby", "active"])?;
-        eventually("delivery after the partition", PATIENCE, || {
+        eventually("delivery after the partition", TIMEOUT, || {
             near.send_message(BOT, "healed")?;
             third
                 .receive_within(Duration::from_millis(200))?

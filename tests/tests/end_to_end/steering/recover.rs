@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Authority, Cluster, Node, cli};
+use switchyard_tests::{Cluster, Node, TestCa, cli};
 
 use super::status::wait_for_status;
 use crate::node_tls::{certificates_of, cluster_tls, make_certificates};
@@ -39,7 +39,7 @@ fn contract_a3_g1_a_survivor_begins_a_new_cluster_and_the_old_one_stays_out() ->
         cluster[1].kill();
         recover(&cluster[1], &["--yes"], 1, "the majority is not lost")?;
         // Certificates make the others seem lost.
-        let strange = Authority::new(cluster.dir(), "strange")?;
+        let strange = TestCa::new(cluster.dir(), "strange")?;
         let file = fs::read_to_string(cluster[1].config_file())?;
         let plain = file.replace(&cluster_tls(&certificates, "node2"), "");
         for (year, words) in [

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use switchyard_tests::{Cluster, Node, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Node, TIMEOUT, eventually};
 
 use super::status::wait_for_status;
 
@@ -12,7 +12,7 @@ fn a_long_round_trip_is_logged_with_settings_that_fix_it() -> Result<()> {
     Cluster::prepare_linked(3, "")?.run(|cluster| {
         cluster.links().set_round_trip(Duration::from_millis(270));
         cluster.iter_mut().try_for_each(Node::start)?;
-        let settings = eventually("the warning", PATIENCE, || {
+        let settings = eventually("the warning", TIMEOUT, || {
             let log = cluster[0].log();
             let (_, warning) = log
                 .split_once("too long for cluster.heartbeat")

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
-use switchyard_tests::{Cluster, PATIENCE, cli, eventually};
+use switchyard_tests::{Cluster, TIMEOUT, cli, eventually};
 
 #[test]
 fn contract_a3_nodes_that_are_down_hang_or_are_not_ready_are_passed_over() -> Result<()> {
@@ -19,7 +19,7 @@ fn contract_a3_nodes_that_are_down_hang_or_are_not_ready_are_passed_over() -> Re
             (format!("{down},{hangs}, {waits},{ready}"), "node1"),
             (format!("{down},{waits}"), "node2"),
         ] {
-            eventually("an answer", PATIENCE, || {
+            eventually("an answer", TIMEOUT, || {
                 let output = ask(&api)?;
                 let expected = format!("\"answered_by\": \"{expected}\"");
                 ensure!(output.stdout.contains(&expected), "{output:?}");

@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use switchyard_tests::{
-    Authority, Cluster, Node, PATIENCE, SECRET, SERVED_HOST, cli, eventually, http,
+    Cluster, Node, SECRET, SERVED_HOST, TIMEOUT, TestCa, cli, eventually, http,
 };
 
 /// Waits until the status exits with `code` and contains all of `words`, ignoring line breaks.
 /// Returns its text.
 pub(crate) fn wait_for_status(node: &Node, code: i32, words: &[&str]) -> Result<String> {
-    eventually(&format!("a status with {words:?}"), PATIENCE, || {
+    eventually(&format!("a status with {words:?}"), TIMEOUT, || {
         let output = node.cluster(&["status"])?;
         let text = output
             .stdout
@@ -25,7 +25,7 @@ pub(crate) fn wait_for_status(node: &Node, code: i32, words: &[&str]) -> Result<
 }
 
 fn wait_for_differences(node: &Node, count: usize) -> Result<()> {
-    eventually(&format!("{count} differences"), PATIENCE, || {
+    eventually(&format!("{count} differences"), TIMEOUT, || {
         let (_, page) = http::get(node.config().http, "/metrics")?;
         ensure!(page.contains(&format!("\nswitchyard_config_differences {count}\n")));
         Ok(())
@@ -33,7 +33,7 @@ fn wait_for_differences(node: &Node, count: usize) -> Result<()> {
 }
 
 #[test]
-fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_mended() -> Result<()>
+fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_fixed() -> Result<()>
 {
     Cluster::prepare(3)?.run(|cluster| {
         cluster[2].edit(|text| text.replace(SERVED_HOST, "ruoter.example"))?;
@@ -74,9 +74,9 @@ fn contract_a6_l4_the_node_whose_configuration_differs_is_named_until_that_is_me
 #[test]
 fn contract_a6_an_expired_certificate_a_hanging_node_and_a_lost_majority_are_named() -> Result<()> {
     Cluster::prepare(3)?.run(|cluster| {
-        let authority = Authority::new(cluster.dir(), "ca")?;
+        let issuer = TestCa::new(cluster.dir(), "ca")?;
         for (node, year) in cluster.iter().zip([2125, 2021, 2125]) {
-            let file = authority.issue_until(node.name(), &["a.example"], year)?;
+            let file = issuer.issue_until(node.name(), &["a.example"], year)?;
             let tls =
                 format!("[listen.component.tls]\ncertfile = {file:?}\nverify_mode = \"none\"\n");
             node.edit(|text| text + &tls)?;
@@ -84,7 +84,7 @@ fn contract_a6_an_expired_certificate_a_hanging_node_and_a_lost_majority_are_nam
         cluster.start_all()?;
         let expired = "problem: node2: the certificate of \"a.example\" has expired at 2021-01-01";
         wait_for_status(&cluster[0], 1, &[expired, "node2.pem"])?;
-        authority.issue("node2", &["a.example"])?;
+        issuer.issue("node2", &["a.example"])?;
         cluster[1].reload(|text| text)?;
         wait_for_status(&cluster[0], 0, &[])?;
 

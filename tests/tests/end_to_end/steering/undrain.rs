@@ -4,7 +4,7 @@ use std::net::{TcpListener, TcpStream};
 
 use anyhow::{Result, ensure};
 use switchyard_tests::{
-    Authority, Cluster, Component, Host, Listener, Node, PATIENCE, SECRET, eventually, http,
+    Cluster, Component, Host, Listener, Node, SECRET, TIMEOUT, TestCa, eventually, http,
 };
 
 const GATEWAY: &str = "gateway.host.test";
@@ -34,7 +34,7 @@ fn contract_a3_a_drained_node_comes_back_again_and_again_and_may_lead() -> Resul
             change(via, "undrain", node)?;
             ensure!(!is_drained()?);
         }
-        eventually("the undrained node to lead", PATIENCE, || {
+        eventually("the undrained node to lead", TIMEOUT, || {
             let leader = cluster.leader()?;
             if leader != 1 {
                 change(via, "drain", &cluster[2 - leader])?;
@@ -53,7 +53,7 @@ fn contract_a3_u1_p2_all_ports_and_uplinks_come_back_as_they_are_configured_by_t
 {
     let host = Host::start("")?;
     Cluster::prepare(1)?.run(|cluster| {
-        let certificate = Authority::new(cluster.dir(), "ca")?.issue("own", &[GATEWAY])?;
+        let certificate = TestCa::new(cluster.dir(), "ca")?.issue("own", &[GATEWAY])?;
         let servers = cluster[0].config().spare;
         let s2s = format!(
             "[s2s]\ncertfiles = [{certificate:?}]\noutgoing.tls.verify_mode = \"none\"\n\
@@ -68,7 +68,7 @@ fn contract_a3_u1_p2_all_ports_and_uplinks_come_back_as_they_are_configured_by_t
         node.reload(|text| text.replacen(SECRET, "new", 1))?;
         node.wait_for_log("Configuration reloaded")?;
 
-        let squatter = eventually("a free port", PATIENCE, || Ok(TcpListener::bind(servers)?))?;
+        let squatter = eventually("a free port", TIMEOUT, || Ok(TcpListener::bind(servers)?))?;
         let refused = node.cluster(&["undrain", "node1"])?;
         let reason = format!("node1 is still drained: cannot listen on {servers}");
         ensure!(
@@ -80,7 +80,7 @@ fn contract_a3_u1_p2_all_ports_and_uplinks_come_back_as_they_are_configured_by_t
         ensure!(http::get(node.config().http, "/readyz")?.0 == 503);
         drop(squatter);
 
-        eventually("the undrain", PATIENCE, || change(node, "undrain", node))?;
+        eventually("the undrain", TIMEOUT, || change(node, "undrain", node))?;
         TcpStream::connect(servers)?;
         host.wait_for(GATEWAY, 2)?;
         let connect = || Component::open(components, GATEWAY, "")?.authenticate("new");

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::{Cluster, Node, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Node, TIMEOUT, eventually};
 
 use crate::node_tls::{certificates_of, cluster_tls, make_certificates};
 
@@ -71,7 +71,7 @@ impl Release {
 }
 
 pub(super) fn wait_for_cluster_version(node: &Node, version: u32) -> Result<()> {
-    eventually(&format!("cluster version {version}"), PATIENCE, || {
+    eventually(&format!("cluster version {version}"), TIMEOUT, || {
         let output = node.cluster(&["status", "--json"])?;
         let status: serde_json::Value = serde_json::from_str(&output.stdout)?;
         ensure!(status["cluster_version"] == version, "{status}");

@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use switchyard_registry::ClusterVersion;
 use switchyard_tests::{
-    Cluster, Component, Listener, Node, PATIENCE, SECRET, SERVED_HOST, Traffic, eventually,
+    Cluster, Component, Listener, Node, SECRET, SERVED_HOST, TIMEOUT, Traffic, eventually,
     switchyard,
 };
 
 use super::release::{Release, wait_for_cluster_version};
-use crate::restarts::{GATEWAY, Scene};
+use crate::restarts::{GATEWAY, Scenario};
 use crate::steering::recover::recover;
 use crate::steering::status::wait_for_status;
 
@@ -38,7 +38,7 @@ fn roll(order: [usize; 3]) -> Result<()> {
         let (old, new) = (&*release.binary, switchyard()?);
         let mut sent = 0;
         for binary in [new, old] {
-            let leader = eventually("a leader", PATIENCE, || cluster.leader())?;
+            let leader = eventually("a leader", TIMEOUT, || cluster.leader())?;
             let nodes @ [.., last] = order.map(|offset| (leader + offset) % 3);
             for node in nodes {
                 sent += replace(cluster, &release, node, binary)?;
@@ -115,7 +115,7 @@ fn check_replicas_stay_off(cluster: &Cluster) -> Result<()> {
     new.send("<iq type='get' id='1' from='bot.example' to='peer.example'><ping xmlns='urn:xmpp:ping'/></iq>")?;
     ensure!(peer.receive()?.attribute("id") == "1");
     cluster[0].reload(|text| text.replace("hidden_components = true", "balance = 'sender'"))?;
-    eventually("a refusal", PATIENCE, || {
+    eventually("a refusal", TIMEOUT, || {
         let stream = Component::open(
             cluster[0].listener(Listener::Hidden),
             "balanced.example",
@@ -176,38 +176,38 @@ fn contract_a3_the_data_of_the_previous_version_is_recovered_for_nodes_of_both()
 /// Replaces a node's binary as `docs/operations/upgrades.md` describes, under traffic to its
 /// gateway and between the other nodes. Returns the number of stanzas sent.
 fn replace(cluster: &mut Cluster, release: &Release, node: usize, binary: &Path) -> Result<u64> {
-    let (home, refuge) = ((node + 1) % 3, (node + 2) % 3);
+    let (home, fallback) = ((node + 1) % 3, (node + 2) % 3);
     let pid = cluster[node].pid().context("it does not run")?;
-    let others = traffic(cluster, &[home, refuge], &format!("beside{pid}"))?;
+    let others = traffic(cluster, &[home, fallback], &format!("beside{pid}"))?;
     if !release.has_hold() {
         restart(cluster, release, node, home, binary)?;
         return others.finish_delivered();
     }
-    let scene = Scene::new();
-    scene.play(cluster, (home, node), |cluster, scene, gateway| {
-        let address = cluster[refuge].listener(Listener::Disconnect);
+    let scenario = Scenario::new();
+    scenario.run(cluster, (home, node), |cluster, scenario, gateway| {
+        let address = cluster[fallback].listener(Listener::Disconnect);
         thread::scope(|scope| {
             let receiving = scope.spawn(|| {
-                scene.receive(gateway, PATIENCE)?;
+                scenario.receive(gateway, TIMEOUT)?;
                 loop {
-                    let is_last = scene.stop.load(Ordering::Relaxed);
+                    let is_last = scenario.stop.load(Ordering::Relaxed);
                     // A handshake can be refused during an election.
-                    let gateway = eventually("the gateway to reconnect", PATIENCE, || {
+                    let gateway = eventually("the gateway to reconnect", TIMEOUT, || {
                         Component::connect(address, GATEWAY)
                     })?;
-                    scene.receive(gateway, Duration::from_millis(500))?;
+                    scenario.receive(gateway, Duration::from_millis(500))?;
                     if is_last {
                         return Ok(());
                     }
                 }
             });
             let restarted = restart(cluster, release, node, home, binary);
-            scene.stop.store(true, Ordering::Relaxed);
+            scenario.stop.store(true, Ordering::Relaxed);
             restarted?;
             receiving.join().expect("no thread panics")
         })
     })?;
-    Ok(others.finish_delivered()? + scene.history.lock().sent())
+    Ok(others.finish_delivered()? + scenario.history.lock().sent())
 }
 
 fn restart(

@@ -7,23 +7,23 @@ use switchyard_registry::registry_api::Component;
 use switchyard_tests::{Cluster, eventually};
 use tokio::runtime::Runtime;
 
-use super::{FIRST, Places};
+use super::{FIRST, Layout};
 use crate::api::Api;
 use crate::{crowd, usage};
 
 /// The timeout for a dead node's rows to be removed: lease, election and a margin.
-const GONE: Duration = Duration::from_secs(60);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node joins as a learner, is killed, and starts again.
 pub(super) fn join(
     cluster: &mut Cluster,
-    places: &Places,
+    layout: &Layout,
     domains: usize,
     expected: &[Component],
     runtime: &Runtime,
 ) -> Result<()> {
     for what in ["a new learner", "the same, killed and started again"] {
-        let node = &mut cluster[places.late()];
+        let node = &mut cluster[layout.late()];
         node.kill();
         let start = Instant::now();
         node.start()?;
@@ -54,19 +54,19 @@ pub(super) fn join(
 /// Kills a node that has components, and times the removal of its rows.
 pub(super) fn kill_one(
     cluster: &mut Cluster,
-    places: &Places,
+    layout: &Layout,
     domains: usize,
     runtime: &Runtime,
 ) -> Result<()> {
     let leader = cluster.leader()?;
-    let victim = (0..places.holders)
+    let victim = (0..layout.holders)
         .find(|index| *index != leader && *index != 0)
         .context("no node to kill")?;
-    let first = FIRST + domains * victim / places.holders;
-    let mut api = runtime.block_on(Api::connect(&cluster[places.observer()]))?;
+    let first = FIRST + domains * victim / layout.holders;
+    let mut api = runtime.block_on(Api::connect(&cluster[layout.observer()]))?;
     let start = Instant::now();
     cluster[victim].kill();
-    eventually("the rows of the dead node to go", GONE, || {
+    eventually("the rows of the dead node to go", REMOVAL_TIMEOUT, || {
         let is_there = runtime.block_on(api.has(crowd::domain(first)))?;
         ensure!(!is_there, "still there");
         Ok(())
@@ -80,7 +80,7 @@ pub(super) fn kill_one(
     );
     println!(
         "{name} killed with {} domains: gone from the others after {:.1} s",
-        domains / places.holders,
+        domains / layout.holders,
         gone.as_secs_f64()
     );
     Ok(())

@@ -5,10 +5,10 @@ use switchyard_tests::{Cluster, Node};
 use tokio::runtime::Runtime;
 
 use super::spread::Spread;
-use super::{RECEIVERS, door};
+use super::{RECEIVERS, listener_address};
 use crate::api::Api;
 use crate::client::Client;
-use crate::crowd::Doors;
+use crate::crowd::Listeners;
 
 /// Lookups and rounds of stanzas in one measurement.
 const LOOKUPS: usize = 20_000;
@@ -16,9 +16,9 @@ const ROUNDS: usize = 1_000;
 
 /// Connects the sender and the receivers.
 pub(super) async fn spread(node: &Node) -> Result<Spread> {
-    let doors = Doors::new([door(node)], None);
-    let receivers = doors.connect_all(0..RECEIVERS, RECEIVERS).await?;
-    let address = door(node);
+    let listeners = Listeners::new([listener_address(node)], None);
+    let receivers = listeners.connect_all(0..RECEIVERS, RECEIVERS).await?;
+    let address = listener_address(node);
     let sender = Client::connect(address, "sender.load.example".to_owned()).await?;
     Spread::new(sender, receivers)
 }

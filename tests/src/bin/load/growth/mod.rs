@@ -27,15 +27,15 @@ const FIRST: usize = RECEIVERS;
 const SETTLED: Duration = Duration::from_secs(3);
 
 /// The order of the nodes: those with components, then an observer, then a late joiner.
-struct Places {
+struct Layout {
     /// The number of nodes with components.
     holders: usize,
 }
 
-impl Places {
+impl Layout {
     fn new(load: &Load, domains: usize, limit: usize) -> Result<Self> {
         // The receivers, their sender and the short-lived components need connections too.
-        let room = limit.saturating_sub(RECEIVERS + 1 + turnover::TURNS);
+        let room = limit.saturating_sub(RECEIVERS + 1 + turnover::BATCH);
         ensure!(
             room > 0,
             "a node takes only {limit} components: raise the limit of open files"
@@ -60,16 +60,16 @@ impl Places {
 /// Registers `domains` components and reports what the table costs.
 pub(crate) fn measure(load: &Load, domains: usize, runtime: &Runtime) -> Result<()> {
     let limit = limits::components_per_node()?;
-    let places = Places::new(load, domains, limit)?;
-    fleet::prepare(places.late() + 1)?.run(|cluster| {
+    let layout = Layout::new(load, domains, limit)?;
+    fleet::prepare(layout.late() + 1)?.run(|cluster| {
         println!(
             "{domains} domains on {} nodes ({VOTERS} voters); a node takes {limit} components here",
-            places.holders
+            layout.holders
         );
-        for index in 0..=places.observer() {
+        for index in 0..=layout.observer() {
             cluster[index].start()?;
         }
-        for index in 0..=places.observer() {
+        for index in 0..=layout.observer() {
             cluster[index].wait_ready()?;
         }
         let mut spread = runtime.block_on(costs::spread(&cluster[0]))?;
@@ -77,9 +77,9 @@ pub(crate) fn measure(load: &Load, domains: usize, runtime: &Runtime) -> Result<
         let empty = memory(cluster)?;
         costs::report(cluster, RECEIVERS, &mut spread, runtime)?;
 
-        let holders = register(load, domains, cluster, &places)?;
+        let holders = register(load, domains, cluster, &layout)?;
         thread::sleep(SETTLED);
-        report_memory(cluster, &places, domains, &empty)?;
+        report_memory(cluster, &layout, domains, &empty)?;
         costs::report(cluster, domains, &mut spread, runtime)?;
         let share = usage::share_of_cpu(&pids(cluster), Duration::from_secs(load.seconds.max(10)))?;
         println!(
@@ -87,12 +87,12 @@ pub(crate) fn measure(load: &Load, domains: usize, runtime: &Runtime) -> Result<
             cluster.len() - 1
         );
 
-        turnover::until_snapshots(cluster, &places, runtime)?;
+        turnover::until_snapshots(cluster, &layout, runtime)?;
         turnover::report_disk(cluster)?;
         let expected = runtime.block_on(Api::list_of(&cluster[0]))?;
         ensure!(expected.len() >= domains, "{} rows", expected.len());
-        coming_and_going::join(cluster, &places, domains, &expected, runtime)?;
-        coming_and_going::kill_one(cluster, &places, domains, runtime)?;
+        coming_and_going::join(cluster, &layout, domains, &expected, runtime)?;
+        coming_and_going::kill_one(cluster, &layout, domains, runtime)?;
         drop(holders);
         Ok(())
     })
@@ -108,15 +108,15 @@ fn register(
     load: &Load,
     domains: usize,
     cluster: &Cluster,
-    places: &Places,
+    layout: &Layout,
 ) -> Result<Vec<Holder>> {
     let start = Instant::now();
     let cpu = usage::cpu_time(&pids(cluster))?;
     let mut holders = Vec::new();
-    for index in 0..places.holders {
-        let first = domains * index / places.holders;
-        let next = domains * (index + 1) / places.holders;
-        let address = door(&cluster[index]);
+    for index in 0..layout.holders {
+        let first = domains * index / layout.holders;
+        let next = domains * (index + 1) / layout.holders;
+        let address = listener_address(&cluster[index]);
         let (first, count) = (FIRST + first, next - first);
         holders.push(Holder::start(address, first, count, load.parallel)?);
     }
@@ -132,10 +132,10 @@ fn register(
     Ok(holders)
 }
 
-fn report_memory(cluster: &Cluster, places: &Places, domains: usize, empty: &[u64]) -> Result<()> {
+fn report_memory(cluster: &Cluster, layout: &Layout, domains: usize, empty: &[u64]) -> Result<()> {
     let full = memory(cluster)?;
     let more = |index: usize| full[index].saturating_sub(empty[index]) as f64 * 1024.0;
-    let observer = places.observer();
+    let observer = layout.observer();
     println!(
         "the table: {:.0} octets for a domain on a node without components, {} KiB resident, {} KiB \
          before",
@@ -143,19 +143,19 @@ fn report_memory(cluster: &Cluster, places: &Places, domains: usize, empty: &[u6
         full[observer],
         empty[observer]
     );
-    for index in 0..places.holders {
+    for index in 0..layout.holders {
         println!(
             "{}: {} KiB resident, {} KiB before, {:.1} KiB for each of its components, table \
              included",
             cluster[index].name(),
             full[index],
             empty[index],
-            more(index) / 1024.0 / (domains as f64 / places.holders as f64)
+            more(index) / 1024.0 / (domains as f64 / layout.holders as f64)
         );
     }
     Ok(())
 }
 
-fn door(node: &Node) -> SocketAddr {
+fn listener_address(node: &Node) -> SocketAddr {
     node.listener(Listener::Disconnect)
 }

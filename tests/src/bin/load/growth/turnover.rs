@@ -7,34 +7,34 @@ use anyhow::{Result, ensure};
 use switchyard_tests::{Cluster, Node};
 use tokio::runtime::Runtime;
 
-use super::{Places, SETTLED, door};
-use crate::crowd::Doors;
+use super::{Layout, SETTLED, listener_address};
+use crate::crowd::Listeners;
 use crate::usage;
 
-/// The number of the first short-lived component. `TURNS` of them connect per batch.
-const PASSING: usize = 10_000_000;
-pub(super) const TURNS: usize = 500;
+/// The number of the first short-lived component. `BATCH` of them connect per batch.
+const FIRST_TRANSIENT: usize = 10_000_000;
+pub(super) const BATCH: usize = 500;
 /// The timeout for all nodes to take a snapshot.
-const TURNING: Duration = Duration::from_secs(300);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Connects and disconnects components on every node until each node has saved a snapshot.
-pub(super) fn until_snapshots(cluster: &Cluster, places: &Places, runtime: &Runtime) -> Result<()> {
-    let nodes = 0..places.holders;
-    let doors = Doors::new(nodes.map(|index| door(&cluster[index])), None);
-    let running = 0..=places.observer();
-    let (start, mut turns) = (Instant::now(), 0);
+pub(super) fn until_snapshots(cluster: &Cluster, layout: &Layout, runtime: &Runtime) -> Result<()> {
+    let nodes = 0..layout.holders;
+    let listeners = Listeners::new(nodes.map(|index| listener_address(&cluster[index])), None);
+    let running = 0..=layout.observer();
+    let (start, mut connected) = (Instant::now(), 0);
     while !running
         .clone()
         .all(|index| !snapshots(&cluster[index]).is_empty())
     {
         ensure!(
-            start.elapsed() < TURNING,
-            "no snapshot after {turns} components"
+            start.elapsed() < SNAPSHOT_TIMEOUT,
+            "no snapshot after {connected} components"
         );
         // New names each time, because a node may not have read the close of the previous ones yet.
-        let numbers = PASSING + turns..PASSING + turns + TURNS;
-        runtime.block_on(doors.connect_all(numbers, places.holders))?;
-        turns += TURNS;
+        let numbers = FIRST_TRANSIENT + connected..FIRST_TRANSIENT + connected + BATCH;
+        runtime.block_on(listeners.connect_all(numbers, layout.holders))?;
+        connected += BATCH;
     }
     thread::sleep(SETTLED);
     for index in running {

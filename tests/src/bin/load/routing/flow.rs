@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use switchyard_tests::PATIENCE;
+use switchyard_tests::TIMEOUT;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Builder;
 
@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// When a sender writes.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Pace {
+pub(super) enum Pacing {
     /// It keeps up to this many stanzas in flight.
     Window(u64),
     /// It writes this many stanzas per second, one per write.
@@ -34,7 +34,7 @@ pub(super) struct Flow {
 }
 
 struct State {
-    pace: Pace,
+    pacing: Pacing,
     senders: Vec<Counts>,
     received: Vec<AtomicU64>,
     stopped: AtomicBool,
@@ -48,9 +48,9 @@ struct Counts {
 }
 
 impl Flow {
-    pub(super) fn start(workload: &Workload, topology: &Topology, pace: Pace) -> Result<Self> {
+    pub(super) fn start(workload: &Workload, topology: &Topology, pacing: Pacing) -> Result<Self> {
         let state = Arc::new(State {
-            pace,
+            pacing,
             senders: topology.senders.iter().map(|_| Counts::default()).collect(),
             received: topology.receivers.iter().map(|_| 0.into()).collect(),
             stopped: AtomicBool::new(false),
@@ -145,8 +145,8 @@ impl Flow {
                 (delivered, progressed) = (self.delivered(), Instant::now());
             }
             ensure!(
-                progressed.elapsed() < PATIENCE,
-                "stanzas were lost: {delivered} of {} arrived, then none for {PATIENCE:?}",
+                progressed.elapsed() < TIMEOUT,
+                "stanzas were lost: {delivered} of {} arrived, then none for {TIMEOUT:?}",
                 self.sent()
             );
             thread::sleep(POLL);
@@ -166,9 +166,9 @@ impl State {
         let (counts, start) = (&self.senders[index], Instant::now());
         while !self.stopped.load(Relaxed) {
             let sent = counts.sent.load(Relaxed);
-            let limit = match self.pace {
-                Pace::Window(window) => counts.refill(window),
-                Pace::Rate(rate) => {
+            let limit = match self.pacing {
+                Pacing::Window(window) => counts.refill(window),
+                Pacing::Rate(rate) => {
                     let due = Duration::from_secs_f64(sent as f64 / rate as f64);
                     thread::sleep(due.saturating_sub(start.elapsed()));
                     Some(1)
@@ -196,7 +196,7 @@ impl State {
             let found = counter.count(read);
             self.received[index].fetch_add(found, Relaxed);
             counts.delivered.fetch_add(found, Relaxed);
-            if matches!(self.pace, Pace::Window(window) if counts.refill(window).is_some()) {
+            if matches!(self.pacing, Pacing::Window(window) if counts.refill(window).is_some()) {
                 sender.unpark();
             }
         }
@@ -236,7 +236,7 @@ pub(super) fn one_at_a_time(
     mut receiver: &TcpStream,
     period: Duration,
 ) -> Result<Vec<Duration>> {
-    receiver.set_read_timeout(Some(PATIENCE))?;
+    receiver.set_read_timeout(Some(TIMEOUT))?;
     let (mut counter, mut times, start) = (Counter::default(), Vec::new(), Instant::now());
     while start.elapsed() < period {
         let (sent, mut found) = (Instant::now(), 0);

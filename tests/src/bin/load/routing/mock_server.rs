@@ -4,25 +4,21 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 
 use anyhow::{Context, Result};
-use switchyard_tests::{PATIENCE, StreamReader, eventually};
+use switchyard_tests::{StreamReader, TIMEOUT, eventually};
 
 /// Accepts the next component, with any password.
 pub(super) fn accept(listener: &TcpListener) -> Result<TcpStream> {
     listener.set_nonblocking(true)?;
-    let (mut socket, _) = eventually(
-        "a component to connect",
-        PATIENCE,
-        || Ok(listener.accept()?),
-    )?;
+    let (mut socket, _) = eventually("a component to connect", TIMEOUT, || Ok(listener.accept()?))?;
     socket.set_nodelay(true)?;
     let mut reader = StreamReader::new(socket.try_clone()?);
     let header = format!(
         "<stream:stream xmlns='jabber:component:accept' \
          xmlns:stream='http://etherx.jabber.org/streams' from='{}' id='load'>",
-        reader.header(PATIENCE)?.attribute("to")
+        reader.header(TIMEOUT)?.attribute("to")
     );
     socket.write_all(header.as_bytes())?;
-    reader.element(PATIENCE)?.context("no handshake")?;
+    reader.element(TIMEOUT)?.context("no handshake")?;
     socket.write_all(b"<handshake/>")?;
     Ok(socket)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::runtime::Runtime;
 
-use self::flow::{Flow, Pace};
+use self::flow::{Flow, Pacing};
 use self::report::{Report, Sample};
 use self::topology::Topology;
 use self::workload::Workload;
@@ -44,10 +44,10 @@ pub(crate) fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
 }
 
 fn throughput(load: &Load, workload: &Workload, topology: &Topology) -> Result<Report> {
-    let pace = load
+    let pacing = load
         .rate
-        .map_or_else(|| Pace::Window(load.window()), Pace::Rate);
-    let flow = Flow::start(workload, topology, pace)?;
+        .map_or_else(|| Pacing::Window(load.window()), Pacing::Rate);
+    let flow = Flow::start(workload, topology, pacing)?;
     // Every destination should be in use before the measurement begins.
     flow.wait_for(8 * load.mode.room.unwrap_or(1) as u64)?;
     thread::sleep(WARM_UP);
@@ -55,7 +55,7 @@ fn throughput(load: &Load, workload: &Workload, topology: &Topology) -> Result<R
     thread::sleep(Duration::from_secs(load.seconds));
     let after = Sample::take(topology, || flow.delivered())?;
     let received = flow.finish(workload)?;
-    let mut report = Report::between(&before, &after, pace)?;
+    let mut report = Report::between(&before, &after, pacing)?;
     report.per_instance = load.instances.map(|_| received);
     Ok(report)
 }
@@ -71,7 +71,7 @@ fn latency(load: &Load, workload: &Workload, topology: &Topology) -> Result<Repo
     let before = Sample::take(topology, || 0)?;
     let times = run(Duration::from_secs(load.seconds))?;
     let after = Sample::take(topology, || times.len() as u64)?;
-    let mut report = Report::between(&before, &after, Pace::Window(1))?;
+    let mut report = Report::between(&before, &after, Pacing::Window(1))?;
     report.latency = Some(super::quantiles::Quantiles::new(times));
     Ok(report)
 }

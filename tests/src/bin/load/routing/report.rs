@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use switchyard_tests::http;
 
-use super::flow::Pace;
+use super::flow::Pacing;
 use super::topology::Topology;
 use crate::quantiles::Quantiles;
 use crate::usage::{self, CpuSample};
@@ -22,7 +22,7 @@ pub(super) struct Sample {
 }
 
 pub(super) struct Report {
-    pace: Pace,
+    pacing: Pacing,
     stanzas: u64,
     rate: f64,
     cpu_us: f64,
@@ -53,7 +53,7 @@ impl Sample {
 }
 
 impl Report {
-    pub(super) fn between(before: &Sample, after: &Sample, pace: Pace) -> Result<Self> {
+    pub(super) fn between(before: &Sample, after: &Sample, pacing: Pacing) -> Result<Self> {
         let stanzas = after.delivered - before.delivered;
         ensure!(
             stanzas > 0,
@@ -62,7 +62,7 @@ impl Report {
         let seconds = (after.time - before.time).as_secs_f64();
         let cpu = after.servers.since(&before.servers).as_secs_f64();
         Ok(Self {
-            pace,
+            pacing,
             stanzas,
             rate: stanzas as f64 / seconds,
             cpu_us: cpu * 1e6 / stanzas as f64,
@@ -100,9 +100,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.pace {
-            Pace::Window(window) => write!(f, "window {window}")?,
-            Pace::Rate(rate) => write!(f, "{rate}/s each")?,
+        match self.pacing {
+            Pacing::Window(window) => write!(f, "window {window}")?,
+            Pacing::Rate(rate) => write!(f, "{rate}/s each")?,
         }
         write!(
             f,

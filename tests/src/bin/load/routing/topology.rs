@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 
 use anyhow::{Context, Result};
-use switchyard_tests::{Cluster, Listener, PATIENCE, SECRET, eventually};
+use switchyard_tests::{Cluster, Listener, SECRET, TIMEOUT, eventually};
 use tokio::runtime::Runtime;
 
 use super::workload::Workload;
@@ -97,7 +97,7 @@ fn connect(
         let mut sockets = Vec::new();
         for (index, domain) in domains.iter().enumerate() {
             let client =
-                tokio::time::timeout(PATIENCE, Client::connect(address(index), domain.clone()))
+                tokio::time::timeout(TIMEOUT, Client::connect(address(index), domain.clone()))
                     .await;
             sockets.push(
                 client
@@ -141,7 +141,7 @@ fn start_with_uplink(cluster: &mut Cluster, domain: &str) -> Result<TcpStream> {
 
 /// The sender connects to the node that holds the uplink, so that every run takes the same path.
 fn uplink_node(cluster: &Cluster) -> Result<usize> {
-    eventually("an open uplink", PATIENCE, || {
+    eventually("an open uplink", TIMEOUT, || {
         let status = cluster[0].query(&["s2s", "status"])?;
         let mut streams = status["streams"].as_array().into_iter().flatten();
         streams

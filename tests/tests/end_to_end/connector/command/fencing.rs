@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Cluster, Cut, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Cut, TIMEOUT, eventually};
 
 use super::{BOT, Copy, wait_until_none_runs};
 use crate::connector::fixture::{replicas, start, start_prepared, talk, wait_for};
@@ -114,7 +114,7 @@ fn contract_c7_an_instance_that_stopped_reading_cannot_resume_during_its_lease()
     start(3, &format!("{NO_HOLD}\nwrite_timeout = 2000"))?.run(|cluster| {
         let (mut old, new) = (Copy::start(cluster, &[0, 1])?, Copy::start(cluster, &[2])?);
         let (_never_reads, mut user) = (old.activated()?, cluster[2].connect("user.test")?);
-        eventually("the instance to end", 2 * PATIENCE, || {
+        eventually("the instance to end", 2 * TIMEOUT, || {
             user.send_message(BOT, &"x".repeat(60_000))?;
             while user.receive_within(Duration::from_millis(1))?.is_some() {}
             ensure!(

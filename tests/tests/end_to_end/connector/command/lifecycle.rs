@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::{Component, PATIENCE, SECRET, eventually};
+use switchyard_tests::{Component, SECRET, TIMEOUT, eventually};
 
 use super::{BOT, Copy, wait_until_none_runs};
 use crate::connector::fixture::{Connector, replicas, start, talk, wait_for};
@@ -196,7 +196,7 @@ fn without_share_the_second_copy_waits_for_the_name() -> Result<()> {
             second.has_not_started_again()?;
             first.connector.signal(Signal::TERM)?;
             second.next_run(!keys.is_empty())?;
-            let mut bot = eventually("a connection", PATIENCE, || second.connector.connect(BOT))?;
+            let mut bot = eventually("a connection", TIMEOUT, || second.connector.connect(BOT))?;
             talk(&mut user, &mut bot, "second")
         })?;
     }

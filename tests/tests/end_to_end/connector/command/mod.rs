@@ -9,7 +9,7 @@ use std::fs::File;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
-use switchyard_tests::{Cluster, Component, PATIENCE, eventually};
+use switchyard_tests::{Cluster, Component, TIMEOUT, eventually};
 
 use super::fixture::Connector;
 
@@ -58,7 +58,7 @@ impl Copy {
             &lock,
         ];
         let connector = Connector::start(nodes, &options)?;
-        eventually("a registration", PATIENCE, || {
+        eventually("a registration", TIMEOUT, || {
             let log = connector.log();
             ensure!(log.contains("Instance registered") || log.contains("was refused"));
             Ok(())
@@ -75,7 +75,7 @@ impl Copy {
 
     /// Waits for the next run, which must be alone if `is_alone`.
     fn next_run(&mut self, is_alone: bool) -> Result<()> {
-        eventually("the command to start", 2 * PATIENCE, || {
+        eventually("the command to start", 2 * TIMEOUT, || {
             ensure!(self.pids().len() > self.runs, "it has not");
             Ok(())
         })?;
@@ -103,7 +103,7 @@ impl Copy {
 
 /// Waits until no process of any copy is left.
 fn wait_until_none_runs(cluster: &Cluster) -> Result<()> {
-    eventually("the command and its child to end", PATIENCE, || {
+    eventually("the command and its child to end", TIMEOUT, || {
         Ok(File::open(cluster.dir().join("lock"))?.try_lock()?)
     })
 }
