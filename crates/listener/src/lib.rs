@@ -20,12 +20,15 @@
 //! - `uplink`: connections to servers that take us for a component of theirs; see [`HostStream`]
 //! - `connector`: keeps a component connected while its instance moves between nodes; see [`Connector`]
 
+mod client;
 mod component;
 mod connector;
 mod deprecated;
 #[doc(hidden)]
 pub mod fuzzing;
 mod guard;
+#[doc(hidden)]
+pub mod internal;
 mod meter;
 mod outbox;
 mod port;

@@ -1,8 +1,8 @@
 //! The handshake of XEP-0114 §3: the component proves that it knows the secret.
 
-use sha1::{Digest, Sha1};
 use subtle::{Choice, ConstantTimeEq};
 
+use crate::client::digest;
 use crate::guard::Secret;
 use crate::settings::Candidates;
 use crate::xmpp::xml::COMPONENT_ACCEPT;
@@ -41,13 +41,6 @@ pub(crate) fn judge(id: &StreamId, candidates: &Candidates, text: &str) -> Proof
     } else {
         Proof::Wrong
     }
-}
-/// SHA-1 of id and secret in lower-case hexadecimal; a secret outside ASCII as UTF-8.
-pub(crate) fn digest(id: &str, secret: &str) -> String {
-    let mut sha1 = Sha1::new();
-    sha1.update(id.as_bytes());
-    sha1.update(secret.as_bytes());
-    hex::encode(sha1.finalize())
 }
 
 /// The text of `element` if it is a handshake: references resolved, CDATA sections included.

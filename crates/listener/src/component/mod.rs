@@ -19,7 +19,6 @@ mod supervision;
 pub(crate) use connection::{PingKey, PingReply};
 pub use connection_id::ConnectionId;
 pub(crate) use give_back::{bounce_unacknowledged, give_back};
-pub(crate) use handshake::digest;
 pub use registrar::{RegisterError, RegisterRequest, Registrar};
 pub(crate) use resumption::RS;
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};

@@ -6,15 +6,13 @@ use std::time::Duration;
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
+use crate::client::ClientHandshake;
 use crate::xmpp::Domain;
-use crate::xmpp::xml::{COMPONENT_ACCEPT, Framer, Limits, STREAMS};
+use crate::xmpp::xml::{Framer, Limits};
 
 /// The parts of a component's header that name it or give its stanzas their meaning, as it wrote them.
 #[derive(Debug, Clone)]
-pub(super) struct Header {
-    root: String,
-    attributes: String,
-}
+pub(super) struct Header(ClientHandshake);
 
 impl Header {
     /// Reads a header that a [`Framer`] has accepted.
@@ -31,35 +29,32 @@ impl Header {
                 let _infallible = write!(attributes, " {name}={quote}{value}{quote}");
             }
         }
-        Some(Self {
-            root: tag.name().as_ref().to_owned(),
-            attributes,
-        })
+        let root = tag.name().as_ref().to_owned();
+        Some(Self(ClientHandshake::with_header(root, attributes)))
     }
 
     /// The connector's own header, for a command that has not connected yet.
     pub(super) fn for_command(domain: &Domain) -> Self {
-        let to = quick_xml::escape::escape(domain.as_str());
-        Self {
-            root: "stream:stream".to_owned(),
-            attributes: format!(
-                " xmlns='{COMPONENT_ACCEPT}' xmlns:stream='{STREAMS}' to='{to}' command='1'"
-            ),
-        }
+        Self(ClientHandshake::new(domain.as_str(), " command='1'"))
+    }
+
+    /// A new handshake that begins with this header.
+    pub(super) fn handshake(&self) -> ClientHandshake {
+        self.0.clone()
     }
 
     /// Opens a stream that offers resumption.
     pub(super) fn open(&self) -> String {
-        format!("<{}{} resumption='1'>", self.root, self.attributes)
+        self.0.header(" resumption='1'")
     }
 
     /// Opens a stream for STARTTLS. The version requests stream features.
     pub(super) fn open_before_tls(&self) -> String {
-        format!("<{}{} version='1.0'>", self.root, self.attributes)
+        self.0.header(" version='1.0'")
     }
 
     pub(super) fn end_tag(&self) -> String {
-        format!("</{}>", self.root)
+        self.0.end_tag()
     }
 
     /// A framer for the elements after this header. It accepts all that any node accepts.

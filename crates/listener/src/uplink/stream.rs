@@ -1,11 +1,11 @@
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::fault::CONDITIONS;
-use crate::component::digest;
+use crate::client::{ClientHandshake, HandshakeReply};
 use crate::guard::Secret;
 use crate::wire::DialError;
 use crate::xmpp::Tree;
-use crate::xmpp::xml::{COMPONENT_ACCEPT, STREAMS, StreamHeader, escape};
+use crate::xmpp::xml::{STREAMS, StreamHeader};
 
 /// The stream to a server that is to accept us as its component `domain`: decisions alone, no sockets.
 #[derive(Debug, Clone)]
@@ -20,15 +20,8 @@ impl Joining {
     /// What the stream begins with (XEP-0114 §3).
     #[must_use]
     pub fn open(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_slice(b"<?xml version='1.0'?><stream:stream xmlns='");
-        out.put_slice(COMPONENT_ACCEPT.as_bytes());
-        out.put_slice(b"' xmlns:stream='");
-        out.put_slice(STREAMS.as_bytes());
-        out.put_slice(b"' to='");
-        escape(&self.domain, &mut out);
-        out.put_slice(b"'>");
-        out.freeze()
+        let header = ClientHandshake::new(&self.domain, "").header("");
+        format!("<?xml version='1.0'?>{header}").into()
     }
 
     /// The server's header has arrived. Gives the handshake.
@@ -37,17 +30,12 @@ impl Joining {
     ///
     /// When that is no port for components.
     pub fn header(&self, header: &StreamHeader) -> Result<Bytes, DialError> {
-        let is_for_components = header.content_namespace.as_deref() == Some(COMPONENT_ACCEPT);
-        if header.namespace.as_deref() != Some(STREAMS) || !is_for_components {
+        let mut handshake = ClientHandshake::new(&self.domain, "");
+        if header.namespace.as_deref() != Some(STREAMS) || handshake.read_header(header).is_err() {
             let what = "the address is not a component port (XEP-0114)";
             return Err(DialError::Lost(what.to_owned()));
         }
-        let id = header.id.as_deref().unwrap_or_default();
-        let handshake = format!(
-            "<handshake>{}</handshake>",
-            digest(id, self.secret.expose())
-        );
-        Ok(handshake.into())
+        Ok(handshake.request(&self.secret).into())
     }
 
     /// The first element has arrived: the server has accepted us, or says why not.
@@ -56,7 +44,7 @@ impl Joining {
     ///
     /// With what is to be mended.
     pub fn accepted(&self, element: &Tree) -> Result<(), DialError> {
-        if element.name() == "handshake" {
+        if ClientHandshake::classify(element) == HandshakeReply::Accepted {
             return Ok(());
         }
         let domain = &self.domain;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::opening::{AttemptError, Opened, next_element, reset, until};
-use crate::component::{RS, digest};
+use crate::client::{ClientHandshake, HandshakeReply};
+use crate::component::RS;
 use crate::connector::session::{Accepted, SM};
 use crate::guard::Secret;
 use crate::wire::Transport;
@@ -60,9 +61,8 @@ pub(in crate::connector) async fn release(
     if !opened.terms.has_resumption {
         return Err(unsupported());
     }
-    let digest = digest(&opened.id, secret.expose());
-    let request =
-        format!("<release xmlns='{RS}' previd='{token}'/><handshake>{digest}</handshake>");
+    let handshake = opened.handshake.request(secret);
+    let request = format!("<release xmlns='{RS}' previd='{token}'/>{handshake}");
     conversation.write(request.as_bytes()).await?;
     let is_released = next_element(conversation).await?.is("released", RS);
     is_released.then_some(()).ok_or_else(unsupported)
@@ -89,10 +89,11 @@ async fn negotiate(
             return Err(AttemptError::Failed(cause.to_owned()));
         }
     };
-    let digest = digest(&opened.id, secret.expose());
-    let request = format!("{request}<handshake>{digest}</handshake>");
+    let handshake = opened.handshake.request(secret);
+    let request = format!("{request}{handshake}");
     conversation.write(request.as_bytes()).await?;
-    if next_element(conversation).await?.name() != "handshake" {
+    let reply = next_element(conversation).await?;
+    if ClientHandshake::classify(&reply) != HandshakeReply::Accepted {
         return Err(unexpected());
     }
     if !opened.terms.has_resumption {

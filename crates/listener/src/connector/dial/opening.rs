@@ -10,12 +10,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::node::Node;
+use crate::client::{ClientHandshake, HandshakeReply};
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::{Header, Terms};
 use crate::port::sockets;
 use crate::wire::{Conversation, DialError, Patience, TlsFailure, Transport, ask_tcp};
 use crate::xmpp::Tree;
-use crate::xmpp::xml::{COMPONENT_ACCEPT, Limits, STREAMS};
+use crate::xmpp::xml::{Limits, STREAMS};
 
 /// For TCP, TLS and the headers together. The search does not wait this long before it tries the next node.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,7 +27,7 @@ pub(in crate::connector) struct Opened {
     pub(in crate::connector) node: Arc<Node>,
     pub(in crate::connector) address: SocketAddr,
     pub(super) conversation: Conversation,
-    pub(super) id: String,
+    pub(super) handshake: ClientHandshake,
     pub(super) terms: Terms,
 }
 
@@ -99,8 +100,8 @@ pub(super) async fn open(
         }
     };
     let mut conversation = converse(transport, deadline);
-    let exchanged = exchange_headers(&mut conversation, &header.open()).await;
-    let (id, terms) = exchanged.map_err(|error| match error {
+    let exchanged = exchange_headers(&mut conversation, &header).await;
+    let (handshake, terms) = exchanged.map_err(|error| match error {
         AttemptError::Failed(cause) if node.address.tls.is_none() => {
             AttemptError::Failed(format!("{cause} (a listener with TLS needs --ca)"))
         }
@@ -110,7 +111,7 @@ pub(super) async fn open(
         node,
         address,
         conversation,
-        id,
+        handshake,
         terms,
     })
 }
@@ -135,7 +136,7 @@ pub(super) async fn next_element(conversation: &mut Conversation) -> Result<Tree
 }
 
 fn checked(element: Tree) -> Result<Tree, AttemptError> {
-    if !element.is("error", STREAMS) {
+    if ClientHandshake::classify(&element) != HandshakeReply::StreamError {
         return Ok(element);
     }
     Err(match StreamFailure::read(&element) {
@@ -196,13 +197,13 @@ pub(super) fn until(deadline: Instant) -> Patience {
     }
 }
 
-/// Returns the stream's id, and the node's terms.
+/// Returns the handshake, which has the stream's id, and the node's terms.
 async fn exchange_headers(
     conversation: &mut Conversation,
-    own: &str,
-) -> Result<(String, Terms), AttemptError> {
+    own: &Header,
+) -> Result<(ClientHandshake, Terms), AttemptError> {
     let not_a_listener = || AttemptError::Failed("this is not a component listener".to_owned());
-    conversation.write(own.as_bytes()).await?;
+    conversation.write(own.open().as_bytes()).await?;
     let header = loop {
         let read = conversation
             .framer
@@ -213,8 +214,9 @@ async fn exchange_headers(
         }
     };
     let bytes = conversation.buffer.split_to(header.len);
-    if header.content_namespace.as_deref() != Some(COMPONENT_ACCEPT) {
-        return Err(not_a_listener());
-    }
-    Ok((header.id.unwrap_or_default(), Terms::read(&bytes)))
+    let mut handshake = own.handshake();
+    handshake
+        .read_header(&header)
+        .map_err(|_| not_a_listener())?;
+    Ok((handshake, Terms::read(&bytes)))
 }

@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use anyhow::{Context, bail};
 use bytes::{Buf, BytesMut};
 use switchyard_listener::xml::{Framer, Limits, Outcome, StreamHeader};
-use switchyard_listener::{Joining, Secret, Stanza};
+use switchyard_listener::{Joining, Secret, Stanza, Tree};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -41,7 +41,7 @@ pub(crate) async fn connect(
     write.write_all(&joining.open()).await?;
     let header = incoming.header().await?;
     write.write_all(&joining.header(&header)?).await?;
-    incoming.handshake(domain).await?;
+    incoming.handshake(&joining).await?;
     Ok((incoming, write))
 }
 
@@ -82,11 +82,13 @@ impl Incoming {
     }
 
     /// Waits for `<handshake/>`; anything else is the reason why there is none.
-    async fn handshake(&mut self, domain: &str) -> anyhow::Result<()> {
+    async fn handshake(&mut self, joining: &Joining) -> anyhow::Result<()> {
         let mut stanzas = Vec::new();
         let bytes = self.stanzas(&mut stanzas).await?;
+        let is_accepted = |reply: Tree| joining.accepted(&reply).is_ok();
+        let domain = &joining.domain;
         match stanzas[..] {
-            [only] if only.name.of(bytes) == b"handshake" => Ok(()),
+            [only] if Tree::read(only.span.of(bytes)).is_some_and(is_accepted) => Ok(()),
             _ => bail!("{domain} is refused: {}", String::from_utf8_lossy(bytes)),
         }
     }
