@@ -31,6 +31,7 @@ mod guard;
 pub mod internal;
 mod meter;
 mod outbox;
+mod ping;
 mod port;
 mod server;
 mod settings;

@@ -19,6 +19,7 @@ use super::stream::Joining;
 use crate::component::{Router, bounce_unacknowledged, give_back};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
+use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
     AckTracker, Close, Conversation, DialError, Flush, Input, LAST_ACK, LAST_COUNT, LateInput,

@@ -3,19 +3,18 @@
 //! A server handles a stream in order, so a returned probe shows that it is alive and has handled all earlier stanzas.
 
 use std::hash::{BuildHasher, RandomState};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::task::Waker;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::schedule::{INTERVAL, Position, ProbeReport, Schedule};
+use super::probe_policy::{INTERVAL, ProbePolicy, ProbeReport};
 use super::server_type::ServerType;
 use crate::meter::Meter;
 use crate::outbox::{Delivery, Ledger, OutboxAccount, Sink, Unconfirmed};
-use crate::wire::Prober;
+use crate::ping::{PingSource, Position};
 use crate::xmpp::Stanza;
 
 const ID_PREFIX: &str = "switchyard-probe-";
@@ -56,7 +55,7 @@ pub struct Probes {
 
 #[derive(Default)]
 struct State {
-    schedule: Schedule,
+    policy: ProbePolicy,
     /// The writer, while it waits for a probe to return.
     paused: Option<Waker>,
 }
@@ -84,7 +83,7 @@ impl Probes {
     /// Whether the server has returned a probe. Until then, only TCP judges it.
     #[must_use]
     pub fn has_answered(&self) -> bool {
-        self.state.lock().schedule.has_answered()
+        self.state.lock().policy.scheduler.replied_at.is_some()
     }
 
     /// Changes with each returned probe.
@@ -95,12 +94,12 @@ impl Probes {
 
     /// Probes every second from now on, even while the connection is idle.
     pub fn verify(&self) {
-        self.state.lock().schedule.is_verifying = true;
+        self.state.lock().policy.is_verifying = true;
     }
 
     /// While most probes may be lost on other connections, the server gets much longer to return one.
     pub fn set_lenient(&self, is_lenient: bool) {
-        self.state.lock().schedule.is_lenient = is_lenient;
+        self.state.lock().policy.is_lenient = is_lenient;
     }
 
     /// Takes a returned probe. False if another connection sent it.
@@ -109,10 +108,10 @@ impl Probes {
             return false;
         }
         let (mut state, now) = (self.state.lock(), Instant::now());
-        if let Some(stanzas) = state.schedule.receive(id.number, now) {
+        if let Some(stanzas) = state.policy.receive(id.number, now) {
             self.unconfirmed.confirm(stanzas);
         }
-        self.reports.send_replace(state.schedule.report(now));
+        self.reports.send_replace(state.policy.report(now));
         state.paused.take().into_iter().for_each(Waker::wake);
         true
     }
@@ -123,7 +122,7 @@ impl Probes {
     }
 
     pub(super) fn is_overdue(&self) -> bool {
-        self.state.lock().schedule.is_overdue(Instant::now())
+        self.state.lock().policy.is_overdue(Instant::now())
     }
 
     /// Whether `stanza` is a probe of any connection, or the server's error for one of this connection.
@@ -141,7 +140,7 @@ impl Probes {
         loop {
             ticks.tick().await;
             let before = std::mem::replace(&mut seen, meter.stanzas_in());
-            if self.state.lock().schedule.tick(seen != before) {
+            if self.state.lock().policy.tick(seen != before) {
                 return;
             }
         }
@@ -157,20 +156,13 @@ impl Probes {
         }
     }
 
-    pub(super) fn prober(self: &Arc<Self>) -> Box<dyn Prober> {
-        Box::new(Writing {
-            probes: Arc::clone(self),
-            timer: Box::pin(sleep_until(Instant::now())),
-        })
-    }
-
     /// Queues a probe in `ledger`, of which nothing is written yet.
-    fn send(&self, schedule: &mut Schedule, ledger: &mut Ledger, now: Instant) {
+    fn send(&self, policy: &mut ProbePolicy, ledger: &mut Ledger, now: Instant) {
         let padding = match self.server.defers_parsing() {
-            true => schedule.take_padding(now),
+            true => policy.take_padding(now),
             false => 0,
         };
-        let is_first = ledger.unwritten_bytes() > BURST || !schedule.has_sent();
+        let is_first = ledger.unwritten_bytes() > BURST || policy.scheduler.sent() == 0;
         let mut position = Position {
             stanzas: ledger.written_stanzas(),
             bytes: ledger.written_bytes() + padding as u64,
@@ -179,12 +171,8 @@ impl Probes {
             position.stanzas = ledger.queued_stanzas();
             position.bytes += ledger.unwritten_bytes() as u64;
         }
-        let (
-            number,
-            Self {
-                connection, domain, ..
-            },
-        ) = (schedule.send(position, now), self);
+        let number = policy.scheduler.send(position, now);
+        let (connection, domain) = (self.connection, &self.domain);
         let id = format_args!("{ID_PREFIX}{connection:x}-{number}");
         let probe = " ".repeat(padding)
             + &format!("<message type='headline' id='{id}' from='{domain}' to='{domain}'/>");
@@ -192,49 +180,33 @@ impl Probes {
             true => ledger.interject(probe.into()),
             false => ledger.push(Delivery::reply(probe.into(), 0)),
         }
-        self.unconfirmed.set_enabled(!schedule.is_ignored());
+        self.unconfirmed.set_enabled(!policy.scheduler.is_ignored());
     }
 }
 
-/// The writer's side.
-struct Writing {
-    probes: Arc<Probes>,
-    timer: Pin<Box<Sleep>>,
-}
-
-impl Prober for Writing {
+impl PingSource for Probes {
     fn unconfirmed(&self) -> Arc<Unconfirmed> {
-        Arc::clone(&self.probes.unconfirmed)
+        Arc::clone(&self.unconfirmed)
     }
 
     /// A server that keeps up is not slowed down: the oldest stanzas lose their protection instead.
     fn is_paused(&self, waker: &Waker) -> bool {
-        if !self.probes.unconfirmed.is_full() {
+        if !self.unconfirmed.is_full() {
             return false;
         }
-        let mut state = self.probes.state.lock();
-        let is_paused = !state.schedule.is_lenient && state.schedule.is_overdue(Instant::now());
+        let mut state = self.state.lock();
+        let is_paused = !state.policy.is_lenient && state.policy.is_overdue(Instant::now());
         state.paused = is_paused.then(|| waker.clone());
         is_paused
     }
 
-    fn poll_probe(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) {
-        let (schedule, now) = (&mut self.probes.state.lock().schedule, Instant::now());
-        match schedule
-            .due_at(ledger.queued_stanzas())
-            .filter(|at| now < *at)
-        {
-            // The writer calls again after it has written the queue.
-            Some(_) if !ledger.is_written() => {}
-            Some(at) => {
-                if self.timer.deadline() != at {
-                    self.timer.as_mut().reset(at);
-                }
-                if self.timer.as_mut().poll(cx).is_ready() {
-                    cx.waker().wake_by_ref();
-                }
-            }
-            None => self.probes.send(schedule, ledger, now),
+    fn ping(&self, ledger: &mut Ledger, now: Instant) -> Option<Instant> {
+        let policy = &mut self.state.lock().policy;
+        let at = policy.due_at(ledger.queued_stanzas(), now)?;
+        if now < at {
+            return Some(at);
         }
+        self.send(policy, ledger, now);
+        None
     }
 }

@@ -19,6 +19,7 @@ use crate::component::resumption::Admission;
 use crate::component::router::Router;
 use crate::guard::FairShare;
 use crate::outbox::Outbox;
+use crate::ping::PingSource;
 use crate::port::{EventKind, Gauge};
 use crate::wire::{
     AckTracker, ReadHalf, Reader, StanzaAcks, Transport, WriteHalf, Writer, WriterTask,

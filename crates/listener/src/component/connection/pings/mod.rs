@@ -1,13 +1,12 @@
 //! Pings (XEP-0199) that find a hung instance (contract B6).
 //!
-//! A component handles its stream in order, so a reply shows that it has handled all earlier stanzas. The reader passes
-//! replies to [`Pings`], `writing` puts pings between the stanzas, and `watchdog` measures the silence. `id` tells replies
-//! from other responses.
+//! The reader passes replies to [`Pings`], and the writer asks it for the pings to put between
+//! stanzas. `policy` decides when, `watchdog` measures the silence, and `id` tells replies from
+//! other responses.
 
 mod id;
-mod schedule;
+mod policy;
 mod watchdog;
-mod writing;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -21,8 +20,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::id::{PingKey, PingReply};
-use self::schedule::{Position, Schedule};
-use crate::outbox::{Delivery, OutboxAccount, Unconfirmed};
+use self::policy::PingPolicy;
+use crate::outbox::{Delivery, Ledger, OutboxAccount, Progress, Sink, Unconfirmed};
+use crate::ping::{PingSource, Position};
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza, StanzaKind, Tree};
 
@@ -48,7 +48,7 @@ pub(super) struct Pings {
 }
 
 struct State {
-    schedule: Schedule,
+    policy: PingPolicy,
     /// What the writer has taken.
     position: Position,
     /// `ping_timeout` is off, or the stream is closing.
@@ -86,7 +86,7 @@ impl Pings {
             first: RandomState::new().hash_one(&to) >> 16,
             tail: format!("' from='{from}' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"),
             state: Mutex::new(State {
-                schedule: Schedule::new(timeout, Instant::now()),
+                policy: PingPolicy::new(timeout, Instant::now()),
                 position: Position::default(),
                 is_off: false,
                 is_blocked: false,
@@ -109,9 +109,10 @@ impl Pings {
 
     fn note_reply(&self, number: Option<u64>) {
         self.change(|state| {
-            state.schedule.receive(number, Instant::now());
+            state.policy.receive(number, Instant::now());
             if !state.is_off {
-                self.unconfirmed.confirm(state.schedule.confirmed().stanzas);
+                self.unconfirmed
+                    .confirm(state.policy.scheduler.confirmed.stanzas);
             }
         });
     }
@@ -123,9 +124,9 @@ impl Pings {
     /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may, unless it has stalled.
     pub(super) fn close(&self, has_left: bool) {
         self.change(|state| {
-            let schedule = &state.schedule;
-            let is_behind = has_left && schedule.is_behind(Instant::now());
-            let is_stalled = schedule.is_hung() || !state.is_excused && schedule.is_stalled();
+            let policy = &state.policy;
+            let is_behind = has_left && policy.is_behind(Instant::now());
+            let is_stalled = policy.is_hung() || !state.is_excused && policy.is_stalled();
             let must_bounce = !state.is_off && (is_behind || is_stalled);
             state.is_off = true;
             self.unconfirmed.set_enabled(must_bounce);
@@ -148,12 +149,76 @@ impl Pings {
 
     /// The next ping, if one is due.
     fn next(&self, state: &mut State, now: Instant) -> Option<Delivery> {
-        let (schedule, position) = (&mut state.schedule, state.position);
-        schedule.due_at(position, now).filter(|at| *at <= now)?;
-        let number = schedule.send(position, now);
-        self.unconfirmed.set_enabled(!schedule.is_ignored());
+        let (policy, position) = (&mut state.policy, state.position);
+        policy.due_at(position, now).filter(|at| *at <= now)?;
+        let number = policy.send(position, now);
+        self.unconfirmed.set_enabled(!policy.scheduler.is_ignored());
         let (id, tail) = (self.key.id(self.first + number), &self.tail);
         let ping = format!("<iq type='get' id='{id}{tail}");
         Some(Delivery::reply(ping.into(), 0))
+    }
+}
+
+impl PingSource for Pings {
+    fn unconfirmed(&self) -> Arc<Unconfirmed> {
+        Arc::clone(&self.unconfirmed)
+    }
+
+    /// Waiting for replies that the node does not read could deadlock. The oldest stanzas count as handled instead.
+    fn is_paused(&self, waker: &Waker) -> bool {
+        let mut state = self.state.lock();
+        state.writer = Some(waker.clone());
+        let open = state.position.since(state.policy.scheduler.confirmed);
+        !state.is_off
+            && !state.is_blocked
+            && state.policy.scheduler.replied_at.is_some()
+            && !self.unconfirmed.has_room(open.stanzas, open.bytes)
+    }
+
+    fn queue(&self, delivery: Delivery, ledger: &mut Ledger) {
+        let (lengths, now) = (delivery.stanza_lengths(), Instant::now());
+        let state = &mut *self.state.lock();
+        // The ledger drops the deliveries that their sending node has revoked.
+        if ledger.is_written() {
+            state.position.stanzas = ledger.written_stanzas();
+        }
+        let mut end = state.position;
+        end.stanzas += u64::from(delivery.count);
+        end.bytes += delivery.bytes.len() as u64;
+        if state.is_off {
+            state.position = end;
+            return ledger.push(delivery);
+        }
+        state.policy.start();
+        // The ping in front of each part, and the size of each part except the last.
+        let (mut pings, mut sizes) = (vec![self.next(state, now)], Vec::new());
+        let mut part = Progress::default();
+        for length in &lengths[..lengths.len().saturating_sub(1)] {
+            part.stanzas += 1;
+            part.bytes += length;
+            state.position.stanzas += 1;
+            state.position.bytes += *length as u64;
+            if let Some(ping) = self.next(state, now) {
+                pings.push(Some(ping));
+                sizes.push(std::mem::take(&mut part));
+            }
+        }
+        state.position = end;
+        for (ping, part) in pings.into_iter().zip(delivery.split(&sizes)) {
+            ping.into_iter().for_each(|it| ledger.push(it));
+            ledger.push(part);
+        }
+    }
+
+    fn ping(&self, ledger: &mut Ledger, now: Instant) -> Option<Instant> {
+        let state = &mut *self.state.lock();
+        if state.is_off {
+            return None;
+        }
+        let Some(ping) = self.next(state, now) else {
+            return state.policy.due_at(state.position, now);
+        };
+        ledger.push(ping);
+        None
     }
 }

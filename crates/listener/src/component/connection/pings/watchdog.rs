@@ -26,7 +26,7 @@ impl Pings {
     ) {
         let (mut input, mut bytes_in) = (UnacknowledgedInput::default(), 0);
         loop {
-            let tick = (self.state.lock().schedule.timeout / 10).clamp(TICK.0, TICK.1);
+            let tick = (self.state.lock().policy.timeout / 10).clamp(TICK.0, TICK.1);
             sleep(tick).await;
             let before = std::mem::replace(&mut bytes_in, outbox.meter().counts().bytes_in);
             let is_blocked = !self.is_reader_idle.load(Ordering::Relaxed)
@@ -34,20 +34,20 @@ impl Pings {
             let timeout = outbox.instance_options().ping_timeout;
             let is_hung = self.change(|state| {
                 if bytes_in == before && !is_blocked {
-                    state.schedule.note_pause(Instant::now());
+                    state.policy.note_pause(Instant::now());
                 }
                 // A reload does not cancel the first ping, so that the instance is judged once pings are on again.
-                state.is_off = timeout.is_none() && state.schedule.has_sent();
+                state.is_off = timeout.is_none() && state.policy.scheduler.sent() > 0;
                 state.is_blocked = is_blocked;
                 let Some(timeout) = timeout else {
                     self.unconfirmed.set_enabled(false);
                     return false;
                 };
-                state.schedule.timeout = timeout;
+                state.policy.timeout = timeout;
                 if !is_blocked {
-                    state.schedule.listened(tick, Instant::now());
+                    state.policy.listened(tick, Instant::now());
                 }
-                state.schedule.is_hung()
+                state.policy.is_hung()
             });
             if is_hung {
                 return;
@@ -59,10 +59,14 @@ impl Pings {
     /// has written.
     pub(in crate::component::connection) async fn check_once_more(&self) {
         let began = Instant::now();
-        self.change(|state| state.schedule.is_urgent = state.schedule.replied_at().is_some());
+        self.change(|state| state.policy.is_urgent = state.policy.scheduler.replied_at.is_some());
         let is_waiting = || {
             let state = self.state.lock();
-            let has_no_news = state.schedule.replied_at().is_some_and(|at| at < began);
+            let has_no_news = state
+                .policy
+                .scheduler
+                .replied_at
+                .is_some_and(|at| at < began);
             has_no_news && !state.is_off && !state.is_blocked
         };
         let replied = async {

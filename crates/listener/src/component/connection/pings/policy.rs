@@ -1,9 +1,10 @@
 //! Decides when to ping an instance, and what its replies prove. It has no I/O and no clock.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::ping::{PingScheduler, Position};
 
 /// The time per stanza that an instance may take without having shown that it is slow.
 const STANZA_TIME: Duration = Duration::from_millis(500);
@@ -26,33 +27,11 @@ const GRACE: Duration = Duration::from_secs(1);
 const IDLE_TRIES: u64 = 8;
 /// An instance that has ignored so many pings, and replied to none, gets them only rarely.
 const TRIES: usize = 1024;
-const RARE_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_PENDING: usize = 64 * 1024;
 
-/// How much a connection has queued for writing, without its pings.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Position {
-    pub(super) stanzas: u64,
-    pub(super) bytes: u64,
-}
-
-impl Position {
-    pub(super) const fn since(self, earlier: Self) -> Self {
-        Self {
-            stanzas: self.stanzas.saturating_sub(earlier.stanzas),
-            bytes: self.bytes.saturating_sub(earlier.bytes),
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Ping {
-    position: Position,
-    at: Instant,
-}
-
 #[derive(Debug)]
-pub(super) struct Schedule {
+pub(super) struct PingPolicy {
+    pub(super) scheduler: PingScheduler<TRIES, MAX_PENDING>,
     pub(super) timeout: Duration,
     /// The next ping is due at once.
     pub(super) is_urgent: bool,
@@ -60,50 +39,22 @@ pub(super) struct Schedule {
     ///
     /// A script that closes its socket over an unread ping resets the connection, and its kernel discards its last stanzas.
     deferred_until: Option<Instant>,
-    /// The number of the next ping.
-    sent: u64,
-    last: Option<Ping>,
-    /// The newest pings, which no reply covers yet.
-    pending: VecDeque<Ping>,
-    /// What the replies cover.
-    confirmed: Position,
-    /// When the instance last showed that it replies to pings.
-    replied_at: Option<Instant>,
     /// The earliest time for a ping after a short gap.
     dense_at: Option<Instant>,
     /// The recent time per stanza.
     pace: Duration,
-    /// For how long a reply has been missing while the node was listening.
-    silence: Duration,
 }
 
-impl Schedule {
+impl PingPolicy {
     pub(super) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
+            scheduler: PingScheduler::default(),
             timeout,
             is_urgent: false,
             deferred_until: Some(now + idle_interval(timeout)),
-            sent: 0,
-            last: None,
-            pending: VecDeque::new(),
-            confirmed: Position::default(),
-            replied_at: None,
             dense_at: None,
             pace: Duration::ZERO,
-            silence: Duration::ZERO,
         }
-    }
-
-    pub(super) const fn replied_at(&self) -> Option<Instant> {
-        self.replied_at
-    }
-
-    pub(super) const fn confirmed(&self) -> Position {
-        self.confirmed
-    }
-
-    pub(super) const fn has_sent(&self) -> bool {
-        self.last.is_some()
     }
 
     /// Makes the first ping due, because the instance has something to read anyway.
@@ -116,28 +67,25 @@ impl Schedule {
         self.deferred_until.take_if(|until| *until <= now);
     }
 
-    /// Whether the instance has had its chance to reply for the first time.
-    pub(super) fn is_ignored(&self) -> bool {
-        self.replied_at.is_none() && self.pending.len() >= TRIES
-    }
-
     /// When a ping is due at `position`. `None`: not before more stanzas or a reply.
     pub(super) fn due_at(&self, position: Position, now: Instant) -> Option<Instant> {
-        if self.pending.len() >= MAX_PENDING || self.deferred_until.is_some() {
+        let scheduler = &self.scheduler;
+        if scheduler.pending.len() >= MAX_PENDING || self.deferred_until.is_some() {
             return None;
         }
-        let Some(last) = self.last.filter(|_| !self.is_urgent) else {
+        if self.is_urgent {
             return Some(now);
-        };
-        let gap = position.since(last.position);
-        let interval = idle_interval(self.timeout);
-        match gap.stanzas {
-            0 if self.replied_at.is_some() => Some(last.at + interval),
-            0 => (self.sent < IDLE_TRIES).then(|| last.at + interval * (1 << self.sent)),
-            _ if self.is_ignored() => Some(last.at + RARE_INTERVAL),
-            _ if self.is_long(gap) => Some(now),
-            _ => self.dense_at.or(Some(now)),
         }
+        scheduler.due_at(now, |last| {
+            let gap = position.since(last.position);
+            let (interval, sent) = (idle_interval(self.timeout), scheduler.sent());
+            match gap.stanzas {
+                0 if scheduler.replied_at.is_some() => Some(last.at + interval),
+                0 => (sent < IDLE_TRIES).then(|| last.at + interval * (1 << sent)),
+                _ if self.is_long(gap) => Some(now),
+                _ => self.dense_at.or(Some(now)),
+            }
+        })
     }
 
     fn is_long(&self, gap: Position) -> bool {
@@ -148,50 +96,36 @@ impl Schedule {
 
     /// Notes a ping at `position`, and returns its number.
     pub(super) fn send(&mut self, position: Position, now: Instant) -> u64 {
-        let gap = position.since(self.last.map_or(position, |it| it.position));
+        let gap = position.since(self.scheduler.last.map_or(position, |it| it.position));
         if gap.stanzas > 0 && !self.is_long(gap) {
             let earliest = now.checked_sub(DENSE_INTERVAL * (DENSE_BURST - 1));
             self.dense_at = Some(self.dense_at.max(earliest).unwrap_or(now) + DENSE_INTERVAL);
         }
-        let ping = Ping { position, at: now };
-        self.pending.push_back(ping);
-        (self.last, self.is_urgent) = (Some(ping), false);
-        self.sent += 1;
-        self.sent - 1
+        self.is_urgent = false;
+        self.scheduler.send(position, now)
     }
 
     /// Notes a reply. `number` is `None` for a ping of an earlier connection.
     pub(super) fn receive(&mut self, number: Option<u64>, now: Instant) {
         self.start();
-        let previous = self.replied_at.replace(now);
-        self.silence = Duration::ZERO;
-        let oldest = self.sent - self.pending.len() as u64;
-        let Some(index) = number.filter(|it| (oldest..self.sent).contains(it)) else {
-            return;
-        };
-        let began = previous.zip(self.pending.front());
-        let began = began.map(|(previous, ping)| previous.max(ping.at));
-        let Some(ping) = self.pending.drain(..=(index - oldest) as usize).next_back() else {
-            return;
-        };
-        let handled = ping.position.since(self.confirmed).stanzas;
-        self.confirmed = ping.position;
-        // The first reply also waited for the component to start.
-        if let Some(began) = began.filter(|_| handled > 0) {
-            let pace = (now - began).div_f64(handled as f64).min(self.timeout);
+        // The first reply also waited for the component to start, so it does not count.
+        let waited = self.waited(now);
+        let handled = self.scheduler.receive(number, now, drop);
+        if let Some((waited, handled)) = waited.zip(handled.filter(|it| it.stanzas > 0)) {
+            let pace = waited.div_f64(handled.stanzas as f64).min(self.timeout);
             self.pace = (self.pace * 3 + pace) / 4;
         }
-        if self.pending.is_empty() {
-            self.pending.shrink_to(DENSE_BURST as usize);
-        }
+    }
+
+    /// For how long the next reply has been expected.
+    fn waited(&self, now: Instant) -> Option<Duration> {
+        Some(now - self.scheduler.replied_at?.max(self.scheduler.awaited()?.at))
     }
 
     /// The node has listened for `time` without a reply. Counting these calls leaves out the time for which it did not
     /// read, or was suspended.
     pub(super) fn listened(&mut self, time: Duration, now: Instant) {
-        if let Some((replied_at, oldest)) = self.replied_at.zip(self.pending.front()) {
-            self.silence += time.min(now - replied_at.max(oldest.at));
-        }
+        self.scheduler.silence += time.min(self.waited(now).unwrap_or_default());
     }
 
     /// Whether the instance must be disconnected.
@@ -206,20 +140,18 @@ impl Schedule {
 
     /// Whether an instance that replies has a backlog, or has stopped.
     pub(super) fn is_behind(&self, now: Instant) -> bool {
-        let oldest = self.replied_at.and_then(|_| self.pending.front());
-        oldest.is_some_and(|it| now - it.at >= GRACE) || self.is_stalled()
+        self.scheduler.is_overdue(GRACE, now) || self.is_stalled()
     }
 
     /// A slow instance must first handle the stanzas in front of the oldest ping.
     fn is_silent_for(&self, limit: Duration) -> bool {
-        let Some(oldest) = self.replied_at.and_then(|_| self.pending.front()) else {
+        let Some(work) = self.scheduler.backlog() else {
             return false;
         };
-        let work = oldest.position.since(self.confirmed);
         let stanzas = u32::try_from(work.stanzas).unwrap_or(u32::MAX);
         let handling = self.pace.saturating_mul(stanzas).saturating_mul(MARGIN);
         let reading = Duration::from_secs_f64(work.bytes as f64 / SLOWEST_RATE);
-        self.silence >= limit.max(handling).max(reading)
+        self.scheduler.silence >= limit.max(handling).max(reading)
     }
 }
 
@@ -229,6 +161,8 @@ fn idle_interval(timeout: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
 
     const TICK: Duration = Duration::from_millis(10);
@@ -245,9 +179,9 @@ mod tests {
     }
 
     /// Returns the tick at which the instance is declared hung, and the schedule.
-    fn run(seed: u64, model: &Model) -> (Option<u32>, Schedule) {
+    fn run(seed: u64, model: &Model) -> (Option<u32>, PingPolicy) {
         let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
-        let (mut schedule, mut position) = (Schedule::new(TIMEOUT, start), Position::default());
+        let (mut policy, mut position) = (PingPolicy::new(TIMEOUT, start), Position::default());
         // A ping's number, or `None` for a stanza.
         let mut stream = VecDeque::new();
         let (mut handled, mut busy_until) = (0, model.starts_at);
@@ -259,22 +193,22 @@ mod tests {
             };
             for is_stanza in (0..=burst).map(|it| it > 0) {
                 if is_stanza {
-                    schedule.start();
+                    policy.start();
                     stream.push_back(None);
                     position.stanzas += 1;
                     position.bytes += 200;
                 }
-                if schedule.due_at(position, now).is_some_and(|at| at <= now) {
-                    stream.push_back(Some(schedule.send(position, now)));
+                if policy.due_at(position, now).is_some_and(|at| at <= now) {
+                    stream.push_back(Some(policy.send(position, now)));
                 }
             }
             while (busy_until..model.hangs_at).contains(&tick) {
                 match stream.pop_front() {
                     Some(Some(number)) => {
                         for _ in 0..random.u8(1..=2) {
-                            schedule.receive(Some(number), now);
+                            policy.receive(Some(number), now);
                         }
-                        assert_eq!(schedule.confirmed().stanzas, handled, "seed {seed}");
+                        assert_eq!(policy.scheduler.confirmed.stanzas, handled, "seed {seed}");
                     }
                     Some(None) => {
                         handled += 1;
@@ -283,13 +217,13 @@ mod tests {
                     None => break,
                 }
             }
-            schedule.note_pause(now);
-            schedule.listened(TICK, now);
-            if schedule.is_hung() {
-                return (Some(tick), schedule);
+            policy.note_pause(now);
+            policy.listened(TICK, now);
+            if policy.is_hung() {
+                return (Some(tick), policy);
             }
         }
-        (None, schedule)
+        (None, policy)
     }
 
     #[test]
@@ -331,38 +265,39 @@ mod tests {
                 pace: (0, 0),
                 burst,
             };
-            let (noticed, schedule) = run(1, &model);
+            let (noticed, policy) = run(1, &model);
             assert_eq!(noticed, None);
-            assert!((2..=most).contains(&schedule.sent), "{}", schedule.sent);
+            let sent = policy.scheduler.sent();
+            assert!((2..=most).contains(&sent), "{sent}");
         }
     }
 
     #[test]
     fn contract_b6_the_first_ping_waits_for_a_stanza_a_reply_or_a_late_pause() {
         let now = Instant::now();
-        let causes: [&dyn Fn(&mut Schedule); 3] =
-            [&Schedule::start, &|it| it.receive(None, now), &|it| {
+        let causes: [&dyn Fn(&mut PingPolicy); 3] =
+            [&PingPolicy::start, &|it| it.receive(None, now), &|it| {
                 it.note_pause(now + TIMEOUT / 4)
             }];
         for cause in causes {
-            let mut schedule = Schedule::new(TIMEOUT, now);
-            schedule.note_pause(now + TIMEOUT / 5);
-            assert_eq!(schedule.due_at(Position::default(), now + TIMEOUT), None);
-            cause(&mut schedule);
-            assert_eq!(schedule.due_at(Position::default(), now), Some(now));
+            let mut policy = PingPolicy::new(TIMEOUT, now);
+            policy.note_pause(now + TIMEOUT / 5);
+            assert_eq!(policy.due_at(Position::default(), now + TIMEOUT), None);
+            cause(&mut policy);
+            assert_eq!(policy.due_at(Position::default(), now), Some(now));
         }
     }
 
     #[test]
     fn a_reply_with_an_unknown_number_confirms_nothing() {
         let now = Instant::now();
-        let mut schedule = Schedule::new(TIMEOUT, now);
+        let mut policy = PingPolicy::new(TIMEOUT, now);
         let (stanzas, bytes) = (3, 30);
-        schedule.send(Position { stanzas, bytes }, now);
+        policy.send(Position { stanzas, bytes }, now);
         for number in [None, Some(1), Some(u64::MAX)] {
-            schedule.receive(number, now);
+            policy.receive(number, now);
         }
-        assert_eq!(schedule.confirmed(), Position::default());
-        assert!(!schedule.is_behind(now) && schedule.is_behind(now + GRACE));
+        assert_eq!(policy.scheduler.confirmed, Position::default());
+        assert!(!policy.is_behind(now) && policy.is_behind(now + GRACE));
     }
 }

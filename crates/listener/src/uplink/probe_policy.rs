@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::ping::{Ping, PingScheduler};
+
 /// The shortest time between two probes.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// The time between probes while nothing is written and none is missing.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// A server that has ignored so many probes, and returned none, gets them only rarely.
 const TRIES: usize = 10;
-const RARE_INTERVAL: Duration = Duration::from_secs(30);
 /// With `IDLE_INTERVAL`, this detects a dead server within 30 seconds.
 pub(super) const SILENCE: Duration = Duration::from_secs(24);
 const LONGEST_SILENCE: Duration = Duration::from_secs(600);
@@ -43,34 +44,15 @@ impl ProbeReport {
     }
 }
 
-/// How much a connection has written.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Position {
-    pub(super) stanzas: u64,
-    pub(super) bytes: u64,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Probe {
-    number: u64,
-    position: Position,
-    at: Instant,
-}
-
 #[derive(Debug, Default)]
-pub(super) struct Schedule {
-    /// The probe that was sent last.
-    last: Option<Probe>,
-    /// The newest returned probe, with the time of its return.
-    newest: Option<Probe>,
-    /// Sent after `newest`.
-    pending: VecDeque<Probe>,
+pub(super) struct ProbePolicy {
+    pub(super) scheduler: PingScheduler<TRIES, MAX_PENDING>,
+    /// The number of the newest returned probe, and the time of its return.
+    newest: Option<(u64, Instant)>,
     /// Sent before `newest`, and not returned.
-    skipped: VecDeque<Probe>,
+    skipped: VecDeque<Ping>,
     /// Bytes per second that the server handled between the last two returns.
     rate: f64,
-    /// How long a probe has been pending without a sign of life.
-    silence: Duration,
     /// The last padded probe and when it was sent, unless it returned promptly.
     padded: Option<(u64, Instant)>,
     /// Probe at `INTERVAL` even while idle.
@@ -79,50 +61,15 @@ pub(super) struct Schedule {
     pub(super) is_lenient: bool,
 }
 
-impl Schedule {
-    pub(super) const fn has_answered(&self) -> bool {
-        self.newest.is_some()
-    }
-
-    pub(super) const fn has_sent(&self) -> bool {
-        self.last.is_some()
-    }
-
-    fn next_number(&self) -> u64 {
-        self.last.map_or(0, |it| it.number + 1)
-    }
-
-    /// Whether the server has had its chance to return a first probe.
-    pub(super) fn is_ignored(&self) -> bool {
-        !self.has_answered() && self.pending.len() >= TRIES
-    }
-
-    /// When the next probe is due, if `stanzas` have been written. `None`: at once.
-    pub(super) fn due_at(&self, stanzas: u64) -> Option<Instant> {
-        let last = self.last?;
-        let is_settled = self.pending.is_empty() && self.skipped.is_empty() && !self.is_verifying;
-        let interval = if self.is_ignored() {
-            RARE_INTERVAL
-        } else if is_settled && stanzas == last.position.stanzas {
-            IDLE_INTERVAL
-        } else {
-            INTERVAL
-        };
-        Some(last.at + interval)
-    }
-
-    /// Notes a probe that follows `position`, and returns its number.
-    pub(super) fn send(&mut self, position: Position, now: Instant) -> u64 {
-        let number = self.next_number();
-        let probe = Probe {
-            number,
-            position,
-            at: now,
-        };
-        self.pending.truncate(MAX_PENDING - 1);
-        self.pending.push_back(probe);
-        self.last = Some(probe);
-        number
+impl ProbePolicy {
+    /// When the next probe is due, if `stanzas` have been written.
+    pub(super) fn due_at(&self, stanzas: u64, now: Instant) -> Option<Instant> {
+        let is_settled =
+            self.scheduler.pending.is_empty() && self.skipped.is_empty() && !self.is_verifying;
+        self.scheduler.due_at(now, |last| {
+            let is_idle = is_settled && stanzas == last.position.stanzas;
+            Some(last.at + if is_idle { IDLE_INTERVAL } else { INTERVAL })
+        })
     }
 
     /// How much whitespace the next probe needs. libexpat parses a long tag only after as much input has followed it.
@@ -135,97 +82,82 @@ impl Schedule {
         if is_futile || stalled < PADDING.0 || !self.is_overdue(now) {
             return 0;
         }
-        self.padded = Some((self.next_number(), now));
+        self.padded = Some((self.scheduler.sent(), now));
         stalled as usize
     }
 
     /// Notes a returned probe. Returns the number of stanzas that the server has handled, if that is news.
     pub(super) fn receive(&mut self, number: u64, now: Instant) -> Option<u64> {
-        self.last.filter(|last| number <= last.number)?;
-        self.silence = Duration::ZERO;
-        self.skipped.retain(|it| it.number != number);
-        let mut handled = None;
-        while let Some(probe) = self
-            .pending
-            .front()
-            .copied()
-            .filter(|it| it.number <= number)
-        {
-            self.pending.pop_front();
-            self.skipped
-                .extend(Some(probe).filter(|it| it.number < number));
-            handled = Some(probe.position);
+        if number >= self.scheduler.sent() {
+            return None;
         }
-        let position = handled?;
-        if let Some(newest) = self.newest {
-            let time = INTERVAL.max(now - newest.at);
-            self.rate = (position.bytes - newest.position.bytes) as f64 / time.as_secs_f64();
+        self.skipped.retain(|it| it.number != number);
+        let skip = |probe| self.skipped.push_back(probe);
+        let handled = self.scheduler.receive(Some(number), now, skip)?;
+        if let Some((_, at)) = self.newest.replace((number, now)) {
+            self.rate = handled.bytes as f64 / INTERVAL.max(now - at).as_secs_f64();
         }
         self.skipped.retain(|it| it.number + WINDOW > number);
         self.padded
             .take_if(|(padded, at)| *padded <= number && now - *at < GRACE);
-        self.newest = Some(Probe {
-            number,
-            position,
-            at: now,
-        });
-        Some(position.stanzas)
+        Some(self.scheduler.confirmed.stanzas)
     }
 
     pub(super) fn report(&self, now: Instant) -> ProbeReport {
         let missing = self.skipped.iter().filter(|it| now - it.at >= GRACE);
-        let returned = self.newest.map_or(0, |it| it.number + 1);
+        let returned = self.newest.map_or(0, |(number, _)| number + 1);
         let streak = returned - self.skipped.back().map_or(0, |it| it.number + 1);
         ProbeReport::new(missing.count() as u32, streak.min(WINDOW) as u32)
     }
 
     /// Whether a server that returns probes is behind with them.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        self.has_answered() && self.pending.front().is_some_and(|it| now - it.at >= GRACE)
+        self.scheduler.is_overdue(GRACE, now)
     }
 
     /// Call once per `INTERVAL`. True if the server is dead. Counting calls ignores the time for which this process was
     /// suspended. `has_sent`: the server sent a stanza since the last call, so the probe may be queued behind others.
     pub(super) fn tick(&mut self, has_sent: bool) -> bool {
-        if has_sent || self.pending.is_empty() || !self.has_answered() {
-            self.silence = Duration::ZERO;
+        if has_sent || self.scheduler.awaited().is_none() {
+            self.scheduler.silence = Duration::ZERO;
             return false;
         }
-        self.silence += INTERVAL;
+        self.scheduler.silence += INTERVAL;
         // A slow server must first handle the stanzas in front of the oldest probe.
         let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(SLOWEST_RATE));
         let limit = match self.is_lenient {
             true => LONGEST_SILENCE,
             false => (SILENCE / 2 + work).clamp(SILENCE, LONGEST_SILENCE),
         };
-        self.silence > limit
+        self.scheduler.silence > limit
     }
 
     /// The bytes between the newest returned probe and the next one.
     fn backlog(&self) -> u64 {
-        let probes = self.pending.front().zip(self.newest);
-        probes.map_or(0, |(next, newest)| {
-            next.position.bytes - newest.position.bytes
-        })
+        self.scheduler.backlog().map_or(0, |it| it.bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ping::Position;
 
     /// A server that handles `rate` bytes per second until `dies_at`, behind unlimited buffers. Returns the second in
     /// which it is declared dead.
     fn run(seed: u64, rate: u64, dies_at: u64, burst: u64) -> Option<u64> {
         let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
-        let (mut schedule, mut written) = (Schedule::default(), Position::default());
+        let (mut policy, mut written) = (ProbePolicy::default(), Position::default());
         let (mut in_flight, mut handled) = (VecDeque::<(u64, Position)>::new(), 0);
         let mut last_sent = None;
         for tenth in 0..3000 {
             let now = start + Duration::from_millis(tenth * 100);
-            if schedule.due_at(written.stanzas).is_none_or(|at| at <= now) {
+            if policy
+                .due_at(written.stanzas, now)
+                .is_some_and(|at| at <= now)
+            {
                 assert!(last_sent.replace(now).is_none_or(|at| now - at >= INTERVAL));
-                in_flight.push_back((schedule.send(written, now), written));
+                in_flight.push_back((policy.scheduler.send(written, now), written));
             }
             if tenth > 0 && random.u8(..50) == 0 {
                 written.stanzas += 1;
@@ -235,10 +167,10 @@ mod tests {
                 handled = written.bytes.min(handled + rate / 10);
                 while in_flight.front().is_some_and(|(_, it)| it.bytes <= handled) {
                     let (number, position) = in_flight.pop_front().unwrap();
-                    assert_eq!(schedule.receive(number, now), Some(position.stanzas));
+                    assert_eq!(policy.receive(number, now), Some(position.stanzas));
                 }
             }
-            if tenth % 10 == 0 && schedule.tick(false) {
+            if tenth % 10 == 0 && policy.tick(false) {
                 return Some(tenth / 10);
             }
         }
@@ -267,34 +199,34 @@ mod tests {
 
     #[test]
     fn a_skipped_probe_is_missing_until_it_returns() {
-        let (start, mut schedule) = (Instant::now(), Schedule::default());
+        let (start, mut policy) = (Instant::now(), ProbePolicy::default());
         for _ in 0..5 {
-            schedule.send(Position::default(), start);
+            policy.scheduler.send(Position::default(), start);
         }
-        assert_eq!(schedule.receive(5, start), None, "never sent");
+        assert_eq!(policy.receive(5, start), None, "never sent");
         for number in [0, 3, 4] {
-            schedule.receive(number, start);
+            policy.receive(number, start);
         }
-        assert_eq!(schedule.report(start), ProbeReport::new(0, 2));
-        assert_eq!(schedule.report(start + GRACE), ProbeReport::new(2, 2));
-        assert_eq!(schedule.receive(2, start), None);
-        assert_eq!(schedule.report(start + GRACE), ProbeReport::new(1, 3));
+        assert_eq!(policy.report(start), ProbeReport::new(0, 2));
+        assert_eq!(policy.report(start + GRACE), ProbeReport::new(2, 2));
+        assert_eq!(policy.receive(2, start), None);
+        assert_eq!(policy.report(start + GRACE), ProbeReport::new(1, 3));
     }
 
     #[test]
     fn an_overdue_probe_behind_a_long_stanza_is_padded_once() {
-        let (start, mut schedule) = (Instant::now(), Schedule::default());
-        schedule.send(Position::default(), start);
-        schedule.receive(0, start);
-        schedule.send(
+        let (start, mut policy) = (Instant::now(), ProbePolicy::default());
+        policy.scheduler.send(Position::default(), start);
+        policy.receive(0, start);
+        policy.scheduler.send(
             Position {
                 stanzas: 1,
                 bytes: 9000,
             },
             start,
         );
-        assert_eq!(schedule.take_padding(start + INTERVAL), 0);
-        assert_eq!(schedule.take_padding(start + GRACE), 9000);
-        assert_eq!(schedule.take_padding(start + GRACE), 0);
+        assert_eq!(policy.take_padding(start + INTERVAL), 0);
+        assert_eq!(policy.take_padding(start + GRACE), 9000);
+        assert_eq!(policy.take_padding(start + GRACE), 0);
     }
 }
