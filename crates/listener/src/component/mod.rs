@@ -4,25 +4,17 @@
 //! - `stream`: its stream as a state machine, without I/O; `handshake`, `authenticated`: its secret
 //! - `registrar`, `router`: what the program does for the listener; `give_back`: what it gets back
 
-mod authenticated;
 mod connection;
-mod connection_id;
-mod give_back;
-mod handshake;
-mod listener;
 mod registrar;
 mod resumption;
 mod router;
 mod stream;
-mod supervision;
 
 pub(crate) use connection::{PingKey, PingReply};
-pub use connection_id::ConnectionId;
-pub(crate) use give_back::{bounce_unacknowledged, give_back};
-pub use registrar::{RegisterError, RegisterRequest, Registrar};
+pub use registrar::{ConnectionId, Permit, RegisterError, RegisterRequest, Registrar, Supervision};
 pub(crate) use resumption::RS;
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub use router::{RouteSession, Router};
+pub(crate) use router::{bounce_unacknowledged, give_back};
 pub(crate) use stream::HANDSHAKE;
 pub use stream::Stream;
-pub use supervision::{Permit, Supervision};

@@ -1,49 +1,19 @@
+//! What a node tells a client that runs its component only while the instance takes traffic.
+//!
+//! `docs/reference/resumption.md` describes the protocol.
+
+use std::fmt;
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connection_id::ConnectionId;
 use super::resumption::{Admission, Arrival, Resumption, Suspension};
-use super::supervision::Supervision;
 use crate::outbox::Outbox;
 use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
 use crate::xmpp::Component;
-
-/// One authenticated component that asks for its name.
-#[derive(Debug, Clone)]
-pub struct RegisterRequest {
-    /// The name asked for.
-    pub component: Component,
-    /// The connection that asks.
-    pub connection: ConnectionId,
-    /// What its listener does about conflicts.
-    pub conflict: ConflictBehaviour,
-    /// Where its listener has conflicts.
-    pub scope: ConflictScope,
-    /// See [`ListenerConfig::share`](crate::ListenerConfig::share).
-    pub share: bool,
-    /// Its listener's policy for several instances.
-    pub balance: Balance,
-    /// How long its senders wait for its return once the connection has ended (contract P2).
-    pub hold: Duration,
-    /// When it is given up, unless it is registered by then (contract S7).
-    pub deadline: Instant,
-    /// Where stanzas for it go; closing it ends the connection.
-    pub outbox: Arc<Outbox>,
-}
-
-/// Why a name was not registered.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RegisterError {
-    /// The name is taken → stream error `conflict`. The text says by what.
-    #[error("{0}")]
-    Conflict(String),
-    /// No answer from the cluster → stream error `resource-constraint` (contract R6).
-    #[error("{0}")]
-    Unavailable(String),
-}
 
 /// Registers names of components. Implemented by the node.
 pub trait Registrar: Send + Sync + 'static {
@@ -121,4 +91,78 @@ pub trait Registrar: Send + Sync + 'static {
     fn has_other_instance(&self, _component: &Component) -> bool {
         false
     }
+}
+
+/// One authenticated component that asks for its name.
+#[derive(Debug, Clone)]
+pub struct RegisterRequest {
+    /// The name asked for.
+    pub component: Component,
+    /// The connection that asks.
+    pub connection: ConnectionId,
+    /// What its listener does about conflicts.
+    pub conflict: ConflictBehaviour,
+    /// Where its listener has conflicts.
+    pub scope: ConflictScope,
+    /// See [`ListenerConfig::share`](crate::ListenerConfig::share).
+    pub share: bool,
+    /// Its listener's policy for several instances.
+    pub balance: Balance,
+    /// How long its senders wait for its return once the connection has ended (contract P2).
+    pub hold: Duration,
+    /// When it is given up, unless it is registered by then (contract S7).
+    pub deadline: Instant,
+    /// Where stanzas for it go; closing it ends the connection.
+    pub outbox: Arc<Outbox>,
+}
+
+/// Why a name was not registered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RegisterError {
+    /// The name is taken → stream error `conflict`. The text says by what.
+    #[error("{0}")]
+    Conflict(String),
+    /// No answer from the cluster → stream error `resource-constraint` (contract R6).
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// The number of a connection, unique in the life of a process, on all its listeners.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ConnectionId(pub u64);
+
+impl fmt::Debug for ConnectionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "C{}", self.0)
+    }
+}
+
+impl fmt::Display for ConnectionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Whether a client may run its component.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Permit {
+    /// It must not start. An earlier lease remains valid.
+    Denied,
+    /// For as long as the instance lasts.
+    Unlimited,
+    /// No other instance gets a permit within this time, unless the client releases its instance.
+    Lease(Duration),
+}
+
+/// The node's side of one connection whose client runs a command.
+pub trait Supervision: Send + Sync {
+    /// The present permit. The node must honour it. `is_moving` says that the client is being sent to another node.
+    fn permit(&self, is_moving: bool) -> Permit;
+
+    /// Ready when [`Self::permit`] is not [`Permit::Denied`].
+    fn permitted(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
+
+    /// Drains the instance, and closes its connection within `limit`.
+    fn drain(&self, limit: Duration);
 }

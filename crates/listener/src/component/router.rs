@@ -1,7 +1,15 @@
 use std::sync::Arc;
 
+use tokio::task::yield_now;
+
+use crate::guard::{FairShare, is_turn_over};
 use crate::outbox::{Delivery, Outbox};
+use crate::port::ListenerMetrics;
+
 pub use crate::wire::RouteSession;
+
+/// Undelivered stanzas that are answered before others have their turn.
+const ANSWERED_AT_ONCE: u32 = 128;
 
 /// Takes stanzas to where they belong. Implemented by the node.
 pub trait Router: Send + Sync + 'static {
@@ -24,4 +32,66 @@ pub trait Router: Send + Sync + 'static {
     /// Bounces stanzas that were written, but that the peer had not acknowledged when the connection ended
     /// (contract D1). They may have arrived and must not be resent. They have no receipt. The default drops them.
     fn unacknowledged(&self, _delivery: Delivery) {}
+}
+
+/// Has `router` take back what was not written of what `outbox` had, `deliveries`, which is settled then. That is much
+/// work for a long queue, and goes on if the future is dropped.
+pub(crate) async fn give_back(
+    outbox: &Arc<Outbox>,
+    deliveries: Vec<Delivery>,
+    router: &Arc<impl Router>,
+    metrics: &ListenerMetrics,
+) {
+    if deliveries.is_empty() {
+        return outbox.settle();
+    }
+    let (outbox, router) = (Arc::clone(outbox), Arc::clone(router));
+    let stanzas = deliveries.iter().map(|d| u64::from(d.count)).sum();
+    ListenerMetrics::add(&metrics.undelivered, stanzas);
+    let answering = FairShare::new(Box::pin(async move {
+        // Also if that fails: newer stanzas for the domain wait for it.
+        let settled = SettledAtLast(outbox);
+        let (mut some, mut stanzas) = (Vec::new(), 0);
+        for delivery in deliveries {
+            stanzas += delivery.count;
+            some.push(delivery);
+            if stanzas >= ANSWERED_AT_ONCE {
+                router.undelivered_from(&settled.0, std::mem::take(&mut some));
+                stanzas = 0;
+            }
+            if is_turn_over() {
+                yield_now().await;
+            }
+        }
+        router.undelivered_from(&settled.0, some);
+    }));
+    if let Err(error) = tokio::spawn(answering).await {
+        tracing::error!(
+            event = "bounce_task_failed",
+            %error,
+            "Bouncing undelivered stanzas failed"
+        );
+    }
+}
+
+/// Has `router` bounce stanzas that the peer never acknowledged, without blocking other tasks.
+pub(crate) async fn bounce_unacknowledged(deliveries: Vec<Delivery>, router: &impl Router) {
+    FairShare::new(Box::pin(async move {
+        for delivery in deliveries {
+            router.unacknowledged(delivery);
+            if is_turn_over() {
+                yield_now().await;
+            }
+        }
+    }))
+    .await;
+}
+
+/// Says at the end of its life that nothing comes back from an outbox any more.
+struct SettledAtLast(Arc<Outbox>);
+
+impl Drop for SettledAtLast {
+    fn drop(&mut self) {
+        self.0.settle();
+    }
 }

@@ -9,9 +9,7 @@
 //! - `login`: authenticates a component; `relay`: runs its session on sockets; `server`: the port
 //! - `supervisor`: runs a component only while its instance takes traffic
 
-mod common;
 mod dial;
-mod dialler;
 mod failure;
 mod fuzzing;
 mod header;

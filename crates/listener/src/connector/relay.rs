@@ -14,9 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::common::{Closing, Common};
-use super::dial::{Node, reset};
-use super::dialler::Dialler;
+use super::dial::{Closing, Common, Dialler, Node, reset};
 use super::header::Header;
 use super::login::Login;
 use super::session::Session;

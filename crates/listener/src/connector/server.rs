@@ -12,8 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::common::Common;
-use super::dial::NodeAddress;
+use super::dial::{Common, NodeAddress};
 use super::login::{Authenticator, Login, SecretSource};
 use super::relay::Relay;
 use super::supervisor::{Candidate, Driver, Program, release};

@@ -1,8 +1,9 @@
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -12,22 +13,21 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
 use super::fault::{HostEnd, HostError, HostFault};
-use super::host::{Host, HostRouter};
-use super::probes::Probes;
+use super::handshake::Joining;
+use super::probes::{ProbeId, Probes};
 use super::server_type::ServerType;
-use super::stream::Joining;
-use crate::component::{Router, bounce_unacknowledged, give_back};
+use crate::component::{RouteSession, Router, bounce_unacknowledged, give_back};
 use crate::guard::FairShare;
-use crate::outbox::{CloseReason, Outbox};
+use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
 use crate::wire::{
     AckTracker, Close, Conversation, DialError, Flush, Input, LAST_ACK, LAST_COUNT, LateInput,
-    Patience, ReadEnd, ReadHalf, Reader, Shaper, Transport, Writer, WriterTask, ask_tcp,
-    close_stream,
+    Party, Patience, ReadEnd, ReadHalf, Reader, Shaper, Transport, Writer, WriterTask, ask_tcp,
+    close_stream, note_stream_error,
 };
-use crate::xmpp::xml::Limits;
-use crate::xmpp::{Farewell, SenderRule};
+use crate::xmpp::xml::{Framer, Limits};
+use crate::xmpp::{Domain, Farewell, SenderRule, Stanza, Tree, jid};
 
 /// White space is written when nothing else was for so long.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -361,4 +361,68 @@ fn reason<S>(host: &Host<S>, end: &ReadEnd) -> HostEnd {
         }
     };
     HostEnd::new(HostFault::Closed, reason)
+}
+
+/// Routes what such a server sends.
+pub trait HostRouter: RouteSession {
+    /// Routes an error reply to one of its stanzas, which may go to it or elsewhere.
+    fn reply(&self, reply: Delivery);
+
+    /// Takes a probe of `domain` that another connection sent, and that the server returned on this one.
+    fn pass_probe(&self, _domain: &Domain, _probe: Bytes) {}
+}
+
+/// The server whose component we are, as one that sends: for its users, and for all whom it federates with.
+struct Host<S> {
+    rule: SenderRule,
+    session: S,
+    /// With what it has ended the stream.
+    last_words: Option<HostEnd>,
+    probes: Option<Arc<Probes>>,
+}
+
+impl<S: HostRouter> Party for Host<S> {
+    // One user's stanza must not cost the others their connection.
+    const SKIPS: bool = true;
+
+    fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
+        element.is_stream_error()
+            || self
+                .probes
+                .as_ref()
+                .is_some_and(|it| it.recognises(buffer, element))
+    }
+
+    fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd> {
+        let mut alone = BytesMut::new();
+        framer.rewrite(buffer, element, &mut alone);
+        if !element.is_stream_error() {
+            let probe = self.probes.as_ref().zip(ProbeId::of(buffer, element));
+            if !probe.is_some_and(|(probes, id)| probes.receive(id))
+                && let Ok(domain) = jid::prepared_domain(element.recipient_in(buffer))
+            {
+                self.session.pass_probe(&domain, alone.freeze());
+            }
+            return ControlFlow::Continue(());
+        }
+        note_stream_error(buffer, element);
+        self.last_words = Tree::read(&alone).map(|error| {
+            let reason = format!("the server ended the stream: {}", error.error_words());
+            HostEnd::new(HostFault::of(&error), reason)
+        });
+        ControlFlow::Break(ReadEnd::Ended)
+    }
+
+    fn rule(&self) -> &SenderRule {
+        &self.rule
+    }
+
+    fn session(&mut self) -> &mut impl RouteSession {
+        &mut self.session
+    }
+
+    fn answer(&self, reply: Delivery) -> bool {
+        self.session.reply(reply);
+        true
+    }
 }

@@ -6,16 +6,14 @@
 
 mod connection;
 mod fault;
-mod host;
+mod handshake;
 mod probe_policy;
 mod probes;
 mod server_type;
-mod stream;
 
-pub use connection::{HostDial, HostStream};
+pub use connection::{HostDial, HostRouter, HostStream};
 pub use fault::{HostEnd, HostError, HostFault};
-pub use host::HostRouter;
+pub use handshake::Joining;
 pub use probe_policy::ProbeReport;
 pub use probes::{ProbeId, Probes};
 pub use server_type::ServerType;
-pub use stream::Joining;

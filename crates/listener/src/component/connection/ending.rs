@@ -7,13 +7,12 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::handler::Speaker;
 use super::resumable::NoSession;
-use super::speaker::Speaker;
 use super::{Connection, Open};
-use crate::component::give_back::bounce_unacknowledged;
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Suspension;
-use crate::component::router::{RouteSession, Router};
+use crate::component::router::{RouteSession, Router, bounce_unacknowledged};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::EventKind;

@@ -1,11 +1,11 @@
 //! One connection of a component: a task that negotiates and reads, and one that writes.
 
 mod ending;
+mod handler;
 mod negotiation;
 mod open_stream;
 mod pings;
 mod resumable;
-mod speaker;
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,38 +15,87 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
-use self::negotiation::{Failure, Negotiation, Step};
-use self::pings::Pings;
-pub(crate) use self::pings::{PingKey, PingReply};
-use super::authenticated::Authenticated;
-use super::connection_id::ConnectionId;
-use super::give_back::give_back;
-use super::registrar::{RegisterError, Registrar};
+use super::registrar::{ConnectionId, RegisterError, Registrar};
 use super::resumption::{Admission, Suspension};
-use super::router::Router;
-use super::stream::{Request, Stream};
+use super::router::{Router, give_back};
+use super::stream::{Authenticated, Request, Stream};
 use crate::guard::{Guest, Printable};
 use crate::outbox::{Delivery, Outbox};
 use crate::port::{
-    Accepted, Event, EventKind, ListenerMetrics, Negotiating, Place, Port, SourceError,
-    proxy_source,
+    Accepted, Event, EventKind, Gauge, Listener, ListenerMetrics, Negotiating, Place, Port,
+    SourceError, proxy_source,
 };
 use crate::settings::ListenerConfig;
 use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Component, Domain, Farewell, StreamCondition, StreamId};
+use negotiation::{Failure, Negotiation, Step};
+use pings::Pings;
+
+pub(crate) use pings::{PingKey, PingReply};
+
+impl Listener {
+    /// Serves components until `shutdown` is cancelled. Then it stops accepting, each connection
+    /// unregisters, flushes and ends with `system-shutdown` (contract S12); returns when all have
+    /// ended, which is bounded by `flush_timeout` and a few seconds. [`ListenerHandle::remove`](crate::ListenerHandle::remove)
+    /// does the same, with `reset`.
+    pub async fn serve<R: Registrar, Q: Router>(
+        self,
+        registrar: Arc<R>,
+        router: Arc<Q>,
+        shutdown: CancellationToken,
+    ) {
+        let door = self.open(&shutdown);
+        let shared = Arc::new(Shared {
+            port: Arc::clone(&door.port),
+            registrar,
+            router,
+        });
+        door.run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
+            .await;
+    }
+}
+
+/// Serves a connection as soon as there is room for a component.
+async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: Box<Accepted>) {
+    let Some(negotiating) = shared.port.let_in(&accepted).await else {
+        return;
+    };
+    let peer = accepted.peer;
+    let config = shared.port.config.current();
+    let connection = match Connection::new(Arc::clone(&shared), config, peer) {
+        Ok(connection) => connection,
+        Err(error) => {
+            tracing::error!(
+                event = "random_source_failed",
+                %error,
+                "No random numbers from the system"
+            );
+            return;
+        }
+    };
+    let id = connection.id();
+    let source = tracing::field::Empty;
+    let span = tracing::debug_span!("component", %peer, source, connection = %id);
+    let _connections = Gauge::new(&shared.port.metrics.connections);
+    let span = span.or_current();
+    span.in_scope(|| tracing::debug!("Connection accepted"));
+    connection.run(accepted, negotiating).instrument(span).await;
+}
 
 /// What the connections of one listener share.
-pub(crate) struct Shared<R, Q> {
-    pub(crate) port: Arc<Port>,
-    pub(crate) registrar: Arc<R>,
-    pub(crate) router: Arc<Q>,
+struct Shared<R, Q> {
+    port: Arc<Port>,
+    registrar: Arc<R>,
+    router: Arc<Q>,
 }
 
 /// One connection of a component.
-pub(crate) struct Connection<R, Q> {
+struct Connection<R, Q> {
     shared: Arc<Shared<R, Q>>,
     /// The configuration when it was accepted.
     config: Arc<ListenerConfig>,
@@ -89,7 +138,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// # Errors
     ///
     /// When the system gives no randomness for the stream's id.
-    pub(crate) fn new(
+    fn new(
         shared: Arc<Shared<R, Q>>,
         config: Arc<ListenerConfig>,
         peer: SocketAddr,
@@ -110,17 +159,13 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }))
     }
 
-    pub(crate) fn id(&self) -> ConnectionId {
+    fn id(&self) -> ConnectionId {
         self.id
     }
 
     /// Runs until the socket is closed, which is at once if the connection is evicted before the
     /// component has proved who it is.
-    pub(crate) async fn run(
-        mut self: Box<Self>,
-        accepted: Box<Accepted>,
-        negotiating: Negotiating,
-    ) {
+    async fn run(mut self: Box<Self>, accepted: Box<Accepted>, negotiating: Negotiating) {
         // Boxed so that the negotiation state is freed once the stream is open.
         let Some((open, transport, _place)) = Box::pin(self.open(*accepted, negotiating)).await
         else {

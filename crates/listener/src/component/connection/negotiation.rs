@@ -8,11 +8,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
 use super::pings::PingKey;
-use crate::component::authenticated::Authenticated;
-use crate::component::connection_id::ConnectionId;
-use crate::component::registrar::{RegisterError, RegisterRequest, Registrar};
+use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
 use crate::component::resumption::{Admission, Arrival, Resumption};
-use crate::component::stream::{Request, Stream};
+use crate::component::stream::{Authenticated, Request, Stream};
 use crate::outbox::Outbox;
 use crate::port::Stop;
 use crate::settings::{ListenerConfig, LiveConfig};

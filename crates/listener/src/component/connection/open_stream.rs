@@ -8,15 +8,15 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::ending::{Cause, Ending, HEARING_OUT};
+use super::handler::Speaker;
 use super::pings::Pings;
 use super::resumable::{MOVE, RECEIVE_BUFFER, Resumable, stanza_acks};
-use super::speaker::Speaker;
 use super::{Connection, Open, new_framer};
 use crate::WhenWoken;
-use crate::component::authenticated::Authenticated;
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Admission;
 use crate::component::router::Router;
+use crate::component::stream::Authenticated;
 use crate::guard::FairShare;
 use crate::outbox::Outbox;
 use crate::ping::PingSource;

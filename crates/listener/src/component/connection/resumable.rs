@@ -8,10 +8,9 @@ use strum::VariantArray;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::component::registrar::Registrar;
+use crate::component::registrar::{Permit, Registrar, Supervision};
 use crate::component::resumption::RS;
 use crate::component::router::RouteSession;
-use crate::component::supervision::{Permit, Supervision};
 use crate::outbox::Delivery;
 use crate::wire::{AckPolicy, SM, StanzaAcks, ack_element, request_element};
 use crate::xmpp::{Stanza, StanzaBatch, StanzaKind, StreamCondition, StreamError, Tree};

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::attempt::{AttemptError, Opened, open};
 use super::node::Node;
-use super::opening::{AttemptError, Opened, open};
 use crate::connector::header::Header;
 
 /// How long a node has before the next one is tried too: for a new component, and for one that is paused.

@@ -1,32 +1,114 @@
-//! What a session knows about a component that the connector runs.
+//! A session that exists before its component, and outlasts the component's connections.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
 
-/// The node's permission to run the command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::connector) enum Permit {
-    Unlimited,
-    /// Another copy may start at this time.
-    Until(Instant),
-}
+use super::elements::Elements;
+use super::inbound::Inbound;
+use super::lease::Permit;
+use super::{Command, Intake, Phase, Reading, Session, Socket};
+use crate::component::HANDSHAKE;
+use crate::connector::failure::StreamFailure;
+use crate::connector::header::Header;
+use crate::xmpp::StanzaCondition;
 
-#[derive(Debug, Default)]
-pub(super) struct Command {
-    pub(super) socket: Socket,
-    pub(super) permit: Option<Permit>,
-    pub(super) drain: Option<Duration>,
-    /// The last bytes for a connection that the command has ended.
-    pub(super) parting: Option<BytesMut>,
-}
+/// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not end a standby.
+const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
 
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Socket {
-    #[default]
-    Absent,
-    Open,
-    /// Input may still be unread.
-    HungUp,
+impl Session {
+    /// Registers an instance for a command that is not running yet.
+    pub(in crate::connector) fn for_command(
+        header: Header,
+        timeout: Duration,
+        now: Instant,
+    ) -> Self {
+        Self {
+            inbound: Inbound::with_boundaries(),
+            command: Some(Command::default()),
+            ..Self::new(header, timeout, now)
+        }
+    }
+
+    pub(in crate::connector) fn permit(&self) -> Option<Permit> {
+        self.command.as_ref()?.permit
+    }
+
+    pub(in crate::connector) fn token(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
+
+    /// Whether [`Self::attach`] may be called.
+    pub(in crate::connector) fn awaits_component(&self) -> bool {
+        self.socket() == Some(Socket::Absent)
+            && self.phase == Phase::Running
+            && self.intake == Intake::Forward
+    }
+
+    /// The command has connected with `header`, and has proved its secret.
+    pub(in crate::connector) fn attach(&mut self, header: &Header) {
+        if let Some(command) = &mut self.command {
+            command.socket = Socket::Open;
+            self.input = Elements::new(header.framer());
+            self.inbound.greet(HANDSHAKE);
+        }
+    }
+
+    /// If the command has ended its connection, the bytes to close it with.
+    pub(in crate::connector) fn take_parting(&mut self) -> Option<BytesMut> {
+        self.command.as_mut()?.parting.take()
+    }
+
+    /// Asks the node to drain the instance within `limit`.
+    pub(in crate::connector) fn drain(&mut self, limit: Duration, now: Instant) {
+        match &mut self.command {
+            Some(command) if self.link.is_some() => command.drain = Some(limit),
+            _ => self.finish(now),
+        }
+    }
+
+    /// Ends the instance. Nothing more is forwarded from the command, and the stanzas that wait for it bounce.
+    pub(in crate::connector) fn finish(&mut self, now: Instant) {
+        if self.phase == Phase::Running && !self.is_within_stanza() {
+            self.inbound.take_all();
+            let waiting = self.inbound.take_unwritten();
+            Elements::new(self.header.framer()).read(&waiting, |element| {
+                let condition = StanzaCondition::RemoteServerTimeout;
+                let bounce = element.bounce(condition, "the component is not running");
+                if !bounce.is_empty() {
+                    self.outbound.push(&bounce);
+                }
+            });
+        }
+        self.inbound.close();
+        (self.intake, self.reading) = (Intake::Closed, Reading::Stopped);
+        self.begin_close(now);
+    }
+
+    pub(super) fn socket(&self) -> Option<Socket> {
+        self.command.as_ref().map(|it| it.socket)
+    }
+
+    /// The command's connection has ended, with `failure` if that was its fault. The instance continues.
+    pub(super) fn detach(&mut self, failure: Option<StreamFailure>, now: Instant) {
+        self.intake = Intake::Forward;
+        // The node has the start of a stanza that will never end.
+        if self.is_within_stanza() {
+            self.finish(now);
+        }
+        let mut parting = failure.map(|it| it.to_xml()).unwrap_or_default();
+        parting.extend_from_slice(b"</stream:stream>");
+        if let Some(command) = &mut self.command {
+            (command.socket, command.parting) = (Socket::Absent, Some(parting));
+        }
+        self.input = Elements::new(self.header.framer());
+        self.inbound.skip_partly_written();
+    }
+
+    pub(super) fn acknowledge_waiting(&mut self) {
+        if self.awaits_component() && self.inbound.len() <= MAX_ACKNOWLEDGED {
+            self.inbound.take_all();
+        }
+    }
 }

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::command::Socket;
 use super::elements::Element;
 use super::link::MAX_UNACKNOWLEDGED;
 use super::{
     BACKLOG_PAUSE, Intake, KEEPALIVE, LAST_ACK_TIMEOUT, MAX_INBOUND, NOT_DELIVERED, Phase, Reading,
-    STOP_TIMEOUT, Session,
+    STOP_TIMEOUT, Session, Socket,
 };
 use crate::component::PingReply;
 use crate::connector::failure::StreamFailure;

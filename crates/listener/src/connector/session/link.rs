@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::command::Permit;
 use super::elements::{Element, RS, SM};
 use super::fifo::Fifo;
 use super::inbound::Inbound;
-use super::node_clock::NodeClock;
+use super::lease::{NodeClock, Permit};
 use super::outbound::Outbound;
 use crate::connector::failure::StreamFailure;
 use crate::xmpp::Tree;

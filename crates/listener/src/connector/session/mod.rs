@@ -2,38 +2,39 @@
 //!
 //! The caller reports what happened on the sockets, calls [`Session::advance`], and then does what the queries ask for.
 //! The session does not know how the component or a node was reached.
+//!
+//! What a session knows about a component that the connector runs.
 
 mod command;
-mod command_events;
 mod component_events;
 mod elements;
 mod fifo;
 mod inbound;
+mod lease;
 mod link;
-mod node_clock;
 mod node_events;
 mod outbound;
 mod repeats;
-
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
+use bytes::BytesMut;
 use tokio::time::Instant;
 
-use self::command::Command;
-pub(super) use self::command::Permit;
-use self::elements::Elements;
-pub(super) use self::elements::SM;
-use self::inbound::Inbound;
-use self::link::Link;
-use self::outbound::Outbound;
 use super::failure::StreamFailure;
 use super::header::{Header, Terms};
 use crate::component::PingKey;
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
+use elements::Elements;
+use inbound::Inbound;
+use link::Link;
+use outbound::Outbound;
+
+pub(super) use elements::SM;
+pub(super) use lease::Permit;
 
 /// The node limits unacknowledged bytes. This bounds what adds up over several connections and moves.
 const MAX_INBOUND: usize = 32 * 1024 * 1024;
@@ -101,6 +102,24 @@ enum Phase {
     },
     /// The end of the component's stream is queued.
     Ended,
+}
+
+#[derive(Debug, Default)]
+struct Command {
+    socket: Socket,
+    permit: Option<Permit>,
+    drain: Option<Duration>,
+    /// The last bytes for a connection that the command has ended.
+    parting: Option<BytesMut>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Socket {
+    #[default]
+    Absent,
+    Open,
+    /// Input may still be unread.
+    HungUp,
 }
 
 pub(super) struct Session {

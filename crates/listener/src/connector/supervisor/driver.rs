@@ -1,8 +1,14 @@
 //! Carries out the [`Supervisor`]'s decisions on a session and a [`Program`].
+//!
+//! Tells the cluster that an instance's command is gone.
+//!
+//! The processes of a supervised command.
 
 use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,16 +19,46 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::machine::{Action, DRAIN_LIMIT, Ending, KILL_MARGIN, Reason, Supervisor};
-use super::program::{Program, ProgramEvent};
-use super::release::release;
-use crate::connector::common::Common;
-use crate::connector::dial::Node;
+use crate::connector::dial::{self, AttemptError, Avoid, Common, Node, Search};
 use crate::connector::failure::StreamFailure;
+use crate::connector::header::Header;
 use crate::connector::login::{Authenticator, Login};
 use crate::connector::relay::{Relay, close_with};
-use crate::guard::LogLimit;
+use crate::guard::{LogLimit, Secret};
 use crate::wire::Transport;
 use crate::xmpp::Domain;
+
+/// A command that [`Connector::supervise`](crate::Connector::supervise) starts and stops, with all its children.
+pub trait Program {
+    /// Starts it, and returns its process id. The previous run is gone.
+    ///
+    /// # Errors
+    ///
+    /// When no process was started.
+    fn start(&mut self) -> io::Result<u32>;
+
+    /// Asks it to exit.
+    fn terminate(&mut self);
+
+    /// Ends it.
+    fn kill(&mut self);
+
+    /// Each run yields [`ProgramEvent::Exited`] and then [`ProgramEvent::Gone`].
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<ProgramEvent>;
+
+    /// If the connector dies, or still has not killed the command at `kill_at`, something else must kill it and then
+    /// pass `token` to [`ConnectorConfig::release`](crate::ConnectorConfig::release).
+    fn guard(&mut self, token: Option<&str>, kill_at: Option<Instant>);
+}
+
+/// What has happened to a [`Program`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProgramEvent {
+    /// Its first process has ended.
+    Exited(ExitStatus),
+    /// None of its processes is left.
+    Gone,
+}
 
 /// An authenticated connection for the command's domain.
 pub(in crate::connector) type Candidate = (Transport, Login);
@@ -312,6 +348,34 @@ impl<'a, P: Program> Driver<'a, P> {
                 domain = %self.domain, %reason, undelivered,
                 "The command's instance was refused or has ended"
             );
+        }
+    }
+}
+
+/// Ends when a node has released the instance of `token`, or has refused to. Its lease then has to run out.
+pub(in crate::connector) async fn release(
+    nodes: Arc<[Arc<Node>]>,
+    last_node: Option<(Arc<Node>, SocketAddr)>,
+    domain: Domain,
+    (secret, token): (Secret, String),
+) {
+    let header = Arc::new(Header::for_command(&domain));
+    // Only that node can remove a row that is still its own.
+    let mut search = Search::new(nodes, header, Avoid::Nothing, Instant::now());
+    if let Some((node, address)) = last_node {
+        search.begin_with(&node, address);
+    }
+    loop {
+        let outcome = match search.next().await {
+            Ok(opened) => {
+                let (node, address) = (Arc::clone(&opened.node), opened.address);
+                let released = dial::release(opened, &secret, &token).await;
+                released.map_err(|error| error.reported(&node, Some(address)))
+            }
+            Err(error) => Err(error),
+        };
+        if let Ok(()) | Err(AttemptError::Refused(_)) = outcome {
+            return;
         }
     }
 }

@@ -7,9 +7,6 @@ mod driver;
 mod machine;
 #[cfg(test)]
 mod model;
-mod program;
-mod release;
 
-pub(super) use driver::{Candidate, Driver};
-pub use program::{Program, ProgramEvent};
-pub(super) use release::release;
+pub(super) use driver::{Candidate, Driver, release};
+pub use driver::{Program, ProgramEvent};

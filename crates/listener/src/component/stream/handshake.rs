@@ -4,16 +4,37 @@ use subtle::{Choice, ConstantTimeEq};
 
 use crate::client::digest;
 use crate::guard::Secret;
-use crate::settings::Candidates;
+use crate::settings::{Candidates, ListenerConfig};
 use crate::xmpp::xml::COMPONENT_ACCEPT;
-use crate::xmpp::{StreamId, Tree};
+use crate::xmpp::{Component, StreamId, Tree};
 
 /// Length of a digest in hexadecimal.
 const DIGEST_LEN: usize = 40;
 
+/// A component that has proven to know a secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Authenticated {
+    /// What it registers.
+    pub component: Component,
+    /// The secret.
+    pub secret: Secret,
+}
+
+impl Authenticated {
+    /// Tells if its connection may stay open under `config`, which has replaced the one that it
+    /// was authenticated under (contract A4).
+    pub(crate) fn stays_valid(&self, config: &ListenerConfig) -> bool {
+        let candidates = config.secrets.of(&self.component, &config.hosts);
+        match config.disconnect_revoked {
+            true => candidates.contains(&self.secret),
+            false => !candidates.is_empty(),
+        }
+    }
+}
+
 /// Whether a handshake proves knowledge of the secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(super) enum Proof {
     /// Of this secret.
     Valid(Secret),
     /// A digest that is not in lower case, right or wrong.
@@ -23,7 +44,7 @@ pub(crate) enum Proof {
 
 /// Judges `text`, the content of a `<handshake/>` for this stream. Does as much whether there
 /// are two secrets, one or none: how long it takes does not tell which names can be opened.
-pub(crate) fn judge(id: &StreamId, candidates: &Candidates, text: &str) -> Proof {
+pub(super) fn judge(id: &StreamId, candidates: &Candidates, text: &str) -> Proof {
     const NO_SECRET: &str = "0123456789abcdef";
     let given = text.trim_matches([' ', '\t', '\r', '\n']);
     let mut proven = None;
@@ -46,7 +67,7 @@ pub(crate) fn judge(id: &StreamId, candidates: &Candidates, text: &str) -> Proof
 /// The text of `element` if it is a handshake: references resolved, CDATA sections included.
 /// `None` if it is another element, or has elements inside. `element` is well-formed and declares
 /// every prefix that it uses.
-pub(crate) fn text_of_handshake(element: &[u8]) -> Option<String> {
+pub(super) fn text_of_handshake(element: &[u8]) -> Option<String> {
     let tree = Tree::read(element)?;
     let is_handshake = tree.is("handshake", "") || tree.is("handshake", COMPONENT_ACCEPT);
     (is_handshake && tree.children.is_empty()).then_some(tree.text)

@@ -7,6 +7,14 @@ use tokio::time::Instant;
 /// The two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 1000;
 
+/// The node's permission to run the command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::connector) enum Permit {
+    Unlimited,
+    /// Another copy may start at this time.
+    Until(Instant),
+}
+
 /// The latest timestamp of the node, and its time on this machine's clock.
 #[derive(Debug, Default)]
 pub(super) struct NodeClock(Option<(Duration, Instant)>);

@@ -1,4 +1,6 @@
 //! Opens a stream to a node, up to the node's header. That registers nothing, so several can be opened at once.
+//!
+//! Registers, resumes or releases an instance on an opened stream.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,8 +13,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::node::Node;
 use crate::client::{ClientHandshake, HandshakeReply};
+use crate::component::RS;
 use crate::connector::failure::StreamFailure;
 use crate::connector::header::{Header, Terms};
+use crate::connector::session::{Accepted, SM};
+use crate::guard::Secret;
 use crate::port::sockets;
 use crate::wire::{Conversation, DialError, Patience, TlsFailure, Transport, ask_tcp};
 use crate::xmpp::Tree;
@@ -20,15 +25,24 @@ use crate::xmpp::xml::{Limits, STREAMS};
 
 /// For TCP, TLS and the headers together. The search does not wait this long before it tries the next node.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node waits up to four seconds for a leader.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
 const STARTTLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
 
 /// A stream that is ready for the handshake.
 pub(in crate::connector) struct Opened {
     pub(in crate::connector) node: Arc<Node>,
     pub(in crate::connector) address: SocketAddr,
-    pub(super) conversation: Conversation,
-    pub(super) handshake: ClientHandshake,
-    pub(super) terms: Terms,
+    conversation: Conversation,
+    handshake: ClientHandshake,
+    terms: Terms,
+}
+
+/// A stream that a node has accepted.
+pub(in crate::connector) struct Joined {
+    pub(in crate::connector) transport: Transport,
+    pub(in crate::connector) accepted: Accepted,
 }
 
 #[derive(Debug)]
@@ -116,6 +130,98 @@ pub(super) async fn open(
     })
 }
 
+/// Resumes the instance of `token`, or registers a new one.
+pub(super) async fn handshake(
+    mut opened: Opened,
+    secret: Secret,
+    token: Option<String>,
+    timeout: Duration,
+) -> Result<Joined, AttemptError> {
+    let deadline = Instant::now() + timeout;
+    opened.conversation.set_patience(until(deadline));
+    let outcome = negotiate(&mut opened, &secret, token).await;
+    let conversation = opened.conversation;
+    match outcome {
+        Ok(token) => Ok(Joined {
+            transport: conversation.transport,
+            accepted: Accepted {
+                framer: conversation.framer,
+                input: conversation.buffer.as_slice().to_vec(),
+                token,
+                terms: opened.terms,
+            },
+        }),
+        Err(AttemptError::TimedOut) => {
+            reset(conversation.transport);
+            Err(AttemptError::TimedOut)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Removes the instance of `token`.
+pub(in crate::connector) async fn release(
+    mut opened: Opened,
+    secret: &Secret,
+    token: &str,
+) -> Result<(), AttemptError> {
+    let unsupported = || AttemptError::Failed("this node cannot release an instance".to_owned());
+    let conversation = &mut opened.conversation;
+    conversation.set_patience(until(Instant::now() + RELEASE_TIMEOUT));
+    if !opened.terms.has_resumption {
+        return Err(unsupported());
+    }
+    let handshake = opened.handshake.request(secret);
+    let request = format!("<release xmlns='{RS}' previd='{token}'/>{handshake}");
+    conversation.write(request.as_bytes()).await?;
+    let is_released = next_element(conversation).await?.is("released", RS);
+    is_released.then_some(()).ok_or_else(unsupported)
+}
+
+/// Returns the instance's token, if it has one.
+async fn negotiate(
+    opened: &mut Opened,
+    secret: &Secret,
+    token: Option<String>,
+) -> Result<Option<String>, AttemptError> {
+    let unexpected = || AttemptError::Failed("unexpected response to the handshake".to_owned());
+    let conversation = &mut opened.conversation;
+    let request = match (&token, opened.terms.has_resumption) {
+        (None, false) => String::new(),
+        (None, true) => format!("<enable xmlns='{SM}' resume='true'/>"),
+        (Some(token), true) => format!("<resume xmlns='{SM}' previd='{token}' h='0'/>"),
+        (Some(_), false) => {
+            // A node that refuses the header sends its error in the same write.
+            if conversation.buffer.as_slice().starts_with(b"<stream:error") {
+                next_element(conversation).await?;
+            }
+            let cause = "this node cannot resume an instance: upgrade it";
+            return Err(AttemptError::Failed(cause.to_owned()));
+        }
+    };
+    let handshake = opened.handshake.request(secret);
+    let request = format!("{request}{handshake}");
+    conversation.write(request.as_bytes()).await?;
+    let reply = next_element(conversation).await?;
+    if ClientHandshake::classify(&reply) != HandshakeReply::Accepted {
+        return Err(unexpected());
+    }
+    if !opened.terms.has_resumption {
+        return Ok(None);
+    }
+    let response = next_element(conversation).await?;
+    let is_token = |id: &&str| id.bytes().all(|it| it.is_ascii_alphanumeric());
+    match (response.namespace(), response.name(), &token) {
+        (SM, "resumed", Some(_)) => Ok(token),
+        (SM, "failed", None) => Ok(None),
+        (SM, "enabled", None) => {
+            let id = response.attribute("id").filter(is_token);
+            Ok(Some(id.ok_or_else(unexpected)?.to_owned()))
+        }
+        _ => Err(unexpected()),
+    }
+}
+
 /// Closes a connection so that the node discards its unread input.
 pub(in crate::connector) fn reset(transport: Transport) {
     let _best_effort = ask_tcp(&transport.writing, |socket| {
@@ -126,7 +232,7 @@ pub(in crate::connector) fn reset(transport: Transport) {
 }
 
 /// The next element other than stream features. A stream error is an error.
-pub(super) async fn next_element(conversation: &mut Conversation) -> Result<Tree, AttemptError> {
+async fn next_element(conversation: &mut Conversation) -> Result<Tree, AttemptError> {
     loop {
         let element = checked(conversation.element().await?)?;
         if !element.is("features", STREAMS) {
@@ -190,7 +296,7 @@ fn converse(transport: Transport, deadline: Instant) -> Conversation {
     Conversation::new(transport, limits, until(deadline))
 }
 
-pub(super) fn until(deadline: Instant) -> Patience {
+fn until(deadline: Instant) -> Patience {
     Patience {
         answer: deadline.saturating_duration_since(Instant::now()),
         deadline,
