@@ -2,7 +2,7 @@
 //!
 //! - `listener`: a port for components; `connection`: the tasks of one of them
 //! - `stream`: its stream as a state machine, without I/O; `handshake`, `authenticated`: its secret
-//! - `registrar`, `router`: what the program does for the listener; `give_back`: what it gets back
+//! - `registrar`, `router`: what the program does for the listener; `return_undelivered`: what it gets back
 
 mod connection;
 mod registrar;
@@ -15,6 +15,6 @@ pub use registrar::{ConnectionId, Permit, RegisterError, RegisterRequest, Regist
 pub(crate) use resumption::RS;
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub use router::{RouteSession, Router};
-pub(crate) use router::{bounce_unacknowledged, give_back};
+pub(crate) use router::{bounce_unacknowledged, return_undelivered};
 pub(crate) use stream::HANDSHAKE;
 pub use stream::Stream;

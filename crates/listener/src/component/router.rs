@@ -9,7 +9,7 @@ use crate::port::ListenerMetrics;
 pub use crate::wire::RouteSession;
 
 /// Undelivered stanzas that are answered before others have their turn.
-const ANSWERED_AT_ONCE: u32 = 128;
+const BOUNCE_BATCH: u32 = 128;
 
 /// Takes stanzas to where they belong. Implemented by the node.
 pub trait Router: Send + Sync + 'static {
@@ -36,7 +36,7 @@ pub trait Router: Send + Sync + 'static {
 
 /// Has `router` take back what was not written of what `outbox` had, `deliveries`, which is settled then. That is much
 /// work for a long queue, and goes on if the future is dropped.
-pub(crate) async fn give_back(
+pub(crate) async fn return_undelivered(
     outbox: &Arc<Outbox>,
     deliveries: Vec<Delivery>,
     router: &Arc<impl Router>,
@@ -48,24 +48,24 @@ pub(crate) async fn give_back(
     let (outbox, router) = (Arc::clone(outbox), Arc::clone(router));
     let stanzas = deliveries.iter().map(|d| u64::from(d.count)).sum();
     ListenerMetrics::add(&metrics.undelivered, stanzas);
-    let answering = FairShare::new(Box::pin(async move {
+    let bouncing = FairShare::new(Box::pin(async move {
         // Also if that fails: newer stanzas for the domain wait for it.
-        let settled = SettledAtLast(outbox);
-        let (mut some, mut stanzas) = (Vec::new(), 0);
+        let settled = SettleOnDrop(outbox);
+        let (mut batch, mut stanzas) = (Vec::new(), 0);
         for delivery in deliveries {
             stanzas += delivery.count;
-            some.push(delivery);
-            if stanzas >= ANSWERED_AT_ONCE {
-                router.undelivered_from(&settled.0, std::mem::take(&mut some));
+            batch.push(delivery);
+            if stanzas >= BOUNCE_BATCH {
+                router.undelivered_from(&settled.0, std::mem::take(&mut batch));
                 stanzas = 0;
             }
             if is_turn_over() {
                 yield_now().await;
             }
         }
-        router.undelivered_from(&settled.0, some);
+        router.undelivered_from(&settled.0, batch);
     }));
-    if let Err(error) = tokio::spawn(answering).await {
+    if let Err(error) = tokio::spawn(bouncing).await {
         tracing::error!(
             event = "bounce_task_failed",
             %error,
@@ -88,9 +88,9 @@ pub(crate) async fn bounce_unacknowledged(deliveries: Vec<Delivery>, router: &im
 }
 
 /// Says at the end of its life that nothing comes back from an outbox any more.
-struct SettledAtLast(Arc<Outbox>);
+struct SettleOnDrop(Arc<Outbox>);
 
-impl Drop for SettledAtLast {
+impl Drop for SettleOnDrop {
     fn drop(&mut self) {
         self.0.settle();
     }

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::header::{Header, Terms};
-use super::session::{Accepted, Session};
+use super::header::{ComponentHeader, NodeCapabilities};
+use super::session::{AcceptedStream, ConnectorSession};
 use crate::xmpp::xml::{Framer, Limits};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Does for a session what its relay does. Events that a relay could not have are ignored.
 pub struct ConnectorDriver {
-    session: Session,
-    header: Header,
+    session: ConnectorSession,
+    header: ComponentHeader,
     now: Instant,
 }
 
@@ -25,10 +25,13 @@ impl ConnectorDriver {
             .lenient()
             .read_header(header)
             .ok()??;
-        let (header, now) = (Header::read(header.get(..parsed.len)?)?, Instant::now());
+        let (header, now) = (
+            ComponentHeader::read(header.get(..parsed.len)?)?,
+            Instant::now(),
+        );
         let session = match is_command {
-            true => Session::for_command(header.clone(), TIMEOUT, now),
-            false => Session::new(header.clone(), TIMEOUT, now),
+            true => ConnectorSession::for_command(header.clone(), TIMEOUT, now),
+            false => ConnectorSession::new(header.clone(), TIMEOUT, now),
         };
         Some(Self {
             session,
@@ -39,19 +42,22 @@ impl ConnectorDriver {
 
     /// A node with this stream header accepts the session, if it needs one. False if not.
     pub fn connect(&mut self, header: &[u8]) -> bool {
-        let (mut framer, terms) = (Framer::new(Limits::forwarded()), Terms::read(header));
+        let (mut framer, capabilities) = (
+            Framer::new(Limits::forwarded()),
+            NodeCapabilities::read(header),
+        );
         if self.session.need().is_none() || !matches!(framer.read_header(header), Ok(Some(_))) {
             return false;
         }
         let token = self.session.begin_handshake();
-        let token = token.or_else(|| terms.has_resumption.then(|| "00".repeat(32)));
+        let token = token.or_else(|| capabilities.has_resumption.then(|| "00".repeat(32)));
         let input = Vec::new();
         self.session.accepted(
-            Accepted {
+            AcceptedStream {
                 framer,
                 input,
                 token,
-                terms,
+                capabilities,
             },
             self.now,
         );

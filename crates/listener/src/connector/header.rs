@@ -12,9 +12,9 @@ use crate::xmpp::xml::{Framer, Limits};
 
 /// The parts of a component's header that name it or give its stanzas their meaning, as it wrote them.
 #[derive(Debug, Clone)]
-pub(super) struct Header(ClientHandshake);
+pub(super) struct ComponentHeader(ClientHandshake);
 
-impl Header {
+impl ComponentHeader {
     /// Reads a header that a [`Framer`] has accepted.
     pub(super) fn read(header: &[u8]) -> Option<Self> {
         let tag = start_tag(header)?;
@@ -73,7 +73,7 @@ impl Header {
 
 /// What a node's header says about its listener (`docs/reference/resumption.md`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Terms {
+pub(super) struct NodeCapabilities {
     pub(super) has_resumption: bool,
     /// Revision 1: the node understands `<end/>`, and signs its pings.
     pub(super) is_revised: bool,
@@ -81,7 +81,7 @@ pub(super) struct Terms {
     pub(super) write_timeout: Option<Duration>,
 }
 
-impl Terms {
+impl NodeCapabilities {
     pub(super) fn read(header: &[u8]) -> Self {
         let tag = start_tag(header);
         let number = |name| -> Option<u32> {
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn only_the_name_and_what_stanzas_inherit_reach_the_node() {
-        let header = Header::read(
+        let header = ComponentHeader::read(
             b"<?xml version='1.0'?>\n<s:stream xmlns:s=\"http://etherx.jabber.org/streams\" \
               xmlns = 'jabber:component:accept' to='a&#46;b' version='1.0' resumption='9' \
               xmlns:x=\"urn:it's\" x:y='z' xml:lang='de' is_subdomain='true'>",
@@ -127,7 +127,7 @@ mod tests {
              is_subdomain='true' resumption='1'>"
         );
         assert_eq!(header.end_tag(), "</s:stream>");
-        assert!(Terms::read(header.open().as_bytes()).has_resumption);
-        assert!(!Terms::read(header.open_before_tls().as_bytes()).has_resumption);
+        assert!(NodeCapabilities::read(header.open().as_bytes()).has_resumption);
+        assert!(!NodeCapabilities::read(header.open_before_tls().as_bytes()).has_resumption);
     }
 }

@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::header::Header;
+use super::header::ComponentHeader;
 use crate::component::Stream;
 use crate::guard::{LogLimit, Secret};
 use crate::settings::{ListenerConfig, Secrets};
@@ -27,7 +27,7 @@ pub type SecretSource = Box<dyn Fn() -> Result<Secret, String> + Send + Sync>;
 pub(super) struct Login {
     pub(super) domain: Domain,
     pub(super) is_subdomain: bool,
-    pub(super) header: Header,
+    pub(super) header: ComponentHeader,
     /// Every handshake for this component uses it, so that revoking it on the nodes affects the component.
     pub(super) secret: Secret,
     /// What the component sent after its handshake.
@@ -41,7 +41,7 @@ pub(super) struct Authenticator {
     log_limit: LogLimit,
 }
 
-struct Negotiation<'a> {
+struct LoginNegotiation<'a> {
     transport: &'a mut Transport,
     stream: Stream,
     buffer: ReadBuffer,
@@ -67,7 +67,7 @@ impl Authenticator {
         stop: &CancellationToken,
     ) -> Result<Login, Farewell> {
         let deadline = Instant::now() + self.config.state_timeout;
-        let mut negotiation = Negotiation {
+        let mut negotiation = LoginNegotiation {
             transport,
             stream: Stream::new(Arc::clone(&self.config), id),
             buffer: ReadBuffer::default(),
@@ -102,7 +102,7 @@ impl Authenticator {
     }
 }
 
-impl Negotiation<'_> {
+impl LoginNegotiation<'_> {
     async fn run(&mut self, authenticator: &Authenticator) -> Result<Login, Farewell> {
         let mut framer = Framer::new(Limits::routed()).lenient();
         let parsed = loop {
@@ -116,7 +116,7 @@ impl Negotiation<'_> {
         if self.transport.writing.write_all(&response).await.is_err() {
             return Err(self.stream.end());
         }
-        let header = Header::read(&self.buffer.split_to(parsed.len)).ok_or_else(|| {
+        let header = ComponentHeader::read(&self.buffer.split_to(parsed.len)).ok_or_else(|| {
             let text = "The stream header cannot be parsed";
             let error = StreamError::new(StreamCondition::NotWellFormed, text);
             self.stream.fail(error)

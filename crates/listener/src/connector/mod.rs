@@ -4,8 +4,8 @@
 //!
 //! - `header`, `failure`: the stream header that goes to a node, and the stream error that goes to a component
 //! - `session`: one component's session as a state machine, without I/O
-//! - `dial`: finds a node and opens a stream to it; `dialler`: does so whenever a session needs one
-//! - `common`: what the sessions share
+//! - `dial`: finds a node and opens a stream to it; `dialer`: does so whenever a session needs one
+//! - `dial_context`: what the sessions share
 //! - `login`: authenticates a component; `relay`: runs its session on sockets; `server`: the port
 //! - `supervisor`: runs a component only while its instance takes traffic
 

@@ -1,4 +1,4 @@
-//! Runs a [`Session`] on the component's socket and on one node's socket after another.
+//! Runs a [`ConnectorSession`] on the component's socket and on one node's socket after another.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -14,10 +14,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::dial::{Closing, Common, Dialler, Node, reset};
-use super::header::Header;
+use super::dial::{ClosingGuard, ConfiguredNode, DialContext, NodeDialer, reset};
+use super::header::ComponentHeader;
 use super::login::Login;
-use super::session::Session;
+use super::session::ConnectorSession;
 use crate::component::HANDSHAKE;
 use crate::guard::Secret;
 use crate::wire::{Transport, closing, is_hung_up, is_reset};
@@ -27,40 +27,40 @@ const READ_SIZE: usize = 64 * 1024;
 /// At the end of a session, a component must accept some bytes within this time.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Upstream {
+struct NodeConnection {
     transport: Transport,
     /// TLS may hold written bytes.
     needs_flush: bool,
 }
 
-pub(super) struct Relay {
-    pub(super) session: Session,
+pub(super) struct SessionRelay {
+    pub(super) session: ConnectorSession,
     domain: Domain,
-    common: Arc<Common>,
+    dial_context: Arc<DialContext>,
     /// `None` while a supervised command is not connected.
     component: Option<Transport>,
-    upstream: Option<Upstream>,
-    dialler: Dialler,
-    closing: Option<Closing>,
+    upstream: Option<NodeConnection>,
+    dialer: NodeDialer,
+    closing: Option<ClosingGuard>,
 }
 
-impl Relay {
-    pub(super) fn new(component: Transport, login: Login, common: Arc<Common>) -> Self {
+impl SessionRelay {
+    pub(super) fn new(component: Transport, login: Login, dial_context: Arc<DialContext>) -> Self {
         let now = Instant::now();
-        let mut session = Session::new(login.header.clone(), common.timeout, now);
+        let mut session = ConnectorSession::new(login.header.clone(), dial_context.timeout, now);
         session.component_input(&login.input, now);
         Self {
             session,
             domain: login.domain.clone(),
             component: Some(component),
             upstream: None,
-            dialler: Dialler::new(
+            dialer: NodeDialer::new(
                 login.domain,
                 login.header,
                 login.secret,
-                Arc::clone(&common),
+                Arc::clone(&dial_context),
             ),
-            common,
+            dial_context,
             closing: None,
         }
     }
@@ -83,14 +83,14 @@ impl Relay {
             let now = Instant::now();
             // Input comes before timers, so that a node whose data is waiting does not count as silent.
             let mut has_progressed = self.read_component(cx, &mut buffer, now);
-            self.close_parted();
+            self.close_detached();
             has_progressed |= self.read_node(cx, &mut buffer, now);
             self.session.advance(now);
             if !self.session.has_node() {
                 self.upstream = None;
             }
             if self.closing.is_none() && self.session.is_closing() {
-                self.closing = Some(self.common.mark_closing(&self.domain));
+                self.closing = Some(self.dial_context.mark_closing(&self.domain));
             }
             has_progressed |= self.poll_dial(cx, now);
             if self.session.is_ended() {
@@ -212,11 +212,11 @@ impl Relay {
     }
 
     fn poll_dial(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let Poll::Ready(joined) = self.dialler.poll(cx, &mut self.session, now) else {
+        let Poll::Ready(joined) = self.dialer.poll(cx, &mut self.session, now) else {
             return false;
         };
         if let Some(joined) = joined {
-            let previous = self.upstream.replace(Upstream {
+            let previous = self.upstream.replace(NodeConnection {
                 transport: joined.transport,
                 needs_flush: false,
             });
@@ -252,11 +252,11 @@ impl Relay {
             mut session,
             component,
             upstream,
-            dialler,
+            dialer,
             closing,
             ..
         } = self;
-        drop((upstream, dialler, closing));
+        drop((upstream, dialer, closing));
         let Some(mut component) = component else {
             return;
         };
@@ -290,16 +290,24 @@ impl Relay {
 
 // === a supervised command ===
 
-impl Relay {
-    pub(super) fn for_command(domain: Domain, secret: Secret, common: Arc<Common>) -> Self {
-        let header = Header::for_command(&domain);
+impl SessionRelay {
+    pub(super) fn for_command(
+        domain: Domain,
+        secret: Secret,
+        dial_context: Arc<DialContext>,
+    ) -> Self {
+        let header = ComponentHeader::for_command(&domain);
         Self {
-            session: Session::for_command(header.clone(), common.timeout, Instant::now()),
+            session: ConnectorSession::for_command(
+                header.clone(),
+                dial_context.timeout,
+                Instant::now(),
+            ),
             domain: domain.clone(),
             component: None,
             upstream: None,
-            dialler: Dialler::new(domain, header, secret, Arc::clone(&common)),
-            common,
+            dialer: NodeDialer::new(domain, header, secret, Arc::clone(&dial_context)),
+            dial_context,
             closing: None,
         }
     }
@@ -308,7 +316,7 @@ impl Relay {
         self.component = Some(component);
         self.session.attach(&login.header);
         self.session.component_input(&login.input, Instant::now());
-        self.close_parted();
+        self.close_detached();
     }
 
     pub(super) const fn has_component(&self) -> bool {
@@ -321,21 +329,21 @@ impl Relay {
             .is_some_and(|it| is_hung_up(&it.writing))
     }
 
-    pub(super) fn last_node(&self) -> Option<(Arc<Node>, SocketAddr)> {
-        self.dialler.last_node()
+    pub(super) fn last_node(&self) -> Option<(Arc<ConfiguredNode>, SocketAddr)> {
+        self.dialer.last_node()
     }
 
     /// Discards the command's input until it ends its stream. A closed socket would cut a graceful shutdown short.
-    pub(super) async fn mute(self) {
+    pub(super) async fn discard_input(self) {
         let Self {
             session,
             component,
             upstream,
-            dialler,
+            dialer,
             closing,
             ..
         } = self;
-        drop((upstream, dialler, closing));
+        drop((upstream, dialer, closing));
         let Some(mut component) = component else {
             return;
         };
@@ -356,8 +364,8 @@ impl Relay {
         close_with(component, "</stream:stream>".into());
     }
 
-    fn close_parted(&mut self) {
-        if let Some(bytes) = self.session.take_parting()
+    fn close_detached(&mut self) {
+        if let Some(bytes) = self.session.take_closing_bytes()
             && let Some(component) = self.component.take()
         {
             close_with(component, bytes);
@@ -367,9 +375,9 @@ impl Relay {
 
 /// Writes `bytes` and closes the socket, in the background.
 pub(super) fn close_with(transport: Transport, bytes: BytesMut) {
-    let farewell = Farewell {
+    let close_frame = Farewell {
         bytes: bytes.freeze(),
         error: None,
     };
-    tokio::spawn(async move { closing::close(transport, &farewell).await });
+    tokio::spawn(async move { closing::close(transport, &close_frame).await });
 }

@@ -12,10 +12,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::dial::{Common, NodeAddress};
+use super::dial::{DialContext, NodeAddress};
 use super::login::{Authenticator, Login, SecretSource};
-use super::relay::Relay;
-use super::supervisor::{Candidate, Driver, Program, release};
+use super::relay::SessionRelay;
+use super::supervisor::{CommandConnection, Program, SupervisorDriver, release};
 use crate::guard::{Crowd, LogLimit, Printable};
 use crate::port::{Accepted, Listener, Place, Port};
 use crate::settings::{ListenerConfig, Secrets};
@@ -55,7 +55,7 @@ impl ConnectorConfig {
     /// Tells the cluster that the command of the instance with `token` is gone. See [`Program::guard`].
     pub async fn release(&self, domain: &Domain, token: String) {
         if let Ok(secret) = (self.secret)() {
-            let nodes = Common::new(self.nodes.clone(), self.timeout).nodes;
+            let nodes = DialContext::new(self.nodes.clone(), self.timeout).nodes;
             release(nodes, None, domain.clone(), (secret, token)).await;
         }
     }
@@ -64,15 +64,15 @@ impl ConnectorConfig {
 /// Accepts XEP-0114 components, and keeps them connected while their instances move between nodes.
 pub struct Connector {
     listener: Listener,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectorContext>,
 }
 
-struct Shared {
-    common: Arc<Common>,
+struct ConnectorContext {
+    dial_context: Arc<DialContext>,
     authenticator: Authenticator,
     refusal_log: LogLimit,
     /// The domain of the supervised command, and where its connections go.
-    command: OnceLock<(Domain, mpsc::Sender<Candidate>)>,
+    command: OnceLock<(Domain, mpsc::Sender<CommandConnection>)>,
 }
 
 impl Connector {
@@ -83,8 +83,8 @@ impl Connector {
     /// When the port cannot be opened, or the secret cannot be read.
     pub fn bind(config: ConnectorConfig) -> io::Result<Self> {
         let authenticator = Authenticator::new(config.listen, config.secret);
-        let shared = Arc::new(Shared {
-            common: Arc::new(Common::new(config.nodes, config.timeout)),
+        let shared = Arc::new(ConnectorContext {
+            dial_context: Arc::new(DialContext::new(config.nodes, config.timeout)),
             authenticator: authenticator.map_err(io::Error::other)?,
             refusal_log: LogLimit::default(),
             command: OnceLock::new(),
@@ -119,8 +119,13 @@ impl Connector {
     pub async fn supervise(self, domain: Domain, program: impl Program, stop: CancellationToken) {
         let (shared, (sender, candidates)) = (Arc::clone(&self.shared), mpsc::channel(1));
         shared.command.get_or_init(|| (domain.clone(), sender));
-        let common = Arc::clone(&shared.common);
-        let driver = Driver::new((domain, program), common, &shared.authenticator, candidates);
+        let dial_context = Arc::clone(&shared.dial_context);
+        let driver = SupervisorDriver::new(
+            (domain, program),
+            dial_context,
+            &shared.authenticator,
+            candidates,
+        );
         let stop_serving = CancellationToken::new();
         let serving = tokio::spawn(self.serve(stop_serving.clone()));
         driver.run(&stop).await;
@@ -130,10 +135,10 @@ impl Connector {
 
     /// Serves components until `stop` is cancelled, and then ends their streams.
     pub async fn serve(self, stop: CancellationToken) {
-        let door = self.listener.open(&stop);
-        let port = Arc::clone(&door.port);
+        let acceptor = self.listener.open(&stop);
+        let port = Arc::clone(&acceptor.port);
         let serving =
-            door.run(|accepted| Arc::clone(&self.shared).serve(Arc::clone(&port), accepted));
+            acceptor.run(|accepted| Arc::clone(&self.shared).serve(Arc::clone(&port), accepted));
         tokio::select! {
             () = serving => {}
             () = stop.cancelled().then(|()| sleep(STOP_TIMEOUT)) => {}
@@ -151,7 +156,7 @@ fn connection_limits(open_files: Option<u64>) -> (usize, usize) {
     (unauthenticated, components.clamp(1, Semaphore::MAX_PERMITS))
 }
 
-impl Shared {
+impl ConnectorContext {
     async fn serve(self: Arc<Self>, port: Arc<Port>, accepted: Accepted) {
         let Some(negotiating) = port.let_in(&accepted).await else {
             return;
@@ -167,13 +172,13 @@ impl Shared {
             () = guest.sent_away() => None,
         };
         drop((guest, negotiating));
-        let Some((transport, login, _place)) = admitted else {
+        let Some((transport, login, _slot)) = admitted else {
             return;
         };
         match self.command.get().filter(|it| it.0 == login.domain) {
             Some((_, command)) => drop(command.send((transport, login)).await),
             None => {
-                let relay = Relay::new(transport, login, Arc::clone(&self.common));
+                let relay = SessionRelay::new(transport, login, Arc::clone(&self.dial_context));
                 relay.run(&port.stop.token.child_token()).await;
             }
         }
@@ -188,7 +193,7 @@ impl Shared {
     ) -> Option<(Transport, Login, Place)> {
         let (id, stop) = (StreamId::random().ok()?, &port.stop.token);
         let is_command = |login: &Login| self.command.get().is_some_and(|it| it.0 == login.domain);
-        let farewell = match self.authenticator.log_in(&mut transport, id, stop).await {
+        let close_frame = match self.authenticator.log_in(&mut transport, id, stop).await {
             Ok(login) if login.is_subdomain && is_command(&login) => refusal(
                 StreamCondition::HostUnknown,
                 "A connector with a command does not support is_subdomain",
@@ -196,16 +201,19 @@ impl Shared {
             Ok(login) => {
                 let limit = port.config.load().state_timeout;
                 match timeout(limit, port.places.take()).await {
-                    Ok(Some(place)) => return Some((transport, login, place)),
+                    Ok(Some(slot)) => return Some((transport, login, slot)),
                     Ok(None) | Err(_) => refusal(
                         StreamCondition::ResourceConstraint,
                         "The connector's limit of open files allows no further component",
                     ),
                 }
             }
-            Err(farewell) => farewell,
+            Err(close_frame) => close_frame,
         };
-        if let Some(error) = farewell.error.as_ref().filter(|_| farewell.is_fault())
+        if let Some(error) = close_frame
+            .error
+            .as_ref()
+            .filter(|_| close_frame.is_fault())
             && let Some(suppressed) = self.refusal_log.admit()
         {
             tracing::warn!(
@@ -214,11 +222,11 @@ impl Shared {
                 "Refused a component"
             );
         }
-        if farewell.is(StreamCondition::NotAuthorized) {
+        if close_frame.is(StreamCondition::NotAuthorized) {
             let delay = port.refusals.lock().fail(peer.ip().into(), Instant::now());
             sleep(delay).await;
         }
-        closing::close(transport, &farewell).await;
+        closing::close(transport, &close_frame).await;
         None
     }
 }

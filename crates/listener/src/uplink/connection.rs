@@ -16,7 +16,7 @@ use super::fault::{HostEnd, HostError, HostFault};
 use super::handshake::Joining;
 use super::probes::{ProbeId, Probes};
 use super::server_type::ServerType;
-use crate::component::{RouteSession, Router, bounce_unacknowledged, give_back};
+use crate::component::{RouteSession, Router, bounce_unacknowledged, return_undelivered};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
@@ -34,7 +34,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 /// A server that takes nothing for so long is given up.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it may take to read what is left when the stream ends.
-const LAST_WRITES: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a server is asked to accept us as its component.
 #[derive(Clone)]
@@ -107,18 +107,18 @@ impl HostStream {
                 .map_err(|failure| DialError::Tls(failure.to_string()))?,
             None => Transport::tcp(socket),
         };
-        let patience = Patience {
+        let timeouts = Patience {
             answer: WRITE_TIMEOUT,
             deadline,
         };
-        let mut conversation = Conversation::new(transport, Limits::routed(), patience);
+        let mut conversation = Conversation::new(transport, Limits::routed(), timeouts);
         conversation.write(&joining.open()).await?;
         let header = conversation.header().await?;
         conversation.write(&joining.header(&header)?).await?;
-        let answer = conversation.element().await?;
+        let reply = conversation.element().await?;
         joining
-            .accepted(&answer)
-            .map_err(|error| HostError::new(HostFault::of(&answer), error))?;
+            .accepted(&reply)
+            .map_err(|error| HostError::new(HostFault::of(&reply), error))?;
         Ok(Self {
             conversation,
             server_type: ServerType::guess(&header.id.unwrap_or_default()),
@@ -201,24 +201,24 @@ impl HostStream {
             longest: None,
         };
         let writer = WriterTask::spawn(writer, abandon.clone());
-        let host = Host {
+        let handler = UplinkHandler {
             rule: SenderRule::of_server(),
             session,
-            last_words: None,
+            stream_error: None,
             probes: probes.cloned(),
         };
         let shaper = Shaper::unlimited();
         let mut reader = Reader::new(
             reading,
             framer.lenient(),
-            host,
+            handler,
             Arc::clone(&outbox),
             shaper,
             Arc::clone(&metrics),
         );
         reader.buffer = buffer;
-        let hush = CancellationToken::new();
-        let mut reading = FairShare::new(Box::pin(reader.run(hush.clone())));
+        let stop_reading = CancellationToken::new();
+        let mut reading = FairShare::new(Box::pin(reader.run(stop_reading.clone())));
         let mut is_silent = false;
         let ended = tokio::select! {
             ended = &mut reading => Some(ended),
@@ -233,7 +233,7 @@ impl HostStream {
         };
         outbox.close(CloseReason::Ended);
         let mut finishing = pin!(async {
-            let mut finished = writer.finish(Flush::Within(LAST_WRITES)).await?;
+            let mut finished = writer.finish(Flush::Within(FLUSH_TIMEOUT)).await?;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
@@ -253,7 +253,7 @@ impl HostStream {
         let (reader, end) = match ended {
             Some(ended) => ended,
             None => {
-                hush.cancel();
+                stop_reading.cancel();
                 reading.await
             }
         };
@@ -272,7 +272,7 @@ impl HostStream {
         let mut finished = finished.unwrap_or_default();
         finished.unwritten.extend(outbox.finish());
         let unwritten = std::mem::take(&mut finished.unwritten);
-        give_back(&outbox, unwritten, router, &metrics).await;
+        return_undelivered(&outbox, unwritten, router, &metrics).await;
         let bounce = |unacknowledged| {
             let mut stanzas = probes.map(|it| it.take_unconfirmed()).unwrap_or_default();
             stanzas.extend(unacknowledged);
@@ -289,7 +289,7 @@ impl HostStream {
             bounce(finished.outstanding.finish()).await;
             return reason;
         }
-        let farewell = Farewell {
+        let close_frame = Farewell {
             bytes: b"</stream:stream>".as_slice().into(),
             error: None,
         };
@@ -298,7 +298,7 @@ impl HostStream {
             _ => LateInput::Discard,
         };
         let close = Close {
-            farewell: &farewell,
+            farewell: &close_frame,
             late,
             count_timeout: async { sleep(LAST_COUNT).await },
             tcp_timeout: sleep(LAST_ACK),
@@ -306,7 +306,7 @@ impl HostStream {
         let is_confirmable = finished.socket.is_some();
         close_stream(
             finished,
-            Closing {
+            ClosingInput {
                 reader,
                 is_confirmable,
             },
@@ -319,23 +319,25 @@ impl HostStream {
 }
 
 /// The input of a stream that this node closes.
-struct Closing<S> {
-    reader: Box<Reader<Host<S>>>,
+struct ClosingInput<S> {
+    reader: Box<Reader<UplinkHandler<S>>>,
     /// The server gets a closing tag.
     is_confirmable: bool,
 }
 
-impl<S: HostRouter> Input for Closing<S> {
+impl<S: HostRouter> Input for ClosingInput<S> {
     /// A server responds to the closing tag after it has handled the rest. A proxy may close the connection on its own.
     async fn listen(&mut self, stop: &CancellationToken) {
         let has_ended = matches!(self.reader.read(stop).await, ReadEnd::Ended);
-        let Host {
-            probes, last_words, ..
+        let UplinkHandler {
+            probes,
+            stream_error,
+            ..
         } = &self.reader.party;
         if let Some(probes) = probes
             && self.is_confirmable
             && has_ended
-            && last_words.is_none()
+            && stream_error.is_none()
             && !(self.reader.is_cut_off() && probes.is_overdue())
         {
             probes.acknowledge_all();
@@ -347,9 +349,9 @@ impl<S: HostRouter> Input for Closing<S> {
     }
 }
 
-fn reason<S>(host: &Host<S>, end: &ReadEnd) -> HostEnd {
-    if let Some(words) = &host.last_words {
-        return words.clone();
+fn reason<S>(handler: &UplinkHandler<S>, end: &ReadEnd) -> HostEnd {
+    if let Some(description) = &handler.stream_error {
+        return description.clone();
     }
     let reason = match end {
         ReadEnd::Stopped => "closed by this node".to_owned(),
@@ -373,15 +375,15 @@ pub trait HostRouter: RouteSession {
 }
 
 /// The server whose component we are, as one that sends: for its users, and for all whom it federates with.
-struct Host<S> {
+struct UplinkHandler<S> {
     rule: SenderRule,
     session: S,
     /// With what it has ended the stream.
-    last_words: Option<HostEnd>,
+    stream_error: Option<HostEnd>,
     probes: Option<Arc<Probes>>,
 }
 
-impl<S: HostRouter> Party for Host<S> {
+impl<S: HostRouter> Party for UplinkHandler<S> {
     // One user's stanza must not cost the others their connection.
     const SKIPS: bool = true;
 
@@ -394,19 +396,19 @@ impl<S: HostRouter> Party for Host<S> {
     }
 
     fn hear(&mut self, framer: &Framer, buffer: &[u8], element: &Stanza) -> ControlFlow<ReadEnd> {
-        let mut alone = BytesMut::new();
-        framer.rewrite(buffer, element, &mut alone);
+        let mut standalone = BytesMut::new();
+        framer.rewrite(buffer, element, &mut standalone);
         if !element.is_stream_error() {
             let probe = self.probes.as_ref().zip(ProbeId::of(buffer, element));
             if !probe.is_some_and(|(probes, id)| probes.receive(id))
                 && let Ok(domain) = jid::prepared_domain(element.recipient_in(buffer))
             {
-                self.session.pass_probe(&domain, alone.freeze());
+                self.session.pass_probe(&domain, standalone.freeze());
             }
             return ControlFlow::Continue(());
         }
         note_stream_error(buffer, element);
-        self.last_words = Tree::read(&alone).map(|error| {
+        self.stream_error = Tree::read(&standalone).map(|error| {
             let reason = format!("the server ended the stream: {}", error.error_words());
             HostEnd::new(HostFault::of(&error), reason)
         });

@@ -45,10 +45,10 @@ pub struct HostEnd {
 
 impl HostFault {
     pub(super) fn of(stream_error: &Tree) -> Self {
-        let says = |condition| stream_error.child(condition, CONDITIONS).is_some();
-        if says("not-authorized") || says("host-unknown") {
+        let has_condition = |condition| stream_error.child(condition, CONDITIONS).is_some();
+        if has_condition("not-authorized") || has_condition("host-unknown") {
             Self::Credentials
-        } else if says("conflict") {
+        } else if has_condition("conflict") {
             Self::Conflict
         } else {
             Self::Closed

@@ -48,27 +48,27 @@ impl Joining {
             return Ok(());
         }
         let domain = &self.domain;
-        let says = |condition| element.child(condition, CONDITIONS).is_some();
+        let has_condition = |condition| element.child(condition, CONDITIONS).is_some();
         let advice = match () {
-            () if says("not-authorized") => {
+            () if has_condition("not-authorized") => {
                 format!(
                     "the server has a different password for {domain} or, on ejabberd, no such \
                      component"
                 )
             }
-            () if says("conflict") => format!(
+            () if has_condition("conflict") => format!(
                 "{domain} is connected to the server already: by another program, by a node that \
                  is not in this [cluster], or by a stale connection (to replace those, set \
                  component_conflict_resolve = \"kick_old\" in Prosody, or conflict_behaviour = \"kick_old\" in \
                  MongooseIM)"
             ),
-            () if says("host-unknown") => {
+            () if has_condition("host-unknown") => {
                 format!("the server has no component {domain}: declare it there")
             }
             () => "see the server's log".to_owned(),
         };
-        let words = element.error_words();
-        Err(DialError::Refused(format!("{words} ({advice})")))
+        let description = element.error_words();
+        Err(DialError::Refused(format!("{description} ({advice})")))
     }
 }
 
@@ -92,28 +92,28 @@ mod tests {
     #[test]
     fn contract_u1_the_handshake_is_that_of_xep_0114() {
         let streams = "xmlns:stream='http://etherx.jabber.org/streams'";
-        let answer = header(&format!(
+        let response = header(&format!(
             "<stream:stream {streams} xmlns='jabber:component:accept' id='3BF96D32' from='x'>"
         ));
         let expected = "<handshake>aaee83c26aeeafcbabeabfcbcd50df997e0a2a1e</handshake>";
-        assert_eq!(joining().header(&answer), Ok(expected.into()));
-        let of_clients = header(&format!(
+        assert_eq!(joining().header(&response), Ok(expected.into()));
+        let client_header = header(&format!(
             "<stream:stream {streams} xmlns='jabber:client' id='3BF96D32'>"
         ));
-        assert!(joining().header(&of_clients).is_err());
+        assert!(joining().header(&client_header).is_err());
     }
 
     #[test]
-    fn contract_u1_a_refusal_says_what_to_mend() {
-        let heard = |element: &str| joining().accepted(&Tree::read(element.as_bytes()).unwrap());
-        assert_eq!(heard("<handshake/>"), Ok(()));
+    fn contract_u1_a_refusal_says_what_to_fix() {
+        let reply = |element: &str| joining().accepted(&Tree::read(element.as_bytes()).unwrap());
+        assert_eq!(reply("<handshake/>"), Ok(()));
         for (condition, advice) in [
             ("not-authorized", "a different password"),
             ("conflict", "kick_old"),
             ("host-unknown", "declare it"),
             ("undefined-condition", "the server's log"),
         ] {
-            let error = heard(&format!(
+            let error = reply(&format!(
                 "<error><{condition} xmlns='{CONDITIONS}'/></error>"
             ));
             let error = error.unwrap_err().to_string();

@@ -15,9 +15,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 const TRIES: usize = 10;
 /// With `IDLE_INTERVAL`, this detects a dead server within 30 seconds.
 pub(super) const SILENCE: Duration = Duration::from_secs(24);
-const LONGEST_SILENCE: Duration = Duration::from_secs(600);
+const MAX_SILENCE: Duration = Duration::from_secs(600);
 /// Bytes per second that a server is assumed to handle at least. Strict traffic shapers allow about this much.
-const SLOWEST_RATE: f64 = 1000.0;
+const MIN_RATE: f64 = 1000.0;
 /// A probe is overdue after this time.
 const GRACE: Duration = Duration::from_secs(2);
 /// The number of recent probes that a [`ProbeReport`] covers.
@@ -76,9 +76,7 @@ impl ProbePolicy {
     pub(super) fn take_padding(&mut self, now: Instant) -> usize {
         let stalled = self.backlog().min(PADDING.1);
         // If padding did not help, the server is slow, and more would make it slower.
-        let is_futile = self
-            .padded
-            .is_some_and(|(_, at)| now - at < LONGEST_SILENCE);
+        let is_futile = self.padded.is_some_and(|(_, at)| now - at < MAX_SILENCE);
         if is_futile || stalled < PADDING.0 || !self.is_overdue(now) {
             return 0;
         }
@@ -124,10 +122,10 @@ impl ProbePolicy {
         }
         self.scheduler.silence += INTERVAL;
         // A slow server must first handle the stanzas in front of the oldest probe.
-        let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(SLOWEST_RATE));
+        let work = Duration::from_secs_f64(self.backlog() as f64 / self.rate.max(MIN_RATE));
         let limit = match self.is_lenient {
-            true => LONGEST_SILENCE,
-            false => (SILENCE / 2 + work).clamp(SILENCE, LONGEST_SILENCE),
+            true => MAX_SILENCE,
+            false => (SILENCE / 2 + work).clamp(SILENCE, MAX_SILENCE),
         };
         self.scheduler.silence > limit
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::handler::Speaker;
+use super::handler::ComponentHandler;
 use super::resumable::NoSession;
-use super::{Connection, Open};
+use super::{ComponentConnection, RegisteredStream};
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Suspension;
 use crate::component::router::{RouteSession, Router, bounce_unacknowledged};
@@ -24,19 +24,19 @@ use crate::xmpp::{Component, Farewell, StreamCondition, StreamError};
 
 /// What a stopping node's component has sent must be answered within this time. Longer than others may take to be
 /// flushed.
-pub(super) const HEARING_OUT: Duration = Duration::from_secs(10);
+pub(super) const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A component that reads nothing for so long reads no answers either, and others may wait for it.
-const STANDSTILL: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long what waits for a component is still written to a connection that another has replaced, or an operator
 /// has ended.
-const SUCCESSION: Duration = Duration::from_millis(200);
+const REPLACED_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A reader that has stopped, and the cause.
-type Ended<S> = (Box<Reader<Speaker<S>>>, ReadEnd);
+type StoppedReader<S> = (Box<Reader<ComponentHandler<S>>>, ReadEnd);
 
 /// The listener's part in the end of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum CloseCause {
     /// The component's secret or name is no longer valid.
     Revoked,
     /// The node or the listener stops.
@@ -52,34 +52,34 @@ pub(super) enum Cause {
 }
 
 /// A stream that must be closed.
-pub(super) struct Ending<'a> {
-    pub(super) open: &'a Open,
-    pub(super) cause: Cause,
+pub(super) struct ClosingStream<'a> {
+    pub(super) open: &'a RegisteredStream,
+    pub(super) cause: CloseCause,
     pub(super) writer: WriterTask,
     /// `None` on a plain XEP-0114 stream.
     pub(super) acks: Option<StanzaAcks>,
 }
 
-impl Ending<'_> {
+impl ClosingStream<'_> {
     fn reason(&self) -> CloseReason {
         match self.cause {
-            Cause::Revoked | Cause::Reconfigured => CloseReason::Reset,
+            CloseCause::Revoked | CloseCause::Reconfigured => CloseReason::Reset,
             // To a resumable client, `reset` would mean that the instance has ended.
-            Cause::Stopping(_) if self.acks.is_some() => CloseReason::SystemShutdown,
-            Cause::Stopping(reason) => reason,
-            Cause::Hung | Cause::Left | Cause::Connection => CloseReason::Ended,
+            CloseCause::Stopping(_) if self.acks.is_some() => CloseReason::SystemShutdown,
+            CloseCause::Stopping(reason) => reason,
+            CloseCause::Hung | CloseCause::Left | CloseCause::Connection => CloseReason::Ended,
         }
     }
 
     /// Why the instance is expected back, if it is.
-    fn suspension<S: RouteSession>(&self, ended: Option<&Ended<S>>) -> Option<Suspension> {
+    fn suspension<S: RouteSession>(&self, ended: Option<&StoppedReader<S>>) -> Option<Suspension> {
         let outbox = &self.open.outbox;
         let broken = self.acks.as_ref().and_then(|acks| {
             let is_stuck = acks.is_stuck() || ended.is_some_and(|(_, end)| is_timeout(end));
             (!is_stuck || outbox.is_silent()).then_some(Suspension::Broken)
         });
         match (self.cause, ended) {
-            (Cause::Revoked | Cause::Hung | Cause::Left, _) => return None,
+            (CloseCause::Revoked | CloseCause::Hung | CloseCause::Left, _) => return None,
             (_, None | Some((_, ReadEnd::Stopped))) => {}
             (_, Some((reader, end))) if reader.is_cut_off() || matches!(end, ReadEnd::Lost(_)) => {
                 return broken
@@ -91,33 +91,33 @@ impl Ending<'_> {
             // The writer has failed.
             (Some(CloseReason::Ended), _) => broken,
             (Some(_), _) => outbox.reset_text().map(|_| Suspension::Reset),
-            (None, Cause::Stopping(_)) => Some(Suspension::Moved),
+            (None, CloseCause::Stopping(_)) => Some(Suspension::Moved),
             (None, _) => Some(Suspension::Reset),
         }
     }
 }
 
-impl<R: Registrar, Q: Router> Connection<R, Q> {
+impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// Releases the instance and closes its stream. `ended` is the result of `reading`, if that has completed.
     pub(super) async fn close(
         &mut self,
-        ending: Ending<'_>,
-        reading: impl Future<Output = Ended<Q::Session>>,
-        ended: Option<Ended<Q::Session>>,
+        ending: ClosingStream<'_>,
+        reading: impl Future<Output = StoppedReader<Q::Session>>,
+        ended: Option<StoppedReader<Q::Session>>,
     ) {
         if let Some(pings) = &ending.open.pings {
             let has_write_failed = ending.open.outbox.close_reason() == Some(CloseReason::Ended);
             let has_input_ended = !matches!(ended, None | Some((_, ReadEnd::Stopped)));
-            pings.close(has_write_failed || has_input_ended || ending.cause == Cause::Left);
+            pings.close(has_write_failed || has_input_ended || ending.cause == CloseCause::Left);
         }
-        if ending.cause == Cause::Hung {
+        if ending.cause == CloseCause::Hung {
             return self.drop_hung(ending, reading).await;
         }
         if let Some((_, ReadEnd::Lost(_))) = ended {
             ending.writer.abandon();
         }
         let (open, suspension) = (ending.open, ending.suspension(ended.as_ref()));
-        let (is_reading, has_left) = (ended.is_none(), ending.cause == Cause::Left);
+        let (is_reading, has_left) = (ended.is_none(), ending.cause == CloseCause::Left);
         let ended = match ended {
             Some((reader, _))
                 if suspension == Some(Suspension::Moved)
@@ -145,59 +145,63 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                     .await
             }
         };
-        let can_be_told = finished.socket.is_some() && suspension.is_none();
+        let can_send_error = finished.socket.is_some() && suspension.is_none();
         let end = match (end, &mut reader.party.resumable) {
             (_, Some(it)) if has_left => it.fault.take().map_or(ReadEnd::Ended, ReadEnd::Refused),
-            (ReadEnd::Stopped, _) if finished.is_stuck && can_be_told => {
+            (ReadEnd::Stopped, _) if finished.is_stuck && can_send_error => {
                 let text = "The component acknowledged nothing within write_timeout";
                 ReadEnd::Refused(StreamError::new(StreamCondition::ConnectionTimeout, text))
             }
             (end, _) => end,
         };
-        let farewell = self.farewell(open, end, &finished);
-        self.part(open, finished, reader, &farewell, late).await;
+        let close_frame = self.choose_close_frame(open, end, &finished);
+        self.close_and_bounce(open, finished, reader, &close_frame, late)
+            .await;
     }
 
     /// Ends a hung instance for good, and writes no more stanzas to it (contract B6).
     async fn drop_hung(
         &mut self,
-        ending: Ending<'_>,
-        reading: impl Future<Output = Ended<Q::Session>>,
+        ending: ClosingStream<'_>,
+        reading: impl Future<Output = StoppedReader<Q::Session>>,
     ) {
         let (open, reason) = (ending.open, ending.reason());
         ending.writer.abandon();
         let releasing = self.release(&open.authenticated.component, None);
         let ((reader, _), ()) = tokio::join!(reading, releasing);
-        let mut finished = self.leave(&open.outbox, reason, ending.writer).await;
+        let mut finished = self.flush_outbox(&open.outbox, reason, ending.writer).await;
         let error = StreamError::new(
             StreamCondition::ConnectionTimeout,
             "The component did not reply to pings within ping_timeout",
         );
-        let farewell = self.farewell(open, ReadEnd::Refused(error), &finished);
+        let close_frame = self.choose_close_frame(open, ReadEnd::Refused(error), &finished);
         finished.is_stuck = true;
-        self.part(open, finished, reader, &farewell, LateInput::Discard)
+        self.close_and_bounce(open, finished, reader, &close_frame, LateInput::Discard)
             .await;
     }
 
     async fn flush_plain(
         &self,
-        ending: Ending<'_>,
+        ending: ClosingStream<'_>,
         suspension: Option<Suspension>,
-        reading: impl Future<Output = Ended<Q::Session>>,
+        reading: impl Future<Output = StoppedReader<Q::Session>>,
         is_reading: bool,
-    ) -> (Ended<Q::Session>, Finished, LateInput) {
+    ) -> (StoppedReader<Q::Session>, Finished, LateInput) {
         let (outbox, reason) = (&ending.open.outbox, ending.reason());
         let releasing = self.release(&ending.open.authenticated.component, suspension);
         // Unless the outbox is closed already, it stays open for the answers to the last stanzas.
         let ((reader, end), finished) = if is_reading && outbox.close_reason().is_some() {
             releasing.await;
-            tokio::join!(reading, self.leave(outbox, reason, ending.writer))
+            tokio::join!(reading, self.flush_outbox(outbox, reason, ending.writer))
         } else {
             let (mut ended, ()) = tokio::join!(reading, releasing);
             if reason == CloseReason::SystemShutdown {
-                ended = FairShare::new(Box::pin(Self::hear_out(ended, outbox))).await;
+                ended = FairShare::new(Box::pin(Self::read_remaining(ended, outbox))).await;
             }
-            (ended, self.leave(outbox, reason, ending.writer).await)
+            (
+                ended,
+                self.flush_outbox(outbox, reason, ending.writer).await,
+            )
         };
         // Whoever is told to go has written more before it knew.
         let has_more = matches!(end, ReadEnd::Stopped)
@@ -215,13 +219,13 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// Flushes only while the client can still acknowledge.
     async fn flush_resumable(
         &self,
-        ending: Ending<'_>,
+        ending: ClosingStream<'_>,
         suspension: Option<Suspension>,
-        reading: impl Future<Output = Ended<Q::Session>>,
-    ) -> (Ended<Q::Session>, Finished, LateInput) {
+        reading: impl Future<Output = StoppedReader<Q::Session>>,
+    ) -> (StoppedReader<Q::Session>, Finished, LateInput) {
         let (outbox, reason) = (&ending.open.outbox, ending.reason());
         // In all other cases, the client may already have declared its remaining stanzas uncertain.
-        let has_more = ending.cause != Cause::Revoked
+        let has_more = ending.cause != CloseCause::Revoked
             && (outbox.reset_text().is_some()
                 || outbox.close_reason() == Some(CloseReason::Disconnected));
         let (flushed, abandon) = (CancellationToken::new(), ending.writer.abandon_token());
@@ -240,7 +244,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             let _stop_listening = flushed.drop_guard_ref();
             self.release(&ending.open.authenticated.component, suspension)
                 .await;
-            self.leave(outbox, reason, ending.writer).await
+            self.flush_outbox(outbox, reason, ending.writer).await
         };
         let (ended, finished) = tokio::join!(listening, flushing);
         let has_more = has_more && matches!(ended.1, ReadEnd::Stopped);
@@ -248,19 +252,23 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 
     /// Ends the stream of a paused client so that it can resume elsewhere without loss.
-    async fn hand_over(&mut self, ending: Ending<'_>, reader: Reader<Speaker<Q::Session>>) {
+    async fn hand_over(
+        &mut self,
+        ending: ClosingStream<'_>,
+        reader: Reader<ComponentHandler<Q::Session>>,
+    ) {
         let (open, reason) = (ending.open, ending.reason());
         // Other clients that are moving may be waiting for this one's acknowledgements.
-        let (mut reader, mut session) = reader.map_party(|speaker| {
-            let paused = Speaker {
-                rule: speaker.rule,
+        let (mut reader, mut session) = reader.map_party(|handler| {
+            let paused = ComponentHandler {
+                rule: handler.rule,
                 session: NoSession,
-                outbox: speaker.outbox,
-                resumable: speaker.resumable,
-                pings: speaker.pings,
-                ping_key: speaker.ping_key,
+                outbox: handler.outbox,
+                resumable: handler.resumable,
+                pings: handler.pings,
+                ping_key: handler.ping_key,
             };
-            (paused, speaker.session)
+            (paused, handler.session)
         });
         let abandon = ending.writer.abandon_token();
         let flushing = async {
@@ -270,39 +278,39 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
                 .await;
             (
                 unsent,
-                self.leave(&open.outbox, reason, ending.writer).await,
+                self.flush_outbox(&open.outbox, reason, ending.writer).await,
             )
         };
         let (unsent, finished) = listen_during(&mut reader, &abandon, flushing).await;
-        let mut farewell = self.farewell(open, ReadEnd::Stopped, &finished);
+        let mut close_frame = self.choose_close_frame(open, ReadEnd::Stopped, &finished);
         if let Some(resumable) = &reader.party.resumable {
-            farewell.bytes = resumable.hand_over(&unsent, &farewell.bytes);
+            close_frame.bytes = resumable.hand_over(&unsent, &close_frame.bytes);
         }
         drop(unsent);
-        self.part(open, finished, reader, &farewell, LateInput::Discard)
+        self.close_and_bounce(open, finished, reader, &close_frame, LateInput::Discard)
             .await;
     }
 
     /// Closes the connection and bounces the unacknowledged and unhandled stanzas.
-    async fn part(
+    async fn close_and_bounce(
         &self,
-        open: &Open,
+        open: &RegisteredStream,
         finished: Finished,
         input: impl Input,
-        farewell: &Farewell,
+        close_frame: &Farewell,
         late: LateInput,
     ) {
         let reason = open.outbox.close_reason();
         // A component that closes its own stream may read the rest slowly (contract P2).
-        let is_orderly = reason == Some(CloseReason::Ended) && !farewell.is_fault();
+        let is_orderly = reason == Some(CloseReason::Ended) && !close_frame.is_fault();
         let deadline = is_orderly.then(|| Instant::now() + self.config.write_timeout);
         let is_stuck = finished.is_stuck;
         let close = Close {
-            farewell,
+            farewell: close_frame,
             late,
             count_timeout: async {
                 match reason {
-                    Some(CloseReason::Replaced) => sleep(SUCCESSION).await,
+                    Some(CloseReason::Replaced) => sleep(REPLACED_FLUSH_TIMEOUT).await,
                     _ if is_stuck => {}
                     _ => self.linger(sleep(LAST_COUNT), deadline).await,
                 }
@@ -330,14 +338,19 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 
     /// Chooses the last bytes of the stream, and logs its end.
-    fn farewell(&mut self, open: &Open, end: ReadEnd, finished: &Finished) -> Farewell {
+    fn choose_close_frame(
+        &mut self,
+        open: &RegisteredStream,
+        end: ReadEnd,
+        finished: &Finished,
+    ) -> Farewell {
         let silent = finished
             .is_silent
             .then(|| "its host stopped acknowledging".to_owned());
         let lost = silent.or_else(|| end.lost());
         let is_stuck = finished.is_stuck || is_timeout(&end);
         let outbox = &open.outbox;
-        let farewell = match end {
+        let close_frame = match end {
             ReadEnd::Ended | ReadEnd::StartTls | ReadEnd::Restart => self.stream.end(),
             ReadEnd::Lost(error) => {
                 tracing::debug!(%error, "Connection lost");
@@ -356,32 +369,36 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             ReadEnd::Refused(error) => self.stream.fail(error),
         };
         let component = &open.authenticated.component;
-        self.note_end(component, outbox, &farewell, lost, is_stuck);
-        farewell
+        self.log_end(component, outbox, &close_frame, lost, is_stuck);
+        close_frame
     }
 
     /// Tells operators why the stream has ended.
-    fn note_end(
+    fn log_end(
         &self,
         component: &Component,
         outbox: &Outbox,
-        farewell: &Farewell,
+        close_frame: &Farewell,
         lost: Option<String>,
         is_stuck: bool,
     ) {
-        self.shared.port.metrics.count_farewell(farewell);
-        let said = farewell.error.as_ref().map(StreamError::to_string).or(lost);
-        let said = said.as_deref().unwrap_or("closed by the component");
+        self.shared.port.metrics.count_farewell(close_frame);
+        let description = close_frame
+            .error
+            .as_ref()
+            .map(StreamError::to_string)
+            .or(lost);
+        let description = description.as_deref().unwrap_or("closed by the component");
         let (kind, why) = match outbox.close_reason() {
-            Some(CloseReason::Disconnected) => (EventKind::Disconnected, said),
+            Some(CloseReason::Disconnected) => (EventKind::Disconnected, description),
             _ if is_stuck => (EventKind::Stuck, "it read nothing within write_timeout"),
-            _ if farewell.is_fault() => (EventKind::StreamFailed, said),
-            _ => (EventKind::Disconnected, said),
+            _ if close_frame.is_fault() => (EventKind::StreamFailed, description),
+            _ => (EventKind::Disconnected, description),
         };
         self.log(kind, Some(&component.domain), why);
         if let Some(observer) = outbox.meter().observer() {
             // The text of a fault may quote a stanza, and is for the log alone.
-            let fault = farewell
+            let fault = close_frame
                 .error
                 .as_ref()
                 .filter(|_| kind == EventKind::StreamFailed);
@@ -391,25 +408,28 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
 
     /// Lets a component whose node stops write on until it pauses, and waits for the answers, if it could hear them
     /// nowhere else (contract D1).
-    async fn hear_out((reader, end): Ended<Q::Session>, outbox: &Outbox) -> Ended<Q::Session> {
+    async fn read_remaining(
+        (reader, end): StoppedReader<Q::Session>,
+        outbox: &Outbox,
+    ) -> StoppedReader<Q::Session> {
         if !matches!(end, ReadEnd::Stopped) || reader.party.session.until_answered().is_none() {
             return (reader, end);
         }
         let (reader, end) = reader.run_until_pause(closing::DRAIN_TIMEOUT).await;
         if !matches!(end, ReadEnd::Lost(_))
-            && let Some(answered) = reader.party.session.until_answered()
+            && let Some(responses) = reader.party.session.until_answered()
         {
             tokio::select! {
-                () = answered => {}
-                () = outbox.until_standstill(STANDSTILL) => {}
-                () = sleep(HEARING_OUT) => {}
+                () = responses => {}
+                () = outbox.until_standstill(STALL_TIMEOUT) => {}
+                () = sleep(LAST_INPUT_TIMEOUT) => {}
             }
         }
         (reader, end)
     }
 
     /// Lets the writer write what is queued, for a bounded time, and gives back what is left.
-    async fn leave(
+    async fn flush_outbox(
         &self,
         outbox: &Arc<Outbox>,
         reason: CloseReason,
@@ -417,18 +437,18 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     ) -> Finished {
         outbox.close(reason);
         // What it does not take at once is for its successor, which waits for it.
-        let patience = match outbox.close_reason() {
+        let limit = match outbox.close_reason() {
             Some(CloseReason::Replaced | CloseReason::Disconnected) => {
-                SUCCESSION.min(self.config.flush_timeout)
+                REPLACED_FLUSH_TIMEOUT.min(self.config.flush_timeout)
             }
             _ => self.config.flush_timeout,
         };
         let mut finished = writer
-            .finish(Flush::Within(patience))
+            .finish(Flush::Within(limit))
             .await
             .unwrap_or_default();
         finished.unwritten.extend(outbox.finish());
-        self.give_back(outbox, std::mem::take(&mut finished.unwritten))
+        self.return_undelivered(outbox, std::mem::take(&mut finished.unwritten))
             .await;
         finished
     }

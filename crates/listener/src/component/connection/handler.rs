@@ -2,7 +2,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::pings::{PingKey, Pings, is_responsive};
-use super::resumable::Resumable;
+use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
 use crate::wire::{Party, ReadEnd, note_stream_error};
@@ -10,18 +10,18 @@ use crate::xmpp::xml::Framer;
 use crate::xmpp::{SenderRule, Stanza};
 
 /// A component on its open stream, as one that sends.
-pub(super) struct Speaker<S> {
+pub(super) struct ComponentHandler<S> {
     pub(super) rule: SenderRule,
     pub(super) session: S,
     pub(super) outbox: Arc<Outbox>,
     /// `None` on a plain XEP-0114 stream.
-    pub(super) resumable: Option<Box<Resumable>>,
+    pub(super) resumable: Option<Box<ResumableInput>>,
     pub(super) pings: Option<Arc<Pings>>,
     /// Also recognises the replies to an earlier connection's pings while this one has none.
     pub(super) ping_key: PingKey,
 }
 
-impl<S: RouteSession> Party for Speaker<S> {
+impl<S: RouteSession> Party for ComponentHandler<S> {
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
         let resumable = self.resumable.as_ref();
         element.is_stream_error()
@@ -84,7 +84,7 @@ impl<S: RouteSession> Party for Speaker<S> {
         }
         match &mut self.resumable {
             Some(resumable) if !element.is_stream_error() => {
-                match resumable.hear(buffer, element, &mut self.session) {
+                match resumable.handle_element(buffer, element, &mut self.session) {
                     Ok(()) => ControlFlow::Continue(()),
                     Err(error) => ControlFlow::Break(ReadEnd::Refused(error)),
                 }

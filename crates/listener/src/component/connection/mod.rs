@@ -20,8 +20,8 @@ use tracing::Instrument;
 
 use super::registrar::{ConnectionId, RegisterError, Registrar};
 use super::resumption::{Admission, Suspension};
-use super::router::{Router, give_back};
-use super::stream::{Authenticated, Request, Stream};
+use super::router::{Router, return_undelivered};
+use super::stream::{Authenticated, ResumptionRequest, Stream};
 use crate::guard::{Guest, Printable};
 use crate::outbox::{Delivery, Outbox};
 use crate::port::{
@@ -33,7 +33,7 @@ use crate::tls::{ListenerTls, TlsMode};
 use crate::wire::{ReadBuffer, ReadHalf, Shaper, TlsFailure, Transport, closing};
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Component, Domain, Farewell, StreamCondition, StreamId};
-use negotiation::{Failure, Negotiation, Step};
+use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::Pings;
 
 pub(crate) use pings::{PingKey, PingReply};
@@ -49,25 +49,29 @@ impl Listener {
         router: Arc<Q>,
         shutdown: CancellationToken,
     ) {
-        let door = self.open(&shutdown);
-        let shared = Arc::new(Shared {
-            port: Arc::clone(&door.port),
+        let acceptor = self.open(&shutdown);
+        let shared = Arc::new(ComponentContext {
+            port: Arc::clone(&acceptor.port),
             registrar,
             router,
         });
-        door.run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
+        acceptor
+            .run(|accepted| receive(Arc::clone(&shared), Box::new(accepted)))
             .await;
     }
 }
 
 /// Serves a connection as soon as there is room for a component.
-async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: Box<Accepted>) {
+async fn receive<R: Registrar, Q: Router>(
+    shared: Arc<ComponentContext<R, Q>>,
+    accepted: Box<Accepted>,
+) {
     let Some(negotiating) = shared.port.let_in(&accepted).await else {
         return;
     };
     let peer = accepted.peer;
     let config = shared.port.config.current();
-    let connection = match Connection::new(Arc::clone(&shared), config, peer) {
+    let connection = match ComponentConnection::new(Arc::clone(&shared), config, peer) {
         Ok(connection) => connection,
         Err(error) => {
             tracing::error!(
@@ -88,15 +92,15 @@ async fn receive<R: Registrar, Q: Router>(shared: Arc<Shared<R, Q>>, accepted: B
 }
 
 /// What the connections of one listener share.
-struct Shared<R, Q> {
+struct ComponentContext<R, Q> {
     port: Arc<Port>,
     registrar: Arc<R>,
     router: Arc<Q>,
 }
 
 /// One connection of a component.
-struct Connection<R, Q> {
-    shared: Arc<Shared<R, Q>>,
+struct ComponentConnection<R, Q> {
+    shared: Arc<ComponentContext<R, Q>>,
     /// The configuration when it was accepted.
     config: Arc<ListenerConfig>,
     id: ConnectionId,
@@ -112,7 +116,7 @@ struct Connection<R, Q> {
 }
 
 /// What an open stream works with.
-struct Open {
+struct RegisteredStream {
     authenticated: Authenticated,
     outbox: Arc<Outbox>,
     admission: Admission,
@@ -122,24 +126,24 @@ struct Open {
 }
 
 /// A component that has proved who it is.
-struct Introduced {
+struct AuthenticatedClient {
     authenticated: Authenticated,
-    request: Option<Request>,
+    request: Option<ResumptionRequest>,
     transport: Transport,
     /// Free again when the socket is closed.
-    place: Place,
+    slot: Place,
 }
 
 // === impl Connection ===
 
-impl<R: Registrar, Q: Router> Connection<R, Q> {
+impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// A connection that has just been accepted.
     ///
     /// # Errors
     ///
     /// When the system gives no randomness for the stream's id.
     fn new(
-        shared: Arc<Shared<R, Q>>,
+        shared: Arc<ComponentContext<R, Q>>,
         config: Arc<ListenerConfig>,
         peer: SocketAddr,
     ) -> Result<Box<Self>, getrandom::Error> {
@@ -167,7 +171,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// component has proved who it is.
     async fn run(mut self: Box<Self>, accepted: Box<Accepted>, negotiating: Negotiating) {
         // Boxed so that the negotiation state is freed once the stream is open.
-        let Some((open, transport, _place)) = Box::pin(self.open(*accepted, negotiating)).await
+        let Some((open, transport, _slot)) = Box::pin(self.open(*accepted, negotiating)).await
         else {
             return;
         };
@@ -179,25 +183,25 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         &mut self,
         Accepted { socket, guest, .. }: Accepted,
         negotiating: Negotiating,
-    ) -> Option<(Box<Open>, Box<Transport>, Place)> {
-        let introducing = Box::pin(self.introduce(socket, &guest));
-        let introduced = tokio::select! {
+    ) -> Option<(Box<RegisteredStream>, Box<Transport>, Place)> {
+        let authenticating = Box::pin(self.authenticate_client(socket, &guest));
+        let client = tokio::select! {
             biased;
-            introduced = introducing => introduced,
+            client = authenticating => client,
             () = guest.sent_away() => {
                 tracing::debug!("Connection closed to make room for others");
                 None
             }
         };
         drop((guest, negotiating));
-        let Introduced {
+        let AuthenticatedClient {
             authenticated,
             request,
             mut transport,
-            place,
-        } = introduced?;
+            slot,
+        } = client?;
         match Box::pin(self.register(authenticated, request, &mut transport)).await {
-            Ok(open) => Some((Box::new(open), Box::new(transport), place)),
+            Ok(open) => Some((Box::new(open), Box::new(transport), slot)),
             Err(failure) => {
                 let kind = EventKind::StreamRefused;
                 self.refuse(transport, failure, kind).await;
@@ -206,58 +210,64 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    fn begins_with_tls(&self) -> Option<ListenerTls> {
+    fn direct_tls(&self) -> Option<ListenerTls> {
         let tls = self.config.tls.as_ref();
         tls.filter(|tls| tls.mode == TlsMode::Tls).cloned()
     }
 
     /// Negotiates until the component has proved who it is and has a place; else ends the
     /// connection.
-    async fn introduce(&mut self, mut socket: TcpStream, guest: &Guest) -> Option<Introduced> {
-        let begins_with_tls = self.begins_with_tls();
+    async fn authenticate_client(
+        &mut self,
+        mut socket: TcpStream,
+        guest: &Guest,
+    ) -> Option<AuthenticatedClient> {
+        let direct_tls = self.direct_tls();
         // From the bare socket: the PROXY header comes before TLS.
-        if let Err(failure) = self.learn_source(&mut socket).await {
+        if let Err(failure) = self.read_proxy_header(&mut socket).await {
             let transport = Transport::tcp(socket);
             let kind = EventKind::ProxyRefused;
             self.refuse(transport, failure, kind).await;
             return None;
         }
         guest.comes_from(self.peer.ip());
-        let transport = match begins_with_tls {
+        let transport = match direct_tls {
             Some(tls) => self.start_tls(socket, &tls).await,
             None => Ok(Transport::tcp(socket)),
         };
         match transport {
             Ok(transport) => self.run_streams(transport).await,
             Err(failure) => {
-                self.give_up(failure).await;
+                self.close_without_tls(failure).await;
                 None
             }
         }
     }
 
     /// Runs one stream, or two: a component that asks for TLS begins anew in it.
-    async fn run_streams(&mut self, mut transport: Transport) -> Option<Introduced> {
+    async fn run_streams(&mut self, mut transport: Transport) -> Option<AuthenticatedClient> {
         loop {
             let failure = match self.authenticate(&mut transport).await {
-                Ok(Step::Authenticated(authenticated, request)) => match self.place().await {
-                    Ok(place) => {
-                        return Some(Introduced {
-                            authenticated,
-                            request,
-                            transport,
-                            place,
-                        });
+                Ok(NegotiationStep::Authenticated(authenticated, request)) => {
+                    match self.acquire_slot().await {
+                        Ok(slot) => {
+                            return Some(AuthenticatedClient {
+                                authenticated,
+                                request,
+                                transport,
+                                slot,
+                            });
+                        }
+                        Err(failure) => failure,
                     }
-                    Err(failure) => failure,
-                },
-                Ok(Step::StartTls) => match self.restart(transport).await {
+                }
+                Ok(NegotiationStep::StartTls) => match self.restart(transport).await {
                     Ok(secured) => {
                         transport = secured;
                         continue;
                     }
                     Err(failure) => {
-                        self.give_up(failure).await;
+                        self.close_without_tls(failure).await;
                         return None;
                     }
                 },
@@ -271,7 +281,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
 
     /// Waits for the place of a component that is authenticated. Another may have taken the one
     /// that there was when this one came.
-    async fn place(&mut self) -> Result<Place, Failure> {
+    async fn acquire_slot(&mut self) -> Result<Place, NegotiationError> {
         let stop = &self.shared.port.stop;
         let taken = tokio::select! {
             biased;
@@ -279,7 +289,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             taken = timeout_at(self.deadline, self.shared.port.places.take()) => taken,
         };
         match taken {
-            Ok(Some(place)) => Ok(place),
+            Ok(Some(slot)) => Ok(slot),
             Ok(None) | Err(_) => {
                 let full = "the connection limit for components is reached".to_owned();
                 let refused = self
@@ -294,25 +304,25 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 
     /// Ends a connection that did not come to an open stream.
-    async fn refuse(&self, mut transport: Transport, failure: Failure, kind: EventKind) {
+    async fn refuse(&self, mut transport: Transport, failure: NegotiationError, kind: EventKind) {
         match failure {
-            Failure::Farewell(mut farewell) => {
-                self.note_refused(kind, &farewell);
-                if farewell.is(StreamCondition::NotAuthorized) {
-                    self.hold_back(&mut transport.reading).await;
+            NegotiationError::Close(mut close_frame) => {
+                self.log_refusal(kind, &close_frame);
+                if close_frame.is(StreamCondition::NotAuthorized) {
+                    self.delay_refusal(&mut transport.reading).await;
                 }
-                if kind == EventKind::ProxyRefused && self.begins_with_tls().is_some() {
+                if kind == EventKind::ProxyRefused && self.direct_tls().is_some() {
                     // Nobody could read it.
-                    farewell.bytes = Bytes::new();
+                    close_frame.bytes = Bytes::new();
                 }
-                closing::close(transport, &farewell).await;
+                closing::close(transport, &close_frame).await;
             }
-            Failure::Lost(error) => tracing::debug!(%error, "Connection lost"),
+            NegotiationError::Lost(error) => tracing::debug!(%error, "Connection lost"),
         }
     }
 
     /// Asks the proxy in front of the listener, if there is one, where the connection comes from.
-    async fn learn_source(&mut self, socket: &mut TcpStream) -> Result<(), Failure> {
+    async fn read_proxy_header(&mut self, socket: &mut TcpStream) -> Result<(), NegotiationError> {
         if !self.config.proxy_protocol {
             return Ok(());
         }
@@ -341,10 +351,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     /// What it takes to exchange the first elements over `transport`.
     fn negotiation<'a>(
         &'a mut self,
-        shared: &'a Shared<R, Q>,
+        shared: &'a ComponentContext<R, Q>,
         transport: &'a mut Transport,
-    ) -> Negotiation<'a, R> {
-        Negotiation {
+    ) -> ComponentNegotiation<'a, R> {
+        ComponentNegotiation {
             config: &self.config,
             live: &shared.port.config,
             registrar: &*shared.registrar,
@@ -364,7 +374,10 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    async fn authenticate(&mut self, transport: &mut Transport) -> Result<Step, Failure> {
+    async fn authenticate(
+        &mut self,
+        transport: &mut Transport,
+    ) -> Result<NegotiationStep, NegotiationError> {
         let shared = Arc::clone(&self.shared);
         self.negotiation(&shared, transport).authenticate().await
     }
@@ -372,9 +385,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     async fn register(
         &mut self,
         authenticated: Authenticated,
-        request: Option<Request>,
+        request: Option<ResumptionRequest>,
         transport: &mut Transport,
-    ) -> Result<Open, Failure> {
+    ) -> Result<RegisteredStream, NegotiationError> {
         let shared = Arc::clone(&self.shared);
         let component = &authenticated.component;
         let (live, outboxes) = (
@@ -391,13 +404,13 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             .await;
         if outcome.is_err() {
             if negotiation.holds_name {
-                let is_expected_back = request.as_ref().is_some_and(Request::is_resume)
+                let is_expected_back = request.as_ref().is_some_and(ResumptionRequest::is_resume)
                     || shared.port.stop.token.is_cancelled();
                 let why = is_expected_back.then_some(Suspension::Moved);
                 self.release(component, why).await;
             }
             // One that was refused may have had the name for a while, and stanzas for it.
-            self.give_back(&outbox, outbox.finish()).await;
+            self.return_undelivered(&outbox, outbox.finish()).await;
         }
         let (admission, ping_key) = outcome?;
         let pings = outbox.instance_options().ping_timeout.map(|timeout| {
@@ -405,7 +418,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             let account = Arc::clone(outbox.account());
             Pings::new(component, &self.config.hosts, ping_key, timeout, account)
         });
-        Ok(Open {
+        Ok(RegisteredStream {
             pings,
             authenticated,
             outbox,
@@ -441,7 +454,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 
     /// Ends a connection on which there is no TLS: what there is to say, TLS has said.
-    async fn give_up(&self, failure: TlsFailure) {
+    async fn close_without_tls(&self, failure: TlsFailure) {
         if !matches!(failure, TlsFailure::Stopped) {
             ListenerMetrics::add(&self.shared.port.metrics.tls_handshake_failures, 1);
         }
@@ -475,15 +488,15 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    async fn give_back(&self, outbox: &Arc<Outbox>, deliveries: Vec<Delivery>) {
-        let Shared { router, port, .. } = &*self.shared;
-        give_back(outbox, deliveries, router, &port.metrics).await;
+    async fn return_undelivered(&self, outbox: &Arc<Outbox>, deliveries: Vec<Delivery>) {
+        let ComponentContext { router, port, .. } = &*self.shared;
+        return_undelivered(outbox, deliveries, router, &port.metrics).await;
     }
 
     /// Counts and logs the end of a stream that was never open; `kind` unless there is a better.
-    fn note_refused(&self, kind: EventKind, farewell: &Farewell) {
-        self.shared.port.metrics.count_farewell(farewell);
-        let Some(error) = &farewell.error else {
+    fn log_refusal(&self, kind: EventKind, close_frame: &Farewell) {
+        self.shared.port.metrics.count_farewell(close_frame);
+        let Some(error) = &close_frame.error else {
             tracing::debug!("Stream closed");
             return;
         };
@@ -497,7 +510,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             }
             _ => kind,
         };
-        self.log(kind, self.stream.asked(), &error.to_string());
+        self.log(kind, self.stream.requested_domain(), &error.to_string());
     }
 
     fn log(&self, kind: EventKind, domain: Option<&Domain>, reason: &str) {
@@ -511,7 +524,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
 
     /// Waits before a failed handshake is answered, for longer the more of them come from the same
     /// source; not beyond the negotiation's time, nor when nobody waits for the answer any more.
-    async fn hold_back(&self, reading: &mut ReadHalf) {
+    async fn delay_refusal(&self, reading: &mut ReadHalf) {
         let now = Instant::now();
         let source = self.peer.ip().into();
         let delay = self.shared.port.refusals.lock().fail(source, now);

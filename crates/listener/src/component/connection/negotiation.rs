@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::pings::PingKey;
 use crate::component::registrar::{ConnectionId, RegisterError, RegisterRequest, Registrar};
 use crate::component::resumption::{Admission, Arrival, Resumption};
-use crate::component::stream::{Authenticated, Request, Stream};
+use crate::component::stream::{Authenticated, ResumptionRequest, Stream};
 use crate::outbox::Outbox;
 use crate::port::Stop;
 use crate::settings::{ListenerConfig, LiveConfig};
@@ -21,10 +21,10 @@ use crate::xmpp::{Component, Farewell};
 /// Bytes that a component may send before its handshake is complete (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
 /// Bytes that a component may send ahead while its name is being registered.
-const MAX_AHEAD: usize = 64 * 1024;
+const MAX_PIPELINED: usize = 64 * 1024;
 
 /// A stream up to the point where it is open.
-pub(super) struct Negotiation<'a, R> {
+pub(super) struct ComponentNegotiation<'a, R> {
     /// As of when the connection was accepted.
     pub(super) config: &'a ListenerConfig,
     /// As of now: a secret that was revoked meanwhile opens nothing.
@@ -48,29 +48,29 @@ pub(super) struct Negotiation<'a, R> {
 }
 
 /// How far a stream has come.
-pub(super) enum Step {
+pub(super) enum NegotiationStep {
     /// The component has proved that it knows the secret.
-    Authenticated(Authenticated, Option<Request>),
+    Authenticated(Authenticated, Option<ResumptionRequest>),
     /// TLS begins, and a new stream in it.
     StartTls,
 }
 
 /// How a negotiation fails.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum NegotiationError {
     /// The stream is ended in words.
-    Farewell(Farewell),
+    Close(Farewell),
     /// The connection broke.
     Lost(io::Error),
 }
 
-impl From<Farewell> for Failure {
-    fn from(farewell: Farewell) -> Self {
-        Self::Farewell(farewell)
+impl From<Farewell> for NegotiationError {
+    fn from(close_frame: Farewell) -> Self {
+        Self::Close(close_frame)
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for NegotiationError {
     fn from(error: io::Error) -> Self {
         Self::Lost(error)
     }
@@ -78,10 +78,10 @@ impl From<io::Error> for Failure {
 
 // === impl Negotiation ===
 
-impl<R: Registrar> Negotiation<'_, R> {
+impl<R: Registrar> ComponentNegotiation<'_, R> {
     /// Exchanges headers, and gives the component once its handshake is found valid, unless it
     /// wants TLS first and may have it.
-    pub(super) async fn authenticate(&mut self) -> Result<Step, Failure> {
+    pub(super) async fn authenticate(&mut self) -> Result<NegotiationStep, NegotiationError> {
         let header = loop {
             let read = self.framer.read_header(self.buffer.as_slice());
             match read.map_err(|error| self.stream.xml_error(&error))? {
@@ -90,13 +90,13 @@ impl<R: Registrar> Negotiation<'_, R> {
             }
         };
         self.stream.note_header(&self.buffer.split_to(header.len));
-        let answer = self.stream.header(&header)?;
-        self.write(&answer).await?;
+        let response = self.stream.header(&header)?;
+        self.write(&response).await?;
         let mut element = BytesMut::new();
         self.read_element(&mut element).await?;
         if self.stream.wants_tls(&element) {
             self.proceed().await?;
-            return Ok(Step::StartTls);
+            return Ok(NegotiationStep::StartTls);
         }
         let request = self.stream.resumption_request(&element);
         if request.is_some() {
@@ -105,24 +105,24 @@ impl<R: Registrar> Negotiation<'_, R> {
         }
         let live = self.live.current();
         let authenticated = self.stream.handshake(&element, &live.secrets)?;
-        Ok(Step::Authenticated(authenticated, request))
+        Ok(NegotiationStep::Authenticated(authenticated, request))
     }
 
     /// Agrees to TLS. Whatever was sent behind the request was sent in plain text, by anybody on
     /// the way perhaps: it must not be taken for part of what comes encrypted.
-    async fn proceed(&mut self) -> Result<(), Failure> {
-        let answer = self.stream.start_tls(self.buffer.as_slice())?;
+    async fn proceed(&mut self) -> Result<(), NegotiationError> {
+        let response = self.stream.start_tls(self.buffer.as_slice())?;
         *self.buffer = ReadBuffer::default();
-        self.write(answer).await
+        self.write(response).await
     }
 
     /// Registers `component` and tells it so.
     pub(super) async fn register(
         &mut self,
         component: &Component,
-        request: Option<&Request>,
+        request: Option<&ResumptionRequest>,
         outbox: &Arc<Outbox>,
-    ) -> Result<(Admission, PingKey), Failure> {
+    ) -> Result<(Admission, PingKey), NegotiationError> {
         let arrival = Arrival {
             source: self.source,
             resumption: self.stream.resumption(request)?,
@@ -141,10 +141,10 @@ impl<R: Registrar> Negotiation<'_, R> {
         };
         self.holds_name = true;
         let registering = self.registrar.admit(registration, arrival.clone());
-        let outcome = self.watch_while(registering).await?;
+        let outcome = self.await_registration(registering).await?;
         self.holds_name = match &outcome {
             Ok(admission) => *admission != Admission::UplinkDown,
-            Err(RegisterError::Unavailable(_)) => request.is_some_and(Request::is_resume),
+            Err(RegisterError::Unavailable(_)) => request.is_some_and(ResumptionRequest::is_resume),
             Err(RegisterError::Conflict(_)) => false,
         };
         let (admission, response) = self.stream.admitted(outcome, request, &arrival)?;
@@ -157,7 +157,7 @@ impl<R: Registrar> Negotiation<'_, R> {
     }
 
     /// The first element, as it can stand alone.
-    async fn read_element(&mut self, out: &mut BytesMut) -> Result<(), Failure> {
+    async fn read_element(&mut self, out: &mut BytesMut) -> Result<(), NegotiationError> {
         let mut elements = Vec::with_capacity(1);
         loop {
             let progress = self
@@ -182,13 +182,13 @@ impl<R: Registrar> Negotiation<'_, R> {
 
     /// Waits for the registrar, and meanwhile for the component to leave. One that has pipelined stanzas is registered
     /// all the same, so that they are routed (contract S5).
-    async fn watch_while(
+    async fn await_registration(
         &mut self,
         registering: impl Future<Output = Result<Admission, RegisterError>>,
-    ) -> Result<Result<Admission, RegisterError>, Failure> {
+    ) -> Result<Result<Admission, RegisterError>, NegotiationError> {
         let (mut registering, mut is_at_end) = (pin!(registering), false);
         loop {
-            let left = MAX_AHEAD.saturating_sub(self.buffer.as_slice().len());
+            let left = MAX_PIPELINED.saturating_sub(self.buffer.as_slice().len());
             tokio::select! {
                 biased;
                 outcome = &mut registering => return Ok(outcome),
@@ -210,7 +210,7 @@ impl<R: Registrar> Negotiation<'_, R> {
     }
 
     /// Reads on; bounded in time and bytes, whatever dribbles in.
-    async fn read(&mut self) -> Result<(), Failure> {
+    async fn read(&mut self) -> Result<(), NegotiationError> {
         let left = MAX_BYTES - self.received;
         if left == 0 {
             return Err(self.stream.flooded().into());
@@ -236,7 +236,7 @@ impl<R: Registrar> Negotiation<'_, R> {
         }
     }
 
-    async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), NegotiationError> {
         let writing = &mut self.transport.writing;
         let written = timeout_at(self.deadline, async {
             writing.write_all(bytes).await?;

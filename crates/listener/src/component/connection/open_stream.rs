@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::ending::{Cause, Ending, HEARING_OUT};
-use super::handler::Speaker;
+use super::ending::{CloseCause, ClosingStream, LAST_INPUT_TIMEOUT};
+use super::handler::ComponentHandler;
 use super::pings::Pings;
-use super::resumable::{MOVE, RECEIVE_BUFFER, Resumable, stanza_acks};
-use super::{Connection, Open, new_framer};
+use super::resumable::{MOVE, RECEIVE_BUFFER, ResumableInput, stanza_acks};
+use super::{ComponentConnection, RegisteredStream, new_framer};
 use crate::WhenWoken;
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Admission;
@@ -29,10 +29,10 @@ use crate::xmpp::SenderRule;
 /// A client must respond to `<move/>` within this time after its last input.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<R: Registrar, Q: Router> Connection<R, Q> {
+impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     /// Routes what the component sends and writes what is for it, until the stream or the connection
     /// ends, and ends both.
-    pub(super) async fn serve(&mut self, open: &Open, transport: Box<Transport>) {
+    pub(super) async fn serve(&mut self, open: &RegisteredStream, transport: Box<Transport>) {
         let component = &open.authenticated.component;
         let shared = Arc::clone(&self.shared);
         let _components = Gauge::new(&shared.port.metrics.components);
@@ -56,7 +56,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             let mut reader = self.reader(reading, open);
             reader.party.resumable = acks
                 .clone()
-                .map(|it| Resumable::new(it, supervision, stop.clone()));
+                .map(|it| ResumableInput::new(it, supervision, stop.clone()));
             (writer, FairShare::new(Box::pin(reader.run(stop.clone()))))
         };
         let mut is_hung = false;
@@ -80,12 +80,12 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         };
         stop.cancel();
         let resumable = ended.as_ref().and_then(|it| it.0.party.resumable.as_ref());
-        let ending = Ending {
+        let ending = ClosingStream {
             open,
             cause: match self.cause(&open.authenticated) {
-                _ if is_hung => Cause::Hung,
-                Cause::Revoked => Cause::Revoked,
-                _ if resumable.is_some_and(|it| it.has_left()) => Cause::Left,
+                _ if is_hung => CloseCause::Hung,
+                CloseCause::Revoked => CloseCause::Revoked,
+                _ if resumable.is_some_and(|it| it.has_left()) => CloseCause::Left,
                 cause => cause,
             },
             writer,
@@ -96,9 +96,9 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 
     /// Ready when the listener stops. A resumable stream gets time to pause, which ends its reader.
-    async fn until_stopping(&self, open: &Open, acks: Option<&StanzaAcks>) {
+    async fn until_stopping(&self, open: &RegisteredStream, acks: Option<&StanzaAcks>) {
         self.shared.port.stop.token.cancelled().await;
-        if self.cause(&open.authenticated) == Cause::Revoked {
+        if self.cause(&open.authenticated) == CloseCause::Revoked {
             return;
         }
         if let Some(pings) = &open.pings {
@@ -110,17 +110,17 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
     }
 
     /// What the listener's present state means for the stream.
-    fn cause(&self, authenticated: &Authenticated) -> Cause {
+    fn cause(&self, authenticated: &Authenticated) -> CloseCause {
         let (stop, config) = (&self.shared.port.stop, self.shared.port.config.current());
-        if !authenticated.stays_valid(&config) {
-            Cause::Revoked
+        if !authenticated.is_valid_under(&config) {
+            CloseCause::Revoked
         } else if stop.token.is_cancelled() {
-            Cause::Stopping(stop.reason())
+            CloseCause::Stopping(stop.reason())
         } else if config.s2s != self.config.s2s {
             // The cluster knows since it registered whether others may reach it: it has to register anew.
-            Cause::Reconfigured
+            CloseCause::Reconfigured
         } else {
-            Cause::Connection
+            CloseCause::Connection
         }
     }
 
@@ -129,14 +129,19 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         let mut changes = self.shared.port.config.subscribe();
         while !matches!(
             self.cause(authenticated),
-            Cause::Revoked | Cause::Reconfigured
+            CloseCause::Revoked | CloseCause::Reconfigured
         ) {
             // The other end is in the listener's configuration, and never goes.
             let _ = changes.changed().await;
         }
     }
 
-    fn writer(&self, socket: WriteHalf, open: &Open, acks: Option<StanzaAcks>) -> Writer {
+    fn writer(
+        &self,
+        socket: WriteHalf,
+        open: &RegisteredStream,
+        acks: Option<StanzaAcks>,
+    ) -> Writer {
         let registrar = Arc::clone(&self.shared.registrar);
         let component = open.authenticated.component.clone();
         let is_replaceable = move || registrar.has_other_instance(&component);
@@ -153,10 +158,14 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
         }
     }
 
-    fn reader(&mut self, socket: ReadHalf, open: &Open) -> Box<Reader<Speaker<Q::Session>>> {
+    fn reader(
+        &mut self,
+        socket: ReadHalf,
+        open: &RegisteredStream,
+    ) -> Box<Reader<ComponentHandler<Q::Session>>> {
         let (config, component, outbox) =
             (&self.config, &open.authenticated.component, &open.outbox);
-        let party = Speaker {
+        let handler = ComponentHandler {
             rule: SenderRule {
                 domain: component.domain.clone(),
                 is_subdomain: component.is_subdomain,
@@ -174,7 +183,7 @@ impl<R: Registrar, Q: Router> Connection<R, Q> {
             .take()
             .map_or_else(|| new_framer(config), |it| *it);
         let (shaper, metrics) = (self.shaper.clone(), Arc::clone(&self.shared.port.metrics));
-        let mut reader = Reader::new(socket, framer, party, Arc::clone(outbox), shaper, metrics);
+        let mut reader = Reader::new(socket, framer, handler, Arc::clone(outbox), shaper, metrics);
         reader.buffer = std::mem::take(&mut self.buffer);
         reader
     }
@@ -185,7 +194,7 @@ async fn request_pause(acks: &StanzaAcks, outbox: &Outbox) {
     acks.notify(MOVE);
     let began = Instant::now();
     let (mut last_input, mut bytes) = (began, outbox.meter().counts().bytes_in);
-    while last_input.elapsed() < PAUSE_TIMEOUT && began.elapsed() < HEARING_OUT {
+    while last_input.elapsed() < PAUSE_TIMEOUT && began.elapsed() < LAST_INPUT_TIMEOUT {
         sleep(PAUSE_TIMEOUT / 20).await;
         let before = std::mem::replace(&mut bytes, outbox.meter().counts().bytes_in);
         if bytes > before || acks.is_reader_behind() {

@@ -57,7 +57,7 @@ pub(super) fn stanza_acks(
     })
 }
 
-pub(super) struct Resumable {
+pub(super) struct ResumableInput {
     pub(super) acks: StanzaAcks,
     /// Stanzas that the client has sent, modulo 2³².
     received: u32,
@@ -84,7 +84,7 @@ enum State {
     Fenced,
 }
 
-impl Resumable {
+impl ResumableInput {
     pub(super) fn new(
         acks: StanzaAcks,
         supervision: Option<Arc<dyn Supervision>>,
@@ -122,7 +122,7 @@ impl Resumable {
         self.state = State::Fenced;
     }
 
-    /// Whether `element` goes to [`Self::hear`] and does not count as a stanza.
+    /// Whether `element` goes to [`Self::handle_element`] and does not count as a stanza.
     pub(super) fn claims(&self, buffer: &[u8], element: &Stanza) -> bool {
         self.state != State::Open || parse(buffer, element).is_some()
     }
@@ -133,7 +133,7 @@ impl Resumable {
     }
 
     /// Handles a claimed element. `session` must be flushed.
-    pub(super) fn hear(
+    pub(super) fn handle_element(
         &mut self,
         buffer: &[u8],
         element: &Stanza,
@@ -182,8 +182,8 @@ impl Resumable {
         Ok(())
     }
 
-    /// The end of a move: the `unsent` stanzas, the final acknowledgement, and `farewell`.
-    pub(super) fn hand_over(&self, unsent: &[Delivery], farewell: &[u8]) -> Bytes {
+    /// The end of a move: the `unsent` stanzas, the final acknowledgement, and `close_frame`.
+    pub(super) fn hand_over(&self, unsent: &[Delivery], close_frame: &[u8]) -> Bytes {
         let mut out = Vec::new();
         let count: u64 = unsent.iter().map(|it| u64::from(it.count)).sum();
         if count > 0 {
@@ -193,7 +193,7 @@ impl Resumable {
             out.extend_from_slice(&delivery.bytes);
         }
         out.extend(ack_element(self.received).as_bytes());
-        out.extend(farewell);
+        out.extend(close_frame);
         out.into()
     }
 }

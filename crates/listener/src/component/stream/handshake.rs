@@ -23,7 +23,7 @@ pub struct Authenticated {
 impl Authenticated {
     /// Tells if its connection may stay open under `config`, which has replaced the one that it
     /// was authenticated under (contract A4).
-    pub(crate) fn stays_valid(&self, config: &ListenerConfig) -> bool {
+    pub(crate) fn is_valid_under(&self, config: &ListenerConfig) -> bool {
         let candidates = config.secrets.of(&self.component, &config.hosts);
         match config.disconnect_revoked {
             true => candidates.contains(&self.secret),
@@ -34,7 +34,7 @@ impl Authenticated {
 
 /// Whether a handshake proves knowledge of the secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Proof {
+pub(super) enum DigestCheck {
     /// Of this secret.
     Valid(Secret),
     /// A digest that is not in lower case, right or wrong.
@@ -44,7 +44,7 @@ pub(super) enum Proof {
 
 /// Judges `text`, the content of a `<handshake/>` for this stream. Does as much whether there
 /// are two secrets, one or none: how long it takes does not tell which names can be opened.
-pub(super) fn judge(id: &StreamId, candidates: &Candidates, text: &str) -> Proof {
+pub(super) fn verify(id: &StreamId, candidates: &Candidates, text: &str) -> DigestCheck {
     const NO_SECRET: &str = "0123456789abcdef";
     let given = text.trim_matches([' ', '\t', '\r', '\n']);
     let mut proven = None;
@@ -56,11 +56,11 @@ pub(super) fn judge(id: &StreamId, candidates: &Candidates, text: &str) -> Proof
         }
     }
     if let Some(secret) = proven {
-        Proof::Valid(secret.clone())
+        DigestCheck::Valid(secret.clone())
     } else if given.len() == DIGEST_LEN && given.bytes().any(|b| b.is_ascii_uppercase()) {
-        Proof::NotLowerCase
+        DigestCheck::NotLowerCase
     } else {
-        Proof::Wrong
+        DigestCheck::Wrong
     }
 }
 
@@ -78,27 +78,30 @@ mod tests {
     use super::*;
 
     /// Judges by a pair of secrets, of which the second is valid beside the first.
-    fn judge(id: &str, secrets: [Option<&str>; 2], text: &str) -> Proof {
+    fn verify(id: &str, secrets: [Option<&str>; 2], text: &str) -> DigestCheck {
         let candidates = Candidates::from(secrets.map(|secret| secret.map(Secret::new)));
-        super::judge(&StreamId(id.to_owned()), &candidates, text)
+        super::verify(&StreamId(id.to_owned()), &candidates, text)
     }
 
     #[test]
     fn contract_s5_the_digest_is_sha1_of_id_and_secret_in_lower_case() {
         const VALID: &str = "aaee83c26aeeafcbabeabfcbcd50df997e0a2a1e";
-        let judge_test = |text: &str| judge("3BF96D32", [Some("test"), None], text);
-        let valid = || Proof::Valid(Secret::new("test"));
-        assert_eq!(judge_test(VALID), valid());
-        assert_eq!(judge_test(&format!(" \r\n\t{VALID} ")), valid());
-        assert_eq!(judge_test(&VALID.to_uppercase()), Proof::NotLowerCase);
+        let verify_test = |text: &str| verify("3BF96D32", [Some("test"), None], text);
+        let valid = || DigestCheck::Valid(Secret::new("test"));
+        assert_eq!(verify_test(VALID), valid());
+        assert_eq!(verify_test(&format!(" \r\n\t{VALID} ")), valid());
+        assert_eq!(
+            verify_test(&VALID.to_uppercase()),
+            DigestCheck::NotLowerCase
+        );
         for length in 0..VALID.len() {
-            assert_eq!(judge_test(&VALID[..length]), Proof::Wrong);
+            assert_eq!(verify_test(&VALID[..length]), DigestCheck::Wrong);
         }
-        assert_eq!(judge_test(&VALID.replace('e', "f")), Proof::Wrong);
-        assert_eq!(judge_test(&VALID.repeat(2)), Proof::Wrong);
+        assert_eq!(verify_test(&VALID.replace('e', "f")), DigestCheck::Wrong);
+        assert_eq!(verify_test(&VALID.repeat(2)), DigestCheck::Wrong);
         let utf8 = "b0869f7e51f90cc3abde55df4a5ba43589c61a7e";
-        let proof = judge("3BF96D32", [Some("пароль"), None], utf8);
-        assert_eq!(proof, Proof::Valid(Secret::new("пароль")));
+        let proof = verify("3BF96D32", [Some("пароль"), None], utf8);
+        assert_eq!(proof, DigestCheck::Valid(Secret::new("пароль")));
     }
 
     #[test]
@@ -106,15 +109,18 @@ mod tests {
         let digest = |secret| digest("id", secret);
         let both = [Some("new"), Some("old")];
         for secret in ["new", "old"] {
-            let proof = judge("id", both, &digest(secret));
-            assert_eq!(proof, Proof::Valid(Secret::new(secret)));
+            let proof = verify("id", both, &digest(secret));
+            assert_eq!(proof, DigestCheck::Valid(Secret::new(secret)));
             // What stands in for a secret that is missing opens nothing.
-            let proof = judge("id", [None, None], &digest(secret));
-            assert_eq!(proof, Proof::Wrong);
+            let proof = verify("id", [None, None], &digest(secret));
+            assert_eq!(proof, DigestCheck::Wrong);
         }
-        let stand_in = digest("0123456789abcdef");
-        assert_eq!(judge("id", [None, Some("old")], &stand_in), Proof::Wrong);
-        assert_eq!(judge("id", [None, None], &stand_in), Proof::Wrong);
+        let placeholder = digest("0123456789abcdef");
+        assert_eq!(
+            verify("id", [None, Some("old")], &placeholder),
+            DigestCheck::Wrong
+        );
+        assert_eq!(verify("id", [None, None], &placeholder), DigestCheck::Wrong);
     }
 
     #[test]

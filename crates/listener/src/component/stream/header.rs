@@ -102,7 +102,7 @@ fn check_version(version: &str) -> Result<(), StreamError> {
 
 /// Whether a header with this version comes from somebody who expects stream features
 /// (RFC 6120 §4.7.5).
-pub(super) fn knows_features(version: Option<&str>) -> bool {
+pub(super) fn expects_features(version: Option<&str>) -> bool {
     let major = version.unwrap_or_default().trim().split('.').next();
     major.unwrap_or_default().trim_start_matches('0') == "1"
 }

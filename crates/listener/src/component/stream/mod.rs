@@ -25,7 +25,7 @@ use crate::xmpp::xml::{
     COMPONENT_ACCEPT, Protocol, STREAMS, StreamHeader, XmlError, XmlErrorKind, escape,
 };
 use crate::xmpp::{Component, Domain, Farewell, StreamCondition, StreamError, StreamId, Tree};
-use handshake::{Proof, judge, text_of_handshake};
+use handshake::{DigestCheck, text_of_handshake, verify};
 
 pub(super) use handshake::Authenticated;
 
@@ -47,11 +47,11 @@ pub struct Stream {
     id: StreamId,
     state: State,
     /// The name that the component asks for, once it has.
-    asked: Option<Domain>,
+    requested_domain: Option<Domain>,
     /// Whether TLS has begun.
     in_tls: bool,
     /// Whether the client's header has `resumption='1'`.
-    knows_resumption: bool,
+    supports_resumption: bool,
     /// Whether it also has `command='1'`.
     runs_command: bool,
 }
@@ -77,9 +77,9 @@ impl Stream {
             config,
             id,
             state: State::AwaitHeader,
-            asked: None,
+            requested_domain: None,
             in_tls,
-            knows_resumption: false,
+            supports_resumption: false,
             runs_command: false,
         }
     }
@@ -89,14 +89,14 @@ impl Stream {
         self.id = id;
         self.state = State::AwaitHeader;
         self.in_tls = true;
-        self.asked = None;
-        self.knows_resumption = false;
+        self.requested_domain = None;
+        self.supports_resumption = false;
         self.runs_command = false;
     }
 
     /// The name that the component asks for, if it has named one.
-    pub(crate) fn asked(&self) -> Option<&Domain> {
-        self.asked.as_ref()
+    pub(crate) fn requested_domain(&self) -> Option<&Domain> {
+        self.requested_domain.as_ref()
     }
 
     /// The component's header has arrived. Gives the header to answer with, which waits for
@@ -108,17 +108,18 @@ impl Stream {
         let domain = match header::check(header, &self.config.hosts, self.config.domains.as_ref()) {
             Ok(domain) => domain,
             Err(fault) => {
-                self.asked = fault.domain;
+                self.requested_domain = fault.domain;
                 return Err(self.fail(fault.error));
             }
         };
-        self.asked = Some(domain.clone());
+        self.requested_domain = Some(domain.clone());
         let mut out = BytesMut::new();
-        let required = self.tls_on_offer() == Some(TlsMode::StartTlsRequired);
+        let required = self.offered_tls() == Some(TlsMode::StartTlsRequired);
         // A client of XEP-0114 that names no version expects a handshake to be answered, and
         // nothing before that. One that must not go on without TLS is told in any case.
         let features = required
-            || (self.tls_on_offer().is_some() && header::knows_features(header.version.as_deref()));
+            || (self.offered_tls().is_some()
+                && header::expects_features(header.version.as_deref()));
         self.write_header(Some(&domain), features, &mut out);
         if features && !header.is_empty {
             write_features(required, &mut out);
@@ -152,7 +153,7 @@ impl Stream {
         };
         let component = component.clone();
         let text = text_of_handshake(element);
-        if text.is_some() && self.tls_on_offer() == Some(TlsMode::StartTlsRequired) {
+        if text.is_some() && self.offered_tls() == Some(TlsMode::StartTlsRequired) {
             return Err(self.fail(StreamError::new(
                 StreamCondition::PolicyViolation,
                 "This port requires TLS: ask for it with <starttls/> before the handshake \
@@ -165,14 +166,14 @@ impl Stream {
             )));
         };
         let candidates = secrets.of(&component, &self.config.hosts);
-        let secret = match judge(&self.id, &candidates, &text) {
-            Proof::Valid(secret) => secret,
-            Proof::NotLowerCase => {
+        let secret = match verify(&self.id, &candidates, &text) {
+            DigestCheck::Valid(secret) => secret,
+            DigestCheck::NotLowerCase => {
                 return Err(self.fail(not_authorized(
                     "The handshake must be in lower-case hexadecimal (XEP-0114 section 3)",
                 )));
             }
-            Proof::Wrong => {
+            DigestCheck::Wrong => {
                 return Err(self.fail(not_authorized(
                     "The handshake is not the SHA-1 of stream id and secret: check the secret",
                 )));
@@ -232,7 +233,7 @@ impl Stream {
     pub fn xml_error(&mut self, error: &XmlError) -> Farewell {
         let text = match error.kind {
             XmlErrorKind::LooksLike(Protocol::Tls) => {
-                let here = match self.tls_on_offer() {
+                let here = match self.offered_tls() {
                     Some(_) => "on this port TLS begins after <starttls/>",
                     None if self.in_tls => "TLS is already active",
                     None => "this port speaks XMPP without TLS",
@@ -307,7 +308,10 @@ impl Stream {
         let mut out = BytesMut::new();
         match self.state {
             State::AwaitHeader => {
-                let from = self.asked.as_ref().or_else(|| self.config.hosts.first());
+                let from = self
+                    .requested_domain
+                    .as_ref()
+                    .or_else(|| self.config.hosts.first());
                 self.write_header(from, false, &mut out);
             }
             State::AwaitTls | State::Closed => {
@@ -329,11 +333,11 @@ impl Stream {
 
     fn may_start_tls(&self) -> bool {
         let awaited = matches!(self.state, State::AwaitHandshake(_));
-        awaited && self.tls_on_offer().is_some()
+        awaited && self.offered_tls().is_some()
     }
 
     /// How TLS may begin, if it may and has not.
-    fn tls_on_offer(&self) -> Option<TlsMode> {
+    fn offered_tls(&self) -> Option<TlsMode> {
         let tls = self.config.tls.as_ref().filter(|_| !self.in_tls);
         tls.map(|tls| tls.mode)
     }
@@ -349,7 +353,7 @@ impl Stream {
             out.put_slice(b"' from='");
             escape(from.as_str(), out);
         }
-        if self.knows_resumption {
+        if self.supports_resumption {
             let (size, timeout) = (self.config.max_stanza_size, self.config.write_timeout);
             let terms = format!(
                 "' resumption='1' revision='1' max_stanza_size='{size}' write_timeout='{}",
@@ -368,7 +372,7 @@ impl Stream {
 
 /// What a client sent before its handshake.
 #[derive(Debug)]
-pub(crate) enum Request {
+pub(crate) enum ResumptionRequest {
     Enable,
     /// `<enable/>` without `resume='true'`, which is not supported.
     AcksOnly,
@@ -377,7 +381,7 @@ pub(crate) enum Request {
     Release(Option<ResumeToken>),
 }
 
-impl Request {
+impl ResumptionRequest {
     pub(crate) const fn is_resume(&self) -> bool {
         matches!(self, Self::Resume(_))
     }
@@ -389,8 +393,9 @@ impl Stream {
     /// Looks for `resumption='1'` in the bytes of the client's header. Must precede [`Self::header`].
     pub(crate) fn note_header(&mut self, header: &[u8]) {
         let has = |name| std::str::from_utf8(header).is_ok_and(|it| has_flag(it, name));
-        self.knows_resumption = memmem::find(header, b"resumption").is_some() && has("resumption");
-        self.runs_command = self.knows_resumption && has("command");
+        self.supports_resumption =
+            memmem::find(header, b"resumption").is_some() && has("resumption");
+        self.runs_command = self.supports_resumption && has("command");
     }
 
     /// See [`Arrival::runs_command`].
@@ -399,17 +404,17 @@ impl Stream {
     }
 
     /// The request in the first element, if it is one.
-    pub(crate) fn resumption_request(&self, element: &[u8]) -> Option<Request> {
-        let element = self.knows_resumption.then(|| Tree::read(element))??;
+    pub(crate) fn resumption_request(&self, element: &[u8]) -> Option<ResumptionRequest> {
+        let element = self.supports_resumption.then(|| Tree::read(element))??;
         match (element.namespace(), element.name()) {
             (SM, "enable") => Some(match element.attribute("resume") {
-                Some("true" | "1") => Request::Enable,
-                _ => Request::AcksOnly,
+                Some("true" | "1") => ResumptionRequest::Enable,
+                _ => ResumptionRequest::AcksOnly,
             }),
-            (SM, "resume") => Some(Request::Resume(
+            (SM, "resume") => Some(ResumptionRequest::Resume(
                 element.attribute("previd").and_then(ResumeToken::from_hex),
             )),
-            (RS, "release") => Some(Request::Release(
+            (RS, "release") => Some(ResumptionRequest::Release(
                 element.attribute("previd").and_then(ResumeToken::from_hex),
             )),
             _ => None,
@@ -419,25 +424,25 @@ impl Stream {
     /// What to ask the registrar for, once the client is authenticated.
     pub(crate) fn resumption(
         &mut self,
-        request: Option<&Request>,
+        request: Option<&ResumptionRequest>,
     ) -> Result<Option<Resumption>, Farewell> {
         let (condition, text) = match request {
-            None | Some(Request::AcksOnly) => return Ok(None),
-            Some(Request::Resume(Some(token))) => {
+            None | Some(ResumptionRequest::AcksOnly) => return Ok(None),
+            Some(ResumptionRequest::Resume(Some(token))) => {
                 return Ok(Some(Resumption::Resume(token.clone())));
             }
-            Some(Request::Release(Some(token))) => {
+            Some(ResumptionRequest::Release(Some(token))) => {
                 return Ok(Some(Resumption::Release(token.clone())));
             }
-            Some(Request::Release(None)) => (
+            Some(ResumptionRequest::Release(None)) => (
                 StreamCondition::Conflict,
                 "The previd of <release/> must be a token of 64 hexadecimal digits",
             ),
-            Some(Request::Resume(None)) => (
+            Some(ResumptionRequest::Resume(None)) => (
                 StreamCondition::Conflict,
                 "The previd of <resume/> must be a token of 64 hexadecimal digits",
             ),
-            Some(Request::Enable) => match ResumeToken::random() {
+            Some(ResumptionRequest::Enable) => match ResumeToken::random() {
                 Ok(token) => return Ok(Some(Resumption::Enable(token))),
                 Err(_) => (
                     StreamCondition::InternalServerError,
@@ -452,7 +457,7 @@ impl Stream {
     pub(crate) fn admitted(
         &mut self,
         outcome: Result<Admission, RegisterError>,
-        request: Option<&Request>,
+        request: Option<&ResumptionRequest>,
         arrival: &Arrival,
     ) -> Result<(Admission, Cow<'static, [u8]>), Farewell> {
         if outcome == Ok(Admission::UplinkDown) {
@@ -460,15 +465,15 @@ impl Stream {
             return Err(self.fail(StreamError::new(StreamCondition::PolicyViolation, text)));
         }
         if outcome == Ok(Admission::Released) {
-            let mut farewell = self.end();
+            let mut close_frame = self.end();
             let released = format!("<released xmlns='{RS}'/>");
-            farewell.bytes = [released.as_bytes(), &farewell.bytes].concat().into();
-            return Err(farewell);
+            close_frame.bytes = [released.as_bytes(), &close_frame.bytes].concat().into();
+            return Err(close_frame);
         }
         let granted = arrival.resumption.as_ref();
         let granted = granted.filter(|_| outcome == Ok(Admission::Resumable));
         let outcome = match outcome {
-            Ok(_) if granted.is_none() && request.is_some_and(Request::is_resume) => Err(
+            Ok(_) if granted.is_none() && request.is_some_and(ResumptionRequest::is_resume) => Err(
                 RegisterError::Conflict("the instance cannot be resumed".to_owned()),
             ),
             outcome => outcome.map(drop),

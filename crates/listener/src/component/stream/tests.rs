@@ -31,9 +31,9 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-fn condition(farewell: &Farewell) -> StreamCondition {
-    let error = farewell.error.as_ref().expect("an error");
-    let bytes = text(&farewell.bytes);
+fn condition(close_frame: &Farewell) -> StreamCondition {
+    let error = close_frame.error.as_ref().expect("an error");
+    let bytes = text(&close_frame.bytes);
     assert!(bytes.contains(&format!("<stream:error><{} xmlns", error.condition)));
     assert!(bytes.ends_with("</stream:error></stream:stream>"));
     assert!(!error.text.is_empty());
@@ -46,16 +46,16 @@ fn proof(stream: &Stream, secret: &str) -> String {
     format!("<handshake>{}</handshake>", hex::encode(digest))
 }
 
-fn shake(stream: &mut Stream, element: &str) -> Result<Authenticated, Farewell> {
+fn send_handshake(stream: &mut Stream, element: &str) -> Result<Authenticated, Farewell> {
     stream.handshake(element.as_bytes(), &Secret::new("secret").into())
 }
 
 #[test]
 fn contract_s1_the_header_has_four_attributes() {
     let mut stream = stream();
-    let answer = stream.header(&usual_header("Bot.EXAMPLE.org.")).unwrap();
+    let response = stream.header(&usual_header("Bot.EXAMPLE.org.")).unwrap();
     assert_eq!(
-        text(&answer),
+        text(&response),
         format!(
             "<?xml version='1.0'?><stream:stream xmlns='jabber:component:accept' \
              xmlns:stream='{STREAM}' from='bot.example.org' id='{}'>",
@@ -141,10 +141,10 @@ fn contract_s4_header_errors() {
         ),
         ("<html>".to_owned(), BadFormat),
     ] {
-        let farewell = stream().header(&header(&text)).unwrap_err();
-        assert_eq!(condition(&farewell), expected, "{text}");
+        let close_frame = stream().header(&header(&text)).unwrap_err();
+        assert_eq!(condition(&close_frame), expected, "{text}");
         // Contract S3: the header comes first.
-        let bytes = self::text(&farewell.bytes);
+        let bytes = self::text(&close_frame.bytes);
         assert!(bytes.starts_with("<?xml version='1.0'?><stream:stream "));
         let from = if text.contains(to) {
             "a.example"
@@ -189,7 +189,7 @@ fn contract_s5_the_first_element_is_a_valid_handshake() {
     let mut stream = stream();
     stream.header(&usual_header("a.example")).unwrap();
     let valid = proof(&stream, "secret");
-    let component = shake(&mut stream, &valid).unwrap().component;
+    let component = send_handshake(&mut stream, &valid).unwrap().component;
     assert_eq!(component.domain.as_str(), "a.example");
     assert_eq!(stream.registered(Ok(())).unwrap(), b"<handshake/>");
     assert_eq!(text(&stream.end().bytes), "</stream:stream>");
@@ -214,14 +214,14 @@ fn contract_s5_anything_else_is_not_authorized() {
         let mut stream = stream();
         stream.id = reference.id.clone();
         stream.header(&usual_header("a.example")).unwrap();
-        let farewell = shake(&mut stream, &element).unwrap_err();
+        let close_frame = send_handshake(&mut stream, &element).unwrap_err();
         assert_eq!(
-            condition(&farewell),
+            condition(&close_frame),
             StreamCondition::NotAuthorized,
             "{element}"
         );
         assert!(
-            !text(&farewell.bytes).contains("<?xml"),
+            !text(&close_frame.bytes).contains("<?xml"),
             "one header is enough"
         );
         assert_eq!(stream.end().bytes, "", "nothing follows the farewell");
@@ -239,8 +239,8 @@ fn contract_s5_a_name_without_a_secret_is_refused_like_a_wrong_secret() {
         let mut stream = stream();
         stream.header(&usual_header(name)).unwrap();
         let wrong = proof(&stream, "wrong");
-        let farewell = stream.handshake(wrong.as_bytes(), &secrets).unwrap_err();
-        text(&farewell.bytes)
+        let close_frame = stream.handshake(wrong.as_bytes(), &secrets).unwrap_err();
+        text(&close_frame.bytes)
     });
     assert_eq!(known, unknown);
 }
@@ -251,7 +251,7 @@ fn contract_s8_names_that_are_taken() {
         let mut stream = stream();
         stream.header(&usual_header(to)).unwrap();
         let valid = proof(&stream, "secret");
-        let outcome = shake(&mut stream, &valid);
+        let outcome = send_handshake(&mut stream, &valid);
         (stream, outcome)
     };
     let refusals = [
@@ -266,15 +266,15 @@ fn contract_s8_names_that_are_taken() {
     ];
     for (error, expected) in refusals {
         let (mut stream, _) = register("a.example");
-        let farewell = stream.registered(Err(error.clone())).unwrap_err();
-        assert_eq!(condition(&farewell), expected);
-        assert_eq!(farewell.error.unwrap().text, error.to_string());
+        let close_frame = stream.registered(Err(error.clone())).unwrap_err();
+        assert_eq!(condition(&close_frame), expected);
+        assert_eq!(close_frame.error.unwrap().text, error.to_string());
     }
     let (mut stream, _) = register("a.example");
     assert!(stream.registered(Ok(())).is_ok());
-    let farewell = stream.close(CloseReason::Replaced);
-    assert_eq!(condition(&farewell), StreamCondition::Conflict);
-    assert!(text(&farewell.bytes).contains(">Replaced by new connection<"));
+    let close_frame = stream.close(CloseReason::Replaced);
+    assert_eq!(condition(&close_frame), StreamCondition::Conflict);
+    assert!(text(&close_frame.bytes).contains(">Replaced by new connection<"));
 }
 
 #[test]
@@ -287,14 +287,14 @@ fn contract_s8_r1_a_served_host_is_for_the_registrar_to_refuse() {
         );
         stream.header(&header(&text)).unwrap();
         let valid = proof(&stream, "secret");
-        let component = shake(&mut stream, &valid).unwrap().component;
+        let component = send_handshake(&mut stream, &valid).unwrap().component;
         assert_eq!(component.domain.as_str(), "example.org");
         assert_eq!(component.is_subdomain, is_subdomain);
     }
 }
 
 #[test]
-fn contract_s7_who_is_too_slow_is_told() {
+fn contract_s7_a_slow_negotiation_ends_with_a_stream_error() {
     let mut stream = stream();
     assert_eq!(
         condition(&stream.timeout()),
@@ -310,7 +310,7 @@ fn contract_s7_who_is_too_slow_is_told() {
     let mut stream = self::stream();
     stream.header(&usual_header("a.example")).unwrap();
     let valid = proof(&stream, "secret");
-    shake(&mut stream, &valid).unwrap();
+    send_handshake(&mut stream, &valid).unwrap();
     assert_eq!(
         condition(&stream.timeout()),
         StreamCondition::ResourceConstraint
@@ -324,7 +324,7 @@ fn contract_s10_before_the_header_there_is_nothing_to_close() {
     let text = format!(
         "<stream:stream xmlns='jabber:component:accept' xmlns:stream='{STREAM}' to='a.example'/>"
     );
-    let farewell = stream.header(&header(&text)).unwrap_err();
-    assert!(farewell.error.is_none());
-    assert!(self::text(&farewell.bytes).ends_with("'></stream:stream>"));
+    let close_frame = stream.header(&header(&text)).unwrap_err();
+    assert!(close_frame.error.is_none());
+    assert!(self::text(&close_frame.bytes).ends_with("'></stream:stream>"));
 }

@@ -11,12 +11,12 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::node::Node;
+use super::node::ConfiguredNode;
 use crate::client::{ClientHandshake, HandshakeReply};
 use crate::component::RS;
 use crate::connector::failure::StreamFailure;
-use crate::connector::header::{Header, Terms};
-use crate::connector::session::{Accepted, SM};
+use crate::connector::header::{ComponentHeader, NodeCapabilities};
+use crate::connector::session::{AcceptedStream, SM};
 use crate::guard::Secret;
 use crate::port::sockets;
 use crate::wire::{Conversation, DialError, Patience, TlsFailure, Transport, ask_tcp};
@@ -31,18 +31,18 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const STARTTLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
 
 /// A stream that is ready for the handshake.
-pub(in crate::connector) struct Opened {
-    pub(in crate::connector) node: Arc<Node>,
+pub(in crate::connector) struct OpenedStream {
+    pub(in crate::connector) node: Arc<ConfiguredNode>,
     pub(in crate::connector) address: SocketAddr,
     conversation: Conversation,
     handshake: ClientHandshake,
-    terms: Terms,
+    capabilities: NodeCapabilities,
 }
 
 /// A stream that a node has accepted.
-pub(in crate::connector) struct Joined {
+pub(in crate::connector) struct AcceptedConnection {
     pub(in crate::connector) transport: Transport,
-    pub(in crate::connector) accepted: Accepted,
+    pub(in crate::connector) accepted: AcceptedStream,
 }
 
 #[derive(Debug)]
@@ -56,7 +56,11 @@ pub(in crate::connector) enum AttemptError {
 
 impl AttemptError {
     /// Logs a failure and adds the node to its text. A timeout becomes [`Self::Failed`].
-    pub(in crate::connector) fn reported(self, node: &Node, address: Option<SocketAddr>) -> Self {
+    pub(in crate::connector) fn reported(
+        self,
+        node: &ConfiguredNode,
+        address: Option<SocketAddr>,
+    ) -> Self {
         match self {
             Self::Failed(cause) => Self::Failed(node.report(address, &cause)),
             Self::TimedOut => Self::Failed(node.report(address, "timed out without a response")),
@@ -86,10 +90,10 @@ impl From<TlsFailure> for AttemptError {
 }
 
 pub(super) async fn open(
-    node: Arc<Node>,
+    node: Arc<ConfiguredNode>,
     address: SocketAddr,
-    header: Arc<Header>,
-) -> Result<Opened, AttemptError> {
+    header: Arc<ComponentHeader>,
+) -> Result<OpenedStream, AttemptError> {
     let deadline = Instant::now() + OPEN_TIMEOUT;
     let transport = match &node.address.tls {
         None => Transport::tcp(connect(address, deadline).await?),
@@ -113,42 +117,42 @@ pub(super) async fn open(
             }
         }
     };
-    let mut conversation = converse(transport, deadline);
+    let mut conversation = new_conversation(transport, deadline);
     let exchanged = exchange_headers(&mut conversation, &header).await;
-    let (handshake, terms) = exchanged.map_err(|error| match error {
+    let (handshake, capabilities) = exchanged.map_err(|error| match error {
         AttemptError::Failed(cause) if node.address.tls.is_none() => {
             AttemptError::Failed(format!("{cause} (a listener with TLS needs --ca)"))
         }
         error => error,
     })?;
-    Ok(Opened {
+    Ok(OpenedStream {
         node,
         address,
         conversation,
         handshake,
-        terms,
+        capabilities,
     })
 }
 
 /// Resumes the instance of `token`, or registers a new one.
 pub(super) async fn handshake(
-    mut opened: Opened,
+    mut opened: OpenedStream,
     secret: Secret,
     token: Option<String>,
     timeout: Duration,
-) -> Result<Joined, AttemptError> {
+) -> Result<AcceptedConnection, AttemptError> {
     let deadline = Instant::now() + timeout;
     opened.conversation.set_patience(until(deadline));
     let outcome = negotiate(&mut opened, &secret, token).await;
     let conversation = opened.conversation;
     match outcome {
-        Ok(token) => Ok(Joined {
+        Ok(token) => Ok(AcceptedConnection {
             transport: conversation.transport,
-            accepted: Accepted {
+            accepted: AcceptedStream {
                 framer: conversation.framer,
                 input: conversation.buffer.as_slice().to_vec(),
                 token,
-                terms: opened.terms,
+                capabilities: opened.capabilities,
             },
         }),
         Err(AttemptError::TimedOut) => {
@@ -161,14 +165,14 @@ pub(super) async fn handshake(
 
 /// Removes the instance of `token`.
 pub(in crate::connector) async fn release(
-    mut opened: Opened,
+    mut opened: OpenedStream,
     secret: &Secret,
     token: &str,
 ) -> Result<(), AttemptError> {
     let unsupported = || AttemptError::Failed("this node cannot release an instance".to_owned());
     let conversation = &mut opened.conversation;
     conversation.set_patience(until(Instant::now() + RELEASE_TIMEOUT));
-    if !opened.terms.has_resumption {
+    if !opened.capabilities.has_resumption {
         return Err(unsupported());
     }
     let handshake = opened.handshake.request(secret);
@@ -180,13 +184,13 @@ pub(in crate::connector) async fn release(
 
 /// Returns the instance's token, if it has one.
 async fn negotiate(
-    opened: &mut Opened,
+    opened: &mut OpenedStream,
     secret: &Secret,
     token: Option<String>,
 ) -> Result<Option<String>, AttemptError> {
     let unexpected = || AttemptError::Failed("unexpected response to the handshake".to_owned());
     let conversation = &mut opened.conversation;
-    let request = match (&token, opened.terms.has_resumption) {
+    let request = match (&token, opened.capabilities.has_resumption) {
         (None, false) => String::new(),
         (None, true) => format!("<enable xmlns='{SM}' resume='true'/>"),
         (Some(token), true) => format!("<resume xmlns='{SM}' previd='{token}' h='0'/>"),
@@ -206,7 +210,7 @@ async fn negotiate(
     if ClientHandshake::classify(&reply) != HandshakeReply::Accepted {
         return Err(unexpected());
     }
-    if !opened.terms.has_resumption {
+    if !opened.capabilities.has_resumption {
         return Ok(None);
     }
     let response = next_element(conversation).await?;
@@ -264,12 +268,12 @@ async fn connect(address: SocketAddr, deadline: Instant) -> Result<TcpStream, At
 /// Negotiates STARTTLS. The next byte on the socket belongs to TLS.
 async fn request_tls(
     address: SocketAddr,
-    header: &Header,
+    header: &ComponentHeader,
     deadline: Instant,
 ) -> Result<TcpStream, AttemptError> {
     let no_tls = || AttemptError::Failed("the listener offers no TLS, which --ca requires".into());
     let socket = connect(address, deadline).await?;
-    let mut conversation = converse(Transport::tcp(socket), deadline);
+    let mut conversation = new_conversation(Transport::tcp(socket), deadline);
     conversation
         .write(header.open_before_tls().as_bytes())
         .await?;
@@ -288,7 +292,7 @@ async fn request_tls(
     conversation.transport.into_tcp().ok_or_else(no_tls)
 }
 
-fn converse(transport: Transport, deadline: Instant) -> Conversation {
+fn new_conversation(transport: Transport, deadline: Instant) -> Conversation {
     let limits = Limits {
         features: true,
         ..Limits::forwarded()
@@ -306,8 +310,8 @@ fn until(deadline: Instant) -> Patience {
 /// Returns the handshake, which has the stream's id, and the node's terms.
 async fn exchange_headers(
     conversation: &mut Conversation,
-    own: &Header,
-) -> Result<(ClientHandshake, Terms), AttemptError> {
+    own: &ComponentHeader,
+) -> Result<(ClientHandshake, NodeCapabilities), AttemptError> {
     let not_a_listener = || AttemptError::Failed("this is not a component listener".to_owned());
     conversation.write(own.open().as_bytes()).await?;
     let header = loop {
@@ -324,5 +328,5 @@ async fn exchange_headers(
     handshake
         .read_header(&header)
         .map_err(|_| not_a_listener())?;
-    Ok((handshake, Terms::read(&bytes)))
+    Ok((handshake, NodeCapabilities::read(&bytes)))
 }

@@ -20,16 +20,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::attempt::{Joined, Opened, handshake};
-use super::header::Header;
-use super::session::{Need, Session};
+use self::attempt::{AcceptedConnection, OpenedStream, handshake};
+use super::header::ComponentHeader;
+use super::session::{ConnectorSession, DialReason};
 use crate::guard::{Printable, Secret};
 use crate::xmpp::Domain;
 
 pub(super) use attempt::{AttemptError, release, reset};
-pub(super) use node::Node;
+pub(super) use node::ConfiguredNode;
 pub use node::NodeAddress;
-pub(super) use search::{Avoid, Search};
+pub(super) use search::{Avoid, NodeSearch};
 
 /// A node holds a handshake for up to four seconds during an election. The timeout doubles when it expires.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,16 +37,16 @@ const MAX_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Keeps a node that accepts and disconnects from causing a busy loop.
 const MIN_CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
 
-type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type DialTask<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-pub(super) struct Dialler {
-    common: Arc<Common>,
+pub(super) struct NodeDialer {
+    dial_context: Arc<DialContext>,
     domain: Domain,
-    header: Arc<Header>,
+    header: Arc<ComponentHeader>,
     secret: Secret,
     state: State,
     /// Why the current search began.
-    need: Need,
+    need: DialReason,
     last_node: Option<LastNode>,
     handshake_timeout: Duration,
 }
@@ -54,13 +54,13 @@ pub(super) struct Dialler {
 /// Only one handshake runs at a time: a second would register another instance, or fence the first.
 enum State {
     Idle,
-    Searching(Task<(Search, Result<Opened, AttemptError>)>),
-    Joining(Task<(Attempt, Result<Joined, AttemptError>)>),
+    Searching(DialTask<(NodeSearch, Result<OpenedStream, AttemptError>)>),
+    Joining(DialTask<(HandshakeAttempt, Result<AcceptedConnection, AttemptError>)>),
 }
 
-struct Attempt {
-    search: Search,
-    node: Arc<Node>,
+struct HandshakeAttempt {
+    search: NodeSearch,
+    node: Arc<ConfiguredNode>,
     address: SocketAddr,
     /// The component's previous session was ending its instance when this handshake began.
     had_predecessor: bool,
@@ -68,27 +68,32 @@ struct Attempt {
 
 /// The node that has accepted the session last.
 struct LastNode {
-    node: Arc<Node>,
+    node: Arc<ConfiguredNode>,
     description: String,
     address: SocketAddr,
     accepted_at: Instant,
 }
 
-impl Dialler {
-    pub(super) fn new(domain: Domain, header: Header, secret: Secret, common: Arc<Common>) -> Self {
+impl NodeDialer {
+    pub(super) fn new(
+        domain: Domain,
+        header: ComponentHeader,
+        secret: Secret,
+        dial_context: Arc<DialContext>,
+    ) -> Self {
         Self {
-            common,
+            dial_context,
             domain,
             header: Arc::new(header),
             secret,
             state: State::Idle,
-            need: Need::Disconnected,
+            need: DialReason::Disconnected,
             last_node: None,
             handshake_timeout: HANDSHAKE_TIMEOUT,
         }
     }
 
-    pub(super) fn last_node(&self) -> Option<(Arc<Node>, SocketAddr)> {
+    pub(super) fn last_node(&self) -> Option<(Arc<ConfiguredNode>, SocketAddr)> {
         let last = self.last_node.as_ref()?;
         Some((Arc::clone(&last.node), last.address))
     }
@@ -97,9 +102,9 @@ impl Dialler {
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        session: &mut Session,
+        session: &mut ConnectorSession,
         now: Instant,
-    ) -> Poll<Option<Joined>> {
+    ) -> Poll<Option<AcceptedConnection>> {
         self.state = match (&mut self.state, session.need()) {
             (State::Idle, Some(need)) => {
                 self.need = need;
@@ -107,7 +112,7 @@ impl Dialler {
             }
             // That search skips the isolated node, which may be the first to return.
             (State::Searching(_), Some(need))
-                if self.need == Need::Isolated && need != self.need =>
+                if self.need == DialReason::Isolated && need != self.need =>
             {
                 State::Idle
             }
@@ -122,7 +127,7 @@ impl Dialler {
                         return Poll::Ready(Some(joined));
                     }
                     (attempt, Err(error)) => {
-                        let error = self.judge(&attempt, error);
+                        let error = self.classify_error(&attempt, error);
                         failed(attempt.search, error, session, now)
                     }
                 }
@@ -135,15 +140,18 @@ impl Dialler {
         Poll::Ready(None)
     }
 
-    fn start_search(&self, need: Need, cause: &str, now: Instant) -> Search {
-        let (nodes, header) = (Arc::clone(&self.common.nodes), Arc::clone(&self.header));
+    fn start_search(&self, need: DialReason, cause: &str, now: Instant) -> NodeSearch {
+        let (nodes, header) = (
+            Arc::clone(&self.dial_context.nodes),
+            Arc::clone(&self.header),
+        );
         let Some(last) = &self.last_node else {
-            return Search::new(nodes, header, Avoid::Nothing, now);
+            return NodeSearch::new(nodes, header, Avoid::Nothing, now);
         };
         let (avoid, reason) = match need {
-            Need::Disconnected => (Avoid::TryLast(last.address), cause),
-            Need::Silent => (Avoid::TryLast(last.address), "the node is silent"),
-            Need::Isolated => (Avoid::Skip(last.address), "the node has no quorum"),
+            DialReason::Disconnected => (Avoid::TryLast(last.address), cause),
+            DialReason::Silent => (Avoid::TryLast(last.address), "the node is silent"),
+            DialReason::Isolated => (Avoid::Skip(last.address), "the node has no quorum"),
         };
         tracing::info!(
             event = "connector_resuming",
@@ -151,22 +159,22 @@ impl Dialler {
             "Looking for another node"
         );
         let start_at = last.accepted_at + MIN_CONNECTION_INTERVAL;
-        Search::new(nodes, header, avoid, start_at)
+        NodeSearch::new(nodes, header, avoid, start_at)
     }
 
-    fn join(&self, search: Search, opened: Opened, token: Option<String>) -> State {
-        let attempt = Attempt {
+    fn join(&self, search: NodeSearch, opened: OpenedStream, token: Option<String>) -> State {
+        let attempt = HandshakeAttempt {
             search,
             node: Arc::clone(&opened.node),
             address: opened.address,
-            had_predecessor: self.common.is_closing(&self.domain),
+            had_predecessor: self.dial_context.is_closing(&self.domain),
         };
         let handshake = handshake(opened, self.secret.clone(), token, self.handshake_timeout);
         State::Joining(Box::pin(async move { (attempt, handshake.await) }))
     }
 
     /// Decides whether a failed handshake ends the session, and logs it if not.
-    fn judge(&mut self, attempt: &Attempt, error: AttemptError) -> AttemptError {
+    fn classify_error(&mut self, attempt: &HandshakeAttempt, error: AttemptError) -> AttemptError {
         match error {
             AttemptError::Refused(failure)
                 if failure.is_conflict() && self.last_node.is_none() && attempt.had_predecessor =>
@@ -181,7 +189,13 @@ impl Dialler {
         error.reported(&attempt.node, Some(attempt.address))
     }
 
-    fn joined(&mut self, attempt: Attempt, joined: &Joined, has_command: bool, now: Instant) {
+    fn joined(
+        &mut self,
+        attempt: HandshakeAttempt,
+        joined: &AcceptedConnection,
+        has_command: bool,
+        now: Instant,
+    ) {
         attempt.search.finish();
         let (domain, node) = (&self.domain, attempt.node.describe(Some(attempt.address)));
         match self.last_node {
@@ -202,7 +216,7 @@ impl Dialler {
             ),
         }
         if joined.accepted.token.is_none() && !has_command {
-            self.common.log_plain(&node);
+            self.dial_context.log_plain(&node);
         }
         self.last_node = Some(LastNode {
             node: attempt.node,
@@ -215,7 +229,12 @@ impl Dialler {
     }
 }
 
-fn failed(search: Search, error: AttemptError, session: &mut Session, now: Instant) -> State {
+fn failed(
+    search: NodeSearch,
+    error: AttemptError,
+    session: &mut ConnectorSession,
+    now: Instant,
+) -> State {
     match error {
         AttemptError::Refused(failure) => session.refused(failure, now),
         AttemptError::Failed(cause) => session.attempt_failed(cause),
@@ -224,41 +243,45 @@ fn failed(search: Search, error: AttemptError, session: &mut Session, now: Insta
     searching(search)
 }
 
-fn searching(mut search: Search) -> State {
+fn searching(mut search: NodeSearch) -> State {
     State::Searching(Box::pin(async move {
         let outcome = search.next().await;
         (search, outcome)
     }))
 }
 
-pub(super) struct Common {
-    pub(super) nodes: Arc<[Arc<Node>]>,
+pub(super) struct DialContext {
+    pub(super) nodes: Arc<[Arc<ConfiguredNode>]>,
     pub(super) timeout: Duration,
     plain_log: Once,
-    /// One entry for each [`Closing`].
+    /// One entry for each [`ClosingGuard`].
     closing: Mutex<Vec<Domain>>,
 }
 
 /// Marks a session whose component has left while its instance may still hold the name.
-pub(super) struct Closing {
-    common: Arc<Common>,
+pub(super) struct ClosingGuard {
+    dial_context: Arc<DialContext>,
     domain: Domain,
 }
 
-impl Common {
+impl DialContext {
     pub(super) fn new(nodes: Vec<NodeAddress>, timeout: Duration) -> Self {
         Self {
-            nodes: nodes.into_iter().map(Node::new).map(Arc::new).collect(),
+            nodes: nodes
+                .into_iter()
+                .map(ConfiguredNode::new)
+                .map(Arc::new)
+                .collect(),
             timeout,
             plain_log: Once::new(),
             closing: Mutex::default(),
         }
     }
 
-    pub(super) fn mark_closing(self: &Arc<Self>, domain: &Domain) -> Closing {
+    pub(super) fn mark_closing(self: &Arc<Self>, domain: &Domain) -> ClosingGuard {
         self.closing.lock().push(domain.clone());
-        Closing {
-            common: Arc::clone(self),
+        ClosingGuard {
+            dial_context: Arc::clone(self),
             domain: domain.clone(),
         }
     }
@@ -279,9 +302,9 @@ impl Common {
     }
 }
 
-impl Drop for Closing {
+impl Drop for ClosingGuard {
     fn drop(&mut self) {
-        let mut closing = self.common.closing.lock();
+        let mut closing = self.dial_context.closing.lock();
         if let Some(index) = closing.iter().position(|it| *it == self.domain) {
             closing.swap_remove(index);
         }

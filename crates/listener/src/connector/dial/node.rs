@@ -45,7 +45,7 @@ impl NodeAddress {
     }
 }
 
-pub(in crate::connector) struct Node {
+pub(in crate::connector) struct ConfiguredNode {
     pub(super) address: NodeAddress,
     /// The listener used STARTTLS the last time.
     pub(super) uses_starttls: AtomicBool,
@@ -55,7 +55,7 @@ pub(in crate::connector) struct Node {
     log_limits: Mutex<HashMap<String, LogLimit>>,
 }
 
-impl Node {
+impl ConfiguredNode {
     pub(in crate::connector) fn new(address: NodeAddress) -> Self {
         Self {
             address,
@@ -130,7 +130,7 @@ impl Node {
     }
 }
 
-impl fmt::Display for Node {
+impl fmt::Display for ConfiguredNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NodeAddress { host, port, .. } = &self.address;
         match host.contains(':') {

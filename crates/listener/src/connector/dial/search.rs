@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::attempt::{AttemptError, Opened, open};
-use super::node::Node;
-use crate::connector::header::Header;
+use super::attempt::{AttemptError, OpenedStream, open};
+use super::node::ConfiguredNode;
+use crate::connector::header::ComponentHeader;
 
 /// How long a node has before the next one is tried too: for a new component, and for one that is paused.
-const FIRST_HEAD_START: Duration = Duration::from_millis(500);
-const RESUME_HEAD_START: Duration = Duration::from_millis(150);
+const FIRST_ATTEMPT_DELAY: Duration = Duration::from_millis(500);
+const RESUME_ATTEMPT_DELAY: Duration = Duration::from_millis(150);
 /// The pause after a round doubles between these.
 const MIN_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
@@ -29,30 +29,30 @@ pub(in crate::connector) enum Avoid {
 }
 
 /// A node's index, and one of its addresses. Without an address, the name is to be resolved.
-type Step = (usize, Option<SocketAddr>);
+type SearchStep = (usize, Option<SocketAddr>);
 
-enum Progress {
+enum SearchProgress {
     Resolved(Vec<SocketAddr>),
-    Opened(Box<Opened>),
+    Opened(Box<OpenedStream>),
 }
 
-pub(in crate::connector) struct Search {
-    nodes: Arc<[Arc<Node>]>,
-    header: Arc<Header>,
+pub(in crate::connector) struct NodeSearch {
+    nodes: Arc<[Arc<ConfiguredNode>]>,
+    header: Arc<ComponentHeader>,
     avoid: Avoid,
     /// The rest of this round.
-    queue: VecDeque<Step>,
+    queue: VecDeque<SearchStep>,
     /// The steps in `tasks`, oldest first.
-    running: Vec<Step>,
-    tasks: JoinSet<(Step, Result<Progress, AttemptError>)>,
+    running: Vec<SearchStep>,
+    tasks: JoinSet<(SearchStep, Result<SearchProgress, AttemptError>)>,
     next_step_at: Instant,
     pause: Duration,
 }
 
-impl Search {
+impl NodeSearch {
     pub(in crate::connector) fn new(
-        nodes: Arc<[Arc<Node>]>,
-        header: Arc<Header>,
+        nodes: Arc<[Arc<ConfiguredNode>]>,
+        header: Arc<ComponentHeader>,
         avoid: Avoid,
         start_at: Instant,
     ) -> Self {
@@ -69,13 +69,17 @@ impl Search {
     }
 
     /// Tries `address` of `node` before the first round.
-    pub(in crate::connector) fn begin_with(&mut self, node: &Arc<Node>, address: SocketAddr) {
+    pub(in crate::connector) fn begin_with(
+        &mut self,
+        node: &Arc<ConfiguredNode>,
+        address: SocketAddr,
+    ) {
         let index = self.nodes.iter().position(|it| Arc::ptr_eq(it, node));
         self.queue.extend(index.map(|it| (it, Some(address))));
     }
 
     /// The next stream that is open, or the next failure, which has been logged.
-    pub(in crate::connector) async fn next(&mut self) -> Result<Opened, AttemptError> {
+    pub(in crate::connector) async fn next(&mut self) -> Result<OpenedStream, AttemptError> {
         loop {
             // A timer would round a step that is due up to the next millisecond.
             if self.next_step_at <= Instant::now() {
@@ -88,15 +92,15 @@ impl Search {
             };
             let is_latest = self.running.last() == Some(&step);
             self.running.retain(|it| *it != step);
-            if let Ok(Progress::Resolved(addresses)) = &outcome {
+            if let Ok(SearchProgress::Resolved(addresses)) = &outcome {
                 self.enqueue(step.0, addresses);
             }
-            if is_latest || matches!(outcome, Ok(Progress::Resolved(_))) {
+            if is_latest || matches!(outcome, Ok(SearchProgress::Resolved(_))) {
                 self.schedule();
             }
             match outcome {
-                Ok(Progress::Resolved(_)) => {}
-                Ok(Progress::Opened(opened)) => return Ok(*opened),
+                Ok(SearchProgress::Resolved(_)) => {}
+                Ok(SearchProgress::Opened(opened)) => return Ok(*opened),
                 Err(error) => return Err(error.reported(&self.nodes[step.0], step.1)),
             }
         }
@@ -126,12 +130,12 @@ impl Search {
                 let outcome = match step.1 {
                     Some(address) => {
                         let opened = open(node, address, header).await;
-                        opened.map(|it| Progress::Opened(Box::new(it)))
+                        opened.map(|it| SearchProgress::Opened(Box::new(it)))
                     }
                     None => {
                         let resolved = node.resolve().await;
                         resolved
-                            .map(Progress::Resolved)
+                            .map(SearchProgress::Resolved)
                             .map_err(AttemptError::Failed)
                     }
                 };
@@ -139,11 +143,11 @@ impl Search {
             });
             break;
         }
-        let head_start = match self.avoid {
-            Avoid::Nothing => FIRST_HEAD_START,
-            Avoid::TryLast(_) | Avoid::Skip(_) => RESUME_HEAD_START,
+        let delay = match self.avoid {
+            Avoid::Nothing => FIRST_ATTEMPT_DELAY,
+            Avoid::TryLast(_) | Avoid::Skip(_) => RESUME_ATTEMPT_DELAY,
         };
-        self.next_step_at = Instant::now() + head_start;
+        self.next_step_at = Instant::now() + delay;
     }
 
     /// Starts the next step now, or the next round after a pause.

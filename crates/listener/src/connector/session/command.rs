@@ -5,34 +5,34 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::time::Instant;
 
-use super::elements::Elements;
-use super::inbound::Inbound;
-use super::lease::Permit;
-use super::{Command, Intake, Phase, Reading, Session, Socket};
+use super::elements::ElementReader;
+use super::inbound::InboundBuffer;
+use super::lease::CommandLease;
+use super::{CommandSocket, CommandState, ComponentReadState, ConnectorSession, InputMode, Phase};
 use crate::component::HANDSHAKE;
 use crate::connector::failure::StreamFailure;
-use crate::connector::header::Header;
+use crate::connector::header::ComponentHeader;
 use crate::xmpp::StanzaCondition;
 
 /// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not end a standby.
 const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
 
-impl Session {
+impl ConnectorSession {
     /// Registers an instance for a command that is not running yet.
     pub(in crate::connector) fn for_command(
-        header: Header,
+        header: ComponentHeader,
         timeout: Duration,
         now: Instant,
     ) -> Self {
         Self {
-            inbound: Inbound::with_boundaries(),
-            command: Some(Command::default()),
+            inbound: InboundBuffer::with_boundaries(),
+            command: Some(CommandState::default()),
             ..Self::new(header, timeout, now)
         }
     }
 
-    pub(in crate::connector) fn permit(&self) -> Option<Permit> {
-        self.command.as_ref()?.permit
+    pub(in crate::connector) fn lease(&self) -> Option<CommandLease> {
+        self.command.as_ref()?.lease
     }
 
     pub(in crate::connector) fn token(&self) -> Option<&str> {
@@ -41,23 +41,23 @@ impl Session {
 
     /// Whether [`Self::attach`] may be called.
     pub(in crate::connector) fn awaits_component(&self) -> bool {
-        self.socket() == Some(Socket::Absent)
+        self.socket() == Some(CommandSocket::Absent)
             && self.phase == Phase::Running
-            && self.intake == Intake::Forward
+            && self.input_mode == InputMode::Forward
     }
 
     /// The command has connected with `header`, and has proved its secret.
-    pub(in crate::connector) fn attach(&mut self, header: &Header) {
+    pub(in crate::connector) fn attach(&mut self, header: &ComponentHeader) {
         if let Some(command) = &mut self.command {
-            command.socket = Socket::Open;
-            self.input = Elements::new(header.framer());
-            self.inbound.greet(HANDSHAKE);
+            command.socket = CommandSocket::Open;
+            self.input = ElementReader::new(header.framer());
+            self.inbound.set_handshake(HANDSHAKE);
         }
     }
 
     /// If the command has ended its connection, the bytes to close it with.
-    pub(in crate::connector) fn take_parting(&mut self) -> Option<BytesMut> {
-        self.command.as_mut()?.parting.take()
+    pub(in crate::connector) fn take_closing_bytes(&mut self) -> Option<BytesMut> {
+        self.command.as_mut()?.closing_bytes.take()
     }
 
     /// Asks the node to drain the instance within `limit`.
@@ -73,7 +73,7 @@ impl Session {
         if self.phase == Phase::Running && !self.is_within_stanza() {
             self.inbound.take_all();
             let waiting = self.inbound.take_unwritten();
-            Elements::new(self.header.framer()).read(&waiting, |element| {
+            ElementReader::new(self.header.framer()).read(&waiting, |element| {
                 let condition = StanzaCondition::RemoteServerTimeout;
                 let bounce = element.bounce(condition, "the component is not running");
                 if !bounce.is_empty() {
@@ -82,27 +82,27 @@ impl Session {
             });
         }
         self.inbound.close();
-        (self.intake, self.reading) = (Intake::Closed, Reading::Stopped);
+        (self.input_mode, self.reading) = (InputMode::Closed, ComponentReadState::Stopped);
         self.begin_close(now);
     }
 
-    pub(super) fn socket(&self) -> Option<Socket> {
+    pub(super) fn socket(&self) -> Option<CommandSocket> {
         self.command.as_ref().map(|it| it.socket)
     }
 
     /// The command's connection has ended, with `failure` if that was its fault. The instance continues.
     pub(super) fn detach(&mut self, failure: Option<StreamFailure>, now: Instant) {
-        self.intake = Intake::Forward;
+        self.input_mode = InputMode::Forward;
         // The node has the start of a stanza that will never end.
         if self.is_within_stanza() {
             self.finish(now);
         }
-        let mut parting = failure.map(|it| it.to_xml()).unwrap_or_default();
-        parting.extend_from_slice(b"</stream:stream>");
+        let mut closing_bytes = failure.map(|it| it.to_xml()).unwrap_or_default();
+        closing_bytes.extend_from_slice(b"</stream:stream>");
         if let Some(command) = &mut self.command {
-            (command.socket, command.parting) = (Socket::Absent, Some(parting));
+            (command.socket, command.closing_bytes) = (CommandSocket::Absent, Some(closing_bytes));
         }
-        self.input = Elements::new(self.header.framer());
+        self.input = ElementReader::new(self.header.framer());
         self.inbound.skip_partly_written();
     }
 

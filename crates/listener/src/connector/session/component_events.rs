@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::elements::Element;
+use super::elements::FramedElement;
 use super::link::MAX_UNACKNOWLEDGED;
 use super::{
-    BACKLOG_PAUSE, Intake, KEEPALIVE, LAST_ACK_TIMEOUT, MAX_INBOUND, NOT_DELIVERED, Phase, Reading,
-    STOP_TIMEOUT, Session, Socket,
+    BACKLOG_PAUSE, CommandSocket, ComponentReadState, ConnectorSession, InputMode, KEEPALIVE,
+    LAST_ACK_TIMEOUT, MAX_INBOUND, NOT_DELIVERED, Phase, STOP_TIMEOUT,
 };
 use crate::component::PingReply;
 use crate::connector::failure::StreamFailure;
@@ -24,18 +24,18 @@ const BACKLOG_READ: usize = 4096;
 /// A closed socket responds to a write within this time.
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(100);
 
-impl Session {
+impl ConnectorSession {
     /// False means backpressure.
     pub(in crate::connector) fn wants_component_input(&self) -> bool {
         let incomplete = self.input.incomplete().len() - self.begun();
-        let has_room = match self.intake {
-            Intake::Forward => {
+        let has_room = match self.input_mode {
+            InputMode::Forward => {
                 self.outbound.waiting().len() <= MAX_WAITING
                     && incomplete <= self.max_buffered()
                     && self.inbound.unread_errors() <= MAX_ERRORS
             }
-            Intake::Bounce => incomplete <= MAX_WAITING && self.inbound.len() < MAX_INBOUND,
-            Intake::Closed => return false,
+            InputMode::Bounce => incomplete <= MAX_WAITING && self.inbound.len() < MAX_INBOUND,
+            InputMode::Closed => return false,
         };
         has_room || self.is_gone()
     }
@@ -43,7 +43,7 @@ impl Session {
     /// A longer incomplete stanza goes to the node in pieces, so that the node's limits apply. Nothing else can be sent
     /// until it is complete, not even an acknowledgement.
     pub(super) fn max_buffered(&self) -> usize {
-        match self.terms.max_stanza_size {
+        match self.capabilities.max_stanza_size {
             Some(_) => MAX_UNACKNOWLEDGED,
             None => MAX_WAITING,
         }
@@ -55,28 +55,28 @@ impl Session {
         {
             *until = (now + BACKLOG_PAUSE).min(*limit);
         }
-        if self.intake == Intake::Closed {
+        if self.input_mode == InputMode::Closed {
             return;
         }
         let (mut is_begun, may_detach) = (self.is_within_stanza(), self.may_detach());
         let is_gone = self.is_gone();
-        self.input.set_max_size(self.terms.max_stanza_size);
+        self.input.set_max_size(self.capabilities.max_stanza_size);
         let outcome = self.input.read(bytes, |element| {
-            let Element { buffer, stanza, .. } = element;
+            let FramedElement { buffer, stanza, .. } = element;
             self.has_replied_to_ping |= match self.ping_key {
-                Some(key) if self.terms.is_revised => key.reply_in(buffer, stanza).is_some(),
+                Some(key) if self.capabilities.is_revised => key.reply_in(buffer, stanza).is_some(),
                 _ => self.token.is_some() && PingReply::of(buffer, stanza).is_some(),
             };
-            match self.intake {
-                Intake::Closed => {}
+            match self.input_mode {
+                InputMode::Closed => {}
                 _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
-                _ if stanza.is_stream_error() => self.intake = Intake::Closed,
-                Intake::Bounce => {
+                _ if stanza.is_stream_error() => self.input_mode = InputMode::Closed,
+                InputMode::Bounce => {
                     self.undelivered += 1;
                     let condition = StanzaCondition::RemoteServerTimeout;
                     self.inbound.push(&element.bounce(condition, NOT_DELIVERED));
                 }
-                Intake::Forward => match refusal(element, may_detach) {
+                InputMode::Forward => match refusal(element, may_detach) {
                     Some(_) if is_gone => {}
                     Some(StanzaFault { condition, text }) => {
                         self.inbound.push_error(&element.bounce(condition, &text));
@@ -91,16 +91,18 @@ impl Session {
             }
         });
         match outcome {
-            Outcome::More | Outcome::Limit if self.intake != Intake::Closed => {}
-            Outcome::Error(error) if self.intake != Intake::Closed => self.reject(&error, now),
+            Outcome::More | Outcome::Limit if self.input_mode != InputMode::Closed => {}
+            Outcome::Error(error) if self.input_mode != InputMode::Closed => {
+                self.reject(&error, now)
+            }
             _ if may_detach => self.detach(None, now),
-            _ => self.close_intake(now),
+            _ => self.close_input(now),
         }
     }
 
     /// Ends the component's stream as the node would.
     fn reject(&mut self, error: &XmlError, now: Instant) {
-        if self.intake == Intake::Forward
+        if self.input_mode == InputMode::Forward
             && !self.is_within_stanza()
             && let Some(substitute) = self.input.substitute(error)
         {
@@ -110,18 +112,18 @@ impl Session {
         if self.may_detach() {
             return self.detach(Some(failure), now);
         }
-        self.blame(failure);
-        self.close_intake(now);
+        self.fail_with_fault(failure);
+        self.close_input(now);
     }
 
-    fn blame(&mut self, failure: StreamFailure) {
+    fn fail_with_fault(&mut self, failure: StreamFailure) {
         self.is_at_fault |= self.failure.is_none();
         self.fail_with(failure);
     }
 
-    fn close_intake(&mut self, now: Instant) {
-        self.intake = Intake::Closed;
-        if self.reading != Reading::Stopped {
+    fn close_input(&mut self, now: Instant) {
+        self.input_mode = InputMode::Closed;
+        if self.reading != ComponentReadState::Stopped {
             self.await_ack_until.get_or_insert(now + LAST_ACK_TIMEOUT);
         }
     }
@@ -131,8 +133,8 @@ impl Session {
         if self.has_command() {
             return self.component_gone(now);
         }
-        if self.reading == Reading::Open && self.is_active() {
-            self.reading = Reading::InDoubt(now + ROUND_TRIP);
+        if self.reading == ComponentReadState::Open && self.is_active() {
+            self.reading = ComponentReadState::InDoubt(now + ROUND_TRIP);
             self.inbound.set_in_doubt(true);
             self.inbound.push(b" ");
             self.limit_start(now);
@@ -141,16 +143,19 @@ impl Session {
 
     /// Whether to report a reset of the component's connection.
     pub(in crate::connector) const fn is_component_hung_up(&self) -> bool {
-        matches!(self.reading, Reading::InDoubt(_) | Reading::HalfClosed)
+        matches!(
+            self.reading,
+            ComponentReadState::InDoubt(_) | ComponentReadState::HalfClosed
+        )
     }
 
     /// The component reads nothing more. Input may still be unread.
     pub(in crate::connector) fn component_gone(&mut self, now: Instant) {
         if let Some(command) = &mut self.command {
-            command.socket = Socket::HungUp;
+            command.socket = CommandSocket::HungUp;
             return;
         }
-        (self.reading, self.await_ack_until) = (Reading::Stopped, None);
+        (self.reading, self.await_ack_until) = (ComponentReadState::Stopped, None);
         if self.token.is_some() {
             self.inbound.close();
         }
@@ -171,15 +176,15 @@ impl Session {
         if self.may_detach() {
             return self.detach(None, now);
         }
-        self.close_intake(now);
+        self.close_input(now);
         self.component_hung_up(now);
     }
 
     pub(in crate::connector) fn for_component(&self) -> &[u8] {
         match self.socket() {
             _ if self.phase == Phase::Starting => &[],
-            None | Some(Socket::Open) => self.inbound.unwritten(),
-            Some(Socket::Absent | Socket::HungUp) => &[],
+            None | Some(CommandSocket::Open) => self.inbound.unwritten(),
+            Some(CommandSocket::Absent | CommandSocket::HungUp) => &[],
         }
     }
 
@@ -192,11 +197,11 @@ impl Session {
     pub(super) fn reading_deadline(&self) -> Option<Instant> {
         match self.reading {
             _ if self.phase != Phase::Running => None,
-            Reading::InDoubt(until) => Some(until),
-            Reading::Open | Reading::HalfClosed => {
-                Some(self.stalled_since? + self.terms.write_timeout?)
+            ComponentReadState::InDoubt(until) => Some(until),
+            ComponentReadState::Open | ComponentReadState::HalfClosed => {
+                Some(self.stalled_since? + self.capabilities.write_timeout?)
             }
-            Reading::Stopped => None,
+            ComponentReadState::Stopped => None,
         }
     }
 
@@ -204,40 +209,40 @@ impl Session {
     pub(super) fn check_reading(&mut self, now: Instant) {
         let is_waiting = !self.for_component().is_empty();
         self.stalled_since = is_waiting.then(|| self.stalled_since.unwrap_or(now));
-        if matches!(self.reading, Reading::InDoubt(_))
+        if matches!(self.reading, ComponentReadState::InDoubt(_))
             && self.reading_deadline().is_some_and(|at| at <= now)
         {
-            self.reading = Reading::HalfClosed;
+            self.reading = ComponentReadState::HalfClosed;
             self.inbound.set_in_doubt(false);
         }
         if self.reading_deadline().is_none_or(|at| now < at) {
             return;
         }
         let text = "The component read nothing within write_timeout";
-        self.blame(StreamFailure::new("connection-timeout", text));
+        self.fail_with_fault(StreamFailure::new("connection-timeout", text));
         if self.has_command() {
             return self.finish(now);
         }
         if self.token.is_some() {
             self.inbound.drop_untaken();
         }
-        (self.intake, self.reading) = (Intake::Closed, Reading::Stopped);
+        (self.input_mode, self.reading) = (InputMode::Closed, ComponentReadState::Stopped);
     }
 
     /// Whether the component's socket is closed, so that the kernel bounds the rest of its input.
     fn is_gone(&self) -> bool {
-        self.reading == Reading::Stopped || self.socket() == Some(Socket::HungUp)
+        self.reading == ComponentReadState::Stopped || self.socket() == Some(CommandSocket::HungUp)
     }
 
     /// Whether the end of the component's stream leaves the instance running.
     fn may_detach(&self) -> bool {
-        self.has_command() && self.intake == Intake::Forward
+        self.has_command() && self.input_mode == InputMode::Forward
     }
 }
 
 /// The node's own refusal, for the elements that it would take for the connector's, and for those of a command that
 /// cannot be separated from its header.
-fn refusal(element: &Element<'_>, is_from_command: bool) -> Option<StanzaFault> {
+fn refusal(element: &FramedElement<'_>, is_from_command: bool) -> Option<StanzaFault> {
     let is_kept =
         is_from_command && element.stanza.is_hazardous() || element.as_control().is_some();
     is_kept.then(|| StanzaFault::of_form(element.stanza))?

@@ -14,20 +14,20 @@ pub(in crate::connector) const SM: &str = "urn:xmpp:sm:3";
 /// The addresses of a faulty element are looked for in so many bytes.
 const MAX_START_TAG: usize = 4096;
 
-pub(super) struct Elements {
+pub(super) struct ElementReader {
     framer: Framer,
     buffer: Fifo,
 }
 
 /// One complete element.
-pub(super) struct Element<'a> {
+pub(super) struct FramedElement<'a> {
     framer: &'a Framer,
     /// The buffer that the spans of `stanza` refer to.
     pub(super) buffer: &'a [u8],
     pub(super) stanza: &'a Stanza,
 }
 
-impl Elements {
+impl ElementReader {
     /// `framer` has read the stream's header.
     pub(super) fn new(framer: Framer) -> Self {
         Self {
@@ -41,12 +41,16 @@ impl Elements {
     }
 
     /// Appends `bytes` and passes each complete element to `each`.
-    pub(super) fn read(&mut self, bytes: &[u8], mut each: impl FnMut(&Element<'_>)) -> Outcome {
+    pub(super) fn read(
+        &mut self,
+        bytes: &[u8],
+        mut each: impl FnMut(&FramedElement<'_>),
+    ) -> Outcome {
         self.buffer.push(bytes);
         let (buffer, mut found) = (self.buffer.as_slice(), Vec::new());
         let progress = self.framer.read_elements(buffer, usize::MAX, &mut found);
         for stanza in &found {
-            each(&Element {
+            each(&FramedElement {
                 framer: &self.framer,
                 buffer,
                 stanza,
@@ -72,7 +76,7 @@ impl Elements {
     }
 }
 
-impl Element<'_> {
+impl FramedElement<'_> {
     pub(super) fn bytes(&self) -> &[u8] {
         self.stanza.span.of(self.buffer)
     }
@@ -83,9 +87,11 @@ impl Element<'_> {
         if !self.framer.needs_rewrite(self.stanza) && !self.stanza.is_stream_error() {
             return (self.buffer.into(), *self.stanza);
         }
-        let mut alone = BytesMut::new();
-        let stanza = self.framer.rewrite(self.buffer, self.stanza, &mut alone);
-        (Vec::from(alone).into(), stanza)
+        let mut standalone = BytesMut::new();
+        let stanza = self
+            .framer
+            .rewrite(self.buffer, self.stanza, &mut standalone);
+        (Vec::from(standalone).into(), stanza)
     }
 
     /// The element, if it is a stream error or belongs to the resumption protocol. All others count as stanzas.

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-use super::elements::Element;
+use super::elements::FramedElement;
 use super::fifo::Fifo;
-use super::repeats::Repeats;
+use super::repeats::RepeatFilter;
 use crate::xmpp::may_be_answered;
 
 #[derive(Default)]
-pub(super) struct Inbound {
+pub(super) struct InboundBuffer {
     bytes: Fifo,
     /// The total written to the component.
     written: u64,
@@ -24,14 +24,14 @@ pub(super) struct Inbound {
     is_closed: bool,
     /// The component may have closed its socket, so written stanzas do not count yet.
     is_in_doubt: bool,
-    pub(super) repeats: Repeats,
+    pub(super) repeats: RepeatFilter,
     /// For a command, which may reconnect: the start of the first unwritten piece, followed by the end of each.
     boundaries: Option<VecDeque<u64>>,
     /// Written first and alone. It does not count as queued.
-    greeting: &'static [u8],
+    handshake: &'static [u8],
 }
 
-impl Inbound {
+impl InboundBuffer {
     pub(super) fn with_boundaries() -> Self {
         Self {
             boundaries: Some([0].into()),
@@ -39,13 +39,13 @@ impl Inbound {
         }
     }
 
-    pub(super) const fn greet(&mut self, greeting: &'static [u8]) {
-        self.greeting = greeting;
+    pub(super) const fn set_handshake(&mut self, handshake: &'static [u8]) {
+        self.handshake = handshake;
     }
 
     /// Drops the rest of a stanza whose start went to a connection that has ended.
     pub(super) fn skip_partly_written(&mut self) {
-        self.greeting = &[];
+        self.handshake = &[];
         let partial = self
             .boundaries
             .as_ref()
@@ -131,7 +131,7 @@ impl Inbound {
     }
 
     /// Queues a stanza from the node.
-    pub(super) fn push_stanza(&mut self, element: &Element<'_>, now: Instant) {
+    pub(super) fn push_stanza(&mut self, element: &FramedElement<'_>, now: Instant) {
         if self.is_closed {
             if !may_be_answered(element.buffer, element.stanza) {
                 self.push(element.bytes());
@@ -160,19 +160,19 @@ impl Inbound {
     }
 
     pub(super) fn unwritten(&self) -> &[u8] {
-        match self.greeting {
+        match self.handshake {
             [] => self.bytes.as_slice(),
-            greeting => greeting,
+            handshake => handshake,
         }
     }
 
     pub(super) fn wrote(&mut self, count: usize) {
         if let Some(rest) = self
-            .greeting
+            .handshake
             .get(count..)
-            .filter(|_| !self.greeting.is_empty())
+            .filter(|_| !self.handshake.is_empty())
         {
-            self.greeting = rest;
+            self.handshake = rest;
             return;
         }
         self.bytes.consume(count);

@@ -9,7 +9,7 @@ const DRIFT: u32 = 1000;
 
 /// The node's permission to run the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::connector) enum Permit {
+pub(in crate::connector) enum CommandLease {
     Unlimited,
     /// Another copy may start at this time.
     Until(Instant),

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::elements::{Element, RS, SM};
+use super::elements::{FramedElement, RS, SM};
 use super::fifo::Fifo;
-use super::inbound::Inbound;
-use super::lease::{NodeClock, Permit};
-use super::outbound::Outbound;
+use super::inbound::InboundBuffer;
+use super::lease::{CommandLease, NodeClock};
+use super::outbound::OutboundBuffer;
 use crate::connector::failure::StreamFailure;
 use crate::xmpp::Tree;
 
@@ -29,7 +29,7 @@ const ISOLATION: Duration = Duration::from_millis(1200);
 const MIN_ISOLATION: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum LinkStage {
     Open,
     /// `<move/>` has arrived.
     Pausing,
@@ -42,13 +42,13 @@ enum Stage {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Liveness {
-    Heard(Instant),
+enum NodeLiveness {
+    Active(Instant),
     Suspected(Instant),
     Silent,
 }
 
-pub(super) struct Link {
+pub(super) struct NodeLink {
     pub(super) is_resumable: bool,
     /// A resumption was attempted elsewhere, so `conflict` may only mean that it fenced this connection.
     pub(super) may_be_fenced: bool,
@@ -56,11 +56,11 @@ pub(super) struct Link {
     /// How much of the next stanza was passed on before its end arrived. Nothing else can be sent meanwhile.
     pub(super) begun: usize,
     /// The latest `<run/>`.
-    pub(super) permit: Option<Permit>,
+    pub(super) lease: Option<CommandLease>,
     clock: NodeClock,
     has_requested_drain: bool,
-    stage: Stage,
-    liveness: Liveness,
+    stage: LinkStage,
+    liveness: NodeLiveness,
     /// When the first and the latest `<isolated/>` of the current series arrived.
     isolated: Option<(Instant, Instant)>,
     /// The node's last `h`.
@@ -71,13 +71,13 @@ pub(super) struct Link {
     last_ack: (u32, u64),
     ack_due: Option<Instant>,
     /// The stanzas that the node has returned in a move, and how many are still to come.
-    unsent: Outbound,
+    unsent: OutboundBuffer,
     unsent_left: usize,
 }
 
-impl Link {
+impl NodeLink {
     /// Starts with the stanzas that the previous node did not acknowledge.
-    pub(super) fn new(is_resumable: bool, outbound: &Outbound, now: Instant) -> Self {
+    pub(super) fn new(is_resumable: bool, outbound: &OutboundBuffer, now: Instant) -> Self {
         let mut unwritten = Fifo::default();
         let count = outbound.sent_count();
         if count > 0 {
@@ -89,49 +89,49 @@ impl Link {
             may_be_fenced: false,
             unwritten,
             begun: 0,
-            permit: None,
+            lease: None,
             clock: NodeClock::default(),
             has_requested_drain: false,
-            stage: Stage::Open,
-            liveness: Liveness::Heard(now),
+            stage: LinkStage::Open,
+            liveness: NodeLiveness::Active(now),
             isolated: None,
             acknowledged: 0,
             is_request_needed: count > 0,
             next_request: now,
             last_ack: (0, 0),
             ack_due: None,
-            unsent: Outbound::default(),
+            unsent: OutboundBuffer::default(),
             unsent_left: 0,
         }
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.stage == Stage::Closed
+        self.stage == LinkStage::Closed
     }
 
     /// Whether the node has been told to end the instance.
     pub(super) const fn is_ending(&self) -> bool {
-        matches!(self.stage, Stage::Ending | Stage::Closed)
+        matches!(self.stage, LinkStage::Ending | LinkStage::Closed)
     }
 
     pub(super) const fn is_silent(&self) -> bool {
-        matches!(self.liveness, Liveness::Silent)
+        matches!(self.liveness, NodeLiveness::Silent)
     }
 
     pub(super) fn is_isolated(&self) -> bool {
         let is_lasting = |(first, latest)| latest >= first + MIN_ISOLATION;
-        self.isolated.is_some_and(is_lasting) && self.stage == Stage::Open
+        self.isolated.is_some_and(is_lasting) && self.stage == LinkStage::Open
     }
 
-    pub(super) const fn heard(&mut self, now: Instant) {
-        self.liveness = Liveness::Heard(now);
+    pub(super) const fn note_activity(&mut self, now: Instant) {
+        self.liveness = NodeLiveness::Active(now);
     }
 
     /// Handles an element from the node. Returns the error if it is a stream error.
     pub(super) fn receive(
         &mut self,
-        element: &Element<'_>,
-        (inbound, outbound): (&mut Inbound, &mut Outbound),
+        element: &FramedElement<'_>,
+        (inbound, outbound): (&mut InboundBuffer, &mut OutboundBuffer),
         now: Instant,
     ) -> Option<StreamFailure> {
         match element.as_control() {
@@ -148,7 +148,7 @@ impl Link {
         None
     }
 
-    fn control(&mut self, element: &Tree, outbound: &mut Outbound, now: Instant) {
+    fn control(&mut self, element: &Tree, outbound: &mut OutboundBuffer, now: Instant) {
         let number = |name| {
             element
                 .attribute(name)
@@ -166,17 +166,19 @@ impl Link {
                 }
             }
             (SM, "r") => self.ack_due = Some(now),
-            (RS, "move") if self.stage == Stage::Open => self.stage = Stage::Pausing,
+            (RS, "move") if self.stage == LinkStage::Open => self.stage = LinkStage::Pausing,
             (RS, "unsent") => self.unsent_left = number("count").unwrap_or(0) as usize,
             (RS, "isolated") => self.isolated.get_or_insert((now, now)).1 = now,
             (RS, "run") if element.attribute("lease").is_none() => {
-                self.permit = Some(Permit::Unlimited);
+                self.lease = Some(CommandLease::Unlimited);
             }
             (RS, "run") => {
                 let at = element.attribute("at").and_then(|it| it.parse().ok());
                 if let (Some(at), Some(lease)) = (at, number("lease")) {
                     let sent = self.clock.sent(Duration::from_millis(at), now);
-                    self.permit = Some(Permit::Until(sent + Duration::from_millis(lease.into())));
+                    self.lease = Some(CommandLease::Until(
+                        sent + Duration::from_millis(lease.into()),
+                    ));
                 }
             }
             _ => {}
@@ -185,7 +187,7 @@ impl Link {
 
     /// Queues `<drain/>`, once.
     pub(super) fn request_drain(&mut self, limit: Duration) {
-        if self.can_send_controls() && self.stage == Stage::Open && !self.has_requested_drain {
+        if self.can_send_controls() && self.stage == LinkStage::Open && !self.has_requested_drain {
             self.has_requested_drain = true;
             let request = format!("<drain xmlns='{RS}' seconds='{}'/>", limit.as_secs());
             self.unwritten.push(request.as_bytes());
@@ -197,23 +199,23 @@ impl Link {
         self.isolated.take_if(|(_, at)| now >= *at + ISOLATION);
         self.liveness = match self.liveness {
             _ if self.liveness_deadline().is_none_or(|at| now < at) => return,
-            Liveness::Heard(_) => Liveness::Suspected(now),
-            Liveness::Suspected(_) | Liveness::Silent => Liveness::Silent,
+            NodeLiveness::Active(_) => NodeLiveness::Suspected(now),
+            NodeLiveness::Suspected(_) | NodeLiveness::Silent => NodeLiveness::Silent,
         };
     }
 
     fn liveness_deadline(&self) -> Option<Instant> {
         match self.liveness {
-            Liveness::Heard(at) if self.is_resumable => Some(at + SILENCE[0]),
-            Liveness::Suspected(at) => Some(at + SILENCE[1]),
+            NodeLiveness::Active(at) if self.is_resumable => Some(at + SILENCE[0]),
+            NodeLiveness::Suspected(at) => Some(at + SILENCE[1]),
             _ => None,
         }
     }
 
     /// Queues waiting stanzas, and then the start of an `incomplete` one.
-    pub(super) fn send_stanzas(&mut self, outbound: &mut Outbound, incomplete: &[u8]) {
+    pub(super) fn send_stanzas(&mut self, outbound: &mut OutboundBuffer, incomplete: &[u8]) {
         while self.unwritten.len() < MAX_UNWRITTEN && !self.is_closed() {
-            let may_begin = self.stage == Stage::Open
+            let may_begin = self.stage == LinkStage::Open
                 && !self.is_silent()
                 && outbound.sent().len() < MAX_UNACKNOWLEDGED;
             if self.begun == 0 && !may_begin {
@@ -236,16 +238,16 @@ impl Link {
     }
 
     /// Queues the protocol elements that are due.
-    pub(super) fn send_controls(&mut self, inbound: &mut Inbound, now: Instant) {
+    pub(super) fn send_controls(&mut self, inbound: &mut InboundBuffer, now: Instant) {
         if !self.can_send_controls() {
             return;
         }
-        if self.stage == Stage::Pausing {
-            self.stage = Stage::Paused;
+        if self.stage == LinkStage::Pausing {
+            self.stage = LinkStage::Paused;
             self.unwritten
                 .push(format!("<paused xmlns='{RS}'/>").as_bytes());
         }
-        if self.stage == Stage::Paused {
+        if self.stage == LinkStage::Paused {
             inbound.take_all();
         }
         if self.is_request_needed && now >= self.next_request {
@@ -253,7 +255,7 @@ impl Link {
         }
         if inbound.taken() != self.last_ack.0 {
             let is_urgent =
-                self.stage == Stage::Paused || inbound.written() - self.last_ack.1 >= ACK_BYTES;
+                self.stage == LinkStage::Paused || inbound.written() - self.last_ack.1 >= ACK_BYTES;
             let due = self.ack_due.get_or_insert(now + ACK_DELAY);
             if is_urgent {
                 *due = now;
@@ -266,8 +268,8 @@ impl Link {
 
     /// Ends the instance, and asks for the stanzas that are queued for it. Does nothing during a move.
     pub(super) fn end(&mut self, fault: Option<&StreamFailure>) {
-        if self.stage == Stage::Open {
-            self.stage = Stage::Ending;
+        if self.stage == LinkStage::Open {
+            self.stage = LinkStage::Ending;
             match fault {
                 Some(fault) => self.unwritten.push(&fault.to_end_element()),
                 None => self
@@ -278,8 +280,8 @@ impl Link {
     }
 
     /// Ends the instance and the stream, unless the node may still return stanzas in a move.
-    pub(super) fn close(&mut self, end_tag: &str, inbound: &mut Inbound, now: Instant) {
-        if !matches!(self.stage, Stage::Open | Stage::Ending) {
+    pub(super) fn close(&mut self, end_tag: &str, inbound: &mut InboundBuffer, now: Instant) {
+        if !matches!(self.stage, LinkStage::Open | LinkStage::Ending) {
             return;
         }
         if self.can_send_controls() {
@@ -294,7 +296,7 @@ impl Link {
         }
         self.unwritten.push(end_tag.as_bytes());
         self.begun = 0;
-        self.stage = Stage::Closed;
+        self.stage = LinkStage::Closed;
     }
 
     /// When [`Self::expire`] or [`Self::send_controls`] has something to do.
@@ -317,7 +319,7 @@ impl Link {
         self.unwritten.push(format!("<r xmlns='{SM}'/>").as_bytes());
     }
 
-    fn acknowledge(&mut self, inbound: &Inbound) {
+    fn acknowledge(&mut self, inbound: &InboundBuffer) {
         let count = inbound.taken();
         self.last_ack = (count, inbound.written());
         self.ack_due = None;

@@ -1,6 +1,6 @@
 //! One component's session, from its handshake to the end of its stream, without I/O.
 //!
-//! The caller reports what happened on the sockets, calls [`Session::advance`], and then does what the queries ask for.
+//! The caller reports what happened on the sockets, calls [`ConnectorSession::advance`], and then does what the queries ask for.
 //! The session does not know how the component or a node was reached.
 //!
 //! What a session knows about a component that the connector runs.
@@ -24,17 +24,17 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::failure::StreamFailure;
-use super::header::{Header, Terms};
+use super::header::{ComponentHeader, NodeCapabilities};
 use crate::component::PingKey;
 use crate::xmpp::StanzaCondition;
 use crate::xmpp::xml::Framer;
-use elements::Elements;
-use inbound::Inbound;
-use link::Link;
-use outbound::Outbound;
+use elements::ElementReader;
+use inbound::InboundBuffer;
+use link::NodeLink;
+use outbound::OutboundBuffer;
 
 pub(super) use elements::SM;
-pub(super) use lease::Permit;
+pub(super) use lease::CommandLease;
 
 /// The node limits unacknowledged bytes. This bounds what adds up over several connections and moves.
 const MAX_INBOUND: usize = 32 * 1024 * 1024;
@@ -53,19 +53,19 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 const NOT_DELIVERED: &str = "the connector has no connection to a node";
 
 /// A stream on which a node has accepted the handshake.
-pub(super) struct Accepted {
+pub(super) struct AcceptedStream {
     /// It has read the node's header.
     pub(super) framer: Framer,
     /// The input that followed the negotiation.
     pub(super) input: Vec<u8>,
     /// `None` for a plain XEP-0114 stream.
     pub(super) token: Option<String>,
-    pub(super) terms: Terms,
+    pub(super) capabilities: NodeCapabilities,
 }
 
 /// Why the session needs a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum DialReason {
     Disconnected,
     Silent,
     Isolated,
@@ -73,7 +73,7 @@ pub(super) enum Need {
 
 /// What happens to the component's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Intake {
+enum InputMode {
     Forward,
     Bounce,
     Closed,
@@ -82,7 +82,7 @@ enum Intake {
 /// Whether the component still reads. A socket that is closed and one that is only shut down for writing differ only
 /// in that the first responds to a write with a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reading {
+enum ComponentReadState {
     Open,
     /// It has stopped writing. Without a reset by this time, it is half-closed.
     InDoubt(Instant),
@@ -105,16 +105,16 @@ enum Phase {
 }
 
 #[derive(Debug, Default)]
-struct Command {
-    socket: Socket,
-    permit: Option<Permit>,
+struct CommandState {
+    socket: CommandSocket,
+    lease: Option<CommandLease>,
     drain: Option<Duration>,
     /// The last bytes for a connection that the command has ended.
-    parting: Option<BytesMut>,
+    closing_bytes: Option<BytesMut>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Socket {
+enum CommandSocket {
     #[default]
     Absent,
     Open,
@@ -122,21 +122,21 @@ enum Socket {
     HungUp,
 }
 
-pub(super) struct Session {
-    header: Header,
+pub(super) struct ConnectorSession {
+    header: ComponentHeader,
     timeout: Duration,
     phase: Phase,
-    input: Elements,
-    intake: Intake,
-    reading: Reading,
+    input: ElementReader,
+    input_mode: InputMode,
+    reading: ComponentReadState,
     /// Since when the component has taken nothing of what waits for it.
     stalled_since: Option<Instant>,
-    inbound: Inbound,
-    outbound: Outbound,
-    link: Option<(Link, Elements)>,
+    inbound: InboundBuffer,
+    outbound: OutboundBuffer,
+    link: Option<(NodeLink, ElementReader)>,
     token: Option<String>,
     /// Those of the latest node.
-    terms: Terms,
+    capabilities: NodeCapabilities,
     ping_key: Option<PingKey>,
     has_replied_to_ping: bool,
     /// Why the last connection ended, or why the last attempt failed.
@@ -153,25 +153,25 @@ pub(super) struct Session {
     is_at_fault: bool,
     undelivered: usize,
     /// Present if the connector runs the component.
-    command: Option<Command>,
+    command: Option<CommandState>,
 }
 
-impl Session {
+impl ConnectorSession {
     /// The component has proved its secret and waits for `<handshake/>`.
-    pub(super) fn new(header: Header, timeout: Duration, now: Instant) -> Self {
+    pub(super) fn new(header: ComponentHeader, timeout: Duration, now: Instant) -> Self {
         Self {
-            input: Elements::new(header.framer()),
+            input: ElementReader::new(header.framer()),
             header,
             timeout,
             phase: Phase::Starting,
-            intake: Intake::Forward,
-            reading: Reading::Open,
+            input_mode: InputMode::Forward,
+            reading: ComponentReadState::Open,
             stalled_since: None,
-            inbound: Inbound::default(),
-            outbound: Outbound::default(),
+            inbound: InboundBuffer::default(),
+            outbound: OutboundBuffer::default(),
             link: None,
             token: None,
-            terms: Terms::default(),
+            capabilities: NodeCapabilities::default(),
             ping_key: None,
             has_replied_to_ping: false,
             cause: "no response".to_owned(),
@@ -193,15 +193,16 @@ impl Session {
 
     /// Whether the session only has to end its instance.
     pub(super) fn is_closing(&self) -> bool {
-        self.is_active() && (self.reading != Reading::Open || self.intake != Intake::Forward)
+        self.is_active()
+            && (self.reading != ComponentReadState::Open || self.input_mode != InputMode::Forward)
     }
 
     /// The connector is shutting down.
     pub(super) fn stop(&mut self, now: Instant) {
         let text = "The connector is shutting down";
         self.fail_with(StreamFailure::new("system-shutdown", text));
-        if self.intake == Intake::Forward {
-            self.intake = Intake::Bounce;
+        if self.input_mode == InputMode::Forward {
+            self.input_mode = InputMode::Bounce;
         }
         self.begin_close(now);
     }
@@ -226,22 +227,27 @@ impl Session {
 
 // === time and the end ===
 
-impl Session {
+impl ConnectorSession {
     /// Queues what is due. Call it after each event, and at [`Self::deadline`].
     pub(super) fn advance(&mut self, now: Instant) {
         self.await_ack_until.take_if(|until| now >= *until);
         self.acknowledge_waiting();
         self.check_reading(now);
         self.advance_link(now);
-        let is_offline = matches!(self.need(), Some(Need::Disconnected | Need::Silent));
+        let is_offline = matches!(
+            self.need(),
+            Some(DialReason::Disconnected | DialReason::Silent)
+        );
         self.offline_since = is_offline.then(|| self.offline_since.unwrap_or(now));
-        if self.give_up_at().is_some_and(|at| now >= at) {
+        if self.abort_at().is_some_and(|at| now >= at) {
             let (seconds, cause) = (self.timeout.as_secs(), &self.cause);
             let text = format!("No node accepted the connection within {seconds} s: {cause}");
             self.refused(StreamFailure::no_node(text), now);
         }
         match self.phase {
-            Phase::Bouncing { until, .. } if now >= until || self.intake == Intake::Closed => {
+            Phase::Bouncing { until, .. }
+                if now >= until || self.input_mode == InputMode::Closed =>
+            {
                 self.end();
             }
             Phase::Running if now >= self.keepalive_at => {
@@ -261,21 +267,23 @@ impl Session {
         };
         // A node that only waits for the last acknowledgement sends no heartbeats.
         if !is_reading || link.is_ending() && self.inbound.has_untaken() {
-            link.heard(now);
+            link.note_activity(now);
         }
         link.expire(now);
         let incomplete = match self.input.incomplete() {
-            start if self.intake == Intake::Forward && start.len() > max_buffered => start,
+            start if self.input_mode == InputMode::Forward && start.len() > max_buffered => start,
             _ => &[],
         };
         link.send_stanzas(&mut self.outbound, incomplete);
-        if self.intake != Intake::Forward && self.outbound.waiting().is_empty() {
-            let can_flush = self.terms.is_revised && link.can_send_controls();
+        if self.input_mode != InputMode::Forward && self.outbound.waiting().is_empty() {
+            let can_flush = self.capabilities.is_revised && link.can_send_controls();
             let fault = self.failure.as_ref().filter(|_| self.is_at_fault);
             let awaits_ack = self.await_ack_until.is_some() && self.outbound.sent_count() > 0;
             match self.reading {
-                Reading::InDoubt(_) if link.is_resumable => {}
-                Reading::Open | Reading::HalfClosed if can_flush => link.end(fault),
+                ComponentReadState::InDoubt(_) if link.is_resumable => {}
+                ComponentReadState::Open | ComponentReadState::HalfClosed if can_flush => {
+                    link.end(fault)
+                }
                 _ if awaits_ack => {}
                 _ => {
                     if can_flush && fault.is_some() {
@@ -301,14 +309,14 @@ impl Session {
             Phase::Starting | Phase::Ended => None,
         };
         let link = self.link.as_ref().and_then(|(link, _)| link.deadline());
-        let (reading, give_up) = (self.reading_deadline(), self.give_up_at());
-        [own, link, reading, self.await_ack_until, give_up]
+        let (reading, abort) = (self.reading_deadline(), self.abort_at());
+        [own, link, reading, self.await_ack_until, abort]
             .into_iter()
             .flatten()
             .min()
     }
 
-    fn give_up_at(&self) -> Option<Instant> {
+    fn abort_at(&self) -> Option<Instant> {
         let timeout = self.offline_since.map(|since| since + self.timeout);
         let first = [timeout, self.close_by].into_iter().flatten().min();
         first.filter(|_| self.is_active())
@@ -336,13 +344,13 @@ impl Session {
         self.failure.get_or_insert(failure);
     }
 
-    fn give_up(&mut self, now: Instant) {
+    fn abort(&mut self, now: Instant) {
         match self.phase {
             Phase::Starting => self.end(),
             Phase::Running => {
                 self.bounce_outbound();
-                if self.intake == Intake::Forward {
-                    self.intake = Intake::Bounce;
+                if self.input_mode == InputMode::Forward {
+                    self.input_mode = InputMode::Bounce;
                 }
                 self.phase = Phase::Bouncing {
                     until: now + BACKLOG_PAUSE,
@@ -360,7 +368,7 @@ impl Session {
         self.link = None;
         let outbound = std::mem::take(&mut self.outbound);
         self.undelivered += outbound.len();
-        let mut elements = Elements::new(self.header.framer());
+        let mut elements = ElementReader::new(self.header.framer());
         for stanzas in [outbound.sent(), outbound.waiting()] {
             elements.read(stanzas, |element| {
                 let condition = StanzaCondition::RemoteServerTimeout;
@@ -373,11 +381,11 @@ impl Session {
         match self.phase {
             Phase::Ended => return,
             // Nothing may precede `<handshake/>`.
-            Phase::Starting => self.inbound = Inbound::default(),
+            Phase::Starting => self.inbound = InboundBuffer::default(),
             Phase::Running | Phase::Bouncing { .. } => self.bounce_outbound(),
         }
         self.phase = Phase::Ended;
-        self.intake = Intake::Closed;
+        self.input_mode = InputMode::Closed;
         if self.has_command() {
             return;
         }

@@ -3,9 +3,11 @@
 use tokio::time::Instant;
 
 use super::component_events::{MAX_ERRORS, ROUND_TRIP};
-use super::elements::{Elements, RS};
-use super::link::Link;
-use super::{Accepted, Intake, MAX_INBOUND, Need, Phase, Reading, Session};
+use super::elements::{ElementReader, RS};
+use super::link::NodeLink;
+use super::{
+    AcceptedStream, ComponentReadState, ConnectorSession, DialReason, InputMode, MAX_INBOUND, Phase,
+};
 use crate::component::{HANDSHAKE, PingKey, ResumeToken};
 use crate::connector::failure::StreamFailure;
 use crate::xmpp::xml::Outcome;
@@ -13,14 +15,14 @@ use crate::xmpp::xml::Outcome;
 /// Without acknowledgements, only TCP can slow the node down.
 const MAX_PLAIN_INBOUND: usize = 128 * 1024;
 
-impl Session {
+impl ConnectorSession {
     /// Whether to look for a node. A handshake that was sent must be completed even if this becomes `None`.
-    pub(in crate::connector) fn need(&self) -> Option<Need> {
+    pub(in crate::connector) fn need(&self) -> Option<DialReason> {
         match &self.link {
             _ if !self.is_active() => None,
-            None => Some(Need::Disconnected),
-            Some((link, _)) if link.is_silent() => Some(Need::Silent),
-            Some((link, _)) => link.is_isolated().then_some(Need::Isolated),
+            None => Some(DialReason::Disconnected),
+            Some((link, _)) if link.is_silent() => Some(DialReason::Silent),
+            Some((link, _)) => link.is_isolated().then_some(DialReason::Isolated),
         }
     }
 
@@ -44,13 +46,13 @@ impl Session {
     }
 
     /// A node has accepted the handshake. Its connection replaces the previous one.
-    pub(in crate::connector) fn accepted(&mut self, accepted: Accepted, now: Instant) {
+    pub(in crate::connector) fn accepted(&mut self, accepted: AcceptedStream, now: Instant) {
         match self.phase {
             Phase::Starting if self.has_command() => {}
             Phase::Starting => {
-                self.inbound.greet(HANDSHAKE);
+                self.inbound.set_handshake(HANDSHAKE);
                 self.close_by = None;
-                if let Reading::InDoubt(until) = &mut self.reading {
+                if let ComponentReadState::InDoubt(until) = &mut self.reading {
                     *until = now + ROUND_TRIP;
                 }
             }
@@ -59,20 +61,20 @@ impl Session {
         }
         let is_resumption = self.token.is_some();
         self.phase = Phase::Running;
-        (self.token, self.terms) = (accepted.token, accepted.terms);
+        (self.token, self.capabilities) = (accepted.token, accepted.capabilities);
         let token = self.token.as_deref().and_then(ResumeToken::from_hex);
         self.ping_key = token.as_ref().map(PingKey::of);
         self.inbound.restart();
-        if self.reading == Reading::Stopped {
+        if self.reading == ComponentReadState::Stopped {
             self.inbound.close();
         }
-        let mut link = Link::new(self.token.is_some(), &self.outbound, now);
+        let mut link = NodeLink::new(self.token.is_some(), &self.outbound, now);
         if self.has_replied_to_ping && link.is_resumable {
             let responsive = format!("<responsive xmlns='{RS}'/>");
             link.unwritten.push(responsive.as_bytes());
         }
         link.may_be_fenced = std::mem::take(&mut self.handshakes) > 1 && is_resumption;
-        self.link = Some((link, Elements::new(accepted.framer)));
+        self.link = Some((link, ElementReader::new(accepted.framer)));
         // The start of a stanza may already exceed this node's limit.
         self.component_input(&[], now);
         self.node_input(&accepted.input, now);
@@ -86,10 +88,10 @@ impl Session {
     /// A node has refused the handshake for good.
     pub(in crate::connector) fn refused(&mut self, failure: StreamFailure, now: Instant) {
         // A session that is closing resumes only to end its instance.
-        if self.intake == Intake::Forward || self.phase == Phase::Starting {
+        if self.input_mode == InputMode::Forward || self.phase == Phase::Starting {
             self.fail_with(failure);
         }
-        self.give_up(now);
+        self.abort(now);
     }
 
     pub(in crate::connector) const fn has_node(&self) -> bool {
@@ -98,7 +100,7 @@ impl Session {
 
     pub(in crate::connector) fn wants_node_input(&self) -> bool {
         match self.token {
-            _ if self.reading == Reading::Stopped => true,
+            _ if self.reading == ComponentReadState::Stopped => true,
             // A node does not hold back bounces for their acknowledgement.
             Some(_) => {
                 self.inbound.len() < MAX_INBOUND && self.inbound.unread_errors() <= MAX_ERRORS
@@ -111,7 +113,7 @@ impl Session {
         let Some((link, elements)) = &mut self.link else {
             return;
         };
-        link.heard(now);
+        link.note_activity(now);
         if !bytes.is_empty() && bytes.trim_ascii().is_empty() && elements.incomplete().is_empty() {
             self.keepalive_at = now;
         }
@@ -122,7 +124,7 @@ impl Session {
             }
         });
         if let Some(command) = &mut self.command {
-            command.permit = link.permit.or(command.permit);
+            command.lease = link.lease.or(command.lease);
         }
         match (failure, outcome) {
             (Some(failure), _) => {

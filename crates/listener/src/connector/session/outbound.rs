@@ -6,14 +6,14 @@ use super::fifo::Fifo;
 
 /// The stanzas that were sent, followed by those that wait.
 #[derive(Debug, Default)]
-pub(super) struct Outbound {
+pub(super) struct OutboundBuffer {
     bytes: Fifo,
     lengths: VecDeque<usize>,
     sent: usize,
     sent_bytes: usize,
 }
 
-impl Outbound {
+impl OutboundBuffer {
     pub(super) fn push(&mut self, stanza: &[u8]) {
         self.bytes.push(stanza);
         self.lengths.push_back(stanza.len());

@@ -24,7 +24,7 @@ const MAX_GRANTS: usize = 1024;
 const MAX_PRESENCES: usize = 200_000;
 
 #[derive(Default)]
-pub(super) struct Repeats {
+pub(super) struct RepeatFilter {
     hasher: RandomState,
     /// The hash of the last grant, by the hash of its sender and subject.
     grants: HashMap<u64, u64>,
@@ -33,7 +33,7 @@ pub(super) struct Repeats {
     expected_until: Option<Instant>,
 }
 
-impl Repeats {
+impl RepeatFilter {
     /// Initial presence may follow.
     pub(super) fn expect(&mut self, now: Instant) {
         self.expected_until = Some(now + WINDOW);

@@ -18,12 +18,14 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::machine::{Action, DRAIN_LIMIT, Ending, KILL_MARGIN, Reason, Supervisor};
-use crate::connector::dial::{self, AttemptError, Avoid, Common, Node, Search};
+use super::machine::{
+    DRAIN_LIMIT, InstanceEnding, KILL_MARGIN, StopReason, Supervisor, SupervisorAction,
+};
+use crate::connector::dial::{self, AttemptError, Avoid, ConfiguredNode, DialContext, NodeSearch};
 use crate::connector::failure::StreamFailure;
-use crate::connector::header::Header;
+use crate::connector::header::ComponentHeader;
 use crate::connector::login::{Authenticator, Login};
-use crate::connector::relay::{Relay, close_with};
+use crate::connector::relay::{SessionRelay, close_with};
 use crate::guard::{LogLimit, Secret};
 use crate::wire::Transport;
 use crate::xmpp::Domain;
@@ -61,22 +63,22 @@ pub enum ProgramEvent {
 }
 
 /// An authenticated connection for the command's domain.
-pub(in crate::connector) type Candidate = (Transport, Login);
+pub(in crate::connector) type CommandConnection = (Transport, Login);
 
-pub(in crate::connector) struct Driver<'a, P> {
+pub(in crate::connector) struct SupervisorDriver<'a, P> {
     supervisor: Supervisor,
     program: P,
     domain: Domain,
-    common: Arc<Common>,
+    dial_context: Arc<DialContext>,
     authenticator: &'a Authenticator,
-    candidates: Receiver<Candidate>,
+    candidates: Receiver<CommandConnection>,
     /// It waits until the rest of the command's previous connection has been read.
-    waiting: Option<Candidate>,
-    relay: Option<Relay>,
+    waiting: Option<CommandConnection>,
+    relay: Option<SessionRelay>,
     token: Option<String>,
-    last_node: Option<(Arc<Node>, SocketAddr)>,
+    last_node: Option<(Arc<ConfiguredNode>, SocketAddr)>,
     /// Keeps the command's socket open while the command shuts down.
-    muted: Option<AbortOnDropHandle<()>>,
+    discarding: Option<AbortOnDropHandle<()>>,
     releasing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// The instance has ended, so an exit of the command is expected.
     is_stopping: bool,
@@ -84,25 +86,25 @@ pub(in crate::connector) struct Driver<'a, P> {
     refusal_log: LogLimit,
 }
 
-impl<'a, P: Program> Driver<'a, P> {
+impl<'a, P: Program> SupervisorDriver<'a, P> {
     pub(in crate::connector) fn new(
         (domain, program): (Domain, P),
-        common: Arc<Common>,
+        dial_context: Arc<DialContext>,
         authenticator: &'a Authenticator,
-        candidates: Receiver<Candidate>,
+        candidates: Receiver<CommandConnection>,
     ) -> Self {
         Self {
-            supervisor: Supervisor::new(common.timeout, Instant::now()),
+            supervisor: Supervisor::new(dial_context.timeout, Instant::now()),
             program,
             domain,
-            common,
+            dial_context,
             authenticator,
             candidates,
             waiting: None,
             relay: None,
             token: None,
             last_node: None,
-            muted: None,
+            discarding: None,
             releasing: None,
             is_stopping: false,
             is_shutting_down: false,
@@ -145,7 +147,7 @@ impl<'a, P: Program> Driver<'a, P> {
             let kill_at = self.supervisor.before_lease_end(KILL_MARGIN / 2);
             self.program.guard(self.token.as_deref(), kill_at);
             match self.supervisor.poll(Instant::now()) {
-                Some(Action::Exit) => return Poll::Ready(()),
+                Some(SupervisorAction::Exit) => return Poll::Ready(()),
                 Some(action) => self.act(action),
                 None => {
                     let Some(deadline) = self.supervisor.deadline() else {
@@ -172,15 +174,15 @@ impl<'a, P: Program> Driver<'a, P> {
             self.token = session.token().map(str::to_owned);
         }
         self.supervisor
-            .observe(session.permit(), relay.has_component(), now);
+            .observe(session.lease(), relay.has_component(), now);
         // A session without an instance only waits to bounce the command's backlog.
         let has_ended = has_ended || !session.is_active();
         if let Some(relay) = self.relay.take_if(|_| has_ended) {
             let failure = relay.session.failure();
             let ending = match failure {
-                Some(failure) if failure.is_planned() => Ending::Planned,
-                Some(failure) if failure.is_conflict() => Ending::Conflict,
-                _ => Ending::Other,
+                Some(failure) if failure.is_planned() => InstanceEnding::Planned,
+                Some(failure) if failure.is_conflict() => InstanceEnding::Conflict,
+                _ => InstanceEnding::Other,
             };
             let is_expected = self.is_stopping || self.is_shutting_down;
             self.log_end(
@@ -189,7 +191,7 @@ impl<'a, P: Program> Driver<'a, P> {
             );
             self.supervisor.instance_ended(ending, now);
             (self.is_stopping, self.last_node) = (true, relay.last_node());
-            self.muted = Some(AbortOnDropHandle::new(tokio::spawn(relay.mute())));
+            self.discarding = Some(AbortOnDropHandle::new(tokio::spawn(relay.discard_input())));
         }
     }
 
@@ -217,7 +219,7 @@ impl<'a, P: Program> Driver<'a, P> {
         false
     }
 
-    fn refuse(&self, (transport, _): Candidate, reason: &str) {
+    fn refuse(&self, (transport, _): CommandConnection, reason: &str) {
         if !self.is_stopping
             && let Some(suppressed) = self.refusal_log.admit()
         {
@@ -259,15 +261,20 @@ impl<'a, P: Program> Driver<'a, P> {
         }
     }
 
-    fn act(&mut self, action: Action) {
+    fn act(&mut self, action: SupervisorAction) {
         let (domain, now) = (&self.domain, Instant::now());
         match action {
-            Action::Register => {
-                let (secret, common) = (self.authenticator.secret(), Arc::clone(&self.common));
-                self.relay = Some(Relay::for_command(domain.clone(), secret, common));
+            SupervisorAction::Register => {
+                let (secret, dial_context) =
+                    (self.authenticator.secret(), Arc::clone(&self.dial_context));
+                self.relay = Some(SessionRelay::for_command(
+                    domain.clone(),
+                    secret,
+                    dial_context,
+                ));
                 self.is_stopping = false;
             }
-            Action::Start => match self.program.start() {
+            SupervisorAction::Start => match self.program.start() {
                 Ok(pid) => {
                     tracing::info!(event = "command_started", %domain, pid, "Command started")
                 }
@@ -280,21 +287,21 @@ impl<'a, P: Program> Driver<'a, P> {
                     self.supervisor.command_gone(now);
                 }
             },
-            Action::Drain => {
+            SupervisorAction::Drain => {
                 tracing::info!(event = "command_draining", %domain, "Draining the instance");
                 if let Some(relay) = &mut self.relay {
                     relay.session.drain(DRAIN_LIMIT, now);
                 }
             }
-            Action::End(reason) => {
+            SupervisorAction::End(reason) => {
                 self.log_reason(reason);
                 self.is_stopping = true;
                 if let Some(relay) = &mut self.relay {
                     relay.session.finish(now);
                 }
             }
-            Action::Terminate => self.program.terminate(),
-            Action::Kill => {
+            SupervisorAction::Terminate => self.program.terminate(),
+            SupervisorAction::Kill => {
                 tracing::warn!(
                     event = "command_killed",
                     %domain,
@@ -302,36 +309,36 @@ impl<'a, P: Program> Driver<'a, P> {
                 );
                 self.program.kill();
             }
-            Action::Release => {
-                self.muted = None;
+            SupervisorAction::Release => {
+                self.discarding = None;
                 let Some(token) = self.token.clone() else {
                     return self.released();
                 };
                 self.releasing = Some(Box::pin(release(
-                    Arc::clone(&self.common.nodes),
+                    Arc::clone(&self.dial_context.nodes),
                     self.last_node.take(),
                     domain.clone(),
                     (self.authenticator.secret(), token),
                 )));
             }
-            Action::Exit => {}
+            SupervisorAction::Exit => {}
         }
     }
 
-    fn log_reason(&self, reason: Reason) {
+    fn log_reason(&self, reason: StopReason) {
         let domain = &self.domain;
         match reason {
-            Reason::NotConnected => tracing::warn!(
+            StopReason::NotConnected => tracing::warn!(
                 event = "command_not_connected",
-                %domain, seconds = self.common.timeout.as_secs(),
+                %domain, seconds = self.dial_context.timeout.as_secs(),
                 "The command has not connected within --timeout: giving up the role"
             ),
-            Reason::LeaseEnds => tracing::warn!(
+            StopReason::LeaseEnds => tracing::warn!(
                 event = "command_cut_off",
                 %domain,
                 "Cut off from the cluster: stopping the command before a standby is promoted"
             ),
-            Reason::Exited | Reason::Shutdown => {}
+            StopReason::Exited | StopReason::Shutdown => {}
         }
     }
 
@@ -354,14 +361,14 @@ impl<'a, P: Program> Driver<'a, P> {
 
 /// Ends when a node has released the instance of `token`, or has refused to. Its lease then has to run out.
 pub(in crate::connector) async fn release(
-    nodes: Arc<[Arc<Node>]>,
-    last_node: Option<(Arc<Node>, SocketAddr)>,
+    nodes: Arc<[Arc<ConfiguredNode>]>,
+    last_node: Option<(Arc<ConfiguredNode>, SocketAddr)>,
     domain: Domain,
     (secret, token): (Secret, String),
 ) {
-    let header = Arc::new(Header::for_command(&domain));
+    let header = Arc::new(ComponentHeader::for_command(&domain));
     // Only that node can remove a row that is still its own.
-    let mut search = Search::new(nodes, header, Avoid::Nothing, Instant::now());
+    let mut search = NodeSearch::new(nodes, header, Avoid::Nothing, Instant::now());
     if let Some((node, address)) = last_node {
         search.begin_with(&node, address);
     }

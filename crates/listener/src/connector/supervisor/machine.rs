@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::connector::session::Permit;
+use crate::connector::session::CommandLease;
 
 /// The time between SIGTERM and SIGKILL for a planned stop, and otherwise.
 const PLANNED_GRACE: Duration = Duration::from_secs(5);
@@ -32,12 +32,12 @@ const CONFLICT_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the caller must do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum SupervisorAction {
     Register,
     Start,
     Drain,
     /// End the instance, and forward nothing more from the command.
-    End(Reason),
+    End(StopReason),
     Terminate,
     Kill,
     /// Tell the cluster that the command is gone, so that another copy may start.
@@ -47,7 +47,7 @@ pub(super) enum Action {
 
 /// Why the connector ends an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reason {
+pub(super) enum StopReason {
     Exited,
     NotConnected,
     LeaseEnds,
@@ -56,7 +56,7 @@ pub(super) enum Reason {
 
 /// How an instance has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum InstanceEnding {
     /// It was drained, or an operator disconnected it.
     Planned,
     Conflict,
@@ -64,7 +64,7 @@ pub(super) enum Ending {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Instance {
+enum InstancePhase {
     Absent {
         register_at: Instant,
     },
@@ -83,7 +83,7 @@ enum Instance {
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Process {
+enum ProcessPhase {
     #[default]
     NotStarted,
     Running,
@@ -96,9 +96,9 @@ enum Process {
 }
 
 #[derive(Debug, Default)]
-struct Round {
-    process: Process,
-    permit: Option<Permit>,
+struct SupervisionRound {
+    process: ProcessPhase,
+    lease: Option<CommandLease>,
     /// Since when the running command has had no connection.
     unconnected_since: Option<Instant>,
     /// When the instance was requested or, once the command has started, when that first connected.
@@ -112,8 +112,8 @@ struct Round {
 #[derive(Debug)]
 pub(super) struct Supervisor {
     connect_timeout: Duration,
-    instance: Instance,
-    round: Round,
+    instance: InstancePhase,
+    round: SupervisionRound,
     backoff: Duration,
     shutdown_at: Option<Instant>,
 }
@@ -124,35 +124,41 @@ impl Supervisor {
     pub(super) fn new(connect_timeout: Duration, now: Instant) -> Self {
         Self {
             connect_timeout,
-            instance: Instance::Absent { register_at: now },
-            round: Round::default(),
+            instance: InstancePhase::Absent { register_at: now },
+            round: SupervisionRound::default(),
             backoff: MIN_BACKOFF,
             shutdown_at: None,
         }
     }
 
     /// The state of the instance's session: its latest permit, and whether the command is connected.
-    pub(super) fn observe(&mut self, permit: Option<Permit>, is_connected: bool, now: Instant) {
+    pub(super) fn observe(
+        &mut self,
+        lease: Option<CommandLease>,
+        is_connected: bool,
+        now: Instant,
+    ) {
         if !self.is_open() {
             return;
         }
         let round = &mut self.round;
-        round.permit = permit;
-        if round.process != Process::NotStarted {
+        round.lease = lease;
+        if round.process != ProcessPhase::NotStarted {
             round.unconnected_since =
                 (!is_connected).then(|| round.unconnected_since.unwrap_or(now));
             round.working_since = round.working_since.or_else(|| is_connected.then_some(now));
         }
     }
 
-    pub(super) fn instance_ended(&mut self, ending: Ending, now: Instant) {
+    pub(super) fn instance_ended(&mut self, ending: InstanceEnding, now: Instant) {
         if self.is_open() {
-            self.end_round(ending == Ending::Planned, now);
-            if ending == Ending::Conflict && self.round.process == Process::NotStarted {
+            self.end_round(ending == InstanceEnding::Planned, now);
+            if ending == InstanceEnding::Conflict && self.round.process == ProcessPhase::NotStarted
+            {
                 (self.round.pause, self.backoff) = (CONFLICT_PAUSE, MIN_BACKOFF);
             }
         }
-        self.instance = Instance::Ended;
+        self.instance = InstancePhase::Ended;
     }
 
     /// The command's first process has exited, or could not start.
@@ -163,12 +169,12 @@ impl Supervisor {
     /// No process of the command is left.
     pub(super) fn command_gone(&mut self, now: Instant) {
         self.command_exited(now);
-        self.round.process = Process::Gone;
+        self.round.process = ProcessPhase::Gone;
     }
 
     pub(super) fn released(&mut self, now: Instant) {
         let register_at = now + self.round.pause;
-        self.instance = Instance::Absent { register_at };
+        self.instance = InstancePhase::Absent { register_at };
     }
 
     pub(super) fn shut_down(&mut self, now: Instant) {
@@ -180,50 +186,50 @@ impl Supervisor {
 
 impl Supervisor {
     /// The next action. Call it after each event until it returns `None`, and at [`Self::deadline`].
-    pub(super) fn poll(&mut self, now: Instant) -> Option<Action> {
+    pub(super) fn poll(&mut self, now: Instant) -> Option<SupervisorAction> {
         if let Some((_, reason)) = self.end().filter(|(at, _)| *at <= now) {
-            self.end_round(reason == Reason::Shutdown, now);
-            self.instance = Instance::Ending;
-            return Some(Action::End(reason));
+            self.end_round(reason == StopReason::Shutdown, now);
+            self.instance = InstancePhase::Ending;
+            return Some(SupervisorAction::End(reason));
         }
         let is_stopping = self.shutdown_at.is_some();
         Some(match (self.instance, self.round.process) {
             _ if self.exit_at().is_some_and(|at| at <= now) => {
-                self.instance = Instance::Finished;
-                Action::Exit
+                self.instance = InstancePhase::Finished;
+                SupervisorAction::Exit
             }
-            (Instance::Absent { register_at }, _) if register_at <= now => {
-                (self.instance, self.round) = (Instance::Open, Round::default());
+            (InstancePhase::Absent { register_at }, _) if register_at <= now => {
+                (self.instance, self.round) = (InstancePhase::Open, SupervisionRound::default());
                 self.round.working_since = Some(now);
-                Action::Register
+                SupervisorAction::Register
             }
-            (Instance::Open, Process::NotStarted) if self.may_start(now) => {
-                self.round.process = Process::Running;
+            (InstancePhase::Open, ProcessPhase::NotStarted) if self.may_start(now) => {
+                self.round.process = ProcessPhase::Running;
                 (self.round.unconnected_since, self.round.working_since) = (Some(now), None);
-                Action::Start
+                SupervisorAction::Start
             }
-            (Instance::Open, Process::Running) if is_stopping => {
+            (InstancePhase::Open, ProcessPhase::Running) if is_stopping => {
                 let until = now + DRAIN_LIMIT + DRAIN_SLACK;
-                self.instance = Instance::Draining { until };
-                Action::Drain
+                self.instance = InstancePhase::Draining { until };
+                SupervisorAction::Drain
             }
-            (Instance::Ending | Instance::Ended, Process::Running) => {
+            (InstancePhase::Ending | InstancePhase::Ended, ProcessPhase::Running) => {
                 let grace = match self.round.is_planned {
                     true => PLANNED_GRACE,
                     false => URGENT_GRACE,
                 };
                 let latest = self.before_lease_end(KILL_MARGIN);
                 let kill_at = latest.map_or(now + grace, |it| it.min(now + grace));
-                self.round.process = Process::Terminated { kill_at };
-                Action::Terminate
+                self.round.process = ProcessPhase::Terminated { kill_at };
+                SupervisorAction::Terminate
             }
-            (_, Process::Terminated { kill_at }) if kill_at <= now => {
-                self.round.process = Process::Killed;
-                Action::Kill
+            (_, ProcessPhase::Terminated { kill_at }) if kill_at <= now => {
+                self.round.process = ProcessPhase::Killed;
+                SupervisorAction::Kill
             }
-            (Instance::Ended, Process::NotStarted | Process::Gone) => {
-                self.instance = Instance::Releasing { since: now };
-                Action::Release
+            (InstancePhase::Ended, ProcessPhase::NotStarted | ProcessPhase::Gone) => {
+                self.instance = InstancePhase::Releasing { since: now };
+                SupervisorAction::Release
             }
             _ => return None,
         })
@@ -231,8 +237,8 @@ impl Supervisor {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let own = match (self.instance, self.round.process) {
-            (Instance::Absent { register_at }, _) => Some(register_at),
-            (_, Process::Terminated { kill_at }) => Some(kill_at),
+            (InstancePhase::Absent { register_at }, _) => Some(register_at),
+            (_, ProcessPhase::Terminated { kill_at }) => Some(kill_at),
             _ => None,
         };
         let all = [own, self.exit_at(), self.end().map(|(at, _)| at)];
@@ -241,14 +247,16 @@ impl Supervisor {
 
     /// Whether a connection for the domain can come from the command.
     pub(super) fn expects_connection(&self) -> bool {
-        self.is_open() && self.round.process == Process::Running && self.round.exited_at.is_none()
+        self.is_open()
+            && self.round.process == ProcessPhase::Running
+            && self.round.exited_at.is_none()
     }
 
     /// The time `margin` before another copy may start.
     pub(super) fn before_lease_end(&self, margin: Duration) -> Option<Instant> {
-        match self.round.permit? {
-            Permit::Unlimited => None,
-            Permit::Until(end) => Some(end.checked_sub(margin).unwrap_or(end)),
+        match self.round.lease? {
+            CommandLease::Unlimited => None,
+            CommandLease::Until(end) => Some(end.checked_sub(margin).unwrap_or(end)),
         }
     }
 
@@ -258,36 +266,42 @@ impl Supervisor {
     }
 
     const fn is_open(&self) -> bool {
-        matches!(self.instance, Instance::Open | Instance::Draining { .. })
+        matches!(
+            self.instance,
+            InstancePhase::Open | InstancePhase::Draining { .. }
+        )
     }
 
     fn may_start(&self, now: Instant) -> bool {
-        self.round.permit.is_some() && self.before_lease_end(MIN_LEASE).is_none_or(|it| now < it)
+        self.round.lease.is_some() && self.before_lease_end(MIN_LEASE).is_none_or(|it| now < it)
     }
 
     /// When and why to end the instance, unless an event changes that.
-    fn end(&self) -> Option<(Instant, Reason)> {
+    fn end(&self) -> Option<(Instant, StopReason)> {
         let round = &self.round;
         if !self.is_open() {
             return None;
         }
-        if round.process == Process::NotStarted {
-            return Some((self.shutdown_at?, Reason::Shutdown));
+        if round.process == ProcessPhase::NotStarted {
+            return Some((self.shutdown_at?, StopReason::Shutdown));
         }
         let (exit_delay, shutdown) = match (round.unconnected_since, self.instance) {
             (Some(_), _) => (Duration::ZERO, self.shutdown_at),
-            (None, Instance::Draining { until }) => (LAST_INPUT, Some(until)),
+            (None, InstancePhase::Draining { until }) => (LAST_INPUT, Some(until)),
             (None, _) => (LAST_INPUT, None),
         };
         let connect_by = round.unconnected_since.map(|it| it + self.connect_timeout);
         let all = [
             (
                 self.before_lease_end(KILL_MARGIN + URGENT_GRACE),
-                Reason::LeaseEnds,
+                StopReason::LeaseEnds,
             ),
-            (round.exited_at.map(|at| at + exit_delay), Reason::Exited),
-            (connect_by, Reason::NotConnected),
-            (shutdown, Reason::Shutdown),
+            (
+                round.exited_at.map(|at| at + exit_delay),
+                StopReason::Exited,
+            ),
+            (connect_by, StopReason::NotConnected),
+            (shutdown, StopReason::Shutdown),
         ];
         let due = all.into_iter().filter_map(|(at, why)| Some((at?, why)));
         due.min_by_key(|(at, _)| *at)
@@ -295,8 +309,10 @@ impl Supervisor {
 
     fn exit_at(&self) -> Option<Instant> {
         match self.instance {
-            Instance::Absent { .. } => self.shutdown_at,
-            Instance::Releasing { since } => Some(self.shutdown_at?.max(since) + RELEASE_LIMIT),
+            InstancePhase::Absent { .. } => self.shutdown_at,
+            InstancePhase::Releasing { since } => {
+                Some(self.shutdown_at?.max(since) + RELEASE_LIMIT)
+            }
             _ => None,
         }
     }

@@ -8,5 +8,5 @@ mod machine;
 #[cfg(test)]
 mod model;
 
-pub(super) use driver::{Candidate, Driver, release};
+pub(super) use driver::{CommandConnection, SupervisorDriver, release};
 pub use driver::{Program, ProgramEvent};

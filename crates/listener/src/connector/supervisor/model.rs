@@ -5,8 +5,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::Instant;
 
-use super::machine::{Action, Ending, Reason, Supervisor};
-use crate::connector::session::Permit;
+use super::machine::{InstanceEnding, StopReason, Supervisor, SupervisorAction};
+use crate::connector::session::CommandLease;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const LEASE: Duration = Duration::from_secs(10);
@@ -16,7 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 enum Registration {
     None,
     Open,
-    Ending,
+    InstanceEnding,
     Ended,
     Releasing,
 }
@@ -37,13 +37,13 @@ struct World {
     /// The node sends permits.
     is_granting: bool,
     registration: Registration,
-    permit: Option<Permit>,
+    lease: Option<CommandLease>,
     command: Option<Running>,
     starts_in_round: u32,
     released_at: Option<Instant>,
     shutdown_at: Option<Instant>,
     has_exited: bool,
-    actions: Vec<(Instant, Action)>,
+    actions: Vec<(Instant, SupervisorAction)>,
 }
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
             is_standby_policy: !seed.is_multiple_of(4),
             is_granting: true,
             registration: Registration::None,
-            permit: None,
+            lease: None,
             command: None,
             starts_in_round: 0,
             released_at: None,
@@ -84,7 +84,7 @@ impl World {
             assert!(self.has_exited || self.now < at + 25 * SECOND, "no exit");
         }
         let Some(command) = self.command else { return };
-        if let Some(Permit::Until(end)) = self.permit {
+        if let Some(CommandLease::Until(end)) = self.lease {
             assert!(self.now < end, "it runs beside another copy");
         }
         match command.terminated_at {
@@ -103,7 +103,7 @@ impl World {
             let is_connected = self
                 .command
                 .is_some_and(|it| it.unconnected_since.is_none());
-            self.supervisor.observe(self.permit, is_connected, self.now);
+            self.supervisor.observe(self.lease, is_connected, self.now);
             let Some(action) = self.supervisor.poll(self.now) else {
                 return;
             };
@@ -113,21 +113,21 @@ impl World {
         }
     }
 
-    fn apply(&mut self, action: Action) {
+    fn apply(&mut self, action: SupervisorAction) {
         let before = self.registration;
         match action {
-            Action::Register => {
+            SupervisorAction::Register => {
                 assert!(before == Registration::None && self.shutdown_at.is_none());
                 assert!(
                     self.released_at
                         .is_none_or(|at| self.now >= at + SECOND / 2)
                 );
-                (self.registration, self.permit, self.starts_in_round) =
+                (self.registration, self.lease, self.starts_in_round) =
                     (Registration::Open, None, 0);
             }
-            Action::Start => {
+            SupervisorAction::Start => {
                 self.starts_in_round += 1;
-                assert!(before == Registration::Open && self.permit.is_some());
+                assert!(before == Registration::Open && self.lease.is_some());
                 assert!(self.starts_in_round == 1 && self.shutdown_at.is_none());
                 self.command = Some(Running {
                     unconnected_since: Some(self.now),
@@ -135,26 +135,28 @@ impl World {
                     terminated_at: None,
                 });
             }
-            Action::Drain => assert!(before == Registration::Open && self.shutdown_at.is_some()),
-            Action::End(reason) => {
+            SupervisorAction::Drain => {
+                assert!(before == Registration::Open && self.shutdown_at.is_some())
+            }
+            SupervisorAction::End(reason) => {
                 assert_eq!(before, Registration::Open);
-                self.registration = Registration::Ending;
+                self.registration = Registration::InstanceEnding;
                 assert!(self.is_justified(reason), "{reason:?}");
             }
-            Action::Terminate => {
+            SupervisorAction::Terminate => {
                 assert_ne!(before, Registration::Open, "users get its shutdown notices");
                 let command = self.command.as_mut().unwrap();
                 assert!(command.terminated_at.replace(self.now).is_none());
             }
-            Action::Kill => {
+            SupervisorAction::Kill => {
                 assert!(self.command.unwrap().terminated_at.is_some());
                 self.command_gone();
             }
-            Action::Release => {
+            SupervisorAction::Release => {
                 assert!(before == Registration::Ended && self.command.is_none());
                 self.registration = Registration::Releasing;
             }
-            Action::Exit => {
+            SupervisorAction::Exit => {
                 assert!(self.shutdown_at.is_some() && self.command.is_none());
                 assert!(matches!(
                     before,
@@ -165,17 +167,17 @@ impl World {
         }
     }
 
-    fn is_justified(&self, reason: Reason) -> bool {
+    fn is_justified(&self, reason: StopReason) -> bool {
         match reason {
-            Reason::Exited => self.command.is_none_or(|it| it.has_exited),
-            Reason::NotConnected => self.command.is_some_and(|it| {
+            StopReason::Exited => self.command.is_none_or(|it| it.has_exited),
+            StopReason::NotConnected => self.command.is_some_and(|it| {
                 it.unconnected_since
                     .is_some_and(|at| self.now >= at + CONNECT_TIMEOUT)
             }),
-            Reason::LeaseEnds => {
-                matches!(self.permit, Some(Permit::Until(end)) if end <= self.now + 2 * SECOND)
+            StopReason::LeaseEnds => {
+                matches!(self.lease, Some(CommandLease::Until(end)) if end <= self.now + 2 * SECOND)
             }
-            Reason::Shutdown => self.shutdown_at.is_some(),
+            StopReason::Shutdown => self.shutdown_at.is_some(),
         }
     }
 
@@ -185,7 +187,7 @@ impl World {
         }
     }
 
-    fn end_instance(&mut self, ending: Ending) {
+    fn end_instance(&mut self, ending: InstanceEnding) {
         self.registration = Registration::Ended;
         self.supervisor.instance_ended(ending, self.now);
     }
@@ -194,12 +196,12 @@ impl World {
     fn respond(&mut self) {
         match self.registration {
             Registration::Open if self.is_granting => {
-                self.permit = Some(match self.is_standby_policy {
-                    true => Permit::Until(self.now + LEASE),
-                    false => Permit::Unlimited,
+                self.lease = Some(match self.is_standby_policy {
+                    true => CommandLease::Until(self.now + LEASE),
+                    false => CommandLease::Unlimited,
                 });
             }
-            Registration::Ending => self.end_instance(Ending::Other),
+            Registration::InstanceEnding => self.end_instance(InstanceEnding::Other),
             Registration::Releasing if self.is_granting && !self.has_exited => {
                 (self.registration, self.released_at) = (Registration::None, Some(self.now));
                 self.supervisor.released(self.now);
@@ -213,7 +215,11 @@ impl World {
         match (self.random.u8(..120), &mut self.command) {
             (0..4, _) => self.is_granting = !self.is_granting,
             (4, _) if self.registration == Registration::Open => {
-                let all = [Ending::Planned, Ending::Conflict, Ending::Other];
+                let all = [
+                    InstanceEnding::Planned,
+                    InstanceEnding::Conflict,
+                    InstanceEnding::Other,
+                ];
                 let ending = all[self.random.usize(..3)];
                 self.end_instance(ending);
             }
@@ -233,7 +239,7 @@ impl World {
         }
     }
 
-    fn times_of(&self, wanted: Action) -> Vec<Instant> {
+    fn times_of(&self, wanted: SupervisorAction) -> Vec<Instant> {
         let all = self.actions.iter();
         all.filter(|it| it.1 == wanted).map(|it| it.0).collect()
     }
@@ -278,10 +284,10 @@ fn the_pause_doubles_while_the_command_fails_and_is_reset_when_it_has_worked() {
     let mut world = World::new(1);
     let tick = Duration::from_millis(10);
     let mut run_for = Duration::ZERO;
-    while world.times_of(Action::Start).len() < 11 {
+    while world.times_of(SupervisorAction::Start).len() < 11 {
         world.pass(tick);
         world.respond();
-        let starts = world.times_of(Action::Start);
+        let starts = world.times_of(SupervisorAction::Start);
         if starts.len() == 9 {
             run_for = 6 * SECOND;
         }
@@ -295,8 +301,8 @@ fn the_pause_doubles_while_the_command_fails_and_is_reset_when_it_has_worked() {
         world.act();
     }
     let (released, registered) = (
-        world.times_of(Action::Release),
-        world.times_of(Action::Register),
+        world.times_of(SupervisorAction::Release),
+        world.times_of(SupervisorAction::Register),
     );
     let pauses = released.iter().zip(&registered[1..]);
     let pauses: Vec<_> = pauses.map(|(a, b)| (*b - *a - tick).as_millis()).collect();

@@ -35,7 +35,7 @@ const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_mil
 /// A resumable client may stop reading its component when so many bytes await the node's acknowledgement.
 const CLIENT_WINDOW: u64 = 1024 * 1024;
 /// How long a stopping node waits for a last reply. The recommended `ping_timeout` of 10 s ends the wait sooner.
-const LAST_REPLY: Duration = Duration::from_secs(12);
+const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The pings of one connection.
 pub(super) struct Pings {
@@ -59,7 +59,7 @@ struct State {
     /// Replies may be waiting where the node does not read them.
     is_blocked: bool,
     /// The node is stopping, and the instance has not failed its last check.
-    is_excused: bool,
+    passed_last_check: bool,
     writer: Option<Waker>,
 }
 
@@ -93,7 +93,7 @@ impl Pings {
                 position: Position::default(),
                 is_off: false,
                 is_blocked: false,
-                is_excused: false,
+                passed_last_check: false,
                 writer: None,
             }),
             unconfirmed: Arc::new(Unconfirmed::new(account)),
@@ -129,7 +129,7 @@ impl Pings {
         self.change(|state| {
             let policy = &state.policy;
             let is_behind = has_left && policy.is_behind(Instant::now());
-            let is_stalled = policy.is_hung() || !state.is_excused && policy.is_stalled();
+            let is_stalled = policy.is_hung() || !state.passed_last_check && policy.is_stalled();
             let must_bounce = !state.is_off && (is_behind || is_stalled);
             state.is_off = true;
             self.unconfirmed.set_enabled(must_bounce);
@@ -250,7 +250,7 @@ impl Pings {
                 };
                 state.policy.timeout = timeout;
                 if !is_blocked {
-                    state.policy.listened(tick, Instant::now());
+                    state.policy.add_silence(tick, Instant::now());
                 }
                 state.policy.is_hung()
             });
@@ -267,20 +267,20 @@ impl Pings {
         self.change(|state| state.policy.is_urgent = state.policy.scheduler.replied_at.is_some());
         let is_waiting = || {
             let state = self.state.lock();
-            let has_no_news = state
+            let awaits_reply = state
                 .policy
                 .scheduler
                 .replied_at
                 .is_some_and(|at| at < began);
-            has_no_news && !state.is_off && !state.is_blocked
+            awaits_reply && !state.is_off && !state.is_blocked
         };
         let replied = async {
             while is_waiting() {
                 sleep(TICK.0).await;
             }
         };
-        let has_passed = timeout(LAST_REPLY, replied).await.is_ok();
-        self.state.lock().is_excused = has_passed;
+        let has_passed = timeout(LAST_REPLY_TIMEOUT, replied).await.is_ok();
+        self.state.lock().passed_last_check = has_passed;
     }
 }
 

@@ -20,7 +20,7 @@ const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// An instance may take this many times longer for a gap than its recent pace suggests.
 const MARGIN: u32 = 3;
 /// Bytes per second that an instance is assumed to read at least.
-const SLOWEST_RATE: f64 = 64.0 * 1024.0;
+const MIN_RATE: f64 = 64.0 * 1024.0;
 /// A ping is overdue after this time.
 const GRACE: Duration = Duration::from_secs(1);
 /// An idle instance that has never replied gets this many pings, at doubling intervals.
@@ -124,7 +124,7 @@ impl PingPolicy {
 
     /// The node has listened for `time` without a reply. Counting these calls leaves out the time for which it did not
     /// read, or was suspended.
-    pub(super) fn listened(&mut self, time: Duration, now: Instant) {
+    pub(super) fn add_silence(&mut self, time: Duration, now: Instant) {
         self.scheduler.silence += time.min(self.waited(now).unwrap_or_default());
     }
 
@@ -150,7 +150,7 @@ impl PingPolicy {
         };
         let stanzas = u32::try_from(work.stanzas).unwrap_or(u32::MAX);
         let handling = self.pace.saturating_mul(stanzas).saturating_mul(MARGIN);
-        let reading = Duration::from_secs_f64(work.bytes as f64 / SLOWEST_RATE);
+        let reading = Duration::from_secs_f64(work.bytes as f64 / MIN_RATE);
         self.scheduler.silence >= limit.max(handling).max(reading)
     }
 }
@@ -218,7 +218,7 @@ mod tests {
                 }
             }
             policy.note_pause(now);
-            policy.listened(TICK, now);
+            policy.add_silence(TICK, now);
             if policy.is_hung() {
                 return (Some(tick), policy);
             }
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn contract_b6_an_instance_that_never_replies_is_not_judged_and_gets_few_pings() {
-        for (burst, most) in [(0, IDLE_TRIES), (5000, TRIES as u64 + 2)] {
+        for (burst, max) in [(0, IDLE_TRIES), (5000, TRIES as u64 + 2)] {
             let model = Model {
                 starts_at: NEVER,
                 hangs_at: NEVER,
@@ -268,7 +268,7 @@ mod tests {
             let (noticed, policy) = run(1, &model);
             assert_eq!(noticed, None);
             let sent = policy.scheduler.sent();
-            assert!((2..=most).contains(&sent), "{sent}");
+            assert!((2..=max).contains(&sent), "{sent}");
         }
     }
 

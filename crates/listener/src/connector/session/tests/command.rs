@@ -4,7 +4,7 @@ use super::*;
 
 fn registered() -> Fixture {
     let now = Instant::now();
-    let mut session = Session::for_command(header(), TIMEOUT, now);
+    let mut session = ConnectorSession::for_command(header(), TIMEOUT, now);
     session.accepted(accepted(Some("token")), now);
     Fixture { session, now }
 }
@@ -17,7 +17,7 @@ fn a_delayed_permit_does_not_extend_the_lease() {
     it.pass(9000);
     it.node_writes(&format!("<run xmlns='{RS}' at='1007' lease='10000'/>"));
     let end = start + Duration::from_millis(11_001);
-    assert_eq!(it.session.permit(), Some(Permit::Until(end)));
+    assert_eq!(it.session.lease(), Some(CommandLease::Until(end)));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn a_new_connection_starts_at_a_whole_stanza() {
     assert_eq!(it.component_reads(), "<handshake/>");
     it.session.wrote_to_component(5, it.now);
     it.session.component_closed(it.now);
-    assert!(it.session.take_parting().is_some());
+    assert!(it.session.take_closing_bytes().is_some());
     it.session.attach(&header());
     assert_eq!(it.component_reads(), "<handshake/>");
     assert_eq!(it.component_reads(), message(2));

@@ -17,20 +17,20 @@ const HEADER: &str = "<stream:stream xmlns='jabber:component:accept' \
 const END: &str = "</stream:stream>";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn header() -> Header {
-    Header::read(HEADER.as_bytes()).unwrap()
+fn header() -> ComponentHeader {
+    ComponentHeader::read(HEADER.as_bytes()).unwrap()
 }
 
-fn accepted(token: Option<&str>) -> Accepted {
+fn accepted(token: Option<&str>) -> AcceptedStream {
     let mut framer = Framer::new(Limits::forwarded());
     framer.read_header(HEADER.as_bytes()).unwrap();
-    Accepted {
+    AcceptedStream {
         framer,
         input: Vec::new(),
         token: token.map(str::to_owned),
-        terms: Terms {
+        capabilities: NodeCapabilities {
             has_resumption: token.is_some(),
-            ..Terms::default()
+            ..NodeCapabilities::default()
         },
     }
 }
@@ -45,14 +45,14 @@ fn stream_error(condition: &str) -> String {
 }
 
 struct Fixture {
-    session: Session,
+    session: ConnectorSession,
     now: Instant,
 }
 
 impl Fixture {
     fn connected(token: Option<&str>) -> Self {
         let now = Instant::now();
-        let mut session = Session::new(header(), TIMEOUT, now);
+        let mut session = ConnectorSession::new(header(), TIMEOUT, now);
         session.accepted(accepted(token), now);
         let mut fixture = Self { session, now };
         assert_eq!(fixture.component_reads(), "<handshake/>");
@@ -107,10 +107,10 @@ impl Fixture {
 #[test]
 fn the_handshake_is_written_alone() {
     let now = Instant::now();
-    let mut session = Session::new(header(), TIMEOUT, now);
+    let mut session = ConnectorSession::new(header(), TIMEOUT, now);
     let input = message(1).into_bytes();
     session.accepted(
-        Accepted {
+        AcceptedStream {
             input,
             ..accepted(None)
         },
@@ -206,7 +206,7 @@ fn a_failed_resumption_that_commits_late_does_not_end_the_session() {
     it.session.begin_handshake();
     it.resume();
     it.node_writes(&stream_error("conflict"));
-    assert_eq!(it.session.need(), Some(Need::Disconnected));
+    assert_eq!(it.session.need(), Some(DialReason::Disconnected));
     it.resume();
     it.node_writes(&stream_error("conflict"));
     assert!(it.session.is_ended());
@@ -244,12 +244,12 @@ fn time_that_the_connector_did_not_see_is_not_silence() {
     it.pass(20_000);
     assert_eq!(it.session.need(), None);
     it.pass(600);
-    assert_eq!(it.session.need(), Some(Need::Silent));
+    assert_eq!(it.session.need(), Some(DialReason::Silent));
     it.node_writes(&format!("<a xmlns='{SM}' h='0'/><isolated xmlns='{RS}'/>"));
     assert_eq!(it.session.need(), None);
     it.pass(500);
     it.node_writes(&format!("<isolated xmlns='{RS}'/>"));
-    assert_eq!(it.session.need(), Some(Need::Isolated));
+    assert_eq!(it.session.need(), Some(DialReason::Isolated));
     it.pass(1200);
     assert_eq!(it.session.need(), None);
 }

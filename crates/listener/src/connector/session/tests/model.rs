@@ -6,8 +6,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::Instant;
 
-use super::super::elements::{Element, Elements, RS, SM};
-use super::super::{Need, Session};
+use super::super::elements::{ElementReader, FramedElement, RS, SM};
+use super::super::{ConnectorSession, DialReason};
 use super::{END, TIMEOUT, accepted, header, message, stream_error};
 use crate::xmpp::xml::Outcome;
 
@@ -41,7 +41,7 @@ impl Flow {
     }
 }
 
-fn number_of(element: &Element<'_>) -> u64 {
+fn number_of(element: &FramedElement<'_>) -> u64 {
     let id = element.stanza.id.unwrap().of(element.buffer);
     std::str::from_utf8(id).unwrap().parse().unwrap()
 }
@@ -59,7 +59,7 @@ enum Stage {
 struct Node {
     stage: Stage,
     frozen_until: Instant,
-    input: Elements,
+    input: ElementReader,
     to_node: VecDeque<u8>,
     to_connector: VecDeque<u8>,
     received: u32,
@@ -84,7 +84,7 @@ impl Node {
         self.write(&format!("<a xmlns='{SM}' h='{count}'/>"));
     }
 
-    fn read(&mut self, element: &Element<'_>, inbound: &Flow) {
+    fn read(&mut self, element: &FramedElement<'_>, inbound: &Flow) {
         let Some(control) = element.as_control() else {
             assert!(
                 matches!(self.stage, Stage::Open | Stage::Moving),
@@ -132,13 +132,13 @@ impl Node {
 struct World {
     rng: Rng,
     now: Instant,
-    session: Session,
+    session: ConnectorSession,
     node: Option<Node>,
     outbound: Flow,
     inbound: Flow,
     /// What the component has written and the connector has not read.
     from_component: VecDeque<u8>,
-    component_input: Elements,
+    component_input: ElementReader,
     handshakes: u32,
     component_saw_end: bool,
     node_saw_end: bool,
@@ -155,12 +155,12 @@ impl World {
         Self {
             rng: Rng::with_seed(seed),
             now,
-            session: Session::new(header(), TIMEOUT, now),
+            session: ConnectorSession::new(header(), TIMEOUT, now),
             node: None,
             outbound: Flow::default(),
             inbound: Flow::default(),
             from_component: VecDeque::new(),
-            component_input: Elements::new(header().framer()),
+            component_input: ElementReader::new(header().framer()),
             handshakes: 0,
             component_saw_end: false,
             node_saw_end: false,
@@ -183,7 +183,7 @@ impl World {
         self.node = Some(Node {
             stage: Stage::Open,
             frozen_until: self.now,
-            input: Elements::new(header().framer()),
+            input: ElementReader::new(header().framer()),
             to_node: VecDeque::new(),
             to_connector: VecDeque::new(),
             received: 0,
@@ -194,7 +194,7 @@ impl World {
             acknowledged: 0,
         });
         let mut accepted = accepted(Some("token"));
-        accepted.terms.is_revised = self.rng.bool();
+        accepted.capabilities.is_revised = self.rng.bool();
         self.session.accepted(accepted, self.now);
     }
 
@@ -249,7 +249,7 @@ impl World {
             (0..3, _) => {
                 let bytes = take(&mut self.rng, &mut node.to_node);
                 let mut input =
-                    std::mem::replace(&mut node.input, Elements::new(header().framer()));
+                    std::mem::replace(&mut node.input, ElementReader::new(header().framer()));
                 let outcome = input.read(&bytes, |element| node.read(element, &self.inbound));
                 node.input = input;
                 assert!(!matches!(outcome, Outcome::Error(_)), "{outcome:?}");
@@ -332,7 +332,7 @@ fn run(seed: u64, may_crash: bool) -> World {
         if world.rng.u8(..150) == 0 {
             world.fault(may_crash);
         }
-        assert!(may_crash || world.session.need() != Some(Need::Silent));
+        assert!(may_crash || world.session.need() != Some(DialReason::Silent));
     }
     world.run_until("settled", |it| {
         it.session.outbound.len() == 0

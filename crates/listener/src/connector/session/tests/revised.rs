@@ -6,9 +6,9 @@ use crate::component::ResumeToken;
 const WRITE_TIMEOUT: u64 = 3000;
 const TOKEN: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
-fn revised() -> Accepted {
-    Accepted {
-        terms: Terms::read(
+fn revised() -> AcceptedStream {
+    AcceptedStream {
+        capabilities: NodeCapabilities::read(
             format!("<s resumption='1' revision='1' max_stanza_size='2000' write_timeout='{WRITE_TIMEOUT}'>")
                 .as_bytes(),
         ),
@@ -19,7 +19,7 @@ fn revised() -> Accepted {
 /// The component has sent `pipelined` behind its handshake.
 fn connected(pipelined: &str) -> Fixture {
     let now = Instant::now();
-    let session = Session::new(header(), TIMEOUT, now);
+    let session = ConnectorSession::new(header(), TIMEOUT, now);
     let mut it = Fixture { session, now };
     it.component_writes(pipelined);
     assert_eq!(it.component_reads(), "");
@@ -99,12 +99,12 @@ fn contract_x3_v5_an_unfinished_response_above_the_limit_is_refused_and_replaced
 #[test]
 fn contract_x3_a_command_keeps_its_instance_after_an_oversized_stanza() {
     let now = Instant::now();
-    let mut session = Session::for_command(header(), TIMEOUT, now);
+    let mut session = ConnectorSession::for_command(header(), TIMEOUT, now);
     session.accepted(revised(), now);
     session.attach(&header());
     session.component_input(format!("<message>{}", "x".repeat(2000)).as_bytes(), now);
-    let parting = session.take_parting().unwrap();
-    assert!(parting.starts_with(b"<stream:error><policy-violation "));
+    let closing_bytes = session.take_closing_bytes().unwrap();
+    assert!(closing_bytes.starts_with(b"<stream:error><policy-violation "));
     assert!(session.awaits_component());
 }
 
