@@ -1,5 +1,6 @@
-//! What the fuzz targets (docs/internals/testing.md) and the corpus tests need from the inside of this crate.
-//! It is no part of any interface: nothing else may use it, and it changes without notice.
+//! Internals for the fuzz targets (docs/internals/testing.md) and the corpus tests.
+//!
+//! This is not public API and may change in any release.
 
 use std::net::SocketAddr;
 use std::task::Waker;
@@ -12,21 +13,21 @@ pub use crate::server::{Incoming, Offers, Outgoing, Purpose, Reaction, Step};
 use crate::xmpp::jid;
 pub use crate::xmpp::{Farewell, StreamError, StreamId, Tree};
 
-/// The longest header of the PROXY protocol that is accepted, in bytes.
+/// The maximum size of a PROXY protocol header, in bytes.
 pub const MAX_PROXY_HEADER: usize = proxy_protocol::MAX_V2;
 
-/// The length of the PROXY header at the beginning of `bytes` and the source that it names; nothing
-/// if its end has not arrived.
+/// Parses the PROXY header at the start of `bytes`, and returns its length and source address.
+/// `None` if it is incomplete.
 ///
 /// # Errors
 ///
-/// When more bytes cannot make a header of them: why, in words.
+/// With a description, if `bytes` cannot be the start of a valid header.
 pub fn proxy_header(bytes: &[u8]) -> Result<Option<(usize, Option<SocketAddr>)>, String> {
     let header = proxy_protocol::read(bytes).map_err(|fault| fault.to_string())?;
     Ok(header.map(|header| (header.len, header.source)))
 }
 
-/// The domain of the JID `raw` if the short cut for plain ones takes it.
+/// The domain of the JID `raw`, if the fast path for plain JIDs accepts it.
 #[must_use]
 pub fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
     jid::plain_domain(raw)

@@ -118,7 +118,8 @@ impl<const TRIES: usize, const MAX_PENDING: usize> PingScheduler<TRIES, MAX_PEND
         progress
     }
 
-    /// The oldest outstanding ping. `None` if the peer has never replied, so silence proves nothing.
+    /// The oldest outstanding ping. `None` if the peer has never replied, so silence proves
+    /// nothing.
     pub(crate) fn awaited(&self) -> Option<&Ping> {
         self.replied_at.and(self.pending.front())
     }

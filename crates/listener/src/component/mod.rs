@@ -1,8 +1,9 @@
-//! XEP-0114 as the server: components connect, prove their secret, and send and receive stanzas.
+//! The server side of XEP-0114: components connect, authenticate, and exchange stanzas.
 //!
-//! - `listener`: a port for components; `connection`: the tasks of one of them
-//! - `stream`: its stream as a state machine, without I/O; `handshake`, `authenticated`: its secret
-//! - `registrar`, `router`: what the program does for the listener; `return_undelivered`: what it gets back
+//! Owns a component's connection from accept to close, and the traits through which the node
+//! registers it ([`Registrar`]) and routes its stanzas ([`Router`]). Calls `port`, `wire`,
+//! `outbox`, `ping`, `client` (for the digest), `settings`, `tls`, `guard` and `xmpp`. Start at
+//! `Listener::serve` in `connection/mod.rs`; `stream` has the state machine without I/O.
 
 mod connection;
 mod registrar;

@@ -1,6 +1,4 @@
-//! What a node tells a client that runs its component only while the instance takes traffic.
-//!
-//! `docs/reference/resumption.md` describes the protocol.
+//! The interface through which the listener registers components and supervises their commands.
 
 use std::fmt;
 use std::future::Future;
@@ -15,14 +13,14 @@ use crate::outbox::Outbox;
 use crate::settings::{Balance, ConflictBehaviour, ConflictScope};
 use crate::xmpp::Component;
 
-/// Registers names of components. Implemented by the node.
+/// Registers component names. Implemented by the node.
 pub trait Registrar: Send + Sync + 'static {
-    /// Registers the name. When this returns `Ok`, the registration is committed in the cluster
-    /// and stanzas may already be in the outbox.
+    /// Registers the name. When this returns `Ok`, the registration is committed in the cluster and
+    /// stanzas may already be in the outbox.
     ///
     /// # Errors
     ///
-    /// When the name is taken or the cluster cannot answer.
+    /// When the name is taken or the cluster is unavailable.
     ///
     /// ### To ensure correctness
     ///
@@ -34,8 +32,8 @@ pub trait Registrar: Send + Sync + 'static {
         request: RegisterRequest,
     ) -> impl Future<Output = Result<(), RegisterError>> + Send;
 
-    /// Like [`Self::register`], but the connection may continue an earlier instance. The listener calls only this
-    /// method. The default supports no resumption.
+    /// Like [`Self::register`], but the connection may continue an earlier instance. The listener
+    /// calls only this method. The default supports no resumption.
     ///
     /// # Errors
     ///
@@ -54,7 +52,8 @@ pub trait Registrar: Send + Sync + 'static {
         }
     }
 
-    /// Like [`Self::unregister`], but the instance may keep its role. The client is told to reconnect only afterwards.
+    /// Like [`Self::unregister`], but the instance may keep its role. The client is told to
+    /// reconnect only afterwards.
     fn suspend(
         &self,
         component: &Component,
@@ -64,7 +63,8 @@ pub trait Registrar: Send + Sync + 'static {
         self.unregister(component, connection)
     }
 
-    /// For an admitted connection with [`Arrival::runs_command`]. With `None`, its client never starts the command.
+    /// For an admitted connection with [`Arrival::runs_command`]. With `None`, its client never
+    /// starts the command.
     fn supervise(
         &self,
         _component: &Component,
@@ -78,56 +78,56 @@ pub trait Registrar: Send + Sync + 'static {
         false
     }
 
-    /// Gives up what `connection` registered, if it still holds it (contract R5). Returns when no
-    /// further stanza will be pushed to its outbox from this node.
+    /// Removes the registration of `connection`, if it still holds one (contract R5). After this
+    /// returns, this node pushes no more stanzas to its outbox.
     fn unregister(
         &self,
         component: &Component,
         connection: ConnectionId,
     ) -> impl Future<Output = ()> + Send;
 
-    /// Whether the cluster has more than one instance of `component`. If so, a connection whose host stops
-    /// acknowledging ends without waiting for `write_timeout` (contract S11).
+    /// Whether the cluster has more than one instance of `component`. If so, a connection whose
+    /// host stops acknowledging ends without waiting for `write_timeout` (contract S11).
     fn has_other_instance(&self, _component: &Component) -> bool {
         false
     }
 }
 
-/// One authenticated component that asks for its name.
+/// An authenticated component's request to register its name.
 #[derive(Debug, Clone)]
 pub struct RegisterRequest {
-    /// The name asked for.
+    /// The requested name.
     pub component: Component,
-    /// The connection that asks.
+    /// The requesting connection.
     pub connection: ConnectionId,
-    /// What its listener does about conflicts.
+    /// The listener's policy for a name that is taken.
     pub conflict: ConflictBehaviour,
-    /// Where its listener has conflicts.
+    /// The scope in which two registrations conflict.
     pub scope: ConflictScope,
     /// See [`ListenerConfig::share`](crate::ListenerConfig::share).
     pub share: bool,
-    /// Its listener's policy for several instances.
+    /// The listener's balance policy.
     pub balance: Balance,
-    /// How long its senders wait for its return once the connection has ended (contract P2).
+    /// How long stanzas wait for the component after its connection has ended (contract P2).
     pub hold: Duration,
-    /// When it is given up, unless it is registered by then (contract S7).
+    /// When the registration times out (contract S7).
     pub deadline: Instant,
-    /// Where stanzas for it go; closing it ends the connection.
+    /// The queue of stanzas for the component. Closing it ends the connection.
     pub outbox: Arc<Outbox>,
 }
 
 /// Why a name was not registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
-    /// The name is taken → stream error `conflict`. The text says by what.
+    /// The name is taken; the text says by what. Sent as the stream error `conflict`.
     #[error("{0}")]
     Conflict(String),
-    /// No answer from the cluster → stream error `resource-constraint` (contract R6).
+    /// The cluster did not respond. Sent as the stream error `resource-constraint` (contract R6).
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// The number of a connection, unique in the life of a process, on all its listeners.
+/// Identifies a connection. Unique across all listeners of a process.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
@@ -143,13 +143,13 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// Whether a client may run its component.
+/// Whether a client may run its component (`docs/reference/resumption.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Permit {
     /// It must not start. An earlier lease remains valid.
     Denied,
-    /// For as long as the instance lasts.
+    /// It may run for as long as the instance exists.
     Unlimited,
     /// No other instance gets a permit within this time, unless the client releases its instance.
     Lease(Duration),
@@ -157,7 +157,8 @@ pub enum Permit {
 
 /// The node's side of one connection whose client runs a command.
 pub trait Supervision: Send + Sync {
-    /// The present permit. The node must honour it. `is_moving` says that the client is being sent to another node.
+    /// The current permit, which the node must honour. `is_moving` is set while the client is being
+    /// sent to another node.
     fn permit(&self, is_moving: bool) -> Permit;
 
     /// Ready when [`Self::permit`] is not [`Permit::Denied`].

@@ -1,5 +1,4 @@
-//! What the listener and the registrar tell each other about an instance that outlives its connection.
-//!
+//! Types that the listener and the registrar exchange to resume an instance on a new connection.
 //! `docs/reference/resumption.md` describes the protocol.
 
 use std::fmt;
@@ -63,7 +62,7 @@ pub enum Resumption {
     Release(ResumeToken),
 }
 
-/// The facts that relate a connection to earlier ones.
+/// What relates a new connection to earlier ones.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Arrival {
@@ -75,21 +74,22 @@ pub struct Arrival {
     pub runs_command: bool,
 }
 
-/// How a connection was registered.
+/// The outcome of a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Admission {
-    /// Without a token. A requested [`Resumption::Enable`] is not available.
+    /// Registered without a token, even if [`Resumption::Enable`] was requested.
     Plain,
-    /// As the [`Resumption`] requested.
+    /// Registered as the [`Resumption`] requested.
     Resumable,
-    /// Not at all, because its domain requires an uplink that is down. The stream ends with `policy-violation`.
+    /// Refused, because the domain requires an uplink that is down. The stream ends with
+    /// `policy-violation`.
     UplinkDown,
-    /// Not at all, because it only requested a [`Resumption::Release`], which is done.
+    /// Not registered: the client only requested a [`Resumption::Release`], which is done.
     Released,
 }
 
-/// Why a connection ended whose instance is expected back.
+/// Why a connection ended, if its instance is expected to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Suspension {

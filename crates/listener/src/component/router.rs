@@ -1,3 +1,5 @@
+//! The interface through which a connection routes stanzas and returns those it could not deliver.
+
 use std::sync::Arc;
 
 use tokio::task::yield_now;
@@ -8,10 +10,10 @@ use crate::port::ListenerMetrics;
 
 pub use crate::wire::RouteSession;
 
-/// Undelivered stanzas that are answered before others have their turn.
+/// The number of undelivered stanzas that are passed to the router in one call.
 const BOUNCE_BATCH: u32 = 128;
 
-/// Takes stanzas to where they belong. Implemented by the node.
+/// Routes stanzas. Implemented by the node.
 pub trait Router: Send + Sync + 'static {
     /// Routing state of one connection.
     type Session: RouteSession;
@@ -19,23 +21,26 @@ pub trait Router: Send + Sync + 'static {
     /// Starts routing for an authenticated connection. Error replies to it go into `outbox`.
     fn session(&self, outbox: Arc<Outbox>) -> Self::Session;
 
-    /// Answers for what an outbox still held when its connection ended (contract D1, D3): every
-    /// stanza in `deliveries` was accepted and has not been written to the component. What came from
-    /// another node has its receipt still.
+    /// Takes back what an outbox still held when its connection ended (contract D1, D3). Every
+    /// stanza in `deliveries` was accepted but not written. Those from another node still have
+    /// their receipt.
     fn undelivered(&self, deliveries: Vec<Delivery>);
 
-    /// Like [`Self::undelivered`], with the outbox that held the stanzas. The listener calls only this method.
+    /// Like [`Self::undelivered`], with the outbox that held the stanzas. The listener calls only
+    /// this method.
     fn undelivered_from(&self, _outbox: &Outbox, deliveries: Vec<Delivery>) {
         self.undelivered(deliveries);
     }
 
-    /// Bounces stanzas that were written, but that the peer had not acknowledged when the connection ended
-    /// (contract D1). They may have arrived and must not be resent. They have no receipt. The default drops them.
+    /// Bounces stanzas that were written, but that the peer had not acknowledged when the
+    /// connection ended (contract D1). They may have arrived and must not be resent. They have no
+    /// receipt. The default drops them.
     fn unacknowledged(&self, _delivery: Delivery) {}
 }
 
-/// Has `router` take back what was not written of what `outbox` had, `deliveries`, which is settled then. That is much
-/// work for a long queue, and goes on if the future is dropped.
+/// Returns the unwritten `deliveries` of `outbox` to `router`, and then settles the outbox.
+///
+/// A long queue takes a while, so this runs in its own task and continues if the future is dropped.
 pub(crate) async fn return_undelivered(
     outbox: &Arc<Outbox>,
     deliveries: Vec<Delivery>,
@@ -49,7 +54,7 @@ pub(crate) async fn return_undelivered(
     let stanzas = deliveries.iter().map(|d| u64::from(d.count)).sum();
     ListenerMetrics::add(&metrics.undelivered, stanzas);
     let bouncing = FairShare::new(Box::pin(async move {
-        // Also if that fails: newer stanzas for the domain wait for it.
+        // Settle even on a panic: newer stanzas for the domain wait for it.
         let settled = SettleOnDrop(outbox);
         let (mut batch, mut stanzas) = (Vec::new(), 0);
         for delivery in deliveries {
@@ -87,7 +92,7 @@ pub(crate) async fn bounce_unacknowledged(deliveries: Vec<Delivery>, router: &im
     .await;
 }
 
-/// Says at the end of its life that nothing comes back from an outbox any more.
+/// Marks an outbox as settled on drop: no more stanzas will return from it.
 struct SettleOnDrop(Arc<Outbox>);
 
 impl Drop for SettleOnDrop {

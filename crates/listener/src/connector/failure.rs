@@ -53,7 +53,8 @@ impl StreamFailure {
         )
     }
 
-    /// On an open stream, this means that the node has ended an instance that is hung or does not read.
+    /// On an open stream, this means that the node has ended an instance that is hung or does not
+    /// read.
     pub(super) fn is_timeout(&self) -> bool {
         self.condition == "connection-timeout"
     }

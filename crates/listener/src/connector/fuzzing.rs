@@ -10,7 +10,7 @@ use crate::xmpp::xml::{Framer, Limits};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Does for a session what its relay does. Events that a relay could not have are ignored.
+/// Drives a session as its relay would. Ignores events that cannot occur in a relay.
 pub struct ConnectorDriver {
     session: ConnectorSession,
     header: ComponentHeader,

@@ -1,4 +1,4 @@
-//! The stream header that the connector sends for a component, and what it learns from a node's.
+//! The stream header that the connector sends for a component, and the capabilities in a node's.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::client::ClientHandshake;
 use crate::xmpp::Domain;
 use crate::xmpp::xml::{Framer, Limits};
 
-/// The parts of a component's header that name it or give its stanzas their meaning, as it wrote them.
+/// The parts of a component's header that name it or that its stanzas inherit, verbatim.
 #[derive(Debug, Clone)]
 pub(super) struct ComponentHeader(ClientHandshake);
 

@@ -1,4 +1,5 @@
-//! Authenticates a component as a node does, so that the connector can repeat the handshake on any node.
+//! Authenticates a component as a node does, so that the connector can repeat the handshake on any
+//! node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,10 +18,11 @@ use crate::wire::{ReadBuffer, Transport};
 use crate::xmpp::xml::{Framer, Limits, Outcome};
 use crate::xmpp::{Domain, Farewell, StreamCondition, StreamError, StreamId};
 
-/// Input before authentication (contract S7).
+/// The maximum input before authentication (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
 
-/// Returns the current secret, or why it cannot be read. It is called for each component's handshake.
+/// Returns the current secret, or why it cannot be read. It is called for each component's
+/// handshake.
 pub type SecretSource = Box<dyn Fn() -> Result<Secret, String> + Send + Sync>;
 
 /// A component that has proved its secret.
@@ -28,7 +30,8 @@ pub(super) struct Login {
     pub(super) domain: Domain,
     pub(super) is_subdomain: bool,
     pub(super) header: ComponentHeader,
-    /// Every handshake for this component uses it, so that revoking it on the nodes affects the component.
+    /// Every handshake for this component uses it, so that revoking it on the nodes affects the
+    /// component.
     pub(super) secret: Secret,
     /// What the component sent after its handshake.
     pub(super) input: Bytes,

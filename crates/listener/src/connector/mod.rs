@@ -1,13 +1,14 @@
-//! `switchyard connect`: keeps a component's connection open while its instance moves between nodes.
+//! `switchyard connect`: keeps a component's connection open while its instance moves between nodes
+//! (`docs/reference/resumption.md`), and can run the component as a command.
 //!
-//! `docs/reference/resumption.md` describes the protocol between connector and node.
+//! Owns the local port, one session per component, and the command's lease. Calls `client` for the
+//! handshake with a node, `component` for the one with a component, and `port`, `wire`, `settings`,
+//! `guard` and `xmpp`. Start at [`Connector`] in `server.rs`. `login` authenticates a component,
+//! `session` is its state machine, `relay` runs that on sockets, and `dial` finds it a node.
 //!
-//! - `header`, `failure`: the stream header that goes to a node, and the stream error that goes to a component
-//! - `session`: one component's session as a state machine, without I/O
-//! - `dial`: finds a node and opens a stream to it; `dialer`: does so whenever a session needs one
-//! - `dial_context`: what the sessions share
-//! - `login`: authenticates a component; `relay`: runs its session on sockets; `server`: the port
-//! - `supervisor`: runs a component only while its instance takes traffic
+//! **`Supervisor` in `supervisor/machine.rs` owns the command's lease**: it starts the command only
+//! under a lease, and stops it before that expires. The node grants the lease in `<run/>`. The
+//! session only converts that to a `CommandLease` on the local clock (`session/lease.rs`).
 
 mod dial;
 mod failure;

@@ -81,7 +81,8 @@ impl SessionRelay {
         let mut buffer = [MaybeUninit::uninit(); READ_SIZE];
         loop {
             let now = Instant::now();
-            // Input comes before timers, so that a node whose data is waiting does not count as silent.
+            // Input comes before timers, so that a node whose data is waiting does not count as
+            // silent.
             let mut has_progressed = self.read_component(cx, &mut buffer, now);
             self.close_detached();
             has_progressed |= self.read_node(cx, &mut buffer, now);
@@ -268,7 +269,8 @@ impl SessionRelay {
             }
             io::Result::Ok(())
         };
-        // A component that is blocked in a write does not read. One that writes without end never will.
+        // A component that is blocked in a write does not read. One that writes without end never
+        // will.
         let discard = async {
             if let Ok(true) = closing::drain(&mut component.reading).await {
                 pending().await
@@ -333,7 +335,8 @@ impl SessionRelay {
         self.dialer.last_node()
     }
 
-    /// Discards the command's input until it ends its stream. A closed socket would cut a graceful shutdown short.
+    /// Discards the command's input until it ends its stream. A closed socket would cut a graceful
+    /// shutdown short.
     pub(super) async fn discard_input(self) {
         let Self {
             session,

@@ -1,4 +1,4 @@
-//! The connector's port.
+//! The connector's port: accepts components and hands each to a relay or to the supervisor.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,7 +41,7 @@ pub struct ConnectorConfig {
 }
 
 impl ConnectorConfig {
-    /// The defaults, with the settings that have none.
+    /// A configuration with the default timeout.
     #[must_use]
     pub fn new(listen: SocketAddr, nodes: Vec<NodeAddress>, secret: SecretSource) -> Self {
         Self {
@@ -52,7 +52,8 @@ impl ConnectorConfig {
         }
     }
 
-    /// Tells the cluster that the command of the instance with `token` is gone. See [`Program::guard`].
+    /// Tells the cluster that the command of the instance with `token` is gone. See
+    /// [`Program::guard`].
     pub async fn release(&self, domain: &Domain, token: String) {
         if let Ok(secret) = (self.secret)() {
             let nodes = DialContext::new(self.nodes.clone(), self.timeout).nodes;
@@ -90,7 +91,7 @@ impl Connector {
             command: OnceLock::new(),
         });
         let mut port = ListenerConfig::new(config.listen, Secrets::default());
-        // The session applies the node's.
+        // The session applies the node's write timeout instead.
         port.write_timeout = Duration::ZERO;
         let listener = Listener::bind(port).map_err(|error| error.source)?;
         let (unauthenticated, components) = connection_limits(getrlimit(Resource::Nofile).current);
@@ -114,8 +115,8 @@ impl Connector {
         Ok(self.listener.local_addr())
     }
 
-    /// Like [`Self::serve`], and also registers `domain` and runs `program` while that instance takes traffic. Cancelling
-    /// `stop` drains the instance and stops the program.
+    /// Like [`Self::serve`], and also registers `domain` and runs `program` while that instance
+    /// takes traffic. Cancelling `stop` drains the instance and stops the program.
     pub async fn supervise(self, domain: Domain, program: impl Program, stop: CancellationToken) {
         let (shared, (sender, candidates)) = (Arc::clone(&self.shared), mpsc::channel(1));
         shared.command.get_or_init(|| (domain.clone(), sender));
@@ -146,8 +147,8 @@ impl Connector {
     }
 }
 
-/// Divides the limit of open files between unauthenticated connections and components, which take two each. The reserve
-/// is for the process, and for sessions that look for another node.
+/// Divides the limit of open files between unauthenticated connections and components, which take
+/// two each. The reserve is for the process, and for sessions that look for another node.
 fn connection_limits(open_files: Option<u64>) -> (usize, usize) {
     let open_files = open_files.map_or(u32::MAX, |it| it.try_into().unwrap_or(u32::MAX)) as usize;
     let share = open_files / 16;
@@ -184,7 +185,7 @@ impl ConnectorContext {
         }
     }
 
-    /// Authenticates a component and takes a place for it, or closes its connection.
+    /// Authenticates a component and acquires a connection slot, or closes the connection.
     async fn admit(
         &self,
         port: &Port,

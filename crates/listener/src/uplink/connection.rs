@@ -1,3 +1,5 @@
+//! An uplink's connection: opens the stream, runs its reader and writer, and closes it.
+
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,25 +31,25 @@ use crate::wire::{
 use crate::xmpp::xml::{Framer, Limits};
 use crate::xmpp::{Domain, Farewell, SenderRule, Stanza, Tree, jid};
 
-/// White space is written when nothing else was for so long.
+/// Whitespace is written after this long without output.
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// A server that takes nothing for so long is given up.
+/// A server that reads nothing for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it may take to read what is left when the stream ends.
+/// How long the server gets to read the remaining output when the stream ends.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a server is asked to accept us as its component.
+/// The parameters for connecting to a server as its component.
 #[derive(Clone)]
 pub struct HostDial {
-    /// As whom, and with which secret.
+    /// The component's domain and secret.
     pub joining: Joining,
-    /// TLS, which begins at once, and the name that the server is asked for by; `None`: plain text.
+    /// The configuration and server name for direct TLS. `None` for plain text.
     pub tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    /// When all of it must be over.
+    /// The deadline for TLS and the handshake together.
     pub deadline: Instant,
 }
 
-/// A stream on which a server takes us for a component of its.
+/// A stream on which a server has accepted this node as a component.
 pub struct HostStream {
     conversation: Conversation,
     server_type: Option<ServerType>,
@@ -75,14 +77,12 @@ impl ReadOnly {
     }
 }
 
-// === impl HostStream ===
-
 impl HostStream {
-    /// Opens a stream over `socket`, until the server has accepted us.
+    /// Opens a stream on `socket` and completes the handshake.
     ///
     /// # Errors
     ///
-    /// When it does not, with the reason in words.
+    /// When the server does not accept the connection.
     pub async fn open(socket: TcpStream, dial: HostDial) -> Result<Self, DialError> {
         Self::connect(socket, dial).await.map_err(|it| it.error)
     }
@@ -139,26 +139,29 @@ impl HostStream {
         self.server_type
     }
 
-    /// Makes [`Self::run`] send `probes`. If the server returns them, it is dropped when it stops doing so, and the
-    /// stanzas that it has not confirmed in the end count as unacknowledged.
+    /// Makes [`Self::run`] send `probes`. If the server returns them, it is dropped when it stops
+    /// doing so, and the stanzas that it has not confirmed in the end count as unacknowledged.
     #[must_use]
     pub fn probed_by(mut self, probes: &Arc<Probes>) -> Self {
         self.probes = Some(Arc::clone(probes));
         self
     }
 
-    /// When `trigger` is cancelled, [`Self::run`] closes and flushes the outbox and writes `last`. The stream then stays
-    /// open for reading, so that the server has a route until another connection replaces this one.
+    /// When `trigger` is cancelled, [`Self::run`] closes and flushes the outbox and writes `last`.
+    /// The stream then stays open for reading, so that the server has a route until another
+    /// connection replaces this one.
     #[must_use]
     pub fn read_only_after(mut self, trigger: CancellationToken, last: Bytes) -> Self {
         self.read_only = ReadOnly { trigger, last };
         self
     }
 
-    /// Writes what `outbox` holds, and has `session` route what the server sends, until the server ends the stream, the
-    /// connection breaks or `stop` is cancelled: then the rest is written first, as far as the server takes it in a few
-    /// seconds. Once `abandon` is cancelled nothing more is written. The outbox is closed in the end, and what it still has
-    /// goes to `router`. Says why it ended, in the words of the server perhaps.
+    /// Writes the stanzas in `outbox` and passes the server's to `session`, until the server ends
+    /// the stream, the connection breaks or `stop` is cancelled.
+    ///
+    /// After `stop`, the outbox is flushed for a few seconds. After `abandon`, nothing more is
+    /// written. Finally the outbox is closed, and its remaining stanzas go to `router`. Returns the
+    /// reason for the end, which may quote the server.
     pub async fn run(
         self,
         session: impl HostRouter,
@@ -242,7 +245,7 @@ impl HostStream {
             }
             Some(finished)
         });
-        // While the server reads what is left, it goes on to write.
+        // Keep reading during the flush, because the server continues to send.
         let (ended, finished) = match ended {
             Some(ended) => (Some(ended), None),
             None => tokio::select! {
@@ -258,7 +261,7 @@ impl HostStream {
             }
         };
         if !matches!(end, ReadEnd::Stopped) {
-            // The server throws away what is written to it after the end.
+            // The server discards input after it has ended the stream.
             abandon.cancel();
         }
         let finished = match finished {
@@ -326,7 +329,8 @@ struct ClosingInput<S> {
 }
 
 impl<S: HostRouter> Input for ClosingInput<S> {
-    /// A server responds to the closing tag after it has handled the rest. A proxy may close the connection on its own.
+    /// A server responds to the closing tag after it has handled the rest. A proxy may close the
+    /// connection on its own.
     async fn listen(&mut self, stop: &CancellationToken) {
         let has_ended = matches!(self.reader.read(stop).await, ReadEnd::Ended);
         let UplinkHandler {
@@ -365,26 +369,29 @@ fn reason<S>(handler: &UplinkHandler<S>, end: &ReadEnd) -> HostEnd {
     HostEnd::new(HostFault::Closed, reason)
 }
 
-/// Routes what such a server sends.
+/// Routes the stanzas that an uplink's server sends.
 pub trait HostRouter: RouteSession {
-    /// Routes an error reply to one of its stanzas, which may go to it or elsewhere.
+    /// Routes an error reply to one of the server's stanzas. It may leave by this connection or by
+    /// another route.
     fn reply(&self, reply: Delivery);
 
-    /// Takes a probe of `domain` that another connection sent, and that the server returned on this one.
+    /// Takes a probe of `domain` that another connection sent, and that the server returned on this
+    /// one.
     fn pass_probe(&self, _domain: &Domain, _probe: Bytes) {}
 }
 
-/// The server whose component we are, as one that sends: for its users, and for all whom it federates with.
+/// The reader's handler for an uplink. The server sends for its own users and for those of the
+/// servers that it federates with.
 struct UplinkHandler<S> {
     rule: SenderRule,
     session: S,
-    /// With what it has ended the stream.
+    /// The error with which the server has ended the stream.
     stream_error: Option<HostEnd>,
     probes: Option<Arc<Probes>>,
 }
 
 impl<S: HostRouter> Party for UplinkHandler<S> {
-    // One user's stanza must not cost the others their connection.
+    // One user's invalid stanza must not end the connection for all others.
     const SKIPS: bool = true;
 
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {

@@ -1,3 +1,5 @@
+//! The uplink's handshake: the shared client handshake, with advice for operators in its errors.
+
 use bytes::Bytes;
 
 use super::fault::CONDITIONS;
@@ -7,28 +9,28 @@ use crate::wire::DialError;
 use crate::xmpp::Tree;
 use crate::xmpp::xml::{STREAMS, StreamHeader};
 
-/// The stream to a server that is to accept us as its component `domain`: decisions alone, no sockets.
+/// The handshake with which a component authenticates to a server, without I/O.
 #[derive(Debug, Clone)]
 pub struct Joining {
-    /// Whom the server is to take us for: a domain as the server writes it.
+    /// The component's domain, spelled as the server does.
     pub domain: String,
-    /// What the server knows it by.
+    /// The secret that the server has for that domain.
     pub secret: Secret,
 }
 
 impl Joining {
-    /// What the stream begins with (XEP-0114 §3).
+    /// The stream header to send (XEP-0114 §3).
     #[must_use]
     pub fn open(&self) -> Bytes {
         let header = ClientHandshake::new(&self.domain, "").header("");
         format!("<?xml version='1.0'?>{header}").into()
     }
 
-    /// The server's header has arrived. Gives the handshake.
+    /// Handles the server's header, and returns the `<handshake/>` to send.
     ///
     /// # Errors
     ///
-    /// When that is no port for components.
+    /// When the header is not that of a component port.
     pub fn header(&self, header: &StreamHeader) -> Result<Bytes, DialError> {
         let mut handshake = ClientHandshake::new(&self.domain, "");
         if header.namespace.as_deref() != Some(STREAMS) || handshake.read_header(header).is_err() {
@@ -38,11 +40,11 @@ impl Joining {
         Ok(handshake.request(&self.secret).into())
     }
 
-    /// The first element has arrived: the server has accepted us, or says why not.
+    /// Handles the server's first element.
     ///
     /// # Errors
     ///
-    /// With what is to be mended.
+    /// Unless it accepts the handshake. The text says what to fix.
     pub fn accepted(&self, element: &Tree) -> Result<(), DialError> {
         if ClientHandshake::classify(element) == HandshakeReply::Accepted {
             return Ok(());

@@ -1,8 +1,9 @@
-//! XEP-0114 as the component: connections to servers that take us for a component of theirs (contract U).
+//! Uplinks: connections on which this node is a component of an XMPP server (contract U).
 //!
-//! - `stream`: what is said until the server has accepted us, as a state machine; `connection`: exchanges it, and what follows
-//! - `host`: the server as one that sends; `server_type`: how servers differ; `fault`: why a connection fails
-//! - `probes`: end-to-end liveness and acknowledgements; `probe_policy`: their state machine
+//! Owns one such connection and its liveness probes; the node decides when to connect. Calls
+//! `client` for the handshake, `ping` for the probes, `component` for the routing traits, and
+//! `wire`, `outbox`, `port`, `meter`, `guard` and `xmpp`. Start at [`HostStream`] in
+//! `connection.rs`.
 
 mod connection;
 mod fault;

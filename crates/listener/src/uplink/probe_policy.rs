@@ -1,4 +1,5 @@
-//! Decides when to probe a server, and what the returned probes prove. It has no I/O and no clock.
+//! The ping policy for uplinks: when to probe a server, and when it counts as dead. It has no I/O
+//! and no clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,17 +17,19 @@ const TRIES: usize = 10;
 /// With `IDLE_INTERVAL`, this detects a dead server within 30 seconds.
 pub(super) const SILENCE: Duration = Duration::from_secs(24);
 const MAX_SILENCE: Duration = Duration::from_secs(600);
-/// Bytes per second that a server is assumed to handle at least. Strict traffic shapers allow about this much.
+/// Bytes per second that a server is assumed to handle at least. Strict traffic shapers allow about
+/// this much.
 const MIN_RATE: f64 = 1000.0;
 /// A probe is overdue after this time.
 const GRACE: Duration = Duration::from_secs(2);
 /// The number of recent probes that a [`ProbeReport`] covers.
 const WINDOW: u64 = 64;
 const MAX_PENDING: usize = 1024;
-/// The range of the padding. Below it, a tag is too short to stall a parser. Above it, Prosody's size limit is near.
+/// The range of the padding. Below it, a tag is too short to stall a parser. Above it, Prosody's
+/// size limit is near.
 const PADDING: (u64, u64) = (2048, 256 * 1024);
 
-/// The fate of the last 64 probes.
+/// Statistics of the last 64 probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProbeReport {
@@ -72,7 +75,8 @@ impl ProbePolicy {
         })
     }
 
-    /// How much whitespace the next probe needs. libexpat parses a long tag only after as much input has followed it.
+    /// How much whitespace the next probe needs. libexpat parses a long tag only after as much
+    /// input has followed it.
     pub(super) fn take_padding(&mut self, now: Instant) -> usize {
         let stalled = self.backlog().min(PADDING.1);
         // If padding did not help, the server is slow, and more would make it slower.
@@ -84,7 +88,8 @@ impl ProbePolicy {
         stalled as usize
     }
 
-    /// Notes a returned probe. Returns the number of stanzas that the server has handled, if that is news.
+    /// Records a returned probe. Returns the number of stanzas that the server has handled, unless
+    /// a later probe has returned already.
     pub(super) fn receive(&mut self, number: u64, now: Instant) -> Option<u64> {
         if number >= self.scheduler.sent() {
             return None;
@@ -113,8 +118,9 @@ impl ProbePolicy {
         self.scheduler.is_overdue(GRACE, now)
     }
 
-    /// Call once per `INTERVAL`. True if the server is dead. Counting calls ignores the time for which this process was
-    /// suspended. `has_sent`: the server sent a stanza since the last call, so the probe may be queued behind others.
+    /// Call once per `INTERVAL`. True if the server is dead. Counting calls ignores the time for
+    /// which this process was suspended. `has_sent`: the server sent a stanza since the last call,
+    /// so the probe may be queued behind others.
     pub(super) fn tick(&mut self, has_sent: bool) -> bool {
         if has_sent || self.scheduler.awaited().is_none() {
             self.scheduler.silence = Duration::ZERO;
@@ -141,8 +147,8 @@ mod tests {
     use super::*;
     use crate::ping::Position;
 
-    /// A server that handles `rate` bytes per second until `dies_at`, behind unlimited buffers. Returns the second in
-    /// which it is declared dead.
+    /// A server that handles `rate` bytes per second until `dies_at`, behind unlimited buffers.
+    /// Returns the second in which it is declared dead.
     fn run(seed: u64, rate: u64, dies_at: u64, burst: u64) -> Option<u64> {
         let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
         let (mut policy, mut written) = (ProbePolicy::default(), Position::default());

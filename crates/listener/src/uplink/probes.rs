@@ -1,6 +1,7 @@
 //! End-to-end probes: messages from the uplink's domain to itself (contract U7).
 //!
-//! A server handles a stream in order, so a returned probe shows that it is alive and has handled all earlier stanzas.
+//! A server handles a stream in order, so a returned probe shows that it is alive and has handled
+//! all earlier stanzas.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::ping::{PingSource, Position};
 use crate::xmpp::Stanza;
 
 const ID_PREFIX: &str = "switchyard-probe-";
-/// A probe goes in front of more bytes than this, so that a slow server returns it before it starts on them.
+/// A probe goes in front of more bytes than this, so that a slow server returns it before it starts
+/// on them.
 const BURST: usize = 4096;
 
 /// Identifies a probe.
@@ -61,7 +63,8 @@ struct State {
 }
 
 impl Probes {
-    /// `domain` is spelled as the server does. The stanzas that wait for a probe are charged to `account`.
+    /// `domain` is spelled as the server does. The stanzas that wait for a probe are charged to
+    /// `account`.
     #[must_use]
     pub fn new(domain: &str, server: ServerType, account: Arc<OutboxAccount>) -> Arc<Self> {
         Arc::new(Self {
@@ -80,7 +83,7 @@ impl Probes {
         self.connection
     }
 
-    /// Whether the server has returned a probe. Until then, only TCP judges it.
+    /// Whether the server has returned a probe. Until then, only TCP can detect its failure.
     #[must_use]
     pub fn has_answered(&self) -> bool {
         self.state.lock().policy.scheduler.replied_at.is_some()
@@ -97,7 +100,8 @@ impl Probes {
         self.state.lock().policy.is_verifying = true;
     }
 
-    /// While most probes may be lost on other connections, the server gets much longer to return one.
+    /// While most probes may be lost on other connections, the server gets much longer to return
+    /// one.
     pub fn set_lenient(&self, is_lenient: bool) {
         self.state.lock().policy.is_lenient = is_lenient;
     }
@@ -125,7 +129,8 @@ impl Probes {
         self.state.lock().policy.is_overdue(Instant::now())
     }
 
-    /// Whether `stanza` is a probe of any connection, or the server's error for one of this connection.
+    /// Whether `stanza` is a probe of any connection, or the server's error for one of this
+    /// connection.
     pub(super) fn recognises(&self, buffer: &[u8], stanza: &Stanza) -> bool {
         ProbeId::of(buffer, stanza).is_some_and(|id| {
             id.connection == self.connection

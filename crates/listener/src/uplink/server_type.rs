@@ -22,8 +22,9 @@ pub enum ServerType {
 }
 
 impl ServerType {
-    /// Guesses from the stream id, because XEP-0114 has no server identification. ejabberd sends a random 64-bit decimal
-    /// number, MongooseIM 16 hexadecimal digits, and Prosody a UUID. `None` for 16 decimal digits, which fit two servers.
+    /// Guesses from the stream id, because XEP-0114 has no server identification. ejabberd sends a
+    /// random 64-bit decimal number, MongooseIM 16 hexadecimal digits, and Prosody a UUID. `None`
+    /// for 16 decimal digits, which fit two servers.
     #[must_use]
     pub fn guess(stream_id: &str) -> Option<Self> {
         let is_decimal = stream_id.bytes().all(|it| it.is_ascii_digit());
@@ -35,21 +36,23 @@ impl ServerType {
         }
     }
 
-    /// Whether the server spreads a domain's stanzas over all its connections, including dead ones. Other servers refuse
-    /// a second connection, or replace the first and discard its unread input.
+    /// Whether the server spreads a domain's stanzas over all its connections, including dead ones.
+    /// Other servers refuse a second connection, or replace the first and discard its unread input.
     #[must_use]
     pub const fn shares_connections(self) -> bool {
         matches!(self, Self::Ejabberd | Self::Tigase)
     }
 
-    /// Whether privileges and delegations are granted when a connection opens, and revoked when any connection closes.
-    /// Such a server repeats its delegation queries on each connection, and sends no initial presence.
+    /// Whether privileges and delegations are granted when a connection opens, and revoked when any
+    /// connection closes. Such a server repeats its delegation queries on each connection, and
+    /// sends no initial presence.
     #[must_use]
     pub const fn grants_per_connection(self) -> bool {
         matches!(self, Self::Ejabberd)
     }
 
-    /// How long the server takes to update its grants after a connection opens or closes. It sends no signal when it has.
+    /// How long the server takes to update its grants after a connection opens or closes. It sends
+    /// no signal when it has.
     #[must_use]
     pub const fn grant_delay(self) -> Duration {
         match self {
@@ -58,13 +61,15 @@ impl ServerType {
         }
     }
 
-    /// Whether a connection may send from every domain that the server routes to it. Prosody ends the stream instead.
+    /// Whether a connection may send from every domain that the server routes to it. Prosody ends
+    /// the stream instead.
     #[must_use]
     pub const fn accepts_routed_domains(self) -> bool {
         matches!(self, Self::Ejabberd)
     }
 
-    /// Whether the server's XML parser may wait for more input after a long tag, as libexpat does since version 2.6.
+    /// Whether the server's XML parser may wait for more input after a long tag, as libexpat does
+    /// since version 2.6.
     #[must_use]
     pub const fn defers_parsing(self) -> bool {
         matches!(self, Self::Prosody)

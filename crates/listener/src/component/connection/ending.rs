@@ -1,4 +1,5 @@
-//! The end of an open stream (contract D, S10, S12).
+//! Closes an open stream: releases the instance, flushes, and bounces the rest (contract D, S10,
+//! S12).
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -22,19 +23,19 @@ use crate::wire::{
 };
 use crate::xmpp::{Component, Farewell, StreamCondition, StreamError};
 
-/// What a stopping node's component has sent must be answered within this time. Longer than others may take to be
-/// flushed.
+/// How long a stopping node waits for a component's last input and the responses to it. Longer than
+/// the time that other connections get to flush.
 pub(super) const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A component that reads nothing for so long reads no answers either, and others may wait for it.
+/// A component that reads nothing for this long will not read its responses either, and may be
+/// blocking others.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long what waits for a component is still written to a connection that another has replaced, or an operator
-/// has ended.
+/// The flush timeout for a connection that was replaced, or that an operator has disconnected.
 const REPLACED_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A reader that has stopped, and the cause.
 type StoppedReader<S> = (Box<Reader<ComponentHandler<S>>>, ReadEnd);
 
-/// The listener's part in the end of a stream.
+/// Why the listener closes a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CloseCause {
     /// The component's secret or name is no longer valid.
@@ -47,7 +48,7 @@ pub(super) enum CloseCause {
     Hung,
     /// A resumable client has sent `<end/>`. It still acknowledges what is flushed.
     Left,
-    /// None: the reader ended, or the outbox was closed.
+    /// The listener did not initiate it: the reader ended, or the outbox was closed.
     Connection,
 }
 
@@ -98,7 +99,8 @@ impl ClosingStream<'_> {
 }
 
 impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
-    /// Releases the instance and closes its stream. `ended` is the result of `reading`, if that has completed.
+    /// Releases the instance and closes its stream. `ended` is the result of `reading`, if that has
+    /// completed.
     pub(super) async fn close(
         &mut self,
         ending: ClosingStream<'_>,
@@ -131,7 +133,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             }
             ended => ended,
         };
-        // Stanzas that are being routed when the connection ends are routed to their end.
+        // Let the reader finish routing its current batch.
         let reading = async {
             match ended {
                 Some(ended) => ended,
@@ -189,7 +191,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
     ) -> (StoppedReader<Q::Session>, Finished, LateInput) {
         let (outbox, reason) = (&ending.open.outbox, ending.reason());
         let releasing = self.release(&ending.open.authenticated.component, suspension);
-        // Unless the outbox is closed already, it stays open for the answers to the last stanzas.
+        // Unless it is closed already, the outbox stays open for responses to the last stanzas.
         let ((reader, end), finished) = if is_reading && outbox.close_reason().is_some() {
             releasing.await;
             tokio::join!(reading, self.flush_outbox(outbox, reason, ending.writer))
@@ -203,10 +205,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 self.flush_outbox(outbox, reason, ending.writer).await,
             )
         };
-        // Whoever is told to go has written more before it knew.
+        // The component may have sent more stanzas before it sees the close.
         let has_more = matches!(end, ReadEnd::Stopped)
             && match outbox.close_reason() {
-                // It may no longer be here.
+                // Without a reset text, the component is no longer authorised to send.
                 Some(CloseReason::Reset) => outbox.reset_text().is_some(),
                 Some(CloseReason::SystemShutdown) => {
                     reader.party.session.until_answered().is_none()
@@ -373,7 +375,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         close_frame
     }
 
-    /// Tells operators why the stream has ended.
+    /// Reports the end of the stream to the metrics, the log and the observer.
     fn log_end(
         &self,
         component: &Component,
@@ -406,8 +408,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// Lets a component whose node stops write on until it pauses, and waits for the answers, if it could hear them
-    /// nowhere else (contract D1).
+    /// While the node stops, reads until the component pauses and then waits for the responses, if
+    /// it could not receive them on another connection (contract D1).
     async fn read_remaining(
         (reader, end): StoppedReader<Q::Session>,
         outbox: &Outbox,
@@ -428,7 +430,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         (reader, end)
     }
 
-    /// Lets the writer write what is queued, for a bounded time, and gives back what is left.
+    /// Closes the outbox, flushes it within a timeout, and returns the rest to the router.
     async fn flush_outbox(
         &self,
         outbox: &Arc<Outbox>,
@@ -436,7 +438,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         writer: WriterTask,
     ) -> Finished {
         outbox.close(reason);
-        // What it does not take at once is for its successor, which waits for it.
+        // A successor is waiting for whatever this connection does not take at once.
         let limit = match outbox.close_reason() {
             Some(CloseReason::Replaced | CloseReason::Disconnected) => {
                 REPLACED_FLUSH_TIMEOUT.min(self.config.flush_timeout)

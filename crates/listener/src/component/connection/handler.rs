@@ -1,3 +1,5 @@
+//! Separates an open component stream's input into stanzas, ping replies and resumption elements.
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use crate::wire::{Party, ReadEnd, note_stream_error};
 use crate::xmpp::xml::Framer;
 use crate::xmpp::{SenderRule, Stanza};
 
-/// A component on its open stream, as one that sends.
+/// The reader's handler for a component's open stream.
 pub(super) struct ComponentHandler<S> {
     pub(super) rule: SenderRule,
     pub(super) session: S,

@@ -1,4 +1,6 @@
-//! One connection of a component: a task that negotiates and reads, and one that writes.
+//! A component's connection: one task negotiates and reads, and another writes.
+//!
+//! This file accepts, authenticates and registers. `open_stream` then serves, and `ending` closes.
 
 mod ending;
 mod handler;
@@ -39,10 +41,12 @@ use pings::Pings;
 pub(crate) use pings::{PingKey, PingReply};
 
 impl Listener {
-    /// Serves components until `shutdown` is cancelled. Then it stops accepting, each connection
-    /// unregisters, flushes and ends with `system-shutdown` (contract S12); returns when all have
-    /// ended, which is bounded by `flush_timeout` and a few seconds. [`ListenerHandle::remove`](crate::ListenerHandle::remove)
-    /// does the same, with `reset`.
+    /// Serves components until `shutdown` is cancelled.
+    ///
+    /// Then it stops accepting, and each connection unregisters, flushes and ends with
+    /// `system-shutdown` (contract S12). Returns when all have ended, within `flush_timeout` plus a
+    /// few seconds. [`ListenerHandle::remove`](crate::ListenerHandle::remove) does the same, with
+    /// `reset`.
     pub async fn serve<R: Registrar, Q: Router>(
         self,
         registrar: Arc<R>,
@@ -61,7 +65,7 @@ impl Listener {
     }
 }
 
-/// Serves a connection as soon as there is room for a component.
+/// Serves a connection once the port has capacity for it.
 async fn receive<R: Registrar, Q: Router>(
     shared: Arc<ComponentContext<R, Q>>,
     accepted: Box<Accepted>,
@@ -91,22 +95,21 @@ async fn receive<R: Registrar, Q: Router>(
     connection.run(accepted, negotiating).instrument(span).await;
 }
 
-/// What the connections of one listener share.
+/// State shared by the connections of one listener.
 struct ComponentContext<R, Q> {
     port: Arc<Port>,
     registrar: Arc<R>,
     router: Arc<Q>,
 }
 
-/// One connection of a component.
 struct ComponentConnection<R, Q> {
     shared: Arc<ComponentContext<R, Q>>,
-    /// The configuration when it was accepted.
+    /// The configuration at the time of the accept.
     config: Arc<ListenerConfig>,
     id: ConnectionId,
-    /// Where it comes from: what the proxy says, once it has.
+    /// The client's address. A PROXY header replaces it.
     peer: SocketAddr,
-    /// When the negotiation must be over, from the first byte on (contract S7).
+    /// The deadline for the whole negotiation (contract S7).
     deadline: Instant,
     stream: Stream,
     /// Present during negotiation only. The reader takes it over.
@@ -115,7 +118,7 @@ struct ComponentConnection<R, Q> {
     shaper: Shaper,
 }
 
-/// What an open stream works with.
+/// The state of a stream whose component is registered.
 struct RegisteredStream {
     authenticated: Authenticated,
     outbox: Arc<Outbox>,
@@ -125,30 +128,24 @@ struct RegisteredStream {
     pings: Option<Arc<Pings>>,
 }
 
-/// A component that has proved who it is.
+/// A connection that is authenticated but not yet registered.
 struct AuthenticatedClient {
     authenticated: Authenticated,
     request: Option<ResumptionRequest>,
     transport: Transport,
-    /// Free again when the socket is closed.
+    /// Held until the socket is closed.
     slot: Place,
 }
 
-// === impl Connection ===
-
 impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
-    /// A connection that has just been accepted.
-    ///
-    /// # Errors
-    ///
-    /// When the system gives no randomness for the stream's id.
+    /// Fails if the system has no randomness for the stream id.
     fn new(
         shared: Arc<ComponentContext<R, Q>>,
         config: Arc<ListenerConfig>,
         peer: SocketAddr,
     ) -> Result<Box<Self>, getrandom::Error> {
-        // One sequence for all listeners: a name may be taken over by a connection to another listener, and
-        // whoever gives it up says by this number alone which of them it is.
+        // One sequence for all listeners: a connection to another listener may take over a name,
+        // and only this id tells the two apart when one unregisters.
         static NEXT: AtomicU64 = AtomicU64::new(1);
         Ok(Box::new(Self {
             shaper: Shaper::new(Arc::clone(&shared.port.config)),
@@ -167,8 +164,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         self.id
     }
 
-    /// Runs until the socket is closed, which is at once if the connection is evicted before the
-    /// component has proved who it is.
+    /// Runs until the socket is closed. Eviction before authentication closes it at once.
     async fn run(mut self: Box<Self>, accepted: Box<Accepted>, negotiating: Negotiating) {
         // Boxed so that the negotiation state is freed once the stream is open.
         let Some((open, transport, _slot)) = Box::pin(self.open(*accepted, negotiating)).await
@@ -215,15 +211,14 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         tls.filter(|tls| tls.mode == TlsMode::Tls).cloned()
     }
 
-    /// Negotiates until the component has proved who it is and has a place; else ends the
-    /// connection.
+    /// Authenticates the component and acquires a connection slot, or closes the connection.
     async fn authenticate_client(
         &mut self,
         mut socket: TcpStream,
         guest: &Guest,
     ) -> Option<AuthenticatedClient> {
         let direct_tls = self.direct_tls();
-        // From the bare socket: the PROXY header comes before TLS.
+        // Read from the bare socket, because the PROXY header precedes TLS.
         if let Err(failure) = self.read_proxy_header(&mut socket).await {
             let transport = Transport::tcp(socket);
             let kind = EventKind::ProxyRefused;
@@ -244,7 +239,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// Runs one stream, or two: a component that asks for TLS begins anew in it.
+    /// Negotiates one stream, or two if the component restarts it after STARTTLS.
     async fn run_streams(&mut self, mut transport: Transport) -> Option<AuthenticatedClient> {
         loop {
             let failure = match self.authenticate(&mut transport).await {
@@ -279,8 +274,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// Waits for the place of a component that is authenticated. Another may have taken the one
-    /// that there was when this one came.
+    /// Waits for a connection slot. Another component may have taken the one that was free at the
+    /// accept.
     async fn acquire_slot(&mut self) -> Result<Place, NegotiationError> {
         let stop = &self.shared.port.stop;
         let taken = tokio::select! {
@@ -303,7 +298,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// Ends a connection that did not come to an open stream.
+    /// Closes a connection whose negotiation has failed.
     async fn refuse(&self, mut transport: Transport, failure: NegotiationError, kind: EventKind) {
         match failure {
             NegotiationError::Close(mut close_frame) => {
@@ -312,7 +307,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                     self.delay_refusal(&mut transport.reading).await;
                 }
                 if kind == EventKind::ProxyRefused && self.direct_tls().is_some() {
-                    // Nobody could read it.
+                    // The client expects TLS and could not read a plain-text error.
                     close_frame.bytes = Bytes::new();
                 }
                 closing::close(transport, &close_frame).await;
@@ -321,7 +316,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// Asks the proxy in front of the listener, if there is one, where the connection comes from.
+    /// Takes the client's address from the PROXY header, if the listener expects one.
     async fn read_proxy_header(&mut self, socket: &mut TcpStream) -> Result<(), NegotiationError> {
         if !self.config.proxy_protocol {
             return Ok(());
@@ -348,7 +343,6 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         Ok(())
     }
 
-    /// What it takes to exchange the first elements over `transport`.
     fn negotiation<'a>(
         &'a mut self,
         shared: &'a ComponentContext<R, Q>,
@@ -409,7 +403,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 let why = is_expected_back.then_some(Suspension::Moved);
                 self.release(component, why).await;
             }
-            // One that was refused may have had the name for a while, and stanzas for it.
+            // A refused component may have held the name briefly, and received stanzas.
             self.return_undelivered(&outbox, outbox.finish()).await;
         }
         let (admission, ping_key) = outcome?;
@@ -427,7 +421,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         })
     }
 
-    /// Negotiates TLS on a socket on which nothing of it was read.
+    /// Runs the TLS handshake. No TLS bytes may have been read from `socket` yet.
     async fn start_tls(
         &self,
         socket: TcpStream,
@@ -440,7 +434,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// Negotiates TLS behind `<proceed/>` and forgets the stream before it (RFC 6120 §5.4.3.3).
+    /// Runs the TLS handshake after `<proceed/>`, and discards the earlier stream (RFC 6120
+    /// §5.4.3.3).
     async fn restart(&mut self, transport: Transport) -> Result<Transport, TlsFailure> {
         let (Some(tls), Some(socket)) = (&self.config.tls, transport.into_tcp()) else {
             return Err(TlsFailure::Lost(io::ErrorKind::NotConnected.into()));
@@ -453,14 +448,14 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         Ok(transport)
     }
 
-    /// Ends a connection on which there is no TLS: what there is to say, TLS has said.
+    /// Closes a connection after a failed TLS handshake. Only the TLS alert reports the error.
     async fn close_without_tls(&self, failure: TlsFailure) {
         if !matches!(failure, TlsFailure::Stopped) {
             ListenerMetrics::add(&self.shared.port.metrics.tls_handshake_failures, 1);
         }
         let reason = format!("TLS not negotiated: {failure}");
         match &failure {
-            // Whoever only looks whether the port is open does no wrong.
+            // Port checks connect and disconnect, which deserves no warning.
             TlsFailure::Lost(_) | TlsFailure::Stopped => {
                 tracing::debug!(error = %failure, "TLS not negotiated");
             }
@@ -472,7 +467,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// Suspends the instance, or unregisters it without a `suspension`. That goes on when it takes longer than the connection can wait for it.
+    /// Suspends the instance, or unregisters it if `suspension` is `None`. After `flush_timeout`,
+    /// that continues in the background.
     async fn release(&self, component: &Component, suspension: Option<Suspension>) {
         let registrar = Arc::clone(&self.shared.registrar);
         let component = component.clone();
@@ -493,7 +489,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         return_undelivered(outbox, deliveries, router, &port.metrics).await;
     }
 
-    /// Counts and logs the end of a stream that was never open; `kind` unless there is a better.
+    /// Counts and logs a failed negotiation. `kind` applies unless the error has a more specific
+    /// one.
     fn log_refusal(&self, kind: EventKind, close_frame: &Farewell) {
         self.shared.port.metrics.count_farewell(close_frame);
         let Some(error) = &close_frame.error else {
@@ -503,7 +500,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let kind = match error.condition {
             StreamCondition::NotAuthorized => EventKind::HandshakeFailed,
             StreamCondition::ConnectionTimeout => EventKind::TimedOut,
-            // Not the peer's doing, and said elsewhere.
+            // Not caused by the peer, and logged elsewhere.
             StreamCondition::SystemShutdown | StreamCondition::Reset => {
                 tracing::debug!(error = %Printable(&error.to_string()), "Stream closed");
                 return;
@@ -522,8 +519,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         });
     }
 
-    /// Waits before a failed handshake is answered, for longer the more of them come from the same
-    /// source; not beyond the negotiation's time, nor when nobody waits for the answer any more.
+    /// Delays the response to a failed handshake, increasingly for repeated failures from one
+    /// source. Returns early at the negotiation deadline, on shutdown, or if the client
+    /// disconnects.
     async fn delay_refusal(&self, reading: &mut ReadHalf) {
         let now = Instant::now();
         let source = self.peer.ip().into();

@@ -1,3 +1,5 @@
+//! The I/O of stream negotiation: headers, STARTTLS, the handshake and registration.
+
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -20,14 +22,14 @@ use crate::xmpp::{Component, Farewell};
 
 /// Bytes that a component may send before its handshake is complete (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
-/// Bytes that a component may send ahead while its name is being registered.
+/// Bytes that a component may pipeline while its name is being registered.
 const MAX_PIPELINED: usize = 64 * 1024;
 
-/// A stream up to the point where it is open.
+/// Borrows a connection's state until its stream is open.
 pub(super) struct ComponentNegotiation<'a, R> {
-    /// As of when the connection was accepted.
+    /// The configuration at the time of the accept.
     pub(super) config: &'a ListenerConfig,
-    /// As of now: a secret that was revoked meanwhile opens nothing.
+    /// The current configuration, so that a secret revoked since then is refused.
     pub(super) live: &'a LiveConfig,
     pub(super) registrar: &'a R,
     pub(super) connection: ConnectionId,
@@ -37,28 +39,26 @@ pub(super) struct ComponentNegotiation<'a, R> {
     pub(super) stream: &'a mut Stream,
     pub(super) framer: &'a mut Framer,
     pub(super) buffer: &'a mut ReadBuffer,
-    /// Charged for what is read here, and waited for once the stream is open: until then the bytes
-    /// are bounded anyway.
+    /// Charged for input here, but enforced only once the stream is open. Until then, the byte
+    /// limits above apply.
     pub(super) shaper: &'a mut Shaper,
-    /// When all of it must be over (contract S7).
+    /// The deadline for the whole negotiation (contract S7).
     pub(super) deadline: Instant,
     pub(super) received: usize,
-    /// The name may be registered: whoever ends the connection must unregister it.
+    /// The name may be registered, so the caller must unregister it after a failure.
     pub(super) holds_name: bool,
 }
 
-/// How far a stream has come.
+/// The result of negotiating one stream.
 pub(super) enum NegotiationStep {
-    /// The component has proved that it knows the secret.
     Authenticated(Authenticated, Option<ResumptionRequest>),
-    /// TLS begins, and a new stream in it.
+    /// The TLS handshake follows, and then a new stream.
     StartTls,
 }
 
-/// How a negotiation fails.
 #[derive(Debug)]
 pub(super) enum NegotiationError {
-    /// The stream is ended in words.
+    /// The stream must be closed with these bytes.
     Close(Farewell),
     /// The connection broke.
     Lost(io::Error),
@@ -76,11 +76,8 @@ impl From<io::Error> for NegotiationError {
     }
 }
 
-// === impl Negotiation ===
-
 impl<R: Registrar> ComponentNegotiation<'_, R> {
-    /// Exchanges headers, and gives the component once its handshake is found valid, unless it
-    /// wants TLS first and may have it.
+    /// Exchanges headers, and then verifies the handshake or accepts STARTTLS.
     pub(super) async fn authenticate(&mut self) -> Result<NegotiationStep, NegotiationError> {
         let header = loop {
             let read = self.framer.read_header(self.buffer.as_slice());
@@ -108,15 +105,15 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         Ok(NegotiationStep::Authenticated(authenticated, request))
     }
 
-    /// Agrees to TLS. Whatever was sent behind the request was sent in plain text, by anybody on
-    /// the way perhaps: it must not be taken for part of what comes encrypted.
+    /// Accepts STARTTLS. Discards buffered input, because an attacker could have injected that
+    /// plain text and it must not pass as encrypted.
     async fn proceed(&mut self) -> Result<(), NegotiationError> {
         let response = self.stream.start_tls(self.buffer.as_slice())?;
         *self.buffer = ReadBuffer::default();
         self.write(response).await
     }
 
-    /// Registers `component` and tells it so.
+    /// Registers `component` and sends the handshake response.
     pub(super) async fn register(
         &mut self,
         component: &Component,
@@ -156,7 +153,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         Ok((admission, ping_key))
     }
 
-    /// The first element, as it can stand alone.
+    /// Reads the next element into `out`, in self-contained form.
     async fn read_element(&mut self, out: &mut BytesMut) -> Result<(), NegotiationError> {
         let mut elements = Vec::with_capacity(1);
         loop {
@@ -180,8 +177,8 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         }
     }
 
-    /// Waits for the registrar, and meanwhile for the component to leave. One that has pipelined stanzas is registered
-    /// all the same, so that they are routed (contract S5).
+    /// Waits for the registrar, unless the component disconnects first. One that has pipelined
+    /// stanzas is still registered, so that they are routed (contract S5).
     async fn await_registration(
         &mut self,
         registering: impl Future<Output = Result<Admission, RegisterError>>,
@@ -209,7 +206,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         }
     }
 
-    /// Reads on; bounded in time and bytes, whatever dribbles in.
+    /// Reads more input, within the negotiation's deadline and byte limit.
     async fn read(&mut self) -> Result<(), NegotiationError> {
         let left = MAX_BYTES - self.received;
         if left == 0 {

@@ -1,4 +1,4 @@
-//! A stream that is open: from the handshake to its end (contract D, S10, S12).
+//! Serves an open stream, from the handshake until something ends it (contract D, S10, S12).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::xmpp::SenderRule;
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
-    /// Routes what the component sends and writes what is for it, until the stream or the connection
-    /// ends, and ends both.
+    /// Runs the reader and the writer until the stream or the connection ends, and then closes
+    /// both.
     pub(super) async fn serve(&mut self, open: &RegisteredStream, transport: Box<Transport>) {
         let component = &open.authenticated.component;
         let shared = Arc::clone(&self.shared);
@@ -109,7 +109,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         }
     }
 
-    /// What the listener's present state means for the stream.
+    /// Why the listener's current state requires the stream to close, if it does.
     fn cause(&self, authenticated: &Authenticated) -> CloseCause {
         let (stop, config) = (&self.shared.port.stop, self.shared.port.config.current());
         if !authenticated.is_valid_under(&config) {
@@ -117,21 +117,22 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         } else if stop.token.is_cancelled() {
             CloseCause::Stopping(stop.reason())
         } else if config.s2s != self.config.s2s {
-            // The cluster knows since it registered whether others may reach it: it has to register anew.
+            // The registration records whether remote servers may reach the component, so it must
+            // register again.
             CloseCause::Reconfigured
         } else {
             CloseCause::Connection
         }
     }
 
-    /// Ready when a new configuration does not let the component stay (contract A4).
+    /// Ready when a reload requires the component to disconnect (contract A4).
     async fn until_invalid(&self, authenticated: &Authenticated) {
         let mut changes = self.shared.port.config.subscribe();
         while !matches!(
             self.cause(authenticated),
             CloseCause::Revoked | CloseCause::Reconfigured
         ) {
-            // The other end is in the listener's configuration, and never goes.
+            // Cannot fail: the listener's configuration owns the sender.
             let _ = changes.changed().await;
         }
     }

@@ -19,7 +19,8 @@ pub(super) const MOVE: &str = "<move xmlns='urn:switchyard:resumption:0'/>";
 const ISOLATED: &str = "<isolated xmlns='urn:switchyard:resumption:0'/>";
 
 const WINDOW: usize = 1024 * 1024;
-/// The client's acknowledgements queue behind its stanzas, so the backlog in the socket must stay below the window.
+/// The client's acknowledgements queue behind its stanzas, so the backlog in the socket must stay
+/// below the window.
 pub(super) const RECEIVE_BUFFER: usize = WINDOW / 2;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// For a client that withholds acknowledgements and sends them only on request.
@@ -64,7 +65,7 @@ pub(super) struct ResumableInput {
     /// How many of the next stanzas `<uncertain/>` covers.
     pub(super) uncertain: Option<u32>,
     state: State,
-    /// The fault of its component that the client has named in `<end/>`.
+    /// The component's fault that the client has reported in `<end/>`.
     pub(super) fault: Option<StreamError>,
     supervision: Option<Arc<dyn Supervision>>,
     is_draining: bool,
@@ -162,7 +163,8 @@ impl ResumableInput {
                 self.is_draining = true;
             }
             (RS, "paused") if self.acks.has_notified() => {
-                // Recalled stanzas look delivered, so only the final acknowledgement may cover them.
+                // Recalled stanzas look delivered, so only the final acknowledgement may cover
+                // them.
                 self.acks.cancel_responses();
                 self.state = State::Paused;
                 self.stop.cancel();

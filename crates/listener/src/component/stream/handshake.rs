@@ -1,4 +1,4 @@
-//! The handshake of XEP-0114 §3: the component proves that it knows the secret.
+//! Verifies the XEP-0114 handshake (§3), with which a component proves that it knows the secret.
 
 use subtle::{Choice, ConstantTimeEq};
 
@@ -11,18 +11,17 @@ use crate::xmpp::{Component, StreamId, Tree};
 /// Length of a digest in hexadecimal.
 const DIGEST_LEN: usize = 40;
 
-/// A component that has proven to know a secret.
+/// A component whose handshake was valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authenticated {
-    /// What it registers.
+    /// The name to register.
     pub component: Component,
-    /// The secret.
+    /// The secret that it proved.
     pub secret: Secret,
 }
 
 impl Authenticated {
-    /// Tells if its connection may stay open under `config`, which has replaced the one that it
-    /// was authenticated under (contract A4).
+    /// Whether the connection may stay open after a reload has installed `config` (contract A4).
     pub(crate) fn is_valid_under(&self, config: &ListenerConfig) -> bool {
         let candidates = config.secrets.of(&self.component, &config.hosts);
         match config.disconnect_revoked {
@@ -32,18 +31,20 @@ impl Authenticated {
     }
 }
 
-/// Whether a handshake proves knowledge of the secret.
+/// The result of verifying a handshake's digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DigestCheck {
-    /// Of this secret.
+    /// The digest matches this secret.
     Valid(Secret),
-    /// A digest that is not in lower case, right or wrong.
+    /// The digest has upper-case letters. It may or may not be correct otherwise.
     NotLowerCase,
     Wrong,
 }
 
-/// Judges `text`, the content of a `<handshake/>` for this stream. Does as much whether there
-/// are two secrets, one or none: how long it takes does not tell which names can be opened.
+/// Verifies `text`, the content of a `<handshake/>` on the stream `id`.
+///
+/// Does the same work for two, one or no secrets, so that timing does not reveal which names are
+/// configured.
 pub(super) fn verify(id: &StreamId, candidates: &Candidates, text: &str) -> DigestCheck {
     const NO_SECRET: &str = "0123456789abcdef";
     let given = text.trim_matches([' ', '\t', '\r', '\n']);
@@ -64,9 +65,9 @@ pub(super) fn verify(id: &StreamId, candidates: &Candidates, text: &str) -> Dige
     }
 }
 
-/// The text of `element` if it is a handshake: references resolved, CDATA sections included.
-/// `None` if it is another element, or has elements inside. `element` is well-formed and declares
-/// every prefix that it uses.
+/// The text of a `<handshake/>`, with references resolved and CDATA sections included. `None` for
+/// any other element, or one with children. `element` must be well-formed and declare every prefix
+/// that it uses.
 pub(super) fn text_of_handshake(element: &[u8]) -> Option<String> {
     let tree = Tree::read(element)?;
     let is_handshake = tree.is("handshake", "") || tree.is("handshake", COMPONENT_ACCEPT);
@@ -77,7 +78,7 @@ pub(super) fn text_of_handshake(element: &[u8]) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Judges by a pair of secrets, of which the second is valid beside the first.
+    /// Verifies against a primary and a secondary secret.
     fn verify(id: &str, secrets: [Option<&str>; 2], text: &str) -> DigestCheck {
         let candidates = Candidates::from(secrets.map(|secret| secret.map(Secret::new)));
         super::verify(&StreamId(id.to_owned()), &candidates, text)
@@ -111,7 +112,7 @@ mod tests {
         for secret in ["new", "old"] {
             let proof = verify("id", both, &digest(secret));
             assert_eq!(proof, DigestCheck::Valid(Secret::new(secret)));
-            // What stands in for a secret that is missing opens nothing.
+            // An empty slot matches no digest.
             let proof = verify("id", [None, None], &digest(secret));
             assert_eq!(proof, DigestCheck::Wrong);
         }

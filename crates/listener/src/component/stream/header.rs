@@ -1,4 +1,4 @@
-//! What may be wrong with a stream header (contract S4).
+//! Validates a component's stream header (contract S4).
 
 use crate::settings::DomainPatterns;
 use crate::xmpp::xml::{COMPONENT_ACCEPT, STREAMS, StreamHeader};
@@ -6,12 +6,12 @@ use crate::xmpp::{Domain, StreamCondition, StreamError};
 
 /// Why a header is refused.
 pub(super) struct HeaderFault {
-    /// The name that the component asks for, if it is one.
+    /// The requested name, if it is a valid domain.
     pub(super) domain: Option<Domain>,
     pub(super) error: StreamError,
 }
 
-/// The name that a component asks for with `header`, on a router that serves `hosts`.
+/// Validates `header` and returns the requested name. `hosts` are the served hosts.
 pub(super) fn check(
     header: &StreamHeader,
     hosts: &[Domain],
@@ -60,7 +60,8 @@ fn check_namespaces(header: &StreamHeader) -> Result<(), StreamError> {
     Err(StreamError::new(StreamCondition::InvalidNamespace, text))
 }
 
-/// Contract F2: who calls himself like a bank gets what others send to the bank.
+/// Restricts names to `allowed`, because a component receives all stanzas for the name that it
+/// claims (contract F2).
 fn check_allowed(
     domain: Domain,
     is_subdomain: bool,
@@ -86,7 +87,7 @@ fn check_allowed(
     }
 }
 
-/// Any version below 2.0 passes, and so does what is no version: XEP-0114 knows none.
+/// Accepts any version below 2.0, and malformed ones, because XEP-0114 defines no version.
 fn check_version(version: &str) -> Result<(), StreamError> {
     let major = version.trim().split('.').next().unwrap_or_default();
     let major = major.trim_start_matches('0');
@@ -100,14 +101,14 @@ fn check_version(version: &str) -> Result<(), StreamError> {
     Ok(())
 }
 
-/// Whether a header with this version comes from somebody who expects stream features
-/// (RFC 6120 §4.7.5).
+/// Whether a client that sends this version expects stream features (RFC 6120 §4.7.5).
 pub(super) fn expects_features(version: Option<&str>) -> bool {
     let major = version.unwrap_or_default().trim().split('.').next();
     major.unwrap_or_default().trim_start_matches('0') == "1"
 }
 
-/// An address of 253 octets, or `[::1]`, has no room for a host behind it.
+/// A subdomain prefix must form a valid domain with some host. A name of 253 octets, or `[::1]`,
+/// does not.
 fn check_prefix(domain: Domain, hosts: &[Domain]) -> Result<Domain, StreamError> {
     match hosts {
         [first, ..] if hosts.iter().all(|host| domain.under(host).is_none()) => {

@@ -1,6 +1,4 @@
-//! The stream of a component as a state machine (XEP-0114 §3): decisions alone, no sockets.
-//!
-//! The start of a resumable stream (`docs/reference/resumption.md`).
+//! The state machine of a component's stream (XEP-0114 §3), without I/O.
 
 mod handshake;
 mod header;
@@ -29,24 +27,24 @@ use handshake::{DigestCheck, text_of_handshake, verify};
 
 pub(super) use handshake::Authenticated;
 
-/// The answer to a handshake, once the name is registered (contract S6).
+/// The response to a handshake, sent once the name is registered (contract S6).
 pub(crate) const HANDSHAKE: &[u8] = b"<handshake/>";
 /// The namespace of STARTTLS (RFC 6120 §5.4.2.1).
 const TLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
-/// The answer to `<starttls/>`.
+/// The response to `<starttls/>`.
 const PROCEED: &[u8] = b"<proceed xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
 const END: &[u8] = b"</stream:stream>";
 
-/// One stream, from the first byte to the last.
+/// The server's side of one component stream.
 ///
-/// [`Self::header`], [`Self::handshake`] and [`Self::registered`] lead to an open stream, in that
-/// order; everything else ends it and gives the [`Farewell`].
+/// Call [`Self::header`], [`Self::handshake`] and [`Self::registered`], in that order, to open it.
+/// Methods that end the stream return the [`Farewell`] to write.
 #[derive(Debug)]
 pub struct Stream {
     config: Arc<ListenerConfig>,
     id: StreamId,
     state: State,
-    /// The name that the component asks for, once it has.
+    /// Set once the client's header has named a valid domain.
     requested_domain: Option<Domain>,
     /// Whether TLS has begun.
     in_tls: bool,
@@ -66,10 +64,8 @@ enum State {
     Closed,
 }
 
-// === impl Stream ===
-
 impl Stream {
-    /// A stream of which nothing is known yet.
+    /// A stream that awaits the client's header.
     pub fn new(config: Arc<ListenerConfig>, id: StreamId) -> Self {
         let tls = config.tls.as_ref();
         let in_tls = tls.is_some_and(|tls| tls.mode == TlsMode::Tls);
@@ -84,7 +80,7 @@ impl Stream {
         }
     }
 
-    /// TLS has begun, and in it another stream, of which nothing is known yet.
+    /// Resets the state for the new stream that follows STARTTLS.
     pub fn restart(&mut self, id: StreamId) {
         self.id = id;
         self.state = State::AwaitHeader;
@@ -94,13 +90,12 @@ impl Stream {
         self.runs_command = false;
     }
 
-    /// The name that the component asks for, if it has named one.
     pub(crate) fn requested_domain(&self) -> Option<&Domain> {
         self.requested_domain.as_ref()
     }
 
-    /// The component's header has arrived. Gives the header to answer with, which waits for
-    /// nothing (contract S1).
+    /// Handles the client's header and returns the response header, to be sent at once (contract
+    /// S1).
     pub fn header(&mut self, header: &StreamHeader) -> Result<Bytes, Farewell> {
         if self.state != State::AwaitHeader {
             return Err(self.fail(out_of_order()));
@@ -115,8 +110,8 @@ impl Stream {
         self.requested_domain = Some(domain.clone());
         let mut out = BytesMut::new();
         let required = self.offered_tls() == Some(TlsMode::StartTlsRequired);
-        // A client of XEP-0114 that names no version expects a handshake to be answered, and
-        // nothing before that. One that must not go on without TLS is told in any case.
+        // An XEP-0114 client without a version expects nothing before the handshake response, so it
+        // gets features only if TLS is required.
         let features = required
             || (self.offered_tls().is_some()
                 && header::expects_features(header.version.as_deref()));
@@ -140,9 +135,8 @@ impl Stream {
         Ok(out.freeze())
     }
 
-    /// The first element has arrived: `element` needs nothing from the header (contract X5).
-    /// Gives the component to register, if it is a valid handshake (contract S5) by `secrets`. A
-    /// name that nobody can open is refused in the same words as a wrong secret.
+    /// Verifies the first element as a handshake against `secrets` (contract S5). `element` must be
+    /// self-contained (contract X5). A name without a secret gets the same error as a wrong secret.
     pub fn handshake(
         &mut self,
         element: &[u8],
@@ -183,16 +177,16 @@ impl Stream {
         Ok(Authenticated { component, secret })
     }
 
-    /// Whether `element`, the first, asks for TLS where it may begin (RFC 6120 §5.4.2.1).
+    /// Whether the first element is `<starttls/>`, and TLS is on offer (RFC 6120 §5.4.2.1).
     pub fn wants_tls(&self, element: &[u8]) -> bool {
         self.may_start_tls()
             && Tree::read(element).is_some_and(|element| element.is("starttls", TLS))
     }
 
-    /// Agrees to TLS. Gives what to write, after which the very next byte belongs to TLS. `ahead`
-    /// is what the component has sent behind its request: in plain text, so that nobody knows who
-    /// has written it. Nothing of it may be heard of again, and anything but white space, which is
-    /// a keepalive, ends the stream.
+    /// Accepts STARTTLS and returns `<proceed/>`. The next byte after it belongs to TLS.
+    ///
+    /// `ahead` is the input that followed the request. It is unauthenticated plain text, so the
+    /// caller must discard it. Anything but keepalive whitespace ends the stream.
     pub fn start_tls(&mut self, ahead: &[u8]) -> Result<&'static [u8], Farewell> {
         if !self.may_start_tls() {
             return Err(self.fail(out_of_order()));
@@ -207,7 +201,8 @@ impl Stream {
         Ok(PROCEED)
     }
 
-    /// The registrar has answered. Gives what to write, alone, before anything else (contract S6).
+    /// Handles the registrar's result. Returns the handshake response, which must be written first
+    /// and on its own (contract S6).
     pub fn registered(
         &mut self,
         outcome: Result<(), RegisterError>,
@@ -229,7 +224,7 @@ impl Stream {
         }
     }
 
-    /// The component has sent something that no stream may hold (contract X1 to X3, S9).
+    /// Ends the stream after invalid or forbidden XML (contract X1 to X3, S9).
     pub fn xml_error(&mut self, error: &XmlError) -> Farewell {
         let text = match error.kind {
             XmlErrorKind::LooksLike(Protocol::Tls) => {
@@ -251,7 +246,7 @@ impl Stream {
         self.fail(StreamError::new(error.kind.condition(), text))
     }
 
-    /// The component has closed its stream, or stopped sending.
+    /// Ends the stream after the component has closed it, or has stopped sending.
     pub fn end(&mut self) -> Farewell {
         let bytes = match self.state {
             State::AwaitHeader | State::AwaitTls | State::Closed => Bytes::new(),
@@ -261,7 +256,7 @@ impl Stream {
         Farewell { bytes, error: None }
     }
 
-    /// The negotiation has taken longer than `state_timeout` (contract S7).
+    /// Ends a negotiation that has exceeded `state_timeout` (contract S7).
     pub fn timeout(&mut self) -> Farewell {
         let error = match self.state {
             State::Registering(_) => StreamError::new(
@@ -276,8 +271,8 @@ impl Stream {
         self.fail(error)
     }
 
-    /// The connection does not begin with a header of the PROXY protocol (contract L). A component
-    /// that connects past the proxy learns why it is refused.
+    /// Ends a connection without a valid PROXY header (contract L). The error tells a component
+    /// that bypasses the proxy why it is refused.
     pub(crate) fn proxy_refused(&mut self, fault: &ProxyFault) -> Farewell {
         self.fail(StreamError::new(
             StreamCondition::PolicyViolation,
@@ -285,7 +280,7 @@ impl Stream {
         ))
     }
 
-    /// The component has sent more than anybody may before it is authenticated (contract S7).
+    /// Ends a stream that has exceeded the byte limit before authentication (contract S7).
     pub fn flooded(&mut self) -> Farewell {
         self.fail(StreamError::new(
             StreamCondition::PolicyViolation,
@@ -293,7 +288,7 @@ impl Stream {
         ))
     }
 
-    /// The node ends the stream.
+    /// Ends the stream on the node's initiative.
     pub(crate) fn close(&mut self, reason: CloseReason) -> Farewell {
         match reason.stream_error() {
             Some(error) => self.fail(error),
@@ -301,9 +296,9 @@ impl Stream {
         }
     }
 
-    /// Ends the stream with `error`. If no header was sent yet, one goes first, from the name that
-    /// the component asked for if that is known, else from the first served host, if there is one:
-    /// RFC 6120 §4.9.1.3 leaves the choice to the server.
+    /// Ends the stream with `error`, preceded by a header if none was sent yet. Its `from` is the
+    /// requested name, or else the first served host: RFC 6120 §4.9.1.3 leaves the choice to the
+    /// server.
     pub(crate) fn fail(&mut self, error: StreamError) -> Farewell {
         let mut out = BytesMut::new();
         match self.state {
@@ -336,14 +331,14 @@ impl Stream {
         awaited && self.offered_tls().is_some()
     }
 
-    /// How TLS may begin, if it may and has not.
+    /// The STARTTLS mode, if TLS is configured and not yet active.
     fn offered_tls(&self) -> Option<TlsMode> {
         let tls = self.config.tls.as_ref().filter(|_| !self.in_tls);
         tls.map(|tls| tls.mode)
     }
 
-    /// A version is named where features follow (RFC 6120 §4.7.5), and nowhere else: XEP-0114 has
-    /// none (contract S1).
+    /// Writes `version` only if features follow (RFC 6120 §4.7.5), because XEP-0114 has none
+    /// (contract S1).
     fn write_header(&self, from: Option<&Domain>, features: bool, out: &mut BytesMut) {
         out.put_slice(b"<?xml version='1.0'?><stream:stream xmlns='");
         out.put_slice(COMPONENT_ACCEPT.as_bytes());
@@ -390,7 +385,8 @@ impl ResumptionRequest {
 // === resumption (`docs/reference/resumption.md`) ===
 
 impl Stream {
-    /// Looks for `resumption='1'` in the bytes of the client's header. Must precede [`Self::header`].
+    /// Looks for `resumption='1'` in the bytes of the client's header. Must precede
+    /// [`Self::header`].
     pub(crate) fn note_header(&mut self, header: &[u8]) {
         let has = |name| std::str::from_utf8(header).is_ok_and(|it| has_flag(it, name));
         self.supports_resumption =
@@ -508,7 +504,7 @@ fn not_authorized(text: &'static str) -> StreamError {
     StreamError::new(StreamCondition::NotAuthorized, text)
 }
 
-/// An input that the state has no place for: a defect of this crate, not of the component.
+/// A method was called in the wrong state. That is a bug in this crate, not in the component.
 fn out_of_order() -> StreamError {
     StreamError::new(
         StreamCondition::InternalServerError,

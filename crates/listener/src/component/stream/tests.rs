@@ -306,7 +306,7 @@ fn contract_s7_a_slow_negotiation_ends_with_a_stream_error() {
         condition(&stream.timeout()),
         StreamCondition::ConnectionTimeout
     );
-    // The component has done its part here.
+    // After a valid handshake, the delay is the cluster's fault.
     let mut stream = self::stream();
     stream.header(&usual_header("a.example")).unwrap();
     let valid = proof(&stream, "secret");

@@ -1,6 +1,5 @@
-//! Opens a stream to a node, up to the node's header. That registers nothing, so several can be opened at once.
-//!
-//! Registers, resumes or releases an instance on an opened stream.
+//! One attempt to reach a node. [`open`] exchanges headers and registers nothing, so several can
+//! run at once. [`handshake`] then registers or resumes an instance, or [`release`] removes it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +22,8 @@ use crate::wire::{Conversation, DialError, Patience, TlsFailure, Transport, ask_
 use crate::xmpp::Tree;
 use crate::xmpp::xml::{Limits, STREAMS};
 
-/// For TCP, TLS and the headers together. The search does not wait this long before it tries the next node.
+/// For TCP, TLS and the headers together. The search does not wait this long before it tries the
+/// next node.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node waits up to four seconds for a leader.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,7 +99,8 @@ pub(super) async fn open(
         None => Transport::tcp(connect(address, deadline).await?),
         Some((config, name)) => {
             let tls = |socket| Transport::dial_tls(socket, config.clone(), name.clone(), deadline);
-            // Only an attempt shows which of the two a listener expects. A failure resets the choice.
+            // Only an attempt shows which of the two a listener expects. A failure resets the
+            // choice.
             let direct = match node.uses_starttls.swap(false, Ordering::Relaxed) {
                 true => None,
                 false => match tls(connect(address, deadline).await?).await {
@@ -235,7 +236,7 @@ pub(in crate::connector) fn reset(transport: Transport) {
     drop(transport.into_tcp());
 }
 
-/// The next element other than stream features. A stream error is an error.
+/// The next element other than stream features. Fails on a stream error.
 async fn next_element(conversation: &mut Conversation) -> Result<Tree, AttemptError> {
     loop {
         let element = checked(conversation.element().await?)?;
@@ -307,7 +308,7 @@ fn until(deadline: Instant) -> Patience {
     }
 }
 
-/// Returns the handshake, which has the stream's id, and the node's terms.
+/// Returns the handshake, which has the stream id, and the node's capabilities.
 async fn exchange_headers(
     conversation: &mut Conversation,
     own: &ComponentHeader,

@@ -1,11 +1,5 @@
-//! Finds a node that accepts a component.
-//!
-//! - `node`: a configured node, its addresses and its failures; `opening`: a connection up to the node's header
-//! - `search`: opens connections to the nodes in order; `handshake`: registers or resumes on one of them
-//!
-//! Finds a node whenever a session needs one.
-//!
-//! What all sessions of a connector share.
+//! Finds a node whenever a session needs one. [`NodeDialer`] runs a `search` over the configured
+//! nodes, and one handshake at a time.
 
 mod attempt;
 mod node;
@@ -31,7 +25,8 @@ pub(super) use node::ConfiguredNode;
 pub use node::NodeAddress;
 pub(super) use search::{Avoid, NodeSearch};
 
-/// A node holds a handshake for up to four seconds during an election. The timeout doubles when it expires.
+/// A node holds a handshake for up to four seconds during an election. The timeout doubles when it
+/// expires.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Keeps a node that accepts and disconnects from causing a busy loop.
@@ -39,6 +34,7 @@ const MIN_CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
 
 type DialTask<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
+/// Connects one session to a node, and again whenever it needs another.
 pub(super) struct NodeDialer {
     dial_context: Arc<DialContext>,
     domain: Domain,
@@ -98,7 +94,8 @@ impl NodeDialer {
         Some((Arc::clone(&last.node), last.address))
     }
 
-    /// Takes one step, and tells `session` about failures. Returns the stream once a node has accepted it.
+    /// Takes one step, and reports failures to `session`. Returns the stream once a node has
+    /// accepted it.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -250,6 +247,7 @@ fn searching(mut search: NodeSearch) -> State {
     }))
 }
 
+/// State shared by all sessions of a connector.
 pub(super) struct DialContext {
     pub(super) nodes: Arc<[Arc<ConfiguredNode>]>,
     pub(super) timeout: Duration,

@@ -1,4 +1,4 @@
-//! A node as configured. All sessions share it.
+//! A configured node, with its DNS cache and log limits. All sessions share it.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,7 +21,8 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
 const LOOKUP_GRACE: Duration = Duration::from_millis(100);
 const MAX_LOG_LIMITS: usize = 64;
 
-/// Where a connector finds a node's component listener. A name with several addresses stands for several nodes.
+/// Where a connector finds a node's component listener. A name with several addresses stands for
+/// several nodes.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct NodeAddress {
@@ -102,7 +103,7 @@ impl ConfiguredNode {
         error
     }
 
-    /// Logs a failed attempt, once in a while for each address and cause. Returns a description of it.
+    /// Logs a failed attempt, rate-limited per address and cause. Returns its description.
     pub(super) fn report(&self, address: Option<SocketAddr>, cause: &str) -> String {
         let node = self.describe(address);
         let description = format!("{node}: {}", Printable(cause));
@@ -120,7 +121,7 @@ impl ConfiguredNode {
         description
     }
 
-    /// The configured name, and `address` if that adds something.
+    /// The configured name, followed by the IP address if that differs.
     pub(in crate::connector) fn describe(&self, address: Option<SocketAddr>) -> String {
         let name = self.to_string();
         match address.filter(|address| address.to_string() != name) {

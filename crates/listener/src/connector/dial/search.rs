@@ -1,4 +1,5 @@
-//! Opens streams to the nodes in order, in rounds. A node that is slow to respond does not delay the next for long.
+//! Opens streams to the nodes in order, in rounds. A node that is slow to respond does not delay
+//! the next for long.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use super::attempt::{AttemptError, OpenedStream, open};
 use super::node::ConfiguredNode;
 use crate::connector::header::ComponentHeader;
 
-/// How long a node has before the next one is tried too: for a new component, and for one that is paused.
+/// The delay before the next node is tried in parallel: for a new component, and for a resumption.
 const FIRST_ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 const RESUME_ATTEMPT_DELAY: Duration = Duration::from_millis(150);
 /// The pause after a round doubles between these.
@@ -24,7 +25,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 pub(in crate::connector) enum Avoid {
     Nothing,
     TryLast(SocketAddr),
-    /// Unless it is the only one, which may belong to a load balancer.
+    /// Skip it, unless it is the only address, which may be a load balancer's.
     Skip(SocketAddr),
 }
 

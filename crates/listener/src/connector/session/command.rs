@@ -1,4 +1,5 @@
-//! A session that exists before its component, and outlasts the component's connections.
+//! The session of a supervised command, which starts before the command and outlasts its
+//! connections.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::connector::failure::StreamFailure;
 use crate::connector::header::ComponentHeader;
 use crate::xmpp::StanzaCondition;
 
-/// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not end a standby.
+/// Up to this size, waiting stanzas are acknowledged, so that the node's `write_timeout` does not
+/// end a standby.
 const MAX_ACKNOWLEDGED: usize = 4 * 1024 * 1024;
 
 impl ConnectorSession {
@@ -68,7 +70,8 @@ impl ConnectorSession {
         }
     }
 
-    /// Ends the instance. Nothing more is forwarded from the command, and the stanzas that wait for it bounce.
+    /// Ends the instance. Nothing more is forwarded from the command, and the stanzas that wait for
+    /// it bounce.
     pub(in crate::connector) fn finish(&mut self, now: Instant) {
         if self.phase == Phase::Running && !self.is_within_stanza() {
             self.inbound.take_all();
@@ -90,7 +93,8 @@ impl ConnectorSession {
         self.command.as_ref().map(|it| it.socket)
     }
 
-    /// The command's connection has ended, with `failure` if that was its fault. The instance continues.
+    /// The command's connection has ended, with `failure` if that was its fault. The instance
+    /// continues.
     pub(super) fn detach(&mut self, failure: Option<StreamFailure>, now: Instant) {
         self.input_mode = InputMode::Forward;
         // The node has the start of a stanza that will never end.

@@ -1,4 +1,5 @@
-//! What a session takes from its component, and how it notices that the component has stopped reading.
+//! A session's side towards its component: handles input, and detects when the component has
+//! stopped reading.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::xmpp::{StanzaCondition, StanzaFault};
 
 /// The component is not read while this much waits for a node.
 const MAX_WAITING: usize = 1024 * 1024;
-/// Nor while it leaves this many bytes of errors unread. A node has the same limit.
+/// The component is not read while it leaves this many bytes of errors unread. A node has the same
+/// limit.
 pub(super) const MAX_ERRORS: usize = 5 * 1024 * 1024;
 /// A read of this size indicates a backlog.
 const BACKLOG_READ: usize = 4096;
@@ -40,8 +42,8 @@ impl ConnectorSession {
         has_room || self.is_gone()
     }
 
-    /// A longer incomplete stanza goes to the node in pieces, so that the node's limits apply. Nothing else can be sent
-    /// until it is complete, not even an acknowledgement.
+    /// A longer incomplete stanza goes to the node in pieces, so that the node's limits apply.
+    /// Nothing else can be sent until it is complete, not even an acknowledgement.
     pub(super) fn max_buffered(&self) -> usize {
         match self.capabilities.max_stanza_size {
             Some(_) => MAX_UNACKNOWLEDGED,
@@ -128,7 +130,8 @@ impl ConnectorSession {
         }
     }
 
-    /// The component has shut its socket down for writing, or has closed it. Input may still be unread.
+    /// The component has shut its socket down for writing, or has closed it. Input may still be
+    /// unread.
     pub(in crate::connector) fn component_hung_up(&mut self, now: Instant) {
         if self.has_command() {
             return self.component_gone(now);
@@ -162,7 +165,8 @@ impl ConnectorSession {
         self.limit_start(now);
     }
 
-    /// A component that has left is registered only for the stanzas that it has pipelined, and only if that is quick.
+    /// A component that has left is registered only for the stanzas that it has pipelined, and only
+    /// if that is quick.
     fn limit_start(&mut self, now: Instant) {
         match (self.phase, self.outbound.len()) {
             (Phase::Starting, 0) => self.end(),
@@ -205,7 +209,8 @@ impl ConnectorSession {
         }
     }
 
-    /// The node's `write_timeout` covers only its own stanzas, and only until they are acknowledged.
+    /// The node's `write_timeout` covers only its own stanzas, and only until they are
+    /// acknowledged.
     pub(super) fn check_reading(&mut self, now: Instant) {
         let is_waiting = !self.for_component().is_empty();
         self.stalled_since = is_waiting.then(|| self.stalled_since.unwrap_or(now));
@@ -240,8 +245,9 @@ impl ConnectorSession {
     }
 }
 
-/// The node's own refusal, for the elements that it would take for the connector's, and for those of a command that
-/// cannot be separated from its header.
+/// The error that the node would return, for elements that must not be forwarded: protocol
+/// elements, which it would attribute to the connector, and a command's elements that cannot be
+/// made self-contained.
 fn refusal(element: &FramedElement<'_>, is_from_command: bool) -> Option<StanzaFault> {
     let is_kept =
         is_from_command && element.stanza.is_hazardous() || element.as_control().is_some();

@@ -11,7 +11,7 @@ use crate::xmpp::{Stanza, StanzaCondition, StanzaKind, Tree, error_in_place, err
 
 /// The namespace of XEP-0198.
 pub(in crate::connector) const SM: &str = "urn:xmpp:sm:3";
-/// The addresses of a faulty element are looked for in so many bytes.
+/// The addresses of an invalid element are searched for in this many bytes.
 const MAX_START_TAG: usize = 4096;
 
 pub(super) struct ElementReader {
@@ -65,7 +65,8 @@ impl ElementReader {
         self.buffer.as_slice()
     }
 
-    /// If the element that exceeds a limit is an iq response, the error that its requester gets instead (contract V5).
+    /// If the element that exceeds a limit is an iq response, the error that its requester gets
+    /// instead (contract V5).
     pub(super) fn substitute(&mut self, error: &XmlError) -> Option<BytesMut> {
         let rest = Some(self.buffer.as_slice()).filter(|it| it.starts_with(b"<"));
         let rest = rest.filter(|_| error.kind == XmlErrorKind::Policy)?;
@@ -81,8 +82,8 @@ impl FramedElement<'_> {
         self.stanza.span.of(self.buffer)
     }
 
-    /// The element with the prefixes and the language that it inherits from its stream's header. A hazardous one stays
-    /// as it is, because that could multiply its size.
+    /// The element with the prefixes and the language that it inherits from its stream's header. A
+    /// hazardous one stays as it is, because that could multiply its size.
     pub(super) fn standalone(&self) -> (Cow<'_, [u8]>, Stanza) {
         if !self.framer.needs_rewrite(self.stanza) && !self.stanza.is_stream_error() {
             return (self.buffer.into(), *self.stanza);
@@ -94,7 +95,8 @@ impl FramedElement<'_> {
         (Vec::from(standalone).into(), stanza)
     }
 
-    /// The element, if it is a stream error or belongs to the resumption protocol. All others count as stanzas.
+    /// The element, if it is a stream error or belongs to the resumption protocol. All others count
+    /// as stanzas.
     pub(super) fn as_control(&self) -> Option<Tree> {
         if self.stanza.kind != StanzaKind::Other {
             return None;

@@ -16,7 +16,7 @@ pub(super) struct InboundBuffer {
     written: u64,
     /// The size of the latest series of errors, and where it ends.
     errors: (usize, u64),
-    /// Where each stanza of the current connection ends that is not completely written.
+    /// The end offset of each stanza of the current connection that is not completely written.
     ends: VecDeque<u64>,
     /// The stanzas of the current connection that can be acknowledged, modulo 2³².
     taken: u32,
@@ -25,7 +25,8 @@ pub(super) struct InboundBuffer {
     /// The component may have closed its socket, so written stanzas do not count yet.
     is_in_doubt: bool,
     pub(super) repeats: RepeatFilter,
-    /// For a command, which may reconnect: the start of the first unwritten piece, followed by the end of each.
+    /// For a command, which may reconnect: the start of the first unwritten piece, followed by the
+    /// end of each.
     boundaries: Option<VecDeque<u64>>,
     /// Written first and alone. It does not count as queued.
     handshake: &'static [u8],
@@ -80,14 +81,15 @@ impl InboundBuffer {
         self.written
     }
 
-    /// Starts to count the stanzas of a new connection. Those of the previous one stay ahead of them.
+    /// Starts to count the stanzas of a new connection. Those of the previous one stay ahead of
+    /// them.
     pub(super) fn restart(&mut self) {
         self.ends.clear();
         self.taken = 0;
         self.is_closed = false;
     }
 
-    /// Queues bytes of the connector's own.
+    /// Queues bytes that the connector has generated.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.bytes.push(bytes);
         let end = self.end();
@@ -96,7 +98,7 @@ impl InboundBuffer {
         }
     }
 
-    /// Queues an error, from the node or of the connector's own.
+    /// Queues an error from the node or the connector.
     pub(super) fn push_error(&mut self, error: &[u8]) {
         let (size, end) = self.errors;
         let unread = if self.written < end { size } else { 0 };
@@ -110,7 +112,8 @@ impl InboundBuffer {
         size.min(end.saturating_sub(self.written) as usize)
     }
 
-    /// Drops the stanzas that the node bounces because they were not taken. The first may be partly written, and stays.
+    /// Drops the stanzas that the node bounces because they were not taken. The first may be partly
+    /// written, and stays.
     pub(super) fn drop_untaken(&mut self) {
         if let Some(end) = self.ends.iter().find(|it| **it >= self.written)
             && self.boundaries.is_none()
@@ -147,7 +150,8 @@ impl InboundBuffer {
         self.count_taken();
     }
 
-    /// Counts the queued stanzas as taken, because the connection is about to end and they will still be written.
+    /// Counts the queued stanzas as taken, because the connection is about to end and they will
+    /// still be written.
     pub(super) fn take_all(&mut self) {
         self.taken = self.taken.wrapping_add(self.ends.len() as u32);
         self.ends.clear();

@@ -1,4 +1,5 @@
-//! Estimates when a node sent an element, so that a delay on the way does not extend a lease.
+//! A command's lease on the local clock. It counts from when the node sent it, so that network
+//! delay does not extend it.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use tokio::time::Instant;
 /// The two clocks may differ in speed by one part in this many.
 const DRIFT: u32 = 1000;
 
-/// The node's permission to run the command.
+/// The node's permission to run the command. The supervisor enforces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::connector) enum CommandLease {
     Unlimited,
@@ -20,8 +21,8 @@ pub(in crate::connector) enum CommandLease {
 pub(super) struct NodeClock(Option<(Duration, Instant)>);
 
 impl NodeClock {
-    /// When the element with the timestamp `at`, which has arrived `now`, was sent. The estimate is late by the smallest
-    /// delay so far.
+    /// Estimates when an element with the timestamp `at`, received `now`, was sent. The estimate is
+    /// late by the smallest delay so far.
     pub(super) fn sent(&mut self, at: Duration, now: Instant) -> Instant {
         let predicted = self.0.and_then(|(earlier, sent)| {
             let elapsed = at.saturating_sub(earlier);

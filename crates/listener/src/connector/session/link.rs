@@ -14,14 +14,15 @@ use crate::xmpp::Tree;
 
 /// Further stanzas stay in the queue while this much is unwritten.
 const MAX_UNWRITTEN: usize = 64 * 1024;
-/// One stalled receiver delays all acknowledgements, so this is large enough for other traffic to continue.
+/// One stalled receiver delays all acknowledgements, so this is large enough for other traffic to
+/// continue.
 pub(super) const MAX_UNACKNOWLEDGED: usize = 16 * 1024 * 1024;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// An acknowledgement is sent after this delay, or once the component has taken `ACK_BYTES`.
 const ACK_DELAY: Duration = Duration::from_millis(15);
 const ACK_BYTES: u64 = 32 * 1024;
-/// A node is silent after both periods. The second starts when the connector notices the end of the first, so time
-/// during which the connector was suspended is not enough.
+/// A node is silent after both periods. The second starts when the connector notices the end of the
+/// first, so time during which the connector was suspended is not enough.
 const SILENCE: [Duration; 2] = [Duration::from_millis(1400), Duration::from_millis(600)];
 /// A node repeats `<isolated/>` more often than this.
 const ISOLATION: Duration = Duration::from_millis(1200);
@@ -50,10 +51,12 @@ enum NodeLiveness {
 
 pub(super) struct NodeLink {
     pub(super) is_resumable: bool,
-    /// A resumption was attempted elsewhere, so `conflict` may only mean that it fenced this connection.
+    /// A resumption was attempted elsewhere, so `conflict` may only mean that it fenced this
+    /// connection.
     pub(super) may_be_fenced: bool,
     pub(super) unwritten: Fifo,
-    /// How much of the next stanza was passed on before its end arrived. Nothing else can be sent meanwhile.
+    /// How much of the next stanza was passed on before its end arrived. Nothing else can be sent
+    /// meanwhile.
     pub(super) begun: usize,
     /// The latest `<run/>`.
     pub(super) lease: Option<CommandLease>,
@@ -266,7 +269,8 @@ impl NodeLink {
         }
     }
 
-    /// Ends the instance, and asks for the stanzas that are queued for it. Does nothing during a move.
+    /// Ends the instance, and asks for the stanzas that are queued for it. Does nothing during a
+    /// move.
     pub(super) fn end(&mut self, fault: Option<&StreamFailure>) {
         if self.stage == LinkStage::Open {
             self.stage = LinkStage::Ending;

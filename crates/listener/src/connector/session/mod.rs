@@ -1,7 +1,8 @@
 //! One component's session, from its handshake to the end of its stream, without I/O.
 //!
-//! The caller reports what happened on the sockets, calls [`ConnectorSession::advance`], and then does what the queries ask for.
-//! The session does not know how the component or a node was reached.
+//! The caller reports what happened on the sockets, calls [`ConnectorSession::advance`], and then
+//! does what the queries ask for. The session does not know how the component or a node was
+//! reached.
 //!
 //! What a session knows about a component that the connector runs.
 
@@ -36,7 +37,8 @@ use outbound::OutboundBuffer;
 pub(super) use elements::SM;
 pub(super) use lease::CommandLease;
 
-/// The node limits unacknowledged bytes. This bounds what adds up over several connections and moves.
+/// The node limits unacknowledged bytes. This bounds what adds up over several connections and
+/// moves.
 const MAX_INBOUND: usize = 32 * 1024 * 1024;
 /// Some libraries end a stream after a minute without input.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -44,7 +46,8 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 const PLAIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a stopping connector tries to hand the waiting stanzas to a node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Without `<end/>`, how long a closing session waits for the node's acknowledgement, which follows its last bounces.
+/// Without `<end/>`, how long a closing session waits for the node's acknowledgement, which follows
+/// its last bounces.
 const LAST_ACK_TIMEOUT: Duration = Duration::from_millis(500);
 /// A session without a node ends once the component's socket has shown no backlog for this long.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
@@ -54,7 +57,7 @@ const NOT_DELIVERED: &str = "the connector has no connection to a node";
 
 /// A stream on which a node has accepted the handshake.
 pub(super) struct AcceptedStream {
-    /// It has read the node's header.
+    /// Has already read the node's header.
     pub(super) framer: Framer,
     /// The input that followed the negotiation.
     pub(super) input: Vec<u8>,
@@ -79,8 +82,8 @@ enum InputMode {
     Closed,
 }
 
-/// Whether the component still reads. A socket that is closed and one that is only shut down for writing differ only
-/// in that the first responds to a write with a reset.
+/// Whether the component still reads. A socket that is closed and one that is only shut down for
+/// writing differ only in that the first responds to a write with a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ComponentReadState {
     Open,
@@ -104,6 +107,7 @@ enum Phase {
     Ended,
 }
 
+/// The state of a component that the connector runs.
 #[derive(Debug, Default)]
 struct CommandState {
     socket: CommandSocket,
@@ -122,6 +126,7 @@ enum CommandSocket {
     HungUp,
 }
 
+/// Buffers the stanzas between one component and its current node.
 pub(super) struct ConnectorSession {
     header: ComponentHeader,
     timeout: Duration,
@@ -135,7 +140,7 @@ pub(super) struct ConnectorSession {
     outbound: OutboundBuffer,
     link: Option<(NodeLink, ElementReader)>,
     token: Option<String>,
-    /// Those of the latest node.
+    /// The capabilities of the latest node.
     capabilities: NodeCapabilities,
     ping_key: Option<PingKey>,
     has_replied_to_ping: bool,

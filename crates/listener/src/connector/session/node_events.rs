@@ -1,4 +1,4 @@
-//! What a session needs from the nodes, and how it responds to them.
+//! A session's side towards the nodes: when it needs one, and how it handles a node's input.
 
 use tokio::time::Instant;
 
@@ -16,7 +16,8 @@ use crate::xmpp::xml::Outcome;
 const MAX_PLAIN_INBOUND: usize = 128 * 1024;
 
 impl ConnectorSession {
-    /// Whether to look for a node. A handshake that was sent must be completed even if this becomes `None`.
+    /// Whether to look for a node. A handshake that was sent must be completed even if this becomes
+    /// `None`.
     pub(in crate::connector) fn need(&self) -> Option<DialReason> {
         match &self.link {
             _ if !self.is_active() => None,
@@ -85,7 +86,7 @@ impl ConnectorSession {
         }
     }
 
-    /// A node has refused the handshake for good.
+    /// A node has refused the handshake permanently.
     pub(in crate::connector) fn refused(&mut self, failure: StreamFailure, now: Instant) {
         // A session that is closing resumes only to end its instance.
         if self.input_mode == InputMode::Forward || self.phase == Phase::Starting {

@@ -1,4 +1,5 @@
-//! Recognises the grants (XEP-0355, XEP-0356) and initial presence that a component has received already.
+//! Recognises the grants (XEP-0355, XEP-0356) and initial presence that a component has received
+//! already.
 //!
 //! A server repeats them whenever the uplink moves to another node.
 

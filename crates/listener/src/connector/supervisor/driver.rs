@@ -1,8 +1,4 @@
 //! Carries out the [`Supervisor`]'s decisions on a session and a [`Program`].
-//!
-//! Tells the cluster that an instance's command is gone.
-//!
-//! The processes of a supervised command.
 
 use std::future::poll_fn;
 use std::io;
@@ -30,26 +26,28 @@ use crate::guard::{LogLimit, Secret};
 use crate::wire::Transport;
 use crate::xmpp::Domain;
 
-/// A command that [`Connector::supervise`](crate::Connector::supervise) starts and stops, with all its children.
+/// A command that [`Connector::supervise`](crate::Connector::supervise) starts and stops, with all
+/// its children.
 pub trait Program {
-    /// Starts it, and returns its process id. The previous run is gone.
+    /// Starts the command, and returns its process id. The previous run is gone.
     ///
     /// # Errors
     ///
     /// When no process was started.
     fn start(&mut self) -> io::Result<u32>;
 
-    /// Asks it to exit.
+    /// Asks the command to exit.
     fn terminate(&mut self);
 
-    /// Ends it.
+    /// Kills the command.
     fn kill(&mut self);
 
     /// Each run yields [`ProgramEvent::Exited`] and then [`ProgramEvent::Gone`].
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<ProgramEvent>;
 
-    /// If the connector dies, or still has not killed the command at `kill_at`, something else must kill it and then
-    /// pass `token` to [`ConnectorConfig::release`](crate::ConnectorConfig::release).
+    /// If the connector dies, or still has not killed the command at `kill_at`, something else must
+    /// kill it and then pass `token` to
+    /// [`ConnectorConfig::release`](crate::ConnectorConfig::release).
     fn guard(&mut self, token: Option<&str>, kill_at: Option<Instant>);
 }
 
@@ -72,7 +70,7 @@ pub(in crate::connector) struct SupervisorDriver<'a, P> {
     dial_context: Arc<DialContext>,
     authenticator: &'a Authenticator,
     candidates: Receiver<CommandConnection>,
-    /// It waits until the rest of the command's previous connection has been read.
+    /// A new connection, held until the rest of the command's previous one has been read.
     waiting: Option<CommandConnection>,
     relay: Option<SessionRelay>,
     token: Option<String>,
@@ -359,7 +357,8 @@ impl<'a, P: Program> SupervisorDriver<'a, P> {
     }
 }
 
-/// Ends when a node has released the instance of `token`, or has refused to. Its lease then has to run out.
+/// Tells the cluster that the command of the instance with `token` is gone. Returns when a node has
+/// released the instance, or has refused to; after a refusal, the lease has to expire.
 pub(in crate::connector) async fn release(
     nodes: Arc<[Arc<ConfiguredNode>]>,
     last_node: Option<(Arc<ConfiguredNode>, SocketAddr)>,

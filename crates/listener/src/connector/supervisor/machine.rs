@@ -1,6 +1,8 @@
-//! Decides when a command runs, and when its instance is registered. No I/O: events and time are inputs.
+//! Decides when a command runs, and when its instance is registered. No I/O: events and time are
+//! inputs.
 //!
-//! One round registers an instance, runs the command at most once, stops both, and releases the instance.
+//! One round registers an instance, runs the command at most once, stops both, and releases the
+//! instance.
 
 use std::time::Duration;
 
@@ -18,7 +20,8 @@ const MIN_LEASE: Duration = Duration::from_secs(3);
 pub(super) const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 /// How long the node may exceed that.
 const DRAIN_SLACK: Duration = Duration::from_secs(2);
-/// How long to read the last stanzas of a command that has exited, if a child keeps its socket open.
+/// How long to read the last stanzas of a command that has exited, if a child keeps its socket
+/// open.
 const LAST_INPUT: Duration = Duration::from_millis(500);
 /// How long a connector that is shutting down tries to release its instance.
 const RELEASE_LIMIT: Duration = Duration::from_secs(3);
@@ -98,6 +101,7 @@ enum ProcessPhase {
 #[derive(Debug, Default)]
 struct SupervisionRound {
     process: ProcessPhase,
+    /// The latest lease that the session has received.
     lease: Option<CommandLease>,
     /// Since when the running command has had no connection.
     unconnected_since: Option<Instant>,
@@ -109,6 +113,7 @@ struct SupervisionRound {
     pause: Duration,
 }
 
+/// Owns the command's lease: starts the command only under one, and kills it before that expires.
 #[derive(Debug)]
 pub(super) struct Supervisor {
     connect_timeout: Duration,
@@ -131,7 +136,7 @@ impl Supervisor {
         }
     }
 
-    /// The state of the instance's session: its latest permit, and whether the command is connected.
+    /// Takes the session's latest lease, and whether the command is connected.
     pub(super) fn observe(
         &mut self,
         lease: Option<CommandLease>,
@@ -185,7 +190,8 @@ impl Supervisor {
 // === decisions ===
 
 impl Supervisor {
-    /// The next action. Call it after each event until it returns `None`, and at [`Self::deadline`].
+    /// The next action. Call it after each event until it returns `None`, and at
+    /// [`Self::deadline`].
     pub(super) fn poll(&mut self, now: Instant) -> Option<SupervisorAction> {
         if let Some((_, reason)) = self.end().filter(|(at, _)| *at <= now) {
             self.end_round(reason == StopReason::Shutdown, now);
@@ -260,7 +266,7 @@ impl Supervisor {
         }
     }
 
-    /// The pause that follows the present round.
+    /// The pause that follows the current round.
     pub(super) const fn pause(&self) -> Duration {
         self.round.pause
     }

@@ -1,7 +1,5 @@
-//! Runs a component only while its instance takes traffic.
-//!
-//! - `machine`: the decisions, without I/O; `driver`: carries them out
-//! - `program`: the command's processes, which the caller provides; `release`: tells the cluster that they are gone
+//! Runs a command only while its instance takes traffic. `machine` owns the lease and decides,
+//! without I/O; `driver` carries the decisions out.
 
 mod driver;
 mod machine;

@@ -1,3 +1,5 @@
+//! A minimal XEP-0114 client for the demo's components.
+
 use std::net::SocketAddr;
 
 use anyhow::{Context, bail};
@@ -8,17 +10,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// What a component receives: the other half of [`connect`].
+/// The read half of a connection that [`connect`] has opened.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     stream: OwnedReadHalf,
     framer: Framer,
     buffer: BytesMut,
-    /// Bytes of `buffer` that hold the stanzas given out last.
+    /// The length of the stanzas returned last, which are still at the start of `buffer`.
     taken: usize,
 }
 
-/// Connects as a component (XEP-0114), up to the acknowledged handshake.
+/// Connects as a component and completes the XEP-0114 handshake.
 pub(crate) async fn connect(
     address: SocketAddr,
     domain: &str,
@@ -46,11 +48,12 @@ pub(crate) async fn connect(
 }
 
 impl Incoming {
-    /// Waits for stanzas, gives those that are whole, and the bytes into which they point.
+    /// Reads at least one complete stanza into `stanzas`, and returns the bytes that their spans
+    /// refer to.
     ///
     /// # Errors
     ///
-    /// When the stream ends or is not XML.
+    /// When the stream ends or is malformed.
     pub(crate) async fn stanzas(&mut self, stanzas: &mut Vec<Stanza>) -> anyhow::Result<&[u8]> {
         stanzas.clear();
         self.buffer.advance(self.taken);
@@ -81,7 +84,7 @@ impl Incoming {
         }
     }
 
-    /// Waits for `<handshake/>`; anything else is the reason why there is none.
+    /// Waits for `<handshake/>`. Any other input becomes the error's text.
     async fn handshake(&mut self, joining: &Joining) -> anyhow::Result<()> {
         let mut stanzas = Vec::new();
         let bytes = self.stanzas(&mut stanzas).await?;

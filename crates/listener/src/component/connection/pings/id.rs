@@ -13,7 +13,7 @@ const PREFIX: &str = "switchyard-ping-";
 #[derive(Clone, Copy)]
 pub(crate) struct PingKey(u64, u64);
 
-/// A response whose id has the form of a ping's. Anybody can cause one.
+/// A response whose id has the form of a ping's. Its signature is not verified yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PingReply {
     signature: u64,
@@ -27,7 +27,8 @@ impl PingKey {
         Self(random.hash_one(0), random.hash_one(1))
     }
 
-    /// The same on every node and in the connector, because an instance can resume before it replies.
+    /// The same on every node and in the connector, because an instance can resume before it
+    /// replies.
     pub(crate) fn of(token: &ResumeToken) -> Self {
         let (first, second) = SipHasher24::new_with_key(&token.first_half()).keys();
         Self(first, second)
@@ -82,7 +83,8 @@ mod tests {
         assert_eq!(number_in(key, &(key.id(7) + "0")), None);
     }
 
-    /// The test vector of the SipHash paper for eight bytes. Other releases and other clients compute the same.
+    /// The test vector of the SipHash paper for eight bytes. Other releases and other clients
+    /// compute the same.
     #[test]
     fn a_token_signs_as_documented() {
         let token: Vec<u8> = (0..32).collect();

@@ -1,10 +1,7 @@
-//! Pings (XEP-0199) that find a hung instance (contract B6).
+//! Pings (XEP-0199) that detect a hung instance (contract B6).
 //!
-//! The reader passes replies to [`Pings`], and the writer asks it for the pings to put between
-//! stanzas. `policy` decides when, `watchdog` measures the silence, and `id` tells replies from
-//! other responses.
-//!
-//! Measures for how long an instance has not replied while the node was listening.
+//! The reader passes replies to [`Pings`], the writer asks it for the pings to put between stanzas,
+//! and [`Pings::until_hung`] measures the silence. `policy` has the timing rules.
 
 mod id;
 mod policy;
@@ -32,15 +29,18 @@ pub(crate) use id::{PingKey, PingReply};
 
 /// The range of the time between two samples.
 const TICK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
-/// A resumable client may stop reading its component when so many bytes await the node's acknowledgement.
+/// A resumable client may stop reading its component when so many bytes await the node's
+/// acknowledgement.
 const CLIENT_WINDOW: u64 = 1024 * 1024;
-/// How long a stopping node waits for a last reply. The recommended `ping_timeout` of 10 s ends the wait sooner.
+/// How long a stopping node waits for a last reply. The recommended `ping_timeout` of 10 s ends the
+/// wait sooner.
 const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The pings of one connection.
 pub(super) struct Pings {
     key: PingKey,
-    /// The number in the id of the first ping. It is random, so that the instance's other connections use other ids.
+    /// The number in the id of the first ping. It is random, so that the instance's other
+    /// connections use other ids.
     first: u64,
     /// What follows the id.
     tail: String,
@@ -58,14 +58,14 @@ struct State {
     is_off: bool,
     /// Replies may be waiting where the node does not read them.
     is_blocked: bool,
-    /// The node is stopping, and the instance has not failed its last check.
+    /// The node is stopping, and the instance has not failed [`Pings::check_once_more`].
     passed_last_check: bool,
     writer: Option<Waker>,
 }
 
 impl Pings {
-    /// Pings come from the first of `hosts`, or else from the component's own domain. The stanzas that wait for a reply
-    /// are charged to `account`.
+    /// Pings come from the first of `hosts`, or else from the component's own domain. The stanzas
+    /// that wait for a reply are charged to `account`.
     pub(super) fn new(
         component: &Component,
         hosts: &[Domain],
@@ -124,7 +124,8 @@ impl Pings {
         self.is_reader_idle.store(is_idle, Ordering::Relaxed);
     }
 
-    /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may, unless it has stalled.
+    /// Ends the pings. An instance that `has_left` will not handle its backlog. Any other may,
+    /// unless it has stalled.
     pub(super) fn close(&self, has_left: bool) {
         self.change(|state| {
             let policy = &state.policy;
@@ -141,7 +142,7 @@ impl Pings {
         self.unconfirmed.take()
     }
 
-    /// Wakes the writer afterwards.
+    /// Changes the state, and then wakes the writer.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         let (result, writer) = (change(&mut state), state.writer.take());
@@ -167,7 +168,8 @@ impl PingSource for Pings {
         Arc::clone(&self.unconfirmed)
     }
 
-    /// Waiting for replies that the node does not read could deadlock. The oldest stanzas count as handled instead.
+    /// Waiting for replies that the node does not read could deadlock. The oldest stanzas count as
+    /// handled instead.
     fn is_paused(&self, waker: &Waker) -> bool {
         let mut state = self.state.lock();
         state.writer = Some(waker.clone());
@@ -227,7 +229,8 @@ impl PingSource for Pings {
 }
 
 impl Pings {
-    /// Returns when the instance is hung. Must run in the reader's task, so that it sees the reader only while that waits.
+    /// Returns when the instance is hung. Must run in the reader's task, so that it sees the reader
+    /// only while that waits.
     pub(super) async fn until_hung(&self, outbox: &Outbox, acks: Option<&StanzaAcks>) {
         let (mut input, mut bytes_in) = (UnacknowledgedInput::default(), 0);
         loop {
@@ -241,7 +244,8 @@ impl Pings {
                 if bytes_in == before && !is_blocked {
                     state.policy.note_pause(Instant::now());
                 }
-                // A reload does not cancel the first ping, so that the instance is judged once pings are on again.
+                // A reload does not cancel the first ping, so that a hang is detected once pings
+                // are on again.
                 state.is_off = timeout.is_none() && state.policy.scheduler.sent() > 0;
                 state.is_blocked = is_blocked;
                 let Some(timeout) = timeout else {
@@ -260,8 +264,8 @@ impl Pings {
         }
     }
 
-    /// Waits for one more reply, which tells a busy instance from a hung one. The next node cannot bounce what this one
-    /// has written.
+    /// Waits for one more reply, which tells a busy instance from a hung one. The next node cannot
+    /// bounce what this one has written.
     pub(super) async fn check_once_more(&self) {
         let began = Instant::now();
         self.change(|state| state.policy.is_urgent = state.policy.scheduler.replied_at.is_some());

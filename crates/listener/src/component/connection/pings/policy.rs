@@ -1,4 +1,5 @@
-//! Decides when to ping an instance, and what its replies prove. It has no I/O and no clock.
+//! The ping policy for components: when to ping an instance, and when it counts as hung. It has no
+//! I/O and no clock.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use crate::ping::{PingScheduler, Position};
 
 /// The time per stanza that an instance may take without having shown that it is slow.
 const STANZA_TIME: Duration = Duration::from_millis(500);
-/// The most stanzas and bytes between two pings.
+/// The maximum number of stanzas and bytes between two pings.
 const MAX_GAP: Position = Position {
     stanzas: 16,
     bytes: 32 * 1024,
@@ -35,9 +36,11 @@ pub(super) struct PingPolicy {
     pub(super) timeout: Duration,
     /// The next ping is due at once.
     pub(super) is_urgent: bool,
-    /// Until the first ping is due: the time from which a pause in the instance's output makes it due.
+    /// Until the first ping is due: the time from which a pause in the instance's output makes it
+    /// due.
     ///
-    /// A script that closes its socket over an unread ping resets the connection, and its kernel discards its last stanzas.
+    /// A script that closes its socket over an unread ping resets the connection, and its kernel
+    /// discards its last stanzas.
     deferred_until: Option<Instant>,
     /// The earliest time for a ping after a short gap.
     dense_at: Option<Instant>,
@@ -94,7 +97,7 @@ impl PingPolicy {
             || gap.bytes >= MAX_GAP.bytes
     }
 
-    /// Notes a ping at `position`, and returns its number.
+    /// Records a ping at `position`, and returns its number.
     pub(super) fn send(&mut self, position: Position, now: Instant) -> u64 {
         let gap = position.since(self.scheduler.last.map_or(position, |it| it.position));
         if gap.stanzas > 0 && !self.is_long(gap) {
@@ -105,7 +108,7 @@ impl PingPolicy {
         self.scheduler.send(position, now)
     }
 
-    /// Notes a reply. `number` is `None` for a ping of an earlier connection.
+    /// Records a reply. `number` is `None` for a ping of an earlier connection.
     pub(super) fn receive(&mut self, number: Option<u64>, now: Instant) {
         self.start();
         // The first reply also waited for the component to start, so it does not count.
@@ -122,8 +125,8 @@ impl PingPolicy {
         Some(now - self.scheduler.replied_at?.max(self.scheduler.awaited()?.at))
     }
 
-    /// The node has listened for `time` without a reply. Counting these calls leaves out the time for which it did not
-    /// read, or was suspended.
+    /// The node has listened for `time` without a reply. Counting these calls leaves out the time
+    /// for which it did not read, or was suspended.
     pub(super) fn add_silence(&mut self, time: Duration, now: Instant) {
         self.scheduler.silence += time.min(self.waited(now).unwrap_or_default());
     }
@@ -178,7 +181,7 @@ mod tests {
         burst: u64,
     }
 
-    /// Returns the tick at which the instance is declared hung, and the schedule.
+    /// Returns the tick at which the instance is declared hung, and the policy.
     fn run(seed: u64, model: &Model) -> (Option<u32>, PingPolicy) {
         let (start, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
         let (mut policy, mut position) = (PingPolicy::new(TIMEOUT, start), Position::default());

@@ -1,4 +1,5 @@
-//! Single situations, with a node of 0.2.0. `revised` has those with later nodes, and `model` combines faults at random.
+//! Scenarios with a node of version 0.2.0. `revised` covers later nodes, and `model` combines
+//! faults at random.
 
 mod command;
 mod model;

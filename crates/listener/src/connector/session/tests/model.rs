@@ -1,4 +1,5 @@
-//! A session between a model component and model nodes that move it, freeze or die, with bytes in flight.
+//! A session between a model component and model nodes that move it, freeze or die, with bytes in
+//! flight.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use super::super::{ConnectorSession, DialReason};
 use super::{END, TIMEOUT, accepted, header, message, stream_error};
 use crate::xmpp::xml::Outcome;
 
-/// What became of the numbered messages of one direction.
+/// The outcomes of the numbered messages in one direction.
 #[derive(Default)]
 struct Flow {
     sent: u64,

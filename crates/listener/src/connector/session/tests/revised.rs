@@ -1,4 +1,5 @@
-//! A session with a node of revision 1, which states its limits, signs its pings and understands `<end/>`.
+//! A session with a node of revision 1, which states its limits, signs its pings and understands
+//! `<end/>`.
 
 use super::*;
 use crate::component::ResumeToken;
@@ -16,7 +17,7 @@ fn revised() -> AcceptedStream {
     }
 }
 
-/// The component has sent `pipelined` behind its handshake.
+/// The component has sent `pipelined` after its handshake.
 fn connected(pipelined: &str) -> Fixture {
     let now = Instant::now();
     let session = ConnectorSession::new(header(), TIMEOUT, now);
