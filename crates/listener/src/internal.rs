@@ -1,1 +1,2 @@
-//! Wiring that only the `node` crate needs. It is not public API and may change in any release.
+//! Export new items here if only the `node` crate needs them. They may change in any release, and
+//! `tests/compat/run` skips them. Everything that the crate root exports is released, and stays.

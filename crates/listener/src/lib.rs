@@ -1,24 +1,27 @@
-//! XMPP components on a socket (XEP-0114): XML, streams, stanzas, JIDs, and one task pair for each
-//! connected component.
+//! XMPP on one connection: XML, JIDs, streams, TLS and outboxes.
 //!
-//! The crate knows XMPP and one connection. What lies behind a connection it is handed as two
-//! traits: [`Registrar`], to register a component's name, and [`Router`], to route its stanzas. It
-//! knows nothing of Raft, gRPC or other nodes.
+//! The crate knows nothing of Raft, gRPC or other nodes. The node supplies those through traits:
+//! [`Registrar`] registers a component's domain, and [`Router`] routes its stanzas. Start at
+//! [`Listener`].
 //!
-//! From the ground up; each folder uses only those above it in this list:
+//! Each module imports only modules above it in this table.
 //!
-//! - `xmpp`: what XMPP says, without I/O: XML, addresses, stanzas, errors
-//! - `guard`: what keeps those who connect from harming others, on any port
-//! - [`tls`]: certificates, keys and handshakes, for any port
-//! - `settings`: how a listener serves: [`ListenerConfig`], secrets, access rules
-//! - `meter`: what a connection has carried, for operators
-//! - `outbox`: what waits to be written to a component
-//! - `port`: accepts connections, whatever is spoken on them
-//! - `wire`: bytes in and out of one connection
-//! - `component`: a component's stream, from its header to its end; [`Listener`] is the way in
-//! - `server`: streams between servers; [`Listener::serve_servers`] is the way in, [`dial`] the way out
-//! - `uplink`: connections to servers that take us for a component of theirs; see [`HostStream`]
-//! - `connector`: keeps a component connected while its instance moves between nodes; see [`Connector`]
+//! | Module | Contents |
+//! |---|---|
+//! | `xmpp` | XML, JIDs, stanzas and errors, without I/O |
+//! | `guard` | connection limits, fair CPU scheduling, log rate limits and secrets |
+//! | [`tls`] | certificates, keys and handshakes |
+//! | `settings` | [`ListenerConfig`], secrets by domain and access rules |
+//! | `meter` | the statistics of a connection |
+//! | `outbox` | stanzas from routing until acknowledgement, and their memory budget |
+//! | `port` | accepting connections, for any protocol |
+//! | `wire` | reading and writing an open stream |
+//! | `ping` | the scheduler of component pings and uplink probes |
+//! | `client` | the client side of the XEP-0114 handshake |
+//! | `component` | the server side of XEP-0114 |
+//! | `server` | s2s streams: [`Listener::serve_servers`] accepts them, and [`dial`] opens one |
+//! | `uplink` | [`HostStream`], a connection to a server as its component |
+//! | `connector` | [`Connector`], which keeps a component connected while its instance moves |
 
 mod client;
 mod component;

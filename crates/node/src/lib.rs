@@ -1,7 +1,10 @@
-//! What the program `switchyard` is made of: a cluster of routers for XMPP components (XEP-0114).
+//! The `switchyard` program: a cluster of routers for XMPP components (XEP-0114).
 //!
-//! A library for the sake of its own tests and fuzz targets alone. What others can build upon is
+//! It is a library only for its own tests and fuzz targets. Other programs can use
 //! `switchyard-listener` and `switchyard-registry`.
+//!
+//! `docs/internals/architecture.md` lists the modules. Start at `serve`, which connects them, or at
+//! `router`, the path of a stanza.
 
 mod admin;
 mod allocator;

@@ -1,20 +1,23 @@
-//! Which node of a cluster holds which component domain. The crate knows domains, nodes and
-//! registrations; it knows nothing of XML or of the sockets of components.
+//! The replicated table that says which node holds which component domain.
 //!
-//! How a name is prepared it does not know either: to it a domain is a string, [`DomainKey`].
+//! The crate knows nothing of XML or component sockets, and treats a domain as a prepared string
+//! ([`DomainKey`]). Start at [`Registry`], the node's handle. `docs/internals/registry.md` describes
+//! the design.
 //!
-//! [`Registry`] is the handle that the program holds. Below it are these folders, and each imports only
-//! those behind it in the list; `docs/internals/registry.md` tells how they work together.
+//! Each module imports only modules above it in this table.
 //!
-//! - `service`: what is asked over gRPC; `service/peer`: what peers ask, and who of them is heard.
-//! - `registrations`: why is my component not in the table?
-//! - `life` and, before that, `joining`: why does my node not start to serve?
-//! - `chronicle`: what the log file tells of the cluster.
-//! - `leader`: what only the leader does, with leases, members and votes.
-//! - `cluster`: how a node reaches the others, puts something into the log and reads it.
-//! - `raft`: this node's copy of the table; `raft/wire`: connections to peers; `raft/disk`: what must
-//!   survive a crash.
-//! - `table`: what is replicated, pure, with [`Routes`], the index that routing reads.
+//! | Module | Contents |
+//! |---|---|
+//! | `table` | the replicated state machine, without I/O, and [`Routes`], the index for routing |
+//! | `raft` | this node's replica, its storage (`disk`) and its connections to peers (`wire`) |
+//! | `cluster` | finding the leader, proposals and quorum reads |
+//! | `leader` | node leases, holds and membership changes |
+//! | `event_log` | the log lines about cluster events |
+//! | `joining` | forming, joining and recovering a cluster |
+//! | `incarnation` | this node's incarnation and lease |
+//! | `registrations` | reconciling this node's names with the table |
+//! | `service` | the gRPC services for operators and peers |
+//! | `registry` | [`Registry`] |
 
 mod caller;
 mod chronicle;
@@ -30,6 +33,8 @@ mod domain_key;
 #[path = "../../../tests/golden/mod.rs"]
 #[cfg(test)]
 mod golden;
+#[doc(hidden)]
+pub mod internal;
 mod joining;
 mod leader;
 mod life;
